@@ -14,12 +14,12 @@ export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
  * because container runtimes use the first file in name order.
  */
 export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
-export const PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
+export const CNI_PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
 /**
- * File name prefix of the plugin binary that both `PLUGIN_NAMES` link to. The suffix is a content
+ * File name prefix of the plugin binary that both `CNI_PLUGIN_NAMES` link to. The suffix is a content
  * hash, or the version in Weave Net 2.
  */
-export const PLUGIN_FILE_PREFIX = 'weave-plugin-';
+export const CNI_PLUGIN_FILE_PREFIX = 'weave-plugin-';
 /** File name prefix of the bundled CNI reference plugins, such as portmap. */
 export const REFERENCE_PLUGIN_PREFIX = 'weave-reference-';
 

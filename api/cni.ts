@@ -3,11 +3,11 @@
  * file avoids third-party imports because the runtime starts a new plugin process for every call.
  * Source: CNI specification 1.1.0.
  */
-import { postEndpoint } from '../core/json-endpoint.js';
+import { definePostEndpoint } from '../core/json-endpoint.js';
 
 export const CniEndpoints = {
   /** Runs a CNI command such as ADD or DEL. CNI errors are returned in the body of the reply. */
-  run: postEndpoint<CniRequest, CniReply>('/cni'),
+  run: definePostEndpoint<CniRequest, CniReply>('/cni'),
 };
 
 export const SUPPORTED_CNI_VERSIONS = [
@@ -19,7 +19,7 @@ export const DEFAULT_CNI_VERSION = '0.1.0';
 /**
  * CNI error codes. The specification defines 1 to 99; codes from 100 up are specific to Weave Net.
  */
-export const CniCode = {
+export const CniErrorCode = {
   incompatibleVersion: 1,
   unsupportedField: 2,
   invalidEnvironment: 4,
@@ -34,7 +34,7 @@ export const CniCode = {
 
 /** A failed CNI call. The container runtime shows the message and details to the user. */
 export class CniError extends Error {
-  /** A `CniCode`, or the error code returned by a delegated plugin. */
+  /** A `CniErrorCode`, or the error code returned by a delegated plugin. */
   readonly code: number;
   readonly details: string;
 
@@ -46,23 +46,23 @@ export class CniError extends Error {
   }
 }
 
-export type CniPlugin = 'weave-net' | 'weave-ipam';
+export type CniPluginName = 'weave-net' | 'weave-ipam';
 export type CniCommand = 'ADD' | 'DEL' | 'CHECK' | 'STATUS' | 'GC';
 
 /** Valid container IDs. The 128-character limit lets the ID fit in an interface alias. */
-export const CONTAINER_ID = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
+export const CNI_CONTAINER_ID_PATTERN = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
 /** Valid interface names. The pattern excludes anything that could be interpreted as a path. */
-export const INTERFACE_NAME = /^[A-Za-z_][A-Za-z0-9_.-]{0,14}$/;
+export const CNI_INTERFACE_NAME_PATTERN = /^[A-Za-z_][A-Za-z0-9_.-]{0,14}$/;
 export const MAX_NETNS_PATH_CHARS = 4096;
 
 export interface CniRequest {
-  readonly plugin: CniPlugin;
+  readonly plugin: CniPluginName;
   readonly command: CniCommand;
   /** The container ID, matching `CONTAINER_ID`. Empty for STATUS and GC. */
   readonly containerId: string;
   /** Path of the network namespace, or empty if the namespace no longer exists. */
   readonly netns: string;
-  /** The interface name, matching `INTERFACE_NAME`. Empty for STATUS and GC. */
+  /** The interface name, matching `CNI_INTERFACE_NAME_PATTERN`. Empty for STATUS and GC. */
   readonly ifName: string;
   /** The network configuration that the plugin read from stdin. */
   readonly config: Readonly<Record<string, unknown>>;
@@ -94,7 +94,7 @@ function parseArguments(args: string): ReadonlyMap<string, string> {
 }
 
 /** Returns the IP and MAC addresses requested in `CNI_ARGS`, or undefined if there are none. */
-export function requestedAddressesFromCniArgs(args: string): CniRequest['arguments'] {
+export function parseAddressesFromCniArgs(args: string): CniRequest['arguments'] {
   const values = parseArguments(args);
   const [ip, mac] = [values.get('IP'), values.get('MAC')];
   if (ip === undefined && mac === undefined) return undefined;
@@ -105,7 +105,7 @@ export function requestedAddressesFromCniArgs(args: string): CniRequest['argumen
  * Returns the pod's UID or `NAMESPACE/NAME` from `CNI_ARGS`, or undefined outside Kubernetes.
  * @param args The value of `CNI_ARGS`, in the form `KEY=VALUE;KEY=VALUE`.
  */
-export function podIdFromCniArgs(args: string): string | undefined {
+export function parsePodIdFromCniArgs(args: string): string | undefined {
   const values = parseArguments(args);
   const uid = values.get('K8S_POD_UID');
   const name = values.get('K8S_POD_NAME');
@@ -117,16 +117,20 @@ export const isThirdPartyIpam = (type: unknown): type is string =>
   typeof type === 'string' && type !== '' && type !== 'weave-ipam';
 
 /** Prefix of every CNI attachment ID. */
-export const ATTACHMENT_PREFIX = 'cni:';
+export const CNI_ATTACHMENT_ID_PREFIX = 'cni:';
 
 /** Returns the prefix shared by all attachment IDs of a CNI network. */
-export const cniNetworkIdPrefix = (network: string): string => `${ATTACHMENT_PREFIX}${network}:`;
+export const cniNetworkIdPrefix = (network: string): string =>
+  `${CNI_ATTACHMENT_ID_PREFIX}${network}:`;
 
 /**
  * Builds the attachment ID that is used in IPAM, in the interface alias and in the spool directory.
  */
-export const cniAttachmentId = (network: string, containerId: string, ifName: string): string =>
-  `${cniNetworkIdPrefix(network)}${containerId}:${ifName}`;
+export const formatCniAttachmentId = (
+  network: string,
+  containerId: string,
+  ifName: string,
+): string => `${cniNetworkIdPrefix(network)}${containerId}:${ifName}`;
 
 /** Splits a CNI attachment ID into its parts. Returns null for any other kind of ID. */
 export function parseCniAttachmentId(

@@ -14,12 +14,12 @@ export const DEFAULT_NPC_METRICS_ADDRESS = ':6781';
  * Directory in which the CNI plugin queues DEL requests while the router is down. The router reads
  * them from the `cni` subdirectory of its state directory.
  */
-export const DEFAULT_CNI_SPOOL = '/var/lib/weave/cni';
+export const DEFAULT_CNI_SPOOL_DIR = '/var/lib/weave/cni';
 
 /** Root-only file in which `npm start` and `weave join` store the network password. */
 export const DEFAULT_PASSWORD_PATH = '/etc/weave/password';
 export const DEFAULT_CONFIG_PATH = '/etc/weave/weave.yaml';
-/** Path prefix of the router's state files. See `StateFile` in host-resources.ts. */
+/** Path prefix of the router's state files. See `StateFileName` in host-resources.ts. */
 export const DEFAULT_DB_PREFIX = '/var/lib/weave/weave';
 /** The router's log file when `weave launch` starts it without systemd. */
 export const DEFAULT_LOG_PATH = '/var/log/weave.log';

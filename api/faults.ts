@@ -4,10 +4,10 @@
  */
 
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
-import { BASE_PORT } from '../core/ports.js';
-import { targetHost } from '../core/target-address.js';
+import { DEFAULT_MESH_PORT } from '../core/ports.js';
+import { parseTargetHost } from '../core/target-address.js';
 import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
-import type { ReportConnection, ReportExtras } from './report.js';
+import type { ConnectionStatusReport, V3ReportSection } from './report.js';
 
 /**
  * Whether this host has never joined a network, has lost contact with its network, or is connected.
@@ -52,7 +52,7 @@ const rejoinThisHost: FixBuilder = () =>
 
 /** Formats a quoted `weave forget` command, with the target written as `weave status` shows it. */
 const forget = (host: string, port: number): string =>
-  `'weave forget ${port === BASE_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
+  `'weave forget ${port === DEFAULT_MESH_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
 
 const checkRoute: FixBuilder = (host) => `check the route with 'ip route get ${host}'`;
 
@@ -203,10 +203,10 @@ const ADDRESS_FIXES = {
     `remove ${address} from that workload, or attach the workload with 'weave attach ${address}/PREFIX WORKLOAD'`,
 } as const satisfies Readonly<Record<string, (subject: string) => string>>;
 
-export type AddressFaultCode = keyof typeof ADDRESS_FIXES;
+export type IpamFaultCode = keyof typeof ADDRESS_FIXES;
 
 /** Returns the suggested fix for an IPAM fault, or null if `code` is null (no action is needed). */
-export const suggestIpamFix = (code: AddressFaultCode | null, subject: string): string | null =>
+export const suggestIpamFix = (code: IpamFaultCode | null, subject: string): string | null =>
   code && ADDRESS_FIXES[code](subject);
 
 /** Maps equivalent error codes to a single fault code. */
@@ -261,8 +261,8 @@ const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<FaultCode>([
  * @param extra The connection's entry in `WeaveNet.Connections`. Weave Net 2 routers have none.
  */
 export function explainConnectionFault(
-  { Address, State, Info, Outbound }: ReportConnection,
-  extra: ReportExtras['Connections'][number] | undefined,
+  { Address, State, Info, Outbound }: ConnectionStatusReport,
+  extra: V3ReportSection['Connections'][number] | undefined,
   membership: MembershipState,
 ): { readonly fault: string; readonly fix: string | null } {
   const error = extra?.ErrorCode ?? null;
@@ -276,8 +276,8 @@ export function explainConnectionFault(
   const { text, fix } = describeFault(code);
   const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
   // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
-  const host = code === 'unresolvable' ? Address : targetHost(Address);
-  const port = (Outbound && parseEndpoint(Address)?.port) || BASE_PORT;
+  const host = code === 'unresolvable' ? Address : parseTargetHost(Address);
+  const port = (Outbound && parseEndpoint(Address)?.port) || DEFAULT_MESH_PORT;
   // A target that has never responded may just be a stale entry in the user's peer list.
   const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
   const orForget = `; if that host no longer exists, run ${forget(host, port)} here`;
@@ -292,8 +292,8 @@ export function explainConnectionFault(
  * the connection.
  */
 export function isPeerUnresponsive(
-  { State }: ReportConnection,
-  extra: ReportExtras['Connections'][number] | undefined,
+  { State }: ConnectionStatusReport,
+  extra: V3ReportSection['Connections'][number] | undefined,
 ): boolean {
   const error = extra?.ErrorCode ?? '';
   const isUnanswered = error === '' || toFaultCode(error) === 'tcp-etimedout';
@@ -305,8 +305,8 @@ export function isPeerUnresponsive(
  * fast path).
  */
 export function isFastdpHeartbeatMissing(
-  { State }: ReportConnection,
-  extra: ReportExtras['Connections'][number] | undefined,
+  { State }: ConnectionStatusReport,
+  extra: V3ReportSection['Connections'][number] | undefined,
 ): boolean {
   return State === 'established' && extra?.FastdpFault?.startsWith('no heartbeat') === true;
 }

@@ -7,9 +7,9 @@
  */
 import type { Route } from '../core/io/route-helpers.js';
 import type { MetricFamily } from '../core/metrics.js';
-import type { Report, ReportExtras } from './report.js';
+import type { RouterStatusReport, V3ReportSection } from './report.js';
 
-export interface Feature {
+export interface RouterFeature {
   /** The HTTP routes of the feature. They are read once, when the API server starts. */
   readonly routes?: readonly Route[];
   /** Returns the feature's part of `GET /report`. */
@@ -17,7 +17,7 @@ export interface Feature {
   /**
    * The feature's Prometheus metrics. On each scrape, their values are read from a single report.
    */
-  readonly metrics?: readonly MetricFamily<Report>[];
+  readonly metrics?: readonly MetricFamily<RouterStatusReport>[];
   /**
    * Stops the feature. Features stop in the reverse order of their creation. This is also called
    * after a failed start, so it must cope with a feature that has not started completely.
@@ -28,9 +28,9 @@ export interface Feature {
 /** The part of the report that one feature contributes. No two features may set the same key. */
 export interface ReportSection {
   /** Top-level keys of the report, which Weave Net 2 defined. */
-  readonly legacy?: Partial<Pick<Report, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
+  readonly legacy?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
   /** Keys in the `WeaveNet` section of the report. */
-  readonly extras?: Partial<ReportExtras>;
+  readonly extras?: Partial<V3ReportSection>;
   /** Event counters, keyed by name. They are merged into `WeaveNet.Counters`. */
   readonly counters?: Readonly<Record<string, number>>;
   /** Debugging data, keyed by name. It is merged into `Router.OverlayDiagnostics.sleeve`. */

@@ -5,13 +5,13 @@
  */
 import { RequestError } from '../core/errors.js';
 import { toIp } from '../core/ip.js';
-import { getEndpoint } from '../core/json-endpoint.js';
-import { targetHost } from '../core/target-address.js';
-import type { Report } from './report.js';
-import { type AttachmentView, EXPOSED_TARGET } from './workloads.js';
+import { defineGetEndpoint } from '../core/json-endpoint.js';
+import { parseTargetHost } from '../core/target-address.js';
+import type { RouterStatusReport } from './report.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from './workloads.js';
 
 /** API endpoint that resolves a host name, pod name, workload name or IP address. */
-export const ENDPOINT_LOOKUP = getEndpoint<ResolvedEndpoint, 'name'>('/endpoint', {
+export const RESOLVE_NAME_ENDPOINT = defineGetEndpoint<ResolvedEndpoint, 'name'>('/endpoint', {
   query: ['name'],
 });
 
@@ -26,7 +26,7 @@ export interface ResolvedEndpoint {
 }
 
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
-export const SHORT_ID_CHARS = 12;
+export const SHORT_CONTAINER_ID_LENGTH = 12;
 /**
  * Matches a container ID prefix of at least four digits. Docker also accepts shorter prefixes if
  * they are unique.
@@ -34,16 +34,16 @@ export const SHORT_ID_CHARS = 12;
 const ID_PREFIX = /^[0-9a-f]{4,64}$/;
 
 /** Reports whether an attachment is a pod. Pod names contain a slash, and Docker names never do. */
-export const isPod = ({ container }: AttachmentView): boolean =>
+export const isPod = ({ container }: WorkloadAttachmentInfo): boolean =>
   container?.name?.includes('/') === true;
 
 /**
  * Returns a workload's display name: the pod name, the short container ID, or the attach target.
  */
-export function workloadDisplayName(item: AttachmentView): string {
+export function workloadDisplayName(item: WorkloadAttachmentInfo): string {
   const { target, container } = item;
   if (container === null) return target;
-  return isPod(item) ? String(container.name) : container.id.slice(0, SHORT_ID_CHARS);
+  return isPod(item) ? String(container.name) : container.id.slice(0, SHORT_CONTAINER_ID_LENGTH);
 }
 
 /**
@@ -52,9 +52,9 @@ export function workloadDisplayName(item: AttachmentView): string {
  * @param nameOrId The attach target, a container or pod name, or a container ID prefix.
  */
 export function findAttachments(
-  attachments: readonly AttachmentView[],
+  attachments: readonly WorkloadAttachmentInfo[],
   nameOrId: string,
-): readonly AttachmentView[] {
+): readonly WorkloadAttachmentInfo[] {
   const named = attachments.find(
     ({ target, container }) => target === nameOrId || container?.name === nameOrId,
   );
@@ -69,8 +69,8 @@ export function findAttachments(
 
 /** The router state that names are resolved against. */
 export interface EndpointLookupState {
-  readonly report: Report;
-  readonly attachments: readonly AttachmentView[];
+  readonly report: RouterStatusReport;
+  readonly attachments: readonly WorkloadAttachmentInfo[];
   /** Returns the addresses of a pod on any node of the cluster. */
   readonly podAddresses: (name: string) => readonly string[];
 }
@@ -96,7 +96,7 @@ export function findEndpoint(nameOrId: string, state: EndpointLookupState): Reso
 
 function findHost(
   nameOrId: string,
-  { Router: router, WeaveNet: extras }: Report,
+  { Router: router, WeaveNet: extras }: RouterStatusReport,
 ): ResolvedEndpoint | null {
   const peers = router.Peers ?? [];
   const named = peers.filter(
@@ -107,23 +107,25 @@ function findHost(
     throw new RequestError('endpoint-unknown', `several hosts are named "${nameOrId}": ${names}`);
   }
   const connectionAtAddress = extras?.Connections.find(
-    ({ Address }) => targetHost(Address) === targetHost(nameOrId),
+    ({ Address }) => parseTargetHost(Address) === parseTargetHost(nameOrId),
   );
   const peer = named[0]?.Name ?? connectionAtAddress?.Peer ?? null;
-  return peer === null ? null : { label: hostLabel(peer, { Router: router }), address: null, peer };
+  return peer === null
+    ? null
+    : { label: formatHostLabel(peer, { Router: router }), address: null, peer };
 }
 
 /** Resolves an IPv4 overlay address, and labels it with its DNS name if it has one. */
 function findByAddress(
   address: string,
-  { Router: router, DNS: dns }: Report,
-  attachments: readonly AttachmentView[],
+  { Router: router, DNS: dns }: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
 ): ResolvedEndpoint | null {
   if (!IPV4.test(address) || toIp(address) === null) return null;
   const here = attachments.find(({ cidrs }) =>
     cidrs.some((cidr) => cidr.startsWith(`${address}/`)),
   );
-  if (here?.target === EXPOSED_TARGET) {
+  if (here?.target === EXPOSE_PSEUDO_CONTAINER_ID) {
     return { label: `this host (${address})`, address: null, peer: router.Name };
   }
   const entry = dns?.Entries?.find((item) => item.Address === address && item.Tombstone === 0);
@@ -149,8 +151,8 @@ function findPod(
 
 function findWorkload(
   nameOrId: string,
-  report: Report,
-  attachments: readonly AttachmentView[],
+  report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
 ): ResolvedEndpoint | null {
   const domain = report.DNS?.Domain ?? '';
   const names = [nameOrId, `${nameOrId}.`, `${nameOrId}.${domain}`].map((name) =>
@@ -168,7 +170,10 @@ function findWorkload(
 }
 
 /** Returns a host's nickname, followed by its peer name if the nickname is ambiguous. */
-export function hostLabel(peer: string, { Router: router }: Pick<Report, 'Router'>): string {
+export function formatHostLabel(
+  peer: string,
+  { Router: router }: Pick<RouterStatusReport, 'Router'>,
+): string {
   const peers = router.Peers ?? [];
   const nickname = peers.find(({ Name }) => Name === peer)?.NickName ?? '';
   const isUnique = peers.filter(({ NickName }) => NickName === nickname).length === 1;

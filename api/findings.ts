@@ -2,19 +2,19 @@
  * Turns a router's report into diagnostic findings. `weave doctor`, `weave status`, `weave launch`
  * and the dashboard all print these.
  */
-import { targetHost } from '../core/target-address.js';
+import { parseTargetHost } from '../core/target-address.js';
 import {
-  type AddressFaultCode,
   describeFault,
   explainNetworkRejection,
   type FaultCode,
+  type IpamFaultCode,
   type MembershipState,
   suggestIpamFix,
 } from './faults.js';
 import { assessHostHealth } from './host-health.js';
-import type { Report } from './report.js';
+import type { RouterStatusReport } from './report.js';
 
-export interface Finding {
+export interface DiagnosticFinding {
   readonly about: string;
   /** The severity. `unknown` means that the check could not be run. */
   readonly state: 'ok' | 'warning' | 'fault' | 'unknown';
@@ -25,12 +25,12 @@ export interface Finding {
 }
 
 const finding =
-  (state: Finding['state']) =>
-  (about: string, text: string): Finding => ({ about, state, text, fix: null });
-export const okFinding = finding('ok');
-export const warningFinding = finding('warning');
-export const faultFinding = finding('fault');
-export const skippedFinding = finding('unknown');
+  (state: DiagnosticFinding['state']) =>
+  (about: string, text: string): DiagnosticFinding => ({ about, state, text, fix: null });
+export const createOkFinding = finding('ok');
+export const createWarningFinding = finding('warning');
+export const createFaultFinding = finding('fault');
+export const createSkippedFinding = finding('unknown');
 
 /** Values to substitute into an entry of the fault table. */
 interface FaultDetails {
@@ -46,21 +46,24 @@ interface FaultDetails {
 }
 
 /** Builds a finding, including its suggested fix, from an entry of the fault table. */
-export function findingFromFaultCode(
-  state: Finding['state'],
+export function createFindingFromFaultCode(
+  state: DiagnosticFinding['state'],
   about: string,
   code: FaultCode,
   { before = '', after = '', host = '', number = 0, membership = 'new' }: FaultDetails = {},
-): Finding {
+): DiagnosticFinding {
   const { text, fix } = describeFault(code);
   return { about, state, text: `${before}${text}${after}`, fix: fix(host, number, membership) };
 }
 
-/** Prefix of `Finding.about` for findings about a connection to another host. */
-export const CONNECTION_SUBJECT_PREFIX = 'to ';
+/** Prefix of `DiagnosticFinding.about` for findings about a connection to another host. */
+export const CONNECTION_FINDING_PREFIX = 'to ';
 
 /** Returns why the whole network rejects this host, or null if it does not. */
-export function findNetworkRejection({ Router: router, WeaveNet: extrasSection }: Report) {
+export function findNetworkRejection({
+  Router: router,
+  WeaveNet: extrasSection,
+}: RouterStatusReport) {
   const extras = extrasSection?.Connections ?? [];
   return explainNetworkRejection(
     (router.Connections ?? []).map(({ State: state }, index) => ({
@@ -74,7 +77,7 @@ export function findNetworkRejection({ Router: router, WeaveNet: extrasSection }
  * Reports whether this host is cut off from all other hosts. If so, most other faults are only
  * symptoms.
  */
-export function isHostIsolated(report: Report): boolean {
+export function isHostIsolated(report: RouterStatusReport): boolean {
   const [, ...others] = assessHostHealth(report);
   const areAllFaulty = others.length > 0 && others.every(({ level }) => level === 'fault');
   return areAllFaulty || findNetworkRejection(report) !== null;
@@ -85,16 +88,16 @@ export function isHostIsolated(report: Report): boolean {
  * @param firewallDrops Findings about packets that this host's firewall drops. If such a finding
  *   explains a failed connection, it replaces the generic finding for that connection.
  */
-export function connectionFindings(
-  report: Report,
-  firewallDrops: readonly Finding[] = [],
-): Finding[] {
+export function diagnoseConnections(
+  report: RouterStatusReport,
+  firewallDrops: readonly DiagnosticFinding[] = [],
+): DiagnosticFinding[] {
   const rejection = findNetworkRejection(report);
   if (rejection !== null)
-    return [{ ...faultFinding('hosts', rejection.fault), fix: rejection.fix }];
+    return [{ ...createFaultFinding('hosts', rejection.fault), fix: rejection.fix }];
   const [, ...others] = assessHostHealth(report);
   if (others.length === 0) {
-    return [okFinding('hosts', "no other hosts yet; run 'weave join-token' to add one")];
+    return [createOkFinding('hosts', "no other hosts yet; run 'weave join-token' to add one")];
   }
   const healthy = others.filter(({ level, state }) => level === 'ok' && state !== 'stopped').length;
   const relayed = others.filter(({ state }) => state === 'relayed').length;
@@ -103,42 +106,49 @@ export function connectionFindings(
   return [
     ...(healthy === 0
       ? []
-      : [okFinding('hosts', `${healthy} of ${others.length} other hosts are connected${how}`)]),
+      : [
+          createOkFinding(
+            'hosts',
+            `${healthy} of ${others.length} other hosts are connected${how}`,
+          ),
+        ]),
     ...others.flatMap(({ nickname, state, level, fault: text, fix, connection }) => {
       // A cleanly stopped router is only reported as a fault after an hour.
       const isStopped = level === 'ok' && state === 'stopped';
       if (isStopped)
         return [
-          okFinding(
-            `${CONNECTION_SUBJECT_PREFIX}${nickname}`,
+          createOkFinding(
+            `${CONNECTION_FINDING_PREFIX}${nickname}`,
             'the router on that host was stopped',
           ),
         ];
       if (level === 'ok') return [];
       const address = report.Router.Connections?.[connection ?? -1]?.Address ?? '';
       const causes = firewallDrops.filter(
-        ({ about }) => about === `${CONNECTION_SUBJECT_PREFIX}${targetHost(address)}`,
+        ({ about }) => about === `${CONNECTION_FINDING_PREFIX}${parseTargetHost(address)}`,
       );
       return causes.length > 0
         ? causes
-        : [{ about: `${CONNECTION_SUBJECT_PREFIX}${nickname}`, state: level, text, fix }];
+        : [{ about: `${CONNECTION_FINDING_PREFIX}${nickname}`, state: level, text, fix }];
     }),
   ];
 }
 
 /** Converts the allocator's problems to findings with suggested fixes. */
-export const ipamFindings = (
-  found: readonly { code: AddressFaultCode | null; text: string; subject: string }[],
-): Finding[] =>
+export const convertIpamProblemsToFindings = (
+  found: readonly { code: IpamFaultCode | null; text: string; subject: string }[],
+): DiagnosticFinding[] =>
   found.map(({ code, text, subject }) => {
-    return { ...faultFinding('addresses', text), fix: suggestIpamFix(code, subject) };
+    return { ...createFaultFinding('addresses', text), fix: suggestIpamFix(code, subject) };
   });
 
 /**
  * Returns a warning for each workload whose multicast traffic is being dropped. The warning names
  * the group to which the workload sends the most frames.
  */
-export function multicastFindings({ WeaveNet: extrasSection }: Report): Finding[] {
+export function diagnoseMulticastDrops({
+  WeaveNet: extrasSection,
+}: RouterStatusReport): DiagnosticFinding[] {
   const streams = (extrasSection?.Multicast?.Groups ?? [])
     .flatMap(({ Group: group, Senders }) => Senders.map((sender) => ({ group, ...sender })))
     .sort((a, b) => b.FramesPerSecond - a.FramesPerSecond);
@@ -148,24 +158,24 @@ export function multicastFindings({ WeaveNet: extrasSection }: Report): Finding[
     const text = `sends ${rate} frames per second to ${group}`;
     if (rate === 0) return [];
     if (DroppedFrames > 0) {
-      return findingFromFaultCode('warning', name, 'multicast-limit', {
+      return createFindingFromFaultCode('warning', name, 'multicast-limit', {
         before: `${text}; ${DroppedFrames} `,
       });
     }
     if (DroppedCopies === 0) return [];
-    return findingFromFaultCode('warning', name, 'multicast-copies', {
+    return createFindingFromFaultCode('warning', name, 'multicast-copies', {
       before: `${text}, and ${DroppedCopies} `,
     });
   });
 }
 
 /** Formats a finding's description and fix as one line. */
-export const formatFinding = ({ text, fix }: Finding): string =>
+export const formatFinding = ({ text, fix }: DiagnosticFinding): string =>
   fix === null ? text : `${text}; ${fix}`;
 
 /** Returns one line for each problem and warning in a report. */
-export function listReportProblems(report: Report): string[] {
-  const findings = [...connectionFindings(report), ...multicastFindings(report)];
+export function listReportProblems(report: RouterStatusReport): string[] {
+  const findings = [...diagnoseConnections(report), ...diagnoseMulticastDrops(report)];
   const lines = findings.flatMap((finding) => {
     if (finding.state === 'ok') return [];
     return `${finding.about === 'hosts' ? '' : `${finding.about}: `}${formatFinding(finding)}`;

@@ -3,9 +3,9 @@
  * the dashboard and the metrics all use this classification, so they always agree.
  */
 import { formatDuration } from '../core/duration.js';
-import { targetHost } from '../core/target-address.js';
+import { parseTargetHost } from '../core/target-address.js';
 import { describeFault, explainConnectionFault, type MembershipState } from './faults.js';
-import type { Report, ReportConnection, ReportExtras } from './report.js';
+import type { ConnectionStatusReport, RouterStatusReport, V3ReportSection } from './report.js';
 
 export const HOST_STATES = [
   /** The host that produced the report. */
@@ -54,7 +54,7 @@ export interface HostHealth extends Assessment {
   readonly connection: number | null;
 }
 
-type Extra = ReportExtras['Connections'][number];
+type Extra = V3ReportSection['Connections'][number];
 
 /** Minimum probe loss at which a connection is reported as lossy. */
 const LOSS_PERCENT = 5;
@@ -79,7 +79,7 @@ const ok = (state: HostState): Assessment => ({ state, level: 'ok', fault: '', f
  * Returns the health of every host. The local host comes first, then peers by nickname, then
  * targets that have never responded.
  */
-export function assessHostHealth(report: Report): HostHealth[] {
+export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const { Router: router, WeaveNet: weaveNet } = report;
   const connections = new Connections(report);
   // After a restart, the nicknames of offline hosts are only available from the member list.
@@ -152,7 +152,7 @@ function assessUnreachable(direct: Assessment | null, seconds: number | null): A
 export function getMembershipState({
   Router: router,
   WeaveNet: weaveNet,
-}: Report): MembershipState {
+}: RouterStatusReport): MembershipState {
   if (router.Connections?.some(({ State }) => State === 'established')) return 'connected';
   const members = weaveNet?.Members?.Hosts.filter(({ HasLeft }) => !HasLeft);
   return (members ?? weaveNet?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
@@ -160,13 +160,13 @@ export function getMembershipState({
 
 /** Indexes and classifies the connections in a report. */
 class Connections {
-  readonly #connections: readonly ReportConnection[];
+  readonly #connections: readonly ConnectionStatusReport[];
   readonly #extras: readonly Extra[];
   readonly #hasPassword: boolean;
   readonly #membership: MembershipState;
   readonly #byPeer = new Map<string, number>();
 
-  constructor(report: Report) {
+  constructor(report: RouterStatusReport) {
     const { Router: router, WeaveNet: weaveNet } = report;
     this.#connections = router.Connections ?? [];
     this.#hasPassword = router.Encryption;
@@ -185,7 +185,7 @@ class Connections {
   }
 
   addressOf(index: number): string {
-    return targetHost(this.#connections[index]?.Address ?? '');
+    return parseTargetHost(this.#connections[index]?.Address ?? '');
   }
 
   isEstablished(index: number | null): boolean {
@@ -198,7 +198,7 @@ class Connections {
   }
 
   assess(index: number): Assessment {
-    const connection = this.#connections[index] as ReportConnection;
+    const connection = this.#connections[index] as ConnectionStatusReport;
     const extra = this.#extras[index];
     if (connection.State === 'established')
       return assessEstablished(connection, extra, this.#hasPassword);
@@ -207,7 +207,7 @@ class Connections {
       // running again.
       const inboundIndex = this.#connections.findIndex(
         ({ Outbound, Address }) =>
-          !Outbound && targetHost(Address) === targetHost(connection.Address),
+          !Outbound && parseTargetHost(Address) === parseTargetHost(connection.Address),
       );
       return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex);
     }
@@ -237,7 +237,7 @@ class Connections {
 
 /** Classifies an established connection by its loss, latency and encryption. */
 function assessEstablished(
-  { Address, Attrs }: ReportConnection,
+  { Address, Attrs }: ConnectionStatusReport,
   extra: Extra | undefined,
   hasPassword: boolean,
 ): Assessment {
@@ -248,7 +248,7 @@ function assessEstablished(
   } = extra?.RoundTrip ?? {};
   const degraded = (state: 'lossy' | 'slow', measurement: string): Assessment => {
     const { text, fix } = describeFault(state);
-    const suggestedFix = fix(targetHost(Address), 0, 'connected');
+    const suggestedFix = fix(parseTargetHost(Address), 0, 'connected');
     return { state, level: 'warning', fault: `${measurement} ${text}`, fix: suggestedFix };
   };
   const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
@@ -263,7 +263,7 @@ function assessEstablished(
  * the connection is assumed to be encrypted if the network has a password.
  */
 export const isUnencryptedConnection = (
-  attributes: ReportConnection['Attrs'],
+  attributes: ConnectionStatusReport['Attrs'],
   hasPassword: boolean,
 ): boolean =>
   attributes?.['encrypted'] !== true && (attributes?.['mtu'] !== undefined || !hasPassword);

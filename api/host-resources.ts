@@ -12,21 +12,21 @@ export const INTERFACE_PREFIX = 'vethwe';
  */
 export const NFT_TABLE = 'weave';
 /** Temporary nftables table (family ip) that exists while the firewall is being probed. */
-export const PROBE_TABLE = 'weave-probe';
+export const FIREWALL_PROBE_NFT_TABLE = 'weave-probe';
 /** The nftables table for Kubernetes network policies (families inet and bridge). */
 export const NPC_NFT_TABLE = 'weave-npc';
 /** The nftables table that restricts what each bridge port may send (family bridge). */
-export const PORT_TABLE = 'weave-ports';
+export const BRIDGE_PORT_NFT_TABLE = 'weave-ports';
 /**
  * The nftables table for `weave allow` (families inet and bridge). It exists only while there are
  * rules.
  */
-export const RULE_TABLE = 'weave-rules';
+export const ALLOW_RULES_NFT_TABLE = 'weave-rules';
 
 /**
  * Protocol number that tags the router's policy routing rules. `ip rule` shows it as `proto 87`.
  */
-export const ROUTING_PROTOCOL = 87;
+export const ROUTING_RULE_PROTOCOL_ID = 87;
 /** ID of the routing table for reply traffic ("WN" in ASCII). See host/linux/reply-routes.ts. */
 export const REPLY_ROUTING_TABLE = 0x574e;
 /** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
@@ -35,7 +35,7 @@ export const UNDERLAY_ROUTING_TABLE = 0x574f;
 export const LAN_ROUTING_TABLE = 0x5750;
 
 /** Unix sockets on which Docker discovers the network plugins. */
-export const PLUGIN_SOCKETS = {
+export const DOCKER_PLUGIN_SOCKET_PATHS = {
   network: '/run/docker/plugins/weave.sock',
   mesh: '/run/docker/plugins/weavemesh.sock',
 } as const;
@@ -45,7 +45,7 @@ export const isWeaveRouterUnit = (unitFile: string): boolean =>
   /^ExecStart=.*(\/weaver|\/router\/main\.js)\b/m.test(unitFile);
 
 /** Names of the router's state files. Each path is `--db-prefix` followed by the name. */
-export const StateFile = {
+export const StateFileName = {
   lock: 'lock',
   router: 'state.json',
   addresses: 'ipam.json',
@@ -61,7 +61,7 @@ export const StateFile = {
   cluster: 'cluster.json',
   /** The bridge's addresses on a Kubernetes node. */
   bridge: 'bridge.json',
-  /** A `FaultRecord` that explains why the router last exited. */
+  /** A `RouterExitRecord` that explains why the router last exited. */
   fault: 'fault.json',
 } as const;
 
@@ -69,9 +69,9 @@ export const StateFile = {
  * Directory that holds copies of the state files during a dry run of the router. See
  * router/process/dry-run.ts.
  */
-export const DRY_RUN_DIRECTORY = 'rehearsal';
+export const DRY_RUN_DIRECTORY = 'dry-run';
 
-export interface FaultRecord {
+export interface RouterExitRecord {
   /** The router's PID and start time. */
   readonly process: string;
   /** The reason why the router exited. It is only valid once the process in `process` has ended. */

@@ -48,10 +48,10 @@ export const ApiPath = {
 } as const;
 
 /** Response header that tells TCP clients the path of the router's Unix socket. */
-export const SOCKET_HEADER = 'Weave-Socket';
+export const SOCKET_PATH_HTTP_HEADER = 'Weave-Socket';
 
 /** Substitutes `values`, in order, for the `:name` placeholders in a path. */
-export function fillPath(path: string, ...values: readonly string[]): string {
+export function fillPathPlaceholders(path: string, ...values: readonly string[]): string {
   let next = 0;
   return path.replaceAll(/:[a-z]+/g, () => encodeURIComponent(values[next++] ?? ''));
 }

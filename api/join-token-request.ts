@@ -1,9 +1,11 @@
 /**
  * `POST /join-token` issues a token with which new hosts can join. Weave Net 2 has no such route.
  */
-import { postEndpoint } from '../core/json-endpoint.js';
+import { definePostEndpoint } from '../core/json-endpoint.js';
 
-export const JOIN_TOKEN = postEndpoint<JoinTokenRequest, JoinTokenReply>('/join-token');
+export const JOIN_TOKEN_ENDPOINT = definePostEndpoint<JoinTokenRequest, JoinTokenReply>(
+  '/join-token',
+);
 
 export interface JoinTokenRequest {
   /** Lifetime of the token. */
@@ -22,14 +24,16 @@ export interface JoinTokenReply {
 }
 
 /** Maximum token lifetime: one year. */
-export const MAX_TOKEN_SECONDS = 366 * 86_400;
+export const MAX_JOIN_TOKEN_TTL_SECONDS = 366 * 86_400;
 
 /** The only `weaver` options that a joining host accepts from the router that issued the token. */
-export const SHARED_OPTIONS = [
+export const NETWORK_WIDE_OPTION_NAMES = [
   'port',
   'ipalloc-range',
   'ipalloc-range6',
   'ipalloc-default-subnet',
   'dns-domain',
 ] as const;
-export type SharedOptions = Readonly<Partial<Record<(typeof SHARED_OPTIONS)[number], string>>>;
+export type NetworkWideOptions = Readonly<
+  Partial<Record<(typeof NETWORK_WIDE_OPTION_NAMES)[number], string>>
+>;

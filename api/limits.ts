@@ -9,7 +9,7 @@ export const MAX_NAMES_PER_REQUEST = 64;
 /** Maximum number of peers in one `connect` or `forget` request. */
 export const MAX_PEERS_PER_REQUEST = 1000;
 /** Maximum length of a workload reference (a namespace, path, PID or container). */
-export const MAX_TARGET_CHARS = 4096;
+export const MAX_ATTACH_TARGET_LENGTH = 4096;
 /**
  * Maximum number of requests per listener that may block while waiting for an IP address. The value
  * is below the listener's connection limit (core/io/listen.ts), so that status requests still get
@@ -19,11 +19,11 @@ export const MAX_WAITING_REQUESTS = 192;
 
 /** Maximum size of a response. This is enough for the report of a network with 1,000 peers. */
 export const MAX_API_RESPONSE_BYTES = 512 * 1024 * 1024;
-export const CONNECT_TIMEOUT_MS = 3_000;
+export const API_CONNECT_TIMEOUT_MS = 3_000;
 /** Timeout for requests that the router serves from memory. */
 export const API_RESPONSE_TIMEOUT_MS = 10_000;
 /** Timeout for requests that resolve names, query peers or reconfigure host interfaces. */
-export const CHANGE_TIMEOUT_MS = 60_000;
+export const API_WRITE_REQUEST_TIMEOUT_MS = 60_000;
 /** Timeout for CNI requests. Container runtimes give up on a plugin after two to four minutes. */
 export const CNI_TIMEOUT_MS = 100_000;
 

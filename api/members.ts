@@ -2,11 +2,14 @@
  * `POST /members` changes the network's membership and rotates its password. The current members
  * are listed in the report. Weave Net 2 has no such route.
  */
-import { postEndpoint } from '../core/json-endpoint.js';
+import { definePostEndpoint } from '../core/json-endpoint.js';
 
-export const CHANGE_MEMBERS = postEndpoint<ChangeMembersRequest, ChangeMembersReply>('/members', {
-  disabledMessage: 'hosts cannot be removed from this network because it has no password',
-});
+export const CHANGE_MEMBERS_ENDPOINT = definePostEndpoint<ChangeMembersRequest, ChangeMembersReply>(
+  '/members',
+  {
+    disabledMessage: 'hosts cannot be removed from this network because it has no password',
+  },
+);
 
 export interface ChangeMembersRequest {
   /**

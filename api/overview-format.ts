@@ -1,6 +1,6 @@
 /** Formatting helpers for the overview, shared by `weave top` and the dashboard. */
 import type { HostState } from './host-health.js';
-import type { NetworkEvent, Overview } from './overview.js';
+import type { NetworkEvent, NetworkOverview } from './overview.js';
 
 export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   self: 'this host',
@@ -21,7 +21,7 @@ export const formatEventSuffix = ({ level, text }: NetworkEvent): string =>
 const SHOWN_NAMES = 3;
 
 /** Formats a short list of hosts, such as `node-4, node-17 and 2 more`. */
-export function formatHostList({ hosts }: Overview, indexes: readonly number[]): string {
+export function formatHostList({ hosts }: NetworkOverview, indexes: readonly number[]): string {
   const names = indexes.slice(0, SHOWN_NAMES).map((index) => hosts[index]?.nickname ?? 'unknown');
   const more = indexes.length - names.length;
   return more === 0 ? names.join(', ') : `${names.join(', ')} and ${more} more`;
@@ -35,8 +35,8 @@ export interface ThroughputRates {
 
 /** Computes the throughput to each connected host between two snapshots, keyed by peer name. */
 export function computeThroughput(
-  before: Overview,
-  now: Overview,
+  before: NetworkOverview,
+  now: NetworkOverview,
   seconds: number,
 ): ReadonlyMap<string | null, ThroughputRates> {
   const old = new Map(before.hosts.map(({ name, path }) => [name, path]));

@@ -3,23 +3,23 @@
  * seconds. The dashboard and `weave top` display it. Hosts are referenced by their index in
  * `hosts`.
  */
-import { getEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint } from '../core/json-endpoint.js';
 import type { HealthLevel, HostState } from './host-health.js';
 
 /** These endpoints are read-only, and the status listener serves them too. */
 export const OverviewEndpoints = {
-  overview: getEndpoint<Overview>('/overview'),
-  history: getEndpoint<NetworkHistory>('/history'),
+  overview: defineGetEndpoint<NetworkOverview>('/overview'),
+  history: defineGetEndpoint<NetworkHistory>('/history'),
 };
 
-export interface Overview {
+export interface NetworkOverview {
   readonly version: string;
   /** One-line summary of the network's health, without a trailing full stop. */
   readonly summary: { readonly level: HealthLevel; readonly text: string };
   /** Current problems, most severe first. */
-  readonly problems: readonly OverviewProblem[];
+  readonly problems: readonly NetworkProblemSummary[];
   /** All known hosts, starting with the local host. */
-  readonly hosts: readonly OverviewHost[];
+  readonly hosts: readonly HostStatusSummary[];
   /**
    * Connections between hosts, as a flat list of triples: source index, destination index and
    * `LinkState`. Healthy links are omitted if there are more than `MAX_LINKS`.
@@ -29,17 +29,17 @@ export interface Overview {
   readonly removed: readonly string[];
   /** Recent events, newest first. */
   readonly events: readonly NetworkEvent[];
-  readonly workloads: readonly OverviewWorkload[];
+  readonly workloads: readonly WorkloadSummary[];
   /** Multicast groups in use. */
-  readonly groups: readonly OverviewGroup[];
-  readonly drops: readonly OverviewDrop[];
+  readonly groups: readonly MulticastGroupSummary[];
+  readonly drops: readonly FrameDropSummary[];
   /** Flows between workloads, busiest first, or null if flow sampling is disabled. */
-  readonly flows: readonly OverviewFlow[] | null;
+  readonly flows: readonly TrafficFlowSummary[] | null;
 }
 
-export const MAX_LINKS = 500;
+export const MAX_OVERVIEW_LINKS = 500;
 
-export const LinkState = {
+export const OverviewLinkState = {
   /** Traffic flows in both directions. */
   works: 0,
   /** Both hosts report the connection, but traffic does not flow in both directions yet. */
@@ -48,7 +48,7 @@ export const LinkState = {
   oneWay: 2,
 } as const;
 
-export interface OverviewProblem {
+export interface NetworkProblemSummary {
   readonly level: HealthLevel;
   /** Indexes of the affected hosts. */
   readonly hosts: readonly number[];
@@ -57,7 +57,7 @@ export interface OverviewProblem {
   readonly fix: string | null;
 }
 
-export interface OverviewHost {
+export interface HostStatusSummary {
   /**
    * The peer name, or null if no router has responded yet. In that case, `nickname` holds the
    * address being dialled.
@@ -82,10 +82,10 @@ export interface OverviewHost {
   /** Number of direct connections between this host and other hosts. */
   readonly linkCount: number;
   /** The local router's connection to the host, or null if none is established. */
-  readonly path: OverviewPath | null;
+  readonly path: PeerConnectionSummary | null;
 }
 
-export interface OverviewPath {
+export interface PeerConnectionSummary {
   /** The peer's underlay address, as `ip:port`. */
   readonly underlay: string;
   readonly overlay: string | null;
@@ -99,7 +99,7 @@ export interface OverviewPath {
   readonly bytesReceived: number;
 }
 
-export interface OverviewWorkload {
+export interface WorkloadSummary {
   /** The workload's DNS name, or the target given to `weave attach` if it has no DNS name. */
   readonly name: string;
   readonly address: string;
@@ -119,7 +119,7 @@ export interface NetworkEvent {
 /** The reply to `GET /history`. */
 export interface NetworkHistory {
   /** Connection history, keyed by peer name. */
-  readonly hosts: { readonly [peer: string]: HostHistory };
+  readonly hosts: { readonly [peer: string]: HostConnectionHistory };
   /**
    * RTTs measured by each remote host, keyed by its peer name. A network of 300 hosts has up to
    * 90,000 values, so each host's list is packed and encoded as base64:
@@ -149,7 +149,7 @@ export function decodeRoundTripTimes(base64: string): ReadonlyMap<string, number
  * Per-minute statistics for the connection to a host over the last hour, oldest first. A value is
  * null if there is no data for that minute.
  */
-export interface HostHistory {
+export interface HostConnectionHistory {
   /**
    * The worst health level in each minute. The RTT and loss arrays likewise hold the worst value in
    * each minute.
@@ -162,7 +162,7 @@ export interface HostHistory {
 }
 
 /** One direction of traffic between a local workload and a remote workload. */
-export interface OverviewFlow {
+export interface TrafficFlowSummary {
   /** Name or address of the source workload. */
   readonly from: string;
   readonly to: string;
@@ -171,7 +171,7 @@ export interface OverviewFlow {
   readonly bytesPerSecond: number;
 }
 
-export interface OverviewGroup {
+export interface MulticastGroupSummary {
   /** The multicast group's IP address, or the text `every group`. */
   readonly group: string;
   /** Local workloads that send to the group, with their rates. */
@@ -183,7 +183,7 @@ export interface OverviewGroup {
   readonly to: readonly string[];
 }
 
-export interface OverviewDrop {
+export interface FrameDropSummary {
   /** Description of the drop reason, without a trailing full stop. */
   readonly text: string;
   readonly count: number;

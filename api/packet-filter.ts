@@ -1,12 +1,12 @@
 /** `POST /packet-filter` sends probe packets to find out whether the host's firewall drops them. */
-import { postEndpoint } from '../core/json-endpoint.js';
+import { definePostEndpoint } from '../core/json-endpoint.js';
 
 export const PacketFilterEndpoints = {
   /**
    * Sends probe packets through the firewall. Because real packets are sent, this is a POST
    * endpoint, which only root may call.
    */
-  probe: postEndpoint<PacketFilterRequest, PacketFilterReply>('/packet-filter'),
+  probe: definePostEndpoint<PacketFilterRequest, PacketFilterReply>('/packet-filter'),
 };
 
 export interface ProbePacket {

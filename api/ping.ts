@@ -1,13 +1,15 @@
 /** `GET /ping` sends one probe to a neighbouring router or to an overlay address. */
-import { getEndpoint, type QueryValues } from '../core/json-endpoint.js';
+import { defineGetEndpoint, type QueryValues } from '../core/json-endpoint.js';
 
 const QUERY = ['peer', 'address', 'bytes'] as const;
 export type PingQuery = QueryValues<(typeof QUERY)[number]>;
 
 /** API endpoint that sends one probe and waits up to 1.5 seconds for the reply. */
-export const PING = getEndpoint<PingReply, keyof PingQuery>('/ping', { query: QUERY });
+export const PING_ENDPOINT = defineGetEndpoint<PingReply, keyof PingQuery>('/ping', {
+  query: QUERY,
+});
 
-export const pingQuery = (target: PingTarget): PingQuery =>
+export const buildPingQuery = (target: PingTarget): PingQuery =>
   'peer' in target ? { peer: target.peer, bytes: String(target.packetBytes) } : target;
 
 export interface PingReply {

@@ -3,7 +3,7 @@
  * requests.
  */
 import { RequestError } from '../core/errors.js';
-import { getEndpoint } from '../core/json-endpoint.js';
+import { defineGetEndpoint } from '../core/json-endpoint.js';
 
 export const POLICIES_DISABLED_MESSAGE =
   'Kubernetes network policies are not enabled on this router (see --expect-npc)';
@@ -12,19 +12,19 @@ export const PolicyEndpoints = {
   /**
    * Returns the network policy status as JSON, for `weave status npc`. Clients print it unchanged.
    */
-  report: getEndpoint<unknown>('/npc/report', { disabledMessage: POLICIES_DISABLED_MESSAGE }),
+  report: defineGetEndpoint<unknown>('/npc/report', { disabledMessage: POLICIES_DISABLED_MESSAGE }),
   /**
    * Explains whether the policies allow a connection. `from` and `to` are pods (`namespace/name`),
    * other workloads or addresses. `port` has the form `80/tcp`, and may be empty.
    */
-  explain: getEndpoint<ExplainReply, 'from' | 'to' | 'port'>('/npc/explain', {
+  explain: defineGetEndpoint<PolicyExplanationReply, 'from' | 'to' | 'port'>('/npc/explain', {
     query: ['from', 'to', 'port'],
     disabledMessage: POLICIES_DISABLED_MESSAGE,
   }),
 };
 
 /** Reply of `/npc/explain`. */
-export interface ExplainReply {
+export interface PolicyExplanationReply {
   /** Whether the connection is allowed, or null if this host cannot determine that. */
   readonly allowed: boolean | null;
   /** Output lines that state the verdict and the policies that led to it. */

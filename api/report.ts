@@ -3,12 +3,12 @@
  * everything added in version 3 is under `WeaveNet`.
  * Source: docs/reference/http-api.md 8.
  */
-import type { ReportRules } from './rules.js';
+import type { AllowRulesReport } from './rules.js';
 
 /** A list that is `null` when empty, as in Weave Net 2. Clients must accept both forms. */
 export type NullableList<T> = readonly T[] | null;
 
-export interface ReportPeerConnection {
+export interface PeerConnectionReport {
   readonly Name: string;
   readonly NickName: string;
   readonly Address: string;
@@ -16,17 +16,17 @@ export interface ReportPeerConnection {
   readonly Established: boolean;
 }
 
-export interface ReportPeer {
+export interface PeerStatusReport {
   readonly Name: string;
   readonly NickName: string;
   /** A 64-bit value, which may not fit in a JavaScript number. */
   readonly UID: bigint | number;
   readonly ShortID: number;
   readonly Version: bigint | number;
-  readonly Connections: NullableList<ReportPeerConnection>;
+  readonly Connections: NullableList<PeerConnectionReport>;
 }
 
-export interface ReportConnection {
+export interface ConnectionStatusReport {
   readonly Address: string;
   readonly Outbound: boolean;
   readonly State: string;
@@ -38,14 +38,14 @@ export interface ReportConnection {
   readonly Attrs: Readonly<Record<string, string | number | boolean>> | null;
 }
 
-export interface ReportMac {
+export interface MacTableEntryReport {
   readonly Mac: string;
   readonly Name: string;
   readonly NickName: string;
   readonly LastSeen: string;
 }
 
-export interface ReportRouter {
+export interface MeshRouterReport {
   readonly Protocol: string;
   readonly ProtocolMinVersion: number;
   readonly ProtocolMaxVersion: number;
@@ -54,23 +54,23 @@ export interface ReportRouter {
   readonly Name: string;
   readonly NickName: string;
   readonly Port: number;
-  readonly Peers: NullableList<ReportPeer>;
+  readonly Peers: NullableList<PeerStatusReport>;
   readonly UnicastRoutes: NullableList<{ readonly Dest: string; readonly Via: string }>;
   readonly BroadcastRoutes: NullableList<{
     readonly Source: string;
     readonly Via: NullableList<string>;
   }>;
-  readonly Connections: NullableList<ReportConnection>;
+  readonly Connections: NullableList<ConnectionStatusReport>;
   readonly TerminationCount: number;
   readonly Targets: NullableList<string>;
   readonly OverlayDiagnostics: Readonly<Record<string, unknown>>;
   readonly TrustedSubnets: NullableList<string>;
   readonly Interface: string;
   readonly CaptureStats: Readonly<Record<string, number>>;
-  readonly MACs: NullableList<ReportMac>;
+  readonly MACs: NullableList<MacTableEntryReport>;
 }
 
-export interface ReportIpamEntry {
+export interface IpamRingEntryReport {
   readonly Token: string;
   readonly Size: number;
   readonly Peer: string;
@@ -79,7 +79,7 @@ export interface ReportIpamEntry {
   readonly Version: number;
 }
 
-export interface ReportIpam {
+export interface IpamStatusReport {
   readonly Paxos: {
     readonly Elector: boolean;
     readonly KnownNodes: number;
@@ -89,7 +89,7 @@ export interface ReportIpam {
   readonly RangeNumIPs: number;
   readonly ActiveIPs: number;
   readonly DefaultSubnet: string;
-  readonly Entries: NullableList<ReportIpamEntry>;
+  readonly Entries: NullableList<IpamRingEntryReport>;
   readonly PendingClaims: NullableList<{
     readonly Ident: string;
     readonly CIDR: { readonly Addr: string; readonly PrefixLen: number };
@@ -97,7 +97,7 @@ export interface ReportIpam {
   readonly PendingAllocates: NullableList<string>;
 }
 
-export interface ReportDnsEntry {
+export interface DnsEntryReport {
   readonly Hostname: string;
   readonly Origin: string;
   readonly ContainerID: string;
@@ -107,16 +107,16 @@ export interface ReportDnsEntry {
   readonly Tombstone: number;
 }
 
-export interface ReportDns {
+export interface DnsStatusReport {
   readonly Domain: string;
   readonly Upstream: NullableList<string>;
   readonly Address: string;
   readonly TTL: number;
-  readonly Entries: NullableList<ReportDnsEntry>;
+  readonly Entries: NullableList<DnsEntryReport>;
 }
 
 /** DNS statistics added in version 3. Lists are never null. */
-export interface ReportDnsExtras {
+export interface V3DnsReport {
   /** The addresses that the DNS server listens on. */
   readonly Addresses: readonly string[];
   readonly LiveEntries: number;
@@ -141,7 +141,7 @@ export interface ReportDnsExtras {
 }
 
 /** IPAM state added in version 3. */
-export interface ReportIpamExtras {
+export interface V3IpamReport {
   /** One-line IPAM status, as shown by `weave status`. */
   readonly Summary: string;
   /** The IPv6 range for workloads, or null if they get no IPv6 addresses on this host. */
@@ -198,7 +198,7 @@ export interface ReportIpamExtras {
 }
 
 /** State of port security, which restricts what workloads may send. See docs/security.md. */
-export interface ReportPortSecurity {
+export interface PortSecurityReport {
   /** `on`, or `failed` if the kernel rejected the rules. */
   readonly State: string;
   /** Number of Kubernetes pods that are restricted to their own source addresses. */
@@ -214,7 +214,7 @@ export interface ReportPortSecurity {
 }
 
 /** State of the Kubernetes pod network on this node. */
-export interface ReportPodNetwork {
+export interface PodNetworkReport {
   /**
    * `second` if Weave Net is a secondary network that pods opt in to, or `only` if it is the
    * cluster's only pod network.
@@ -233,7 +233,7 @@ export interface ReportPodNetwork {
 }
 
 /** Containers attached through the Docker network plugin. */
-export interface ReportDocker {
+export interface DockerStatusReport {
   /** Names of the running containers. */
   readonly Containers: readonly string[];
   /** Number of addresses reserved for stopped containers. */
@@ -241,7 +241,7 @@ export interface ReportDocker {
 }
 
 /** RTT and packet loss to a neighbour, as measured by this router. */
-export interface ReportRoundTrip {
+export interface RoundTripTimeReport {
   /** Median RTT of recent probes, or null if there have been no recent replies. */
   readonly Milliseconds: number | null;
   /** Percentage of recent probes that got no reply. */
@@ -263,7 +263,7 @@ export interface ReportRoundTrip {
 }
 
 /** The network's members. Each is listed with its host key fingerprint for manual verification. */
-export interface ReportMembers {
+export interface MembershipReport {
   /** Fingerprint of the local host key. */
   readonly Fingerprint: string;
   /** Path of the file that holds the current password, or null if it is not stored in a file. */
@@ -299,7 +299,7 @@ export interface ReportMembers {
 }
 
 /** Multicast groups in use, excluding groups that are always flooded, such as the mDNS group. */
-export interface ReportMulticast {
+export interface MulticastStatusReport {
   /** The groups, sorted by address, with groups that have listeners first. */
   readonly Groups: readonly {
     /** The group's IPv4 or IPv6 address. */
@@ -342,7 +342,7 @@ export interface ReportMulticast {
 }
 
 /** The `WeaveNet` section of the report, which was added in version 3. Lists are never null. */
-export interface ReportExtras {
+export interface V3ReportSection {
   /** Problems that need an administrator's attention, one sentence each. */
   readonly Warnings: readonly string[];
   readonly Connections: readonly {
@@ -361,12 +361,12 @@ export interface ReportExtras {
     /** Nickname of the remote peer, or empty if unknown. */
     readonly NickName: string;
     /** RTT and loss, or null if they have not been measured yet. */
-    readonly RoundTrip: ReportRoundTrip | null;
+    readonly RoundTrip: RoundTripTimeReport | null;
   }[];
   /** Peers that are reached through a relay because no direct link could be established. */
   readonly RelayedPeers?: readonly { readonly Peer: string; readonly Reason: string }[];
   /** The network's members, or null if the network has no password. */
-  readonly Members?: ReportMembers | null;
+  readonly Members?: MembershipReport | null;
   /** The version and uptime announced by each router. Legacy peers are not listed. */
   readonly Routers?: readonly {
     readonly Peer: string;
@@ -386,14 +386,14 @@ export interface ReportExtras {
       }[]
     | null;
   /** Port security state, or null until the host network has been set up. */
-  readonly Ports: ReportPortSecurity | null;
+  readonly Ports: PortSecurityReport | null;
   /** Pod network state, or null if this host is not a Kubernetes node. */
-  readonly PodNetwork?: ReportPodNetwork | null;
+  readonly PodNetwork?: PodNetworkReport | null;
   /** Status of the DHCP server for VMs, or null if no VM has requested an address. */
   readonly Dhcp?: string | null;
   /** The `weave allow` rules. Absent if there are none. */
-  readonly Rules?: ReportRules;
-  readonly Multicast?: ReportMulticast | undefined;
+  readonly Rules?: AllowRulesReport;
+  readonly Multicast?: MulticastStatusReport | undefined;
   /** Counts of rejected API requests, keyed by reason. */
   readonly ApiRejections: Readonly<Record<string, number>>;
   /** Data plane statistics, or null if the data plane is not responding. */
@@ -441,11 +441,11 @@ export interface ReportExtras {
     readonly Refused: Readonly<Record<string, number>>;
   } | null;
   /** DNS statistics, or null if DNS is disabled. */
-  readonly Dns?: ReportDnsExtras | null;
+  readonly Dns?: V3DnsReport | null;
   /** IPAM state, or null if IPAM is disabled. */
-  readonly Ipam: ReportIpamExtras | null;
+  readonly Ipam: V3IpamReport | null;
   /** Docker state, or null if the router is not watching a container engine. */
-  readonly Docker?: ReportDocker | null;
+  readonly Docker?: DockerStatusReport | null;
   /** Hosts that have an overlay address and a DNS name, including this host. */
   readonly Hosts?: readonly {
     readonly Peer: string;
@@ -471,7 +471,7 @@ export interface ReportExtras {
  * The reply to `GET /report`. The sections of disabled services are omitted from the JSON, and are
  * nil in Go templates.
  */
-export interface Report {
+export interface RouterStatusReport {
   readonly Ready: boolean;
   readonly Version: string;
   readonly VersionCheck: {
@@ -480,9 +480,9 @@ export interface Report {
     readonly NewVersion: string;
     readonly NextCheckAt: string;
   };
-  readonly Router: ReportRouter;
-  readonly IPAM?: ReportIpam | undefined;
-  readonly DNS?: ReportDns | undefined;
+  readonly Router: MeshRouterReport;
+  readonly IPAM?: IpamStatusReport | undefined;
+  readonly DNS?: DnsStatusReport | undefined;
   readonly Proxy?: { readonly Addresses: NullableList<string> } | undefined;
   readonly Plugin?:
     | {
@@ -491,5 +491,5 @@ export interface Report {
         readonly MeshDriverName?: string;
       }
     | undefined;
-  readonly WeaveNet?: ReportExtras | undefined;
+  readonly WeaveNet?: V3ReportSection | undefined;
 }

@@ -35,7 +35,7 @@ export function parseApiAddress(text: string): ApiAddress {
  * tried, because a different router may be listening there.
  * @param option The value of `--socket`, which may also be `host:port`.
  */
-export function candidateApiAddresses(
+export function listCandidateApiAddresses(
   option: string | null,
   env: Readonly<Record<string, string | undefined>>,
 ): ApiAddress[] {

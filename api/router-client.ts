@@ -4,17 +4,17 @@
  */
 
 import type { JsonEndpoint } from '../core/json-endpoint.js';
-import { ApiPath, fillPath } from './http-paths.js';
-import { CHANGE_TIMEOUT_MS } from './limits.js';
+import { ApiPath, fillPathPlaceholders } from './http-paths.js';
+import { API_WRITE_REQUEST_TIMEOUT_MS } from './limits.js';
 import { POLICIES_DISABLED_MESSAGE } from './policies.js';
-import type { Report } from './report.js';
+import type { RouterStatusReport } from './report.js';
 import {
   ApiErrorStatus,
   type ApiRequest,
   ApiResponseError,
   type KeyValuePairs,
+  type RouterApiTransport,
   RouterUnreachableError,
-  type Transport,
 } from './transport.js';
 import { IPAM_DISABLED_MESSAGE } from './workloads.js';
 
@@ -33,12 +33,12 @@ export interface NameRecord {
     | { readonly type: 'CNAME' | 'SRV'; readonly data: string };
 }
 
-export interface WaitOptions {
+export interface RequestTimeoutOptions {
   /** The request timeout, or null to wait indefinitely. */
   readonly timeoutMs: number | null;
 }
 
-const FOREVER: WaitOptions = { timeoutMs: null };
+const FOREVER: RequestTimeoutOptions = { timeoutMs: null };
 
 /**
  * Options that relax the router's checks that a peer is permanently gone before its addresses are
@@ -55,9 +55,9 @@ export interface RemovePeerOptions {
 }
 
 export class RouterClient {
-  readonly #transport: Transport;
+  readonly #transport: RouterApiTransport;
 
-  constructor(transport: Transport) {
+  constructor(transport: RouterApiTransport) {
     this.#transport = transport;
   }
 
@@ -69,13 +69,13 @@ export class RouterClient {
   async call<Request, Reply>(
     endpoint: JsonEndpoint<Request, Reply>,
     request: NoInfer<Request>,
-    wait?: WaitOptions,
+    wait?: RequestTimeoutOptions,
   ): Promise<Reply> {
     const { method, path, timeoutMs, disabledMessage } = endpoint;
     const payload =
       method === 'GET'
         ? { query: Object.entries(request as object).filter(([, value]) => value !== undefined) }
-        : { json: request, timeoutMs: CHANGE_TIMEOUT_MS };
+        : { json: request, timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS };
     const timeout = wait ?? (timeoutMs === undefined ? {} : { timeoutMs });
     return parseReply(await this.#call({ method, path, ...payload, ...timeout }, disabledMessage));
   }
@@ -112,15 +112,17 @@ export class RouterClient {
    * @param page A view such as `peers` or `connections`, or null for the main status.
    */
   async statusPage(page: string | null): Promise<string> {
-    return await this.#get(page === null ? ApiPath.status : fillPath(ApiPath.statusPage, page));
+    return await this.#get(
+      page === null ? ApiPath.status : fillPathPlaceholders(ApiPath.statusPage, page),
+    );
   }
 
   /**
    * Fetches the report. Integers above 2^53, such as `UID`, lose precision. Use `reportText` if
    * exact values are needed.
    */
-  async report(): Promise<Report> {
-    return parseReply(await this.reportText()) as Report;
+  async report(): Promise<RouterStatusReport> {
+    return parseReply(await this.reportText()) as RouterStatusReport;
   }
 
   async reportText(): Promise<string> {
@@ -178,7 +180,11 @@ export class RouterClient {
       ...(options.force ? [['force', 'true'] as const] : []),
       ...(options.isDeleted === true ? [['deleted', 'true'] as const] : []),
     ];
-    return await this.#change({ method: 'DELETE', path: fillPath(ApiPath.peer, name), query });
+    return await this.#change({
+      method: 'DELETE',
+      path: fillPathPlaceholders(ApiPath.peer, name),
+      query,
+    });
   }
 
   /** Transfers this router's address ranges to another peer. */
@@ -238,7 +244,7 @@ export class RouterClient {
   }
 
   #change(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
-    return this.#call({ timeoutMs: CHANGE_TIMEOUT_MS, ...request }, unknownRouteMessage);
+    return this.#call({ timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS, ...request }, unknownRouteMessage);
   }
 
   /**
@@ -282,13 +288,21 @@ function nameRequest(
 ): ApiRequest & { readonly query: KeyValuePairs } {
   const fqdn: KeyValuePairs = name === null ? [] : [['fqdn', name]];
   if ('address' in data) {
-    return { method, path: fillPath(ApiPath.nameOf, container, data.address), query: fqdn };
+    return {
+      method,
+      path: fillPathPlaceholders(ApiPath.nameOf, container, data.address),
+      query: fqdn,
+    };
   }
   const record: KeyValuePairs = [
     ['type', data.type],
     ['data', data.data],
   ];
-  return { method, path: fillPath(ApiPath.namesOf, container), query: [...fqdn, ...record] };
+  return {
+    method,
+    path: fillPathPlaceholders(ApiPath.namesOf, container),
+    query: [...fqdn, ...record],
+  };
 }
 
 /** Reports whether a request failed because the feature is disabled on the router. */

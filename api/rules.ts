@@ -1,25 +1,28 @@
 /** The endpoints of `weave allow` and `weave route`, with their request and reply types. */
-import { getEndpoint, postEndpoint } from '../core/json-endpoint.js';
-import type { ExplainReply } from './policies.js';
+import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
+import type { PolicyExplanationReply } from './policies.js';
 
-export const RuleEndpoints = {
-  change: postEndpoint<RuleRequest, RuleReply>('/rules'),
+export const AllowRuleEndpoints = {
+  change: definePostEndpoint<AllowRuleChangeRequest, AllowRuleChangeReply>('/rules'),
   /**
    * Explains whether the rules allow a connection. `from` and `to` are addresses or peer names.
    * The reply is null if there are no rules.
    */
-  explain: getEndpoint<ExplainReply | null, 'from' | 'to' | 'port'>('/rules/explain', {
-    query: ['from', 'to', 'port'],
-  }),
+  explain: defineGetEndpoint<PolicyExplanationReply | null, 'from' | 'to' | 'port'>(
+    '/rules/explain',
+    {
+      query: ['from', 'to', 'port'],
+    },
+  ),
 };
 
 export const LanRouteEndpoints = {
-  list: getEndpoint<readonly RouteView[]>('/routes'),
-  change: postEndpoint<RouteRequest, readonly RouteView[]>('/routes'),
+  list: defineGetEndpoint<readonly AdvertisedRouteInfo[]>('/routes'),
+  change: definePostEndpoint<LanRouteChangeRequest, readonly AdvertisedRouteInfo[]>('/routes'),
 };
 
 /** Body of `POST /rules`. */
-export interface RuleRequest {
+export interface AllowRuleChangeRequest {
   readonly from: string;
   /** The destination, as `TO[:PORT]`. */
   readonly to: string;
@@ -28,7 +31,7 @@ export interface RuleRequest {
   readonly isDryRun?: boolean | undefined;
 }
 
-export interface RuleReply {
+export interface AllowRuleChangeReply {
   readonly target: string;
   /** All rules for the target after the change, formatted like `web -> db tcp/5432`. */
   readonly rules: readonly string[];
@@ -44,7 +47,7 @@ export interface RuleReply {
 }
 
 /** The `weave allow` section of the report. It is only present while there are rules. */
-export interface ReportRules {
+export interface AllowRulesReport {
   readonly Rules: readonly string[];
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
@@ -56,13 +59,13 @@ export interface ReportRules {
 }
 
 /** Body of `POST /routes`. */
-export interface RouteRequest {
+export interface LanRouteChangeRequest {
   readonly network: string;
   readonly action: 'add' | 'remove';
 }
 
 /** An external network that one or more hosts advertise, as listed by `/routes`. */
-export interface RouteView {
+export interface AdvertisedRouteInfo {
   readonly network: string;
   /** Nicknames of the gateway hosts. The first is the active gateway. */
   readonly gateways: readonly string[];
@@ -70,5 +73,8 @@ export interface RouteView {
   readonly exceptions: readonly string[];
 }
 
-export const formatDeniedTraffic = ({ Text, Packets }: ReportRules['Denied'][number]): string =>
+export const formatDeniedTraffic = ({
+  Text,
+  Packets,
+}: AllowRulesReport['Denied'][number]): string =>
   `${Text} (${Packets} ${Packets === 1 ? 'packet' : 'packets'})`;

@@ -26,7 +26,7 @@ export interface ApiResponse {
   readonly body: string;
 }
 
-export interface Transport {
+export interface RouterApiTransport {
   /**
    * Sends a request and returns the response, whatever its status.
    * @throws {RouterUnreachableError} If there is no response.
@@ -41,9 +41,9 @@ export interface Transport {
  * - `denied`: the user may not open the socket.
  * - `foreign`: the server does not speak HTTP.
  */
-export type FailureReason = 'refused' | 'timeout' | 'denied' | 'foreign';
+export type RequestFailureReason = 'refused' | 'timeout' | 'denied' | 'foreign';
 
-const FAILURE_MESSAGES: Readonly<Record<FailureReason, (where: string) => string>> = {
+const FAILURE_MESSAGES: Readonly<Record<RequestFailureReason, (where: string) => string>> = {
   refused: (where) =>
     `Weave Net is not running: nothing is listening on ${where}. ` +
     "Have you launched it with 'weave launch'?",
@@ -56,11 +56,11 @@ const FAILURE_MESSAGES: Readonly<Record<FailureReason, (where: string) => string
 
 /** Thrown when none of the endpoints responded. */
 export class RouterUnreachableError extends WeaveError {
-  readonly reason: FailureReason;
+  readonly reason: RequestFailureReason;
   /** The endpoints that were tried, such as `127.0.0.1:6784`. */
   readonly endpoints: readonly string[];
 
-  constructor(reason: FailureReason, endpoints: readonly string[]) {
+  constructor(reason: RequestFailureReason, endpoints: readonly string[]) {
     super('router-unreachable', FAILURE_MESSAGES[reason](endpoints.join(' or ')));
     this.reason = reason;
     this.endpoints = endpoints;
@@ -73,7 +73,7 @@ const REFUSED: ReadonlySet<string> = new Set([
 ]);
 
 /** Maps a Node.js or errno code to a failure reason. Returns null for unrelated errors. */
-export function failureReason(code: string): FailureReason | null {
+export function classifyRequestFailure(code: string): RequestFailureReason | null {
   if (code === 'EACCES' || code === 'EPERM') return 'denied';
   // EAGAIN means that the Unix socket's listen backlog is full.
   if (code === 'ETIMEDOUT' || code === 'EAGAIN') return 'timeout';

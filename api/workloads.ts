@@ -2,21 +2,23 @@
  * JSON endpoints for attaching workloads and for the host's own overlay addresses. Requests are
  * validated in workloads/routes.ts. Weave Net 2 has no such routes.
  */
-import { getEndpoint, postEndpoint } from '../core/json-endpoint.js';
-import type { Finding } from './findings.js';
+import { defineGetEndpoint, definePostEndpoint } from '../core/json-endpoint.js';
+import type { DiagnosticFinding } from './findings.js';
 
 export const IPAM_DISABLED_MESSAGE = 'IPAM is disabled on this router (--ipalloc-range is empty)';
 
 export const WorkloadEndpoints = {
   /** `attach` and `expose` have no timeout because they block until an address is available. */
-  attach: postEndpoint<AttachRequest, AddressesReply>('/attach', { timeoutMs: null }),
-  detach: postEndpoint<DetachRequest, AddressesReply>('/detach'),
-  attachments: getEndpoint<{ readonly attachments: readonly AttachmentView[] }>('/attachments'),
-  expose: postEndpoint<ExposeRequest, AddressesReply>('/expose', { timeoutMs: null }),
-  hide: postEndpoint<HideRequest, AddressesReply>('/hide'),
-  exposures: getEndpoint<{ readonly exposures: readonly ExposureView[] }>('/exposures'),
+  attach: definePostEndpoint<AttachRequest, AddressesReply>('/attach', { timeoutMs: null }),
+  detach: definePostEndpoint<DetachRequest, AddressesReply>('/detach'),
+  attachments: defineGetEndpoint<{ readonly attachments: readonly WorkloadAttachmentInfo[] }>(
+    '/attachments',
+  ),
+  expose: definePostEndpoint<ExposeRequest, AddressesReply>('/expose', { timeoutMs: null }),
+  hide: definePostEndpoint<HideRequest, AddressesReply>('/hide'),
+  exposures: defineGetEndpoint<{ readonly exposures: readonly ExposedAddressInfo[] }>('/exposures'),
   /** Lists pending IPAM requests and problems. */
-  ipamCheck: getEndpoint<{ readonly findings: readonly Finding[] }>('/ipam/check', {
+  ipamCheck: defineGetEndpoint<{ readonly findings: readonly DiagnosticFinding[] }>('/ipam/check', {
     disabledMessage: IPAM_DISABLED_MESSAGE,
   }),
 };
@@ -115,13 +117,13 @@ export interface AddressesReply {
 }
 
 /** The pseudo-target that owns the host's own overlay addresses. */
-export const EXPOSED_TARGET = 'weave:expose';
+export const EXPOSE_PSEUDO_CONTAINER_ID = 'weave:expose';
 
 /** The pseudo-container that owns the DNS records of hosts. */
-export const HOST_IDENT = 'weave:host';
+export const HOST_DNS_PSEUDO_CONTAINER_ID = 'weave:host';
 
 /** A workload that is attached to the bridge, as listed by `GET /attachments`. */
-export interface AttachmentView {
+export interface WorkloadAttachmentInfo {
   /** A network namespace (name or path), PID, container ID, or VM name or MAC address. */
   readonly target: string;
   /**
@@ -137,7 +139,7 @@ export interface AttachmentView {
 }
 
 /** One of this host's overlay addresses, as listed by `GET /exposures`. */
-export interface ExposureView {
+export interface ExposedAddressInfo {
   readonly cidr: string;
   /** Whether workload traffic to other networks is masqueraded. */
   readonly masquerade: boolean;

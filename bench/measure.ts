@@ -10,10 +10,10 @@ import { readResidentMb } from './measure/processor.js';
 import { trackStealTime, waitForIdleCpu } from './measure/quiet.js';
 import { measureTcp, startTcpServer } from './measure/tcp.js';
 import {
-  largePayloadBytes,
+  computeLargePayloadBytes,
   measureUdp,
   QUIC_TRAFFIC_PROFILE,
-  smallPayloadBytes,
+  SMALL_UDP_PAYLOAD_BYTES,
 } from './measure/udp.js';
 import { type BenchOptions, selectTestDurations, type TestDurations } from './options.js';
 import {
@@ -23,7 +23,7 @@ import {
   emptyMetricValues,
 } from './sample.js';
 import { BenchNetwork } from './setting.js';
-import type { BenchmarkedSystem, RunningSystem } from './system.js';
+import type { BenchmarkedSystem, RunningBenchmarkedSystem } from './system.js';
 
 const WARM_UP_SECONDS = 3;
 const PACED_SHARE = 0.8;
@@ -31,7 +31,7 @@ const PACED_SHARE = 0.8;
 const QUIET_LIMIT_MS = 6_000;
 const QUICK_QUIET_LIMIT_MS = 2_000;
 
-export interface MeasureDeps {
+export interface MeasureSystemDeps {
   readonly keepFolder: string;
   /** Called with the name of each step when the step begins. */
   readonly progress: (step: string) => void;
@@ -45,14 +45,14 @@ export async function measureSystem(
   system: BenchmarkedSystem,
   round: number,
   options: BenchOptions,
-  deps: MeasureDeps,
+  deps: MeasureSystemDeps,
 ): Promise<BenchSample> {
   deps.progress('waiting for the machine to become idle');
   const busyBefore = await waitForIdleCpu(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
   const network = new BenchNetwork(options, deps.keepFolder);
   try {
     deps.progress('start');
-    let running: RunningSystem;
+    let running: RunningBenchmarkedSystem;
     try {
       running = await system.start(network);
       await waitReachable(network.lab, running);
@@ -80,7 +80,7 @@ interface Collected {
 
 async function runTests(
   network: BenchNetwork,
-  running: RunningSystem,
+  running: RunningBenchmarkedSystem,
   durations: TestDurations,
   { values, notes }: Collected,
   progress: (step: string) => void,
@@ -141,8 +141,8 @@ async function runTests(
       return { [loss]: paced.lossPercent };
     });
   };
-  await udpPair(smallPayloadBytes, 'smallFps', 'smallLossPercent');
-  await udpPair(largePayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
+  await udpPair(SMALL_UDP_PAYLOAD_BYTES, 'smallFps', 'smallLossPercent');
+  await udpPair(computeLargePayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
   await step('batched UDP', async () => {
     const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, durations.floodSeconds, 0);
     // Measure CPU time below the maximum rate, so that no datagrams are lost. A protocol with

@@ -5,17 +5,17 @@
  * simulated host that runs the real state machines. The result is the CPU time of the longest
  * processing step.
  */
-import { ByteWriter, utf8 } from '../core/bytes.js';
+import { ByteWriter, encodeUtf8 } from '../core/bytes.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.js';
-import { encodeNames } from '../dns/name-records.js';
+import { encodeDnsNameEntries } from '../dns/name-records.js';
 import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/codec.js';
-import { makeCard } from '../mesh/members/card.js';
-import { encodeMessage, MAX_HOSTS } from '../mesh/members/messages.js';
+import { createMemberIdentity } from '../mesh/members/member-identity.js';
+import { encodeMembershipMessage, MAX_MEMBERS_PER_MESSAGE } from '../mesh/members/messages.js';
 import * as pages from '../mesh/records/record.js';
-import { encodeChanges } from '../mesh/topology/changes-codec.js';
+import { encodeCompactTopology } from '../mesh/topology/changes-codec.js';
 import { encodeTopology } from '../mesh/topology/topology-codec.js';
 import { type FullHost, makeFullHost } from '../test/sim/world/machines.js';
 import { fixedGossipData } from '../test/sim/world/malicious-member.js';
@@ -49,7 +49,7 @@ const entries = (count: number, links: number) =>
   );
 
 const changes = (count: number, links: number): Uint8Array =>
-  encodeChanges(entries(count, links).map((one) => ({ kind: 'complete', entry: one })));
+  encodeCompactTopology(entries(count, links).map((one) => ({ kind: 'complete', entry: one })));
 
 function recordsFrom(typeId: number, content: (number: number) => Uint8Array): Uint8Array {
   const signed = times(pages.MAX_RECORDS_PER_MESSAGE, (number) => {
@@ -89,13 +89,17 @@ const KINDS: readonly Kind[] = [
     'full DNS name records',
     'book',
     () =>
-      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) => encodeNames(names(16, 16 * number))),
+      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) =>
+        encodeDnsNameEntries(names(16, 16 * number)),
+      ),
   ],
   [
     'oversized DNS name records',
     'book',
     () =>
-      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) => encodeNames(names(700, 700 * number))),
+      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) =>
+        encodeDnsNameEntries(names(700, 700 * number)),
+      ),
   ],
   [
     'maximum-size records',
@@ -106,12 +110,12 @@ const KINDS: readonly Kind[] = [
     'member identities',
     'cards',
     () => {
-      const hosts = times(MAX_HOSTS, (index) => ({
-        card: makeCard((100 + index) as PeerName, hostKeyOf(SENDER).publicKey),
+      const hosts = times(MAX_MEMBERS_PER_MESSAGE, (index) => ({
+        card: createMemberIdentity((100 + index) as PeerName, hostKeyOf(SENDER).publicKey),
         mark: 'ab'.repeat(16),
         vote: null,
       }));
-      return encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
+      return encodeMembershipMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
     },
   ],
   [
@@ -123,7 +127,7 @@ const KINDS: readonly Kind[] = [
     'digests',
     'digests',
     () => {
-      const want = new ByteWriter().u8(2).u8(8).bytes(utf8('topology'));
+      const want = new ByteWriter().u8(2).u8(8).bytes(encodeUtf8('topology'));
       for (let key = 0; key < 80_000; key++) want.u48be(key);
       return want.finish();
     },
@@ -163,7 +167,7 @@ function watch({ node: { mesh } }: FullHost): () => number {
 }
 
 function measure([, name, make]: Kind): { bytes: number; ms: number } {
-  const options = { blockProbability: 0, cutsWrites: false, password: utf8('wfvAwt7sj') };
+  const options = { blockProbability: 0, cutsWrites: false, password: encodeUtf8('wfvAwt7sj') };
   const network = new SimNetwork(new SeededRandom(1), options);
   const receiver = makeFullHost(network.addNode({ name: RECEIVER, channels: [] }));
   const sender = makeFullHost(network.addNode({ name: SENDER, channels: [] }));

@@ -10,7 +10,7 @@ const scriptDir = join(dirname(fileURLToPath(import.meta.url)), 'micro');
 const LIMIT_MS = 120_000;
 
 /** The per-packet cost of one data path stage. */
-export interface StageCost {
+export interface DataPathStageCost {
   readonly stage: string;
   readonly nanoseconds: number;
 }
@@ -25,8 +25,8 @@ export interface HandshakeCost {
   readonly wrongPasswordMs: number;
 }
 
-export interface MicroReport {
-  readonly stages: readonly StageCost[];
+export interface MicrobenchmarkReport {
+  readonly stages: readonly DataPathStageCost[];
   readonly heapMbPerMillionFrames: number | null;
   readonly residentMbHundredPeers: number | null;
   /** The results as human-readable text. */
@@ -44,7 +44,9 @@ async function child(script: string, flags: readonly string[] = []): Promise<unk
 /**
  * Runs all microbenchmarks. If one fails, its results are omitted and the error is added to `text`.
  */
-export async function runMicro(progress: (step: string) => void): Promise<MicroReport> {
+export async function runMicrobenchmarks(
+  progress: (step: string) => void,
+): Promise<MicrobenchmarkReport> {
   const lines: string[] = [];
   const attempt = async <T>(script: string, flags: readonly string[] = []): Promise<T | null> => {
     progress(`micro: ${script} …`);
@@ -55,7 +57,7 @@ export async function runMicro(progress: (step: string) => void): Promise<MicroR
       return null;
     }
   };
-  const stages = (await attempt<StageCost[]>('stages.js')) ?? [];
+  const stages = (await attempt<DataPathStageCost[]>('stages.js')) ?? [];
   for (const { stage, nanoseconds } of stages) {
     lines.push(`  ${stage.padEnd(34)}${nanoseconds.toFixed(0).padStart(7)} ns per packet`);
   }

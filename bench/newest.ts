@@ -8,7 +8,7 @@ import { existsSync, mkdirSync, renameSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { CompetitorRelease } from './sample.js';
-import type { BenchmarkedSystem, BuildSource } from './system.js';
+import type { BenchmarkedSystem, SourceBuildSpec } from './system.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The directory of built programs. It is kept between runs, so only new releases are built. */
@@ -19,12 +19,12 @@ const BUILD_TIMEOUT_MS = 15 * 60_000;
 const MAX_OLDER = 6;
 
 /** Runs a command. The result's `error` is null on success, and otherwise a one-line reason. */
-export type RunTool = (
+export type BuildCommandRunner = (
   argv: readonly string[],
   env?: Readonly<Record<string, string>>,
 ) => { readonly stdout: string; readonly error: string | null };
 
-const runTool: RunTool = ([tool = '', ...args], env = {}) => {
+const runTool: BuildCommandRunner = ([tool = '', ...args], env = {}) => {
   const { status, stdout, stderr, error } = spawnSync(tool, args, {
     encoding: 'utf8',
     timeout: BUILD_TIMEOUT_MS,
@@ -37,7 +37,7 @@ const runTool: RunTool = ([tool = '', ...args], env = {}) => {
 };
 
 /** Returns the module version that a Go program was built from, such as `v1.12.0`. */
-function goModuleVersion(path: string, run: RunTool): string | null {
+function goModuleVersion(path: string, run: BuildCommandRunner): string | null {
   return /^\tmod\t\S+\t(\S+)/m.exec(run(['go', 'version', '-m', path]).stdout)?.[1] ?? null;
 }
 
@@ -46,7 +46,11 @@ function goModuleVersion(path: string, run: RunTool): string | null {
  * build, older releases are tried. Returns null if the newest release was installed, or otherwise
  * the reason why it was not.
  */
-function buildWithGo(source: BuildSource, path: string, run: RunTool): string | null {
+function buildWithGo(
+  source: SourceBuildSpec,
+  path: string,
+  run: BuildCommandRunner,
+): string | null {
   const { module, programs = [], rename } = source;
   const bin = dirname(path);
   const install = (version: string): string | null => {
@@ -83,7 +87,12 @@ function buildWithGo(source: BuildSource, path: string, run: RunTool): string | 
  * Builds a competing overlay from source. Returns null if the newest release was installed as
  * `path`, or otherwise the reason why it was not.
  */
-function build(source: BuildSource, path: string, cache: string, run: RunTool): string | null {
+function build(
+  source: SourceBuildSpec,
+  path: string,
+  cache: string,
+  run: BuildCommandRunner,
+): string | null {
   if (run([source.tool, 'version']).error !== null) {
     return `building the newest release needs ${source.tool}, which is not installed`;
   }
@@ -96,7 +105,7 @@ function build(source: BuildSource, path: string, cache: string, run: RunTool): 
  * Builds a competing overlay if its binary is missing or out of date. Returns the release that will
  * be measured.
  */
-export function prepareRelease(
+export function prepareCompetitorRelease(
   { needs, source }: Pick<BenchmarkedSystem, 'needs' | 'source'>,
   cache = CACHE,
   run = runTool,
@@ -119,10 +128,10 @@ export function prepareRelease(
 }
 
 /**
- * Prepends the build cache to PATH, so that the binaries built by `prepareRelease` are used instead
+ * Prepends the build cache to PATH, so that the binaries built by `prepareCompetitorRelease` are used instead
  * of the distribution's packages.
  */
-export function preferBuiltPrograms(): void {
+export function addBuiltProgramsToPath(): void {
   process.env['PATH'] = `${join(CACHE, 'bin')}${delimiter}${process.env['PATH'] ?? ''}`;
 }
 

@@ -11,16 +11,16 @@ import { errorText } from '../core/errors.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
 import { MAX_IDLE_CPU_UTILISATION } from './measure/quiet.js';
 import { measureSystem } from './measure.js';
-import { type MicroReport, runMicro } from './micro.js';
-import { preferBuiltPrograms, prepareRelease } from './newest.js';
+import { type MicrobenchmarkReport, runMicrobenchmarks } from './micro.js';
+import { addBuiltProgramsToPath, prepareCompetitorRelease } from './newest.js';
 import { type BenchOptions, parseBenchOptions, USAGE } from './options.js';
 import { drawChart } from './report/chart.js';
 import {
+  appendVersionToLabel,
   formatRelease,
   formatReleases,
   formatResults,
   formatValue,
-  labelWithRelease,
 } from './report/table.js';
 import { evaluatePerformanceTargets, type PerformanceTarget } from './report/targets.js';
 import {
@@ -30,7 +30,11 @@ import {
   type SkippedSystem,
 } from './sample.js';
 import type { BenchmarkedSystem } from './system.js';
-import { chosenSystems, missingPrograms, SYSTEMS } from './systems.js';
+import {
+  BENCHMARKED_SYSTEMS,
+  describeMissingPrograms,
+  selectBenchmarkedSystems,
+} from './systems.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The load average above which the benchmark warns that its results are unreliable. */
@@ -62,7 +66,7 @@ async function selectRunnableSystems(
 ): Promise<BenchmarkedSystem[]> {
   const result: BenchmarkedSystem[] = [];
   for (const system of systems) {
-    const obstacle = missingPrograms(system) ?? (await system.refusal?.(options)) ?? null;
+    const obstacle = describeMissingPrograms(system) ?? (await system.refusal?.(options)) ?? null;
     if (obstacle === null) {
       result.push(system);
       continue;
@@ -131,7 +135,7 @@ interface Outcome {
   readonly releases: Readonly<Record<string, CompetitorRelease>>;
   readonly skipped: readonly SkippedSystem[];
   readonly targets: readonly PerformanceTarget[];
-  readonly micro: MicroReport | null;
+  readonly micro: MicrobenchmarkReport | null;
   /** The formatted result tables. */
   readonly text: string;
 }
@@ -164,7 +168,7 @@ async function main(options: BenchOptions): Promise<void> {
     );
   }
   const skipped: SkippedSystem[] = [];
-  const chosen = chosenSystems(options);
+  const chosen = selectBenchmarkedSystems(options);
   if (chosen.length === 0 && !options.microOnly) {
     console.error(
       `--only ${options.only.join(',')} does not match any system; use --list to see the available systems`,
@@ -172,11 +176,11 @@ async function main(options: BenchOptions): Promise<void> {
     process.exitCode = 2;
     return;
   }
-  preferBuiltPrograms();
+  addBuiltProgramsToPath();
   const prepared = new Map<string, CompetitorRelease>();
   for (const system of chosen.filter(({ group }) => group === 'field')) {
     showStep(`building ${system.id} …`);
-    prepared.set(system.id, prepareRelease(system));
+    prepared.set(system.id, prepareCompetitorRelease(system));
   }
   const releases: Record<string, CompetitorRelease> = {};
   const systems = (await selectRunnableSystems(chosen, options, prepared, skipped)).map(
@@ -185,11 +189,11 @@ async function main(options: BenchOptions): Promise<void> {
       if (release === undefined) return system;
       releases[system.id] = release;
       logProgress(formatRelease(system.id, release));
-      return { ...system, label: labelWithRelease(system.label, release) };
+      return { ...system, label: appendVersionToLabel(system.label, release) };
     },
   );
   const samples = await runRounds(systems, options, skipped);
-  const micro = options.micro ? await runMicro(showStep) : null;
+  const micro = options.micro ? await runMicrobenchmarks(showStep) : null;
   const disturbed = samples.filter(
     ({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION,
   ).length;
@@ -217,7 +221,7 @@ if (request.kind === 'usage') {
   console.log(request.error === null ? USAGE : `${request.error}\n${USAGE}`);
   process.exitCode = request.error === null ? 0 : 2;
 } else if (request.kind === 'list') {
-  for (const { id, group, label, needs } of SYSTEMS) {
+  for (const { id, group, label, needs } of BENCHMARKED_SYSTEMS) {
     const packages = [...new Set(Object.values(needs))].join(', ');
     console.log(`${id.padEnd(22)}${group.padEnd(10)}${label.padEnd(48)}${packages}`);
   }

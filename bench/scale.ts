@@ -14,7 +14,7 @@ import { MAX_PEERS } from '../core/limits.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
 import { drawScaleChart } from './scale/chart.js';
 import { formatScaleTable } from './scale/figures.js';
-import { runScaleSimulation, type ScaleResult } from './scale/grow.js';
+import { runScaleSimulation, type ScaleSimulationResult } from './scale/grow.js';
 import { measureRouteChange } from './scale/routes.js';
 
 const { values: options } = parseProgramOptions({
@@ -71,7 +71,7 @@ const deps = {
 
 const caption = formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10));
 console.log(caption);
-const rows: ScaleResult[] = [];
+const rows: ScaleSimulationResult[] = [];
 for (const size of sizes) {
   console.error(`${size} hosts …`);
   const seed = Number(options.seed);

@@ -14,7 +14,7 @@ import { type BackgroundProcess, Lab } from '../test/support/lab/lab.js';
 import { addAddresses, underlayAddresses } from '../test/support/lab/underlay.js';
 import { runSync } from '../test/support/shell.js';
 import { waitFor } from '../test/support/wait.js';
-import type { Endpoint } from './endpoint.js';
+import type { BenchEndpoint } from './endpoint.js';
 import { type BenchOptions, JUMBO_WORKLOAD_MTU, WORKLOAD_MTU } from './options.js';
 
 const BRIDGE = 'weave';
@@ -63,7 +63,7 @@ export class BenchNetwork {
    * Creates a workload for an L2 overlay, and attaches the workload and the tunnel device to the
    * bridge.
    */
-  bridged(host: BenchHost, tunnelDevice: string): Endpoint {
+  bridged(host: BenchHost, tunnelDevice: string): BenchEndpoint {
     const address = `10.77.0.${host.index}`;
     const netns = this.#plug(host);
     this.lab.ip(netns, [`addr add ${address}/24 dev ethwe`]);
@@ -78,7 +78,7 @@ export class BenchNetwork {
   /**
    * Creates a workload in the host's subnet for an L3 overlay. The caller adds the tunnel routes.
    */
-  routed(host: BenchHost): Endpoint {
+  routed(host: BenchHost): BenchEndpoint {
     const address = `10.77.${host.index}.2`;
     const netns = this.#plug(host);
     const gateway = `10.77.${host.index}.1`;

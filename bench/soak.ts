@@ -20,7 +20,7 @@ import { legacyRouter } from '../test/support/lab/real-router.js';
 import { switchedHosts } from '../test/support/lab/topologies.js';
 import { Workload } from '../test/support/lab/workload.js';
 import { waitFor } from '../test/support/wait.js';
-import { MixedLoad } from './soak/load.js';
+import { MixedTrafficGenerator } from './soak/load.js';
 import { evaluateSoakSamples, type SoakSample } from './soak/verdict.js';
 
 /** The default MTU of Weave Net 2. */
@@ -127,7 +127,7 @@ async function soak(lab: Lab): Promise<boolean> {
   const [w1, w2] = workloads;
   const v3Hosts = hosts.filter((host) => host.kind === ownRouter);
   await waitFor('the first ping reply', 10_000, () => w1.reaches(w2.address));
-  const load = new MixedLoad(w1, w2, {
+  const load = new MixedTrafficGenerator(w1, w2, {
     tcpOnly: values.tcp,
     megabits: values.megabits === '' ? null : Number(values.megabits),
   });

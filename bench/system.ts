@@ -1,11 +1,11 @@
 /** Defines the interface that each benchmarked overlay or baseline implements. */
-import type { Endpoint } from './endpoint.js';
+import type { BenchEndpoint } from './endpoint.js';
 import type { BenchOptions } from './options.js';
 import type { BenchNetwork } from './setting.js';
 
-export interface RunningSystem {
-  readonly from: Endpoint;
-  readonly to: Endpoint;
+export interface RunningBenchmarkedSystem {
+  readonly from: BenchEndpoint;
+  readonly to: BenchEndpoint;
   /** The PIDs of the overlay's processes on both hosts. Empty for an in-kernel overlay. */
   readonly pids: readonly number[];
   /** The negotiated settings that the system reports, which are recorded in the results. */
@@ -17,10 +17,10 @@ export interface RunningSystem {
   readonly loopDelayP99Ms?: () => Promise<number | null>;
 }
 
-export type SystemGroup = 'baseline' | 'field' | 'ours';
+export type BenchmarkedSystemGroup = 'baseline' | 'field' | 'ours';
 
 /** Describes how to build a system's binaries from source. */
-export interface BuildSource {
+export interface SourceBuildSpec {
   readonly tool: 'go' | 'cargo';
   /** The Go module path or Rust crate name. */
   readonly module: string;
@@ -34,13 +34,13 @@ export interface BenchmarkedSystem {
   /** The short name used with `--only`. */
   readonly id: string;
   readonly label: string;
-  readonly group: SystemGroup;
+  readonly group: BenchmarkedSystemGroup;
   /** Whether the system is measured only with `--engines` or when `--only` names it. */
   readonly optional?: boolean;
   /** Maps each required binary to the Debian package that provides it. */
   readonly needs: Readonly<Record<string, string>>;
   /** How to build the newest release. If unset, the distribution's package is used. */
-  readonly source?: BuildSource;
+  readonly source?: SourceBuildSpec;
   /**
    * Returns the reason why the system cannot run on this machine, or null. Called before the first
    * round.
@@ -50,5 +50,5 @@ export interface BenchmarkedSystem {
    * Starts the system on both hosts, or throws on failure. Closing the test network stops the
    * system.
    */
-  readonly start: (network: BenchNetwork) => Promise<RunningSystem>;
+  readonly start: (network: BenchNetwork) => Promise<RunningBenchmarkedSystem>;
 }

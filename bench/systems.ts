@@ -12,7 +12,7 @@ import { vpncloud } from './systems/vpncloud.js';
 import { vxlan } from './systems/vxlan.js';
 import { wireguardGo } from './systems/wireguard-go.js';
 
-export const SYSTEMS: readonly BenchmarkedSystem[] = [
+export const BENCHMARKED_SYSTEMS: readonly BenchmarkedSystem[] = [
   ...[bareVeth, vxlan],
   ...[tinc, openvpn, vpncloud, nebula, wireguardGo],
   ...weaveSystems,
@@ -22,10 +22,10 @@ export const SYSTEMS: readonly BenchmarkedSystem[] = [
  * Returns the systems that the options select. The list is empty for `--micro` or if `--only`
  * matches nothing.
  */
-export function chosenSystems(options: BenchOptions): BenchmarkedSystem[] {
+export function selectBenchmarkedSystems(options: BenchOptions): BenchmarkedSystem[] {
   const { only, engines, microOnly } = options;
   if (microOnly) return [];
-  return SYSTEMS.filter((system) => {
+  return BENCHMARKED_SYSTEMS.filter((system) => {
     if (only.includes(system.id)) return true;
     if (system.optional === true && !engines) return false;
     return only.length === 0 || only.includes(system.group);
@@ -33,7 +33,7 @@ export function chosenSystems(options: BenchOptions): BenchmarkedSystem[] {
 }
 
 /** Returns a message that lists the system's missing binaries, or null if all are installed. */
-export function missingPrograms(system: BenchmarkedSystem): string | null {
+export function describeMissingPrograms(system: BenchmarkedSystem): string | null {
   const directories = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`.split(':');
   const isInstalled = (program: string): boolean =>
     directories.some((directory) => directory !== '' && existsSync(join(directory, program)));

@@ -4,7 +4,7 @@ import { isAbsolute, join } from 'node:path';
 const PATH_OPTION = /^--(?:config|password-file|db-prefix)(=|$)/;
 
 /** Resolves the values of path options against the user's working directory. */
-export function withAbsolutePaths(options: readonly string[], cwd: string): string[] {
+export function makePathOptionsAbsolute(options: readonly string[], cwd: string): string[] {
   const absolute = (path: string): string =>
     path === '' || isAbsolute(path) ? path : join(cwd, path);
   return options.map((arg, i) => {

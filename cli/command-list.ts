@@ -37,7 +37,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
 ];
 
 /** The commands that `weave help` lists, in the order in which a new user needs them. */
-export const EVERYDAY_COMMANDS: readonly Command[] = [
+export const COMMON_COMMANDS: readonly Command[] = [
   launch,
   joinToken,
   join,

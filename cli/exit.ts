@@ -3,7 +3,7 @@ import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../api
 import { DecodeError, RequestError } from '../core/errors.js';
 import { HostsFileError } from '../core/etc-hosts-of-container.js';
 
-export const EXIT = {
+export const EXIT_CODES = {
   ok: 0,
   /** A usage error, or a failure that has no more specific code. */
   failed: 1,
@@ -31,19 +31,19 @@ export class CommandFailure extends Error {
 /** An invalid command line. The message says what was expected. */
 export class UsageFailure extends CommandFailure {
   constructor(message: string) {
-    super(EXIT.failed, message);
+    super(EXIT_CODES.failed, message);
   }
 }
 
 const UNREACHABLE_EXIT = {
-  refused: EXIT.refused,
-  foreign: EXIT.refused,
-  timeout: EXIT.timeout,
-  denied: EXIT.failed,
+  refused: EXIT_CODES.refused,
+  foreign: EXIT_CODES.refused,
+  timeout: EXIT_CODES.timeout,
+  denied: EXIT_CODES.failed,
 };
 const REFUSED_EXIT: ReadonlyMap<number, number> = new Map([
-  [ApiErrorStatus.badInput, EXIT.badInput],
-  [ApiErrorStatus.absent, EXIT.absent],
+  [ApiErrorStatus.badInput, EXIT_CODES.badInput],
+  [ApiErrorStatus.absent, EXIT_CODES.absent],
 ]);
 
 /**
@@ -54,18 +54,18 @@ export function toCommandFailure(error: unknown): CommandFailure | null {
   if (error instanceof CommandFailure) return error;
   // These errors come from the parsers that the CLI shares with the router.
   if (error instanceof RequestError || error instanceof DecodeError) {
-    return new CommandFailure(EXIT.badInput, error.message);
+    return new CommandFailure(EXIT_CODES.badInput, error.message);
   }
-  if (error instanceof HostsFileError) return new CommandFailure(EXIT.failed, error.message);
+  if (error instanceof HostsFileError) return new CommandFailure(EXIT_CODES.failed, error.message);
   if (error instanceof RouterUnreachableError) {
     return new CommandFailure(UNREACHABLE_EXIT[error.reason], error.message);
   }
   if (error instanceof ApiResponseError) {
-    return new CommandFailure(REFUSED_EXIT.get(error.status) ?? EXIT.failed, error.message);
+    return new CommandFailure(REFUSED_EXIT.get(error.status) ?? EXIT_CODES.failed, error.message);
   }
   // For system errors such as a full disk, the Node.js message already includes the path and cause.
   if (error instanceof Error && 'syscall' in error) {
-    return new CommandFailure(EXIT.failed, error.message);
+    return new CommandFailure(EXIT_CODES.failed, error.message);
   }
   return null;
 }
@@ -76,7 +76,7 @@ export async function failIfRouterUnreachable<T>(work: Promise<T>): Promise<T> {
     return await work;
   } catch (error) {
     if (error instanceof RouterUnreachableError)
-      throw new CommandFailure(EXIT.failed, error.message);
+      throw new CommandFailure(EXIT_CODES.failed, error.message);
     throw error;
   }
 }

@@ -1,6 +1,6 @@
 /** Waits for the router's first connection after `weave launch` or `weave join`. */
 
-import { connectionFindings } from '../api/findings.js';
+import { diagnoseConnections } from '../api/findings.js';
 import { isUnencryptedConnection } from '../api/host-health.js';
 import { RouterUnreachableError } from '../api/transport.js';
 import type { CommandContext } from './command-interface.js';
@@ -36,7 +36,7 @@ export async function awaitConnection(
       return null;
     }
     if (report !== null && isLate) {
-      return connectionFindings(report)
+      return diagnoseConnections(report)
         .map(({ about, text, fix }) => `${about}: ${text}${fix === null ? '' : `\n  -> ${fix}`}`)
         .join('\n');
     }

@@ -1,5 +1,5 @@
 /** Formats the output of `weave help`, `weave help --all` and `weave COMMAND --help`. */
-import { helpTable } from '../core/help-table.js';
+import { formatHelpTable } from '../core/help-table.js';
 import type { Command, CommandDescription, CommandGroup } from './command-interface.js';
 
 /** Global options, which may appear before or after any command. */
@@ -26,7 +26,7 @@ export const HELP_COMMAND: CommandDescription = {
 const USAGE = 'Usage: weave [OPTION...] COMMAND [ARGUMENT...]\n';
 
 /** Formats the first help that a new user sees. It must fit in 24 lines of 80 columns. */
-export function shortHelp(commands: readonly Command[]): string {
+export function formatShortHelp(commands: readonly Command[]): string {
   const width = Math.max(...commands.map(({ name }) => name.length));
   const rows = commands.map(({ name, summary }) => `  ${name.padEnd(width)}  ${summary}\n`);
   return `${USAGE}
@@ -41,26 +41,29 @@ Example: connect two hosts, as root.
 `;
 }
 
-export function fullHelp(commandGroups: readonly CommandGroup[]): string {
+export function formatFullHelp(commandGroups: readonly CommandGroup[]): string {
   const groups = commandGroups.map(
     ([title, commands]) =>
-      `\n${title}:\n${helpTable(commands.map(({ name, summary }) => [name, summary]))}`,
+      `\n${title}:\n${formatHelpTable(commands.map(({ name, summary }) => [name, summary]))}`,
   );
   return (
     `${USAGE}${groups.join('')}` +
-    `\nOptions:\n${helpTable(GLOBAL_OPTIONS)}` +
+    `\nOptions:\n${formatHelpTable(GLOBAL_OPTIONS)}` +
     "\n'weave completion bash|zsh|fish' prints a script that completes commands in that shell.\n"
   );
 }
 
-export function commandHelp({ usage, summary, options = [] }: CommandDescription): string {
+export function formatCommandHelp({ usage, summary, options = [] }: CommandDescription): string {
   const forms = usage.map((form, index) => `${index === 0 ? 'Usage:' : '      '} weave ${form}\n`);
   const text = summary.charAt(0).toUpperCase() + summary.slice(1);
-  return `${forms.join('')}\n${text}.\n${options.length > 0 ? `\n${helpTable(options)}` : ''}`;
+  return `${forms.join('')}\n${text}.\n${options.length > 0 ? `\n${formatHelpTable(options)}` : ''}`;
 }
 
 /** Returns machine-readable help for one command, or for all commands. */
-export function helpData(groups: readonly CommandGroup[], command: Command | undefined): unknown {
+export function buildJsonHelp(
+  groups: readonly CommandGroup[],
+  command: Command | undefined,
+): unknown {
   const describe = ({ name, summary, usage, options = [] }: Command): object => ({
     name,
     summary,

@@ -4,7 +4,7 @@
  */
 import type { FaultCode } from '../api/faults.js';
 import type { NetworkSecrets } from '../api/join-exchange.js';
-import type { ContainerHosts } from '../core/etc-hosts-of-container.js';
+import type { ContainerHostsFile } from '../core/etc-hosts-of-container.js';
 import type { Family } from '../core/ip.js';
 
 export interface LaunchRequest {
@@ -115,7 +115,10 @@ export interface HostActions {
    * Finds a container's /etc/hosts. Returns null if no local engine has the container.
    * @param dockerHost The value of DOCKER_HOST.
    */
-  containerHosts(container: string, dockerHost: string | undefined): Promise<ContainerHosts | null>;
+  containerHosts(
+    container: string,
+    dockerHost: string | undefined,
+  ): Promise<ContainerHostsFile | null>;
   /** Collects redacted diagnostic information for `weave bugreport`. */
   collect(): readonly (readonly [title: string, content: string])[];
   /**

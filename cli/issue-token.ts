@@ -1,11 +1,11 @@
 /** Issues join tokens and formats the command that redeems them. */
 
-import { JOIN_TOKEN, type JoinTokenRequest } from '../api/join-token-request.js';
-import { BASE_PORT } from '../core/ports.js';
-import { withPort } from '../core/target-address.js';
+import { JOIN_TOKEN_ENDPOINT, type JoinTokenRequest } from '../api/join-token-request.js';
+import { DEFAULT_MESH_PORT } from '../core/ports.js';
+import { replaceTargetPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
 
-export interface IssuedToken {
+export interface JoinInvitation {
   /** The `HOST[:PORT]` at which other hosts can reach this host. */
   readonly peer: string;
   readonly token: string;
@@ -15,10 +15,14 @@ export interface IssuedToken {
 export async function issueToken(
   limits: JoinTokenRequest,
   { router, host }: CommandContext,
-): Promise<IssuedToken> {
-  const { token, expires, port } = await router.call(JOIN_TOKEN, limits);
+): Promise<JoinInvitation> {
+  const { token, expires, port } = await router.call(JOIN_TOKEN_ENDPOINT, limits);
   const address = host.ownAddress() ?? 'THIS_HOST';
-  return { peer: port === BASE_PORT ? address : withPort(address, port), token, expires };
+  return {
+    peer: port === DEFAULT_MESH_PORT ? address : replaceTargetPort(address, port),
+    token,
+    expires,
+  };
 }
 
 /**
@@ -26,5 +30,7 @@ export async function issueToken(
  * builtin, so it never appears in the process list. If this host runs Weave Net from a source
  * checkout, the command assumes that the new host does too.
  */
-export const formatJoinCommand = ({ peer, token }: IssuedToken, { host }: CommandContext): string =>
-  `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${peer}`;
+export const formatJoinCommand = (
+  { peer, token }: JoinInvitation,
+  { host }: CommandContext,
+): string => `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${peer}`;

@@ -2,8 +2,8 @@
  * Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
  * a later `weave launch` starts the router with the same settings.
  */
-import { SHARED_OPTIONS } from '../api/join-token-request.js';
-import { CommandFailure, EXIT } from './exit.js';
+import { NETWORK_WIDE_OPTION_NAMES } from '../api/join-token-request.js';
+import { CommandFailure, EXIT_CODES } from './exit.js';
 
 /** Matches paths that the unit's `ProtectHome` and `PrivateTmp` settings hide from the router. */
 const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/tmp)\//;
@@ -15,7 +15,7 @@ export function checkPathsAccessibleToService(options: readonly string[]): void 
   const hidden = options.find((option) => HIDDEN.test(option));
   if (hidden === undefined) return;
   throw new CommandFailure(
-    EXIT.badInput,
+    EXIT_CODES.badInput,
     `${hidden} is not accessible to the systemd service, which cannot read /home, /root or /tmp; put the files in /etc/weave`,
   );
 }
@@ -47,7 +47,7 @@ export function listInheritedSettings(
     // Skip the peer list, because the connections are reported separately.
     if (name === undefined || name === 'peers' || isGiven(name)) return [];
     // Skip network-wide options, which `weave join` received from the network.
-    if (SHARED_OPTIONS.some((shared) => shared === name)) return [];
+    if (NETWORK_WIDE_OPTION_NAMES.some((shared) => shared === name)) return [];
     if (name !== 'password-file') return line;
     return /: *(""|'')?$/.test(line) ? 'no password, so traffic is not encrypted' : [];
   });

@@ -1,6 +1,6 @@
 /** Runs the CLI with the real process, host and HTTP transport. */
-import { httpTransport } from '../api/io/http-transport.js';
-import { candidateApiAddresses } from '../api/router-address.js';
+import { createHttpTransport } from '../api/io/http-transport.js';
+import { listCandidateApiAddresses } from '../api/router-address.js';
 import { createHostActions } from './io/host.js';
 import { runCli } from './run.js';
 
@@ -14,7 +14,7 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
 });
 
 process.exitCode = await runCli(process.argv.slice(2), {
-  connect: (endpoint) => httpTransport(candidateApiAddresses(endpoint, process.env)),
+  connect: (endpoint) => createHttpTransport(listCandidateApiAddresses(endpoint, process.env)),
   host: createHostActions(),
   env: process.env,
   stdout: (text) => process.stdout.write(text),

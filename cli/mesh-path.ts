@@ -3,9 +3,9 @@
  * topology, but only has link details for that router's own connections.
  * Source: docs/reference/wire-protocol.md 7.
  */
-import { hostLabel } from '../api/find-endpoint.js';
+import { formatHostLabel } from '../api/find-endpoint.js';
 import { isUnencryptedConnection } from '../api/host-health.js';
-import type { Report, ReportPeer } from '../api/report.js';
+import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';
 
 /** One hop between two adjacent hosts. */
 export interface PathHop {
@@ -37,7 +37,7 @@ const THROUGH_NAT: LinkDetails = {
 export function findMeshRoute(
   from: string,
   to: string,
-  { Router: router }: Report,
+  { Router: router }: RouterStatusReport,
 ): string[] | null {
   const peers = new Map((router.Peers ?? []).map((peer) => [peer.Name, peer]));
   const hops = [from];
@@ -55,7 +55,7 @@ export function findMeshRoute(
 }
 
 /** Returns a peer's neighbours. A connection only counts if both ends report it as established. */
-function listNeighbours(name: string, peers: ReadonlyMap<string, ReportPeer>): string[] {
+function listNeighbours(name: string, peers: ReadonlyMap<string, PeerStatusReport>): string[] {
   const works = (from: string, to: string): boolean =>
     peers.get(from)?.Connections?.some((one) => one.Name === to && one.Established) === true;
   return (peers.get(name)?.Connections ?? [])
@@ -68,7 +68,11 @@ function listNeighbours(name: string, peers: ReadonlyMap<string, ReportPeer>): s
  * Finds the next hop by a breadth-first search that visits peers in name order. The routers use the
  * same algorithm.
  */
-function nextHop(from: string, to: string, peers: ReadonlyMap<string, ReportPeer>): string | null {
+function nextHop(
+  from: string,
+  to: string,
+  peers: ReadonlyMap<string, PeerStatusReport>,
+): string | null {
   const firstHops = new Map([[from, from]]);
   for (let level = [from]; level.length > 0; ) {
     const next: string[] = [];
@@ -85,7 +89,7 @@ function nextHop(from: string, to: string, peers: ReadonlyMap<string, ReportPeer
   return null;
 }
 
-export function buildPathHops(hops: readonly string[], report: Report): PathHop[] {
+export function buildPathHops(hops: readonly string[], report: RouterStatusReport): PathHop[] {
   const { Name: local } = report.Router;
   return hops.slice(1).map((to, index) => {
     const from = hops[index] as string;
@@ -97,7 +101,7 @@ export function buildPathHops(hops: readonly string[], report: Report): PathHop[
 /** Returns the details of the local link to a neighbour, or null if none is established. */
 export function getLinkDetails(
   neighbour: string,
-  { Router, WeaveNet }: Report,
+  { Router, WeaveNet }: RouterStatusReport,
 ): LinkDetails | null {
   const index = (WeaveNet?.Connections ?? []).findIndex(
     ({ Peer }, at) => Peer === neighbour && Router.Connections?.[at]?.State === 'established',
@@ -124,15 +128,16 @@ export function getLinkDetails(
  * Relayed frames are encrypted end to end if both ends have host keys (fastdp/relayed-pairs.ts).
  * Even then, another host could claim the workload's MAC address and receive its frames.
  */
-export function describeRelays(hops: readonly string[], report: Report): string | null {
-  const relays = hops.slice(1, -1).map((peer) => hostLabel(peer, report));
+export function describeRelays(hops: readonly string[], report: RouterStatusReport): string | null {
+  const relays = hops.slice(1, -1).map((peer) => formatHostLabel(peer, report));
   if (relays.length === 0) return null;
   const members = report.WeaveNet?.Members ?? null;
   const ends = [hops[0], hops.at(-1)] as [string, string];
   const keyless = ends.find((end) => members?.Hosts.every(({ Peer }) => Peer !== end) ?? true);
   const by = `relayed by ${relays.join(' and ')}`;
-  if (keyless === undefined) return `${by}, encrypted end to end to ${hostLabel(ends[1], report)}`;
-  const reason = members === null ? '' : `: ${hostLabel(keyless, report)} has no host key`;
+  if (keyless === undefined)
+    return `${by}, encrypted end to end to ${formatHostLabel(ends[1], report)}`;
+  const reason = members === null ? '' : `: ${formatHostLabel(keyless, report)} has no host key`;
   return `${by}, which can read the traffic${reason}`;
 }
 

@@ -1,8 +1,8 @@
 /** Parses a command's options and positional arguments. */
-import { closestWord } from '../core/did-you-mean.js';
+import { findClosestWord } from '../core/did-you-mean.js';
 import { UsageFailure } from './exit.js';
 
-export interface KnownOptions {
+export interface CommandOptionSpec {
   /** Options that take no value. */
   readonly switches?: readonly string[];
   /** Options that take a value. Each may be repeated. */
@@ -22,7 +22,7 @@ export interface ParsedCommandArgs {
  */
 export async function parseCommandArgs(
   args: readonly string[],
-  known: KnownOptions = {},
+  known: CommandOptionSpec = {},
 ): Promise<ParsedCommandArgs> {
   if (!args.some((arg) => arg.startsWith('-'))) {
     return { positionals: args, switches: new Set(), values: new Map() };
@@ -53,7 +53,7 @@ export async function parseCommandArgs(
   const { _: positionals, $0: _program, ...options } = parser.parseSync();
   const unknown = Object.keys(options).find((name) => ![...switches, ...values].includes(name));
   if (unknown !== undefined) {
-    const near = closestWord(unknown, [...switches, ...values]);
+    const near = findClosestWord(unknown, [...switches, ...values]);
     const hint = near === undefined ? '' : `; did you mean ${withDashes(near)}?`;
     throw new UsageFailure(`unknown option ${withDashes(unknown)}${hint}`);
   }
@@ -98,14 +98,14 @@ export function expectOneArg(args: readonly string[], description: string): stri
 /**
  * Returns the last value of a router option in an argument list, or null if the option is absent.
  */
-export function optionValue(name: string, args: readonly string[]): string | null {
+export function findOptionValue(name: string, args: readonly string[]): string | null {
   const at = args.findLastIndex((arg) => isOption(name, arg));
   if (at < 0) return null;
   const arg = args[at] as string;
   return arg.includes('=') ? arg.slice(arg.indexOf('=') + 1) : (args[at + 1] ?? '');
 }
 
-export const withoutOption = (name: string, args: readonly string[]): string[] =>
+export const removeOptionFromArgs = (name: string, args: readonly string[]): string[] =>
   args.filter((arg, at) => !isOption(name, arg) && args[at - 1] !== `--${name}`);
 
 const isOption = (name: string, arg: string): boolean =>

@@ -4,26 +4,26 @@
  * Source: docs/reference/cli.md 1, 2.
  */
 import { RouterClient } from '../api/router-client.js';
-import type { Transport } from '../api/transport.js';
-import { closestWord } from '../core/did-you-mean.js';
+import type { RouterApiTransport } from '../api/transport.js';
+import { findClosestWord } from '../core/did-you-mean.js';
 import type { Command, CommandContext } from './command-interface.js';
 import {
   COMMAND_ALIASES,
   COMMAND_GROUPS,
-  EVERYDAY_COMMANDS,
+  COMMON_COMMANDS,
   REMOVED_COMMANDS,
   UNSUPPORTED_COMMANDS,
 } from './command-list.js';
-import { STATUS_PAGES } from './commands/status.js';
+import { STATUS_VIEW_REPORT_FIELDS } from './commands/status.js';
 import { generateCompletionScript, SHELLS } from './completion.js';
-import { CommandFailure, EXIT, toCommandFailure, UsageFailure } from './exit.js';
-import { commandHelp, fullHelp, helpData, shortHelp } from './help.js';
+import { CommandFailure, EXIT_CODES, toCommandFailure, UsageFailure } from './exit.js';
+import { buildJsonHelp, formatCommandHelp, formatFullHelp, formatShortHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
-import { optionValue } from './parse-args.js';
+import { findOptionValue } from './parse-args.js';
 
-export interface RunDeps {
+export interface CliDeps {
   /** Creates a transport to the given endpoint, or to the default endpoints if it is null. */
-  readonly connect: (endpoint: string | null) => Transport;
+  readonly connect: (endpoint: string | null) => RouterApiTransport;
   readonly host: HostActions;
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly stdout: (text: string) => void;
@@ -39,7 +39,7 @@ interface GlobalArgs {
 /**
  * Runs a command line and returns the exit code. Only throws for unexpected errors, which are bugs.
  */
-export async function runCli(argv: readonly string[], deps: RunDeps): Promise<number> {
+export async function runCli(argv: readonly string[], deps: CliDeps): Promise<number> {
   let globals: GlobalArgs = { words: [], socket: null, json: false };
   try {
     globals = parseGlobalOptions(argv);
@@ -64,7 +64,7 @@ function findCommand(arg: string): Command | undefined {
   return COMMAND_GROUPS.flatMap(([, all]) => all).find((command) => command.name === name);
 }
 
-async function runCommand(globals: GlobalArgs, deps: RunDeps): Promise<number> {
+async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
   const [name = 'help', ...rest] = globals.words;
   if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', globals, deps);
   const command = findCommand(name);
@@ -78,29 +78,29 @@ async function runCommand(globals: GlobalArgs, deps: RunDeps): Promise<number> {
     const shell = SHELLS.find((one) => one === rest[0]);
     if (shell === undefined) throw new UsageFailure(`expected ${SHELLS.join(', ')}`);
     deps.stdout(generateCompletionScript(shell, COMMAND_GROUPS));
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   }
   if (REMOVED_COMMANDS.has(name)) {
     throw new CommandFailure(
-      EXIT.failed,
+      EXIT_CODES.failed,
       `The 'weave ${name}' command has been removed as of Weave Net 2.0.\n` +
         "Use 'weave launch', 'weave stop' and 'weave attach' instead.",
     );
   }
   const reason = UNSUPPORTED_COMMANDS.get(name);
-  if (reason !== undefined) throw new CommandFailure(EXIT.failed, `weave ${name}: ${reason}`);
+  if (reason !== undefined) throw new CommandFailure(EXIT_CODES.failed, `weave ${name}: ${reason}`);
   // The error message must start with the same text as in Weave Net 2.
   if (command === undefined) {
-    const near = closestWord(
+    const near = findClosestWord(
       name,
       COMMAND_GROUPS.flatMap(([, all]) => all).map((one) => one.name),
     );
-    const hint = STATUS_PAGES.has(name)
+    const hint = STATUS_VIEW_REPORT_FIELDS.has(name)
       ? `use 'weave status ${name}'`
       : near === undefined
         ? "see 'weave help --all'"
         : `did you mean 'weave ${near}'?`;
-    throw new CommandFailure(EXIT.failed, `Unknown 'weave' command: ${name}; ${hint}`);
+    throw new CommandFailure(EXIT_CODES.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
   return await command.run(rest, createContext(globals, deps));
 }
@@ -122,16 +122,16 @@ function asksForHelp(name: string, words: readonly string[]): boolean {
  * Prints the help.
  * @param topic A command name, or `--all`. Any other value selects the short help.
  */
-function printHelp(topic: string, { json }: GlobalArgs, { stdout }: RunDeps): number {
+function printHelp(topic: string, { json }: GlobalArgs, { stdout }: CliDeps): number {
   const command = findCommand(topic);
-  if (json) stdout(`${JSON.stringify(helpData(COMMAND_GROUPS, command))}\n`);
-  else if (command !== undefined) stdout(commandHelp(command));
-  else if (topic === '--all' || topic === 'completion') stdout(fullHelp(COMMAND_GROUPS));
-  else stdout(shortHelp(EVERYDAY_COMMANDS));
-  return EXIT.ok;
+  if (json) stdout(`${JSON.stringify(buildJsonHelp(COMMAND_GROUPS, command))}\n`);
+  else if (command !== undefined) stdout(formatCommandHelp(command));
+  else if (topic === '--all' || topic === 'completion') stdout(formatFullHelp(COMMAND_GROUPS));
+  else stdout(formatShortHelp(COMMON_COMMANDS));
+  return EXIT_CODES.ok;
 }
 
-function createContext({ words, socket, json }: GlobalArgs, deps: RunDeps): CommandContext {
+function createContext({ words, socket, json }: GlobalArgs, deps: CliDeps): CommandContext {
   const { connect, env, host, stdout, stderr } = deps;
   return {
     router: new RouterClient(connect(socket ?? launchedEndpoint(words))),
@@ -149,7 +149,7 @@ function createContext({ words, socket, json }: GlobalArgs, deps: RunDeps): Comm
  * address.
  */
 function launchedEndpoint([name, ...words]: readonly string[]): string | null {
-  const value = name === 'launch' ? optionValue('http-addr', words) : null;
+  const value = name === 'launch' ? findOptionValue('http-addr', words) : null;
   return value === '' ? null : value;
 }
 
@@ -178,7 +178,10 @@ function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
     else output = value;
   }
   if (output !== 'text' && output !== 'json') {
-    throw new CommandFailure(EXIT.badInput, `--output: expected text or json, got "${output}"`);
+    throw new CommandFailure(
+      EXIT_CODES.badInput,
+      `--output: expected text or json, got "${output}"`,
+    );
   }
   return { words, socket, json: output === 'json' };
 }

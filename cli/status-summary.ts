@@ -3,11 +3,11 @@
  * their problems. The overall health is the same as in the dashboard's headline, unless the checks
  * of `diagnoseServices` find a more severe problem.
  */
-import type { Finding } from '../api/findings.js';
+import type { DiagnosticFinding } from '../api/findings.js';
 import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
-import type { Overview, OverviewHost } from '../api/overview.js';
+import type { HostStatusSummary, NetworkOverview } from '../api/overview.js';
 import { formatHostList, formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
-import type { Report } from '../api/report.js';
+import type { RouterStatusReport } from '../api/report.js';
 import { escapeUnprintable } from '../core/text.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './table.js';
@@ -30,7 +30,7 @@ const LABELS: Readonly<Record<HealthLevel, string>> = {
 /**
  * A problem with a host or with one of the router's services. `about` names the host or service.
  */
-interface Problem extends Pick<Finding, 'about' | 'text' | 'fix'> {
+interface Problem extends Pick<DiagnosticFinding, 'about' | 'text' | 'fix'> {
   readonly level: HealthLevel;
 }
 
@@ -38,10 +38,10 @@ interface Problem extends Pick<Finding, 'about' | 'text' | 'fix'> {
  * Formats the status summary for a terminal.
  * @param findings The results of `diagnoseServices`.
  */
-export function statusSummary(
-  overview: Overview,
-  report: Report,
-  findings: readonly Finding[],
+export function formatStatusSummary(
+  overview: NetworkOverview,
+  report: RouterStatusReport,
+  findings: readonly DiagnosticFinding[],
 ): string {
   const hostProblems = overview.problems.map(({ hosts, ...problem }) => ({
     ...problem,
@@ -73,7 +73,7 @@ export function statusSummary(
 const worstFirst = (a: { level: HealthLevel }, b: { level: HealthLevel }): number =>
   HEALTH_LEVELS.indexOf(b.level) - HEALTH_LEVELS.indexOf(a.level);
 
-function verdict(summary: Overview['summary'], serviceProblems: readonly Problem[]): string {
+function verdict(summary: NetworkOverview['summary'], serviceProblems: readonly Problem[]): string {
   const [worst = summary] = [summary, ...serviceProblems].sort(worstFirst);
   const services = [...new Set(serviceProblems.map(({ about }) => about))].join(' and ');
   const suffix = services === '' ? '' : `; there are problems with ${services}`;
@@ -84,8 +84,8 @@ function verdict(summary: Overview['summary'], serviceProblems: readonly Problem
  * Formats the host table, with this host first and then the hosts that need attention. Hosts that
  * do not fit are summarised in a final line.
  */
-function hostTable({ hosts }: Overview): string[] {
-  const isConnected = ({ state }: OverviewHost): number => Number(state === 'connected');
+function hostTable({ hosts }: NetworkOverview): string[] {
+  const isConnected = ({ state }: HostStatusSummary): number => Number(state === 'connected');
   const others = hosts.slice(1).sort((a, b) => worstFirst(a, b) || isConnected(a) - isConnected(b));
   const sorted = [...hosts.slice(0, 1), ...others];
   const table = formatTable(COLUMNS, sorted.slice(0, MAX_HOST_ROWS).map(hostCells));
@@ -97,7 +97,7 @@ function hostTable({ hosts }: Overview): string[] {
   return [...table, `… and ${omitted.length} more: ${counts.join(', ')}`];
 }
 
-function hostCells({ nickname, address, state, path }: OverviewHost): string[] {
+function hostCells({ nickname, address, state, path }: HostStatusSummary): string[] {
   const isLong = nickname.length > MAX_NICKNAME_CHARS;
   const rttMs = path?.milliseconds ?? null;
   return [
@@ -121,7 +121,7 @@ function problemLines(problems: readonly Problem[]): string[] {
     : lines;
 }
 
-function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: Report): string[] {
+function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusReport): string[] {
   const range = [IPAM?.Range, WeaveNet?.Ipam?.Summary].filter(Boolean).join(', ');
   return [
     `Version:     ${Version}`,

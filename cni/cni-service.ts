@@ -1,22 +1,25 @@
 /** Connects the CNI operations to the router's host networking and IP allocator. */
 
 import { dirname, join } from 'node:path';
-import { type CniReply, type CniRequest, cniAttachmentId } from '../api/cni.js';
+import { type CniReply, type CniRequest, formatCniAttachmentId } from '../api/cni.js';
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
-import { bootId } from '../core/io/boot-id.js';
+import { readKernelBootId } from '../core/io/boot-id.js';
 import { type Cidr, type Family, formatCidr } from '../core/ip.js';
-import type { HostDeps } from '../host/linux/host-modules.js';
+import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { AttachControl } from '../workloads/attach-control.js';
 import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
-import type { SectionStore, WorkloadStore } from '../workloads/registry/workload-store.js';
+import type {
+  WorkloadStore,
+  WorkloadStoreSectionAccessor,
+} from '../workloads/registry/workload-store.js';
 import { type ConnectedPod, PodNetwork } from './pod-network.js';
 import { CniSpoolReplayer } from './spool-replayer.js';
-import { type CniState, cniSection } from './state.js';
-import { CniVerbs } from './verbs.js';
+import { type CniState, cniStoreSection } from './state.js';
+import { CniCommandHandler } from './verbs.js';
 
 /** Maximum number of distinct ignored configuration fields to log. */
 const MAX_LOGGED_FIELDS = 100;
@@ -43,16 +46,16 @@ export interface CniServiceDeps {
 }
 
 /** The parts of the router that are created after the CNI service. */
-export interface CniRouter extends Pick<AttachControl, 'expose'> {
+export interface CniRouterControl extends Pick<AttachControl, 'expose'> {
   /** Returns false while the router is starting or being reset. */
   ready(): boolean;
 }
 
 export class CniService {
   readonly #network: PodNetwork;
-  readonly #verbs: CniVerbs;
+  readonly #verbs: CniCommandHandler;
   readonly #leftovers: CniSpoolReplayer;
-  readonly #workloadStore: SectionStore<CniState>;
+  readonly #workloadStore: WorkloadStoreSectionAccessor<CniState>;
   /**
    * Identifies the current boot. It includes the network namespace's inode, so it also changes when
    * a containerised host restarts.
@@ -61,7 +64,7 @@ export class CniService {
   readonly #env: Env;
   /** Ignored configuration fields that have already been logged. BOUNDED by MAX_LOGGED_FIELDS. */
   readonly #loggedFields = new Set<string>();
-  #control: CniRouter | null = null;
+  #control: CniRouterControl | null = null;
 
   /**
    * Creates the service.
@@ -72,10 +75,10 @@ export class CniService {
     const { env } = deps;
     this.#env = env;
     this.#network = new PodNetwork(options, { ...hostDeps, connector });
-    this.#verbs = new CniVerbs({
+    this.#verbs = new CniCommandHandler({
       network: this.#network,
       addresses: ipam,
-      twins: hostDeps.twins,
+      ipv6Mapping: hostDeps.ipv6Mapping,
       families,
       expose: (subnet, signal) => this.#expose(subnet, signal),
       ready: () => this.#control?.ready() ?? false,
@@ -91,8 +94,8 @@ export class CniService {
       onIgnored: (field) => this.#logIgnoredField(field),
     });
     const directory = join(dirname(options.dbPrefix), 'cni');
-    this.#workloadStore = workloadStore.section(cniSection);
-    this.#boot = `${bootId()} ${hostDeps.netns.host.inode}`;
+    this.#workloadStore = workloadStore.section(cniStoreSection);
+    this.#boot = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
     this.#leftovers = new CniSpoolReplayer(directory, {
       env,
       perform: async (request) =>
@@ -104,7 +107,7 @@ export class CniService {
    * Replays spooled requests and releases addresses left over from the previous boot. `control` is
    * used to give the bridge a gateway address.
    */
-  async start(control: CniRouter): Promise<void> {
+  async start(control: CniRouterControl): Promise<void> {
     this.#control = control;
     await this.#leftovers.start();
     await this.#releaseAfterReboot();
@@ -142,7 +145,7 @@ export class CniService {
   connectedPods(): readonly ConnectedPod[] {
     return this.#network.connectedPods().map((one) => {
       if (one.ips.length > 0) return one;
-      const ident = cniAttachmentId(one.network, one.containerId, one.interface);
+      const ident = formatCniAttachmentId(one.network, one.containerId, one.interface);
       return { ...one, ips: this.#verbs.addressesOf(ident) };
     });
   }

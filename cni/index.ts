@@ -3,7 +3,7 @@
  * is in plugin/. The plugin forwards each call to the router's `POST /cni` endpoint, and must not
  * import this file.
  */
-import type { Feature } from '../api/feature.js';
+import type { RouterFeature } from '../api/feature.js';
 import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-service.js';
 import { cniRoutes } from './routes.js';
 
@@ -11,11 +11,11 @@ import { cniRoutes } from './routes.js';
  * The router's CNI feature. `start` must complete before the API server starts, because it replays
  * the requests that plugins spooled while no router was running.
  */
-export interface Cni
-  extends Feature,
+export interface CniFeature
+  extends RouterFeature,
     Pick<CniService, 'start' | 'run' | 'connectedPods' | 'interfaceNames' | 'lost' | 'discard'> {}
 
-export function createCni(config: CniServiceOptions, deps: CniServiceDeps): Cni {
+export function createCni(config: CniServiceOptions, deps: CniServiceDeps): CniFeature {
   const service = new CniService(config, deps);
   return {
     routes: cniRoutes(service),

@@ -6,8 +6,8 @@
  */
 import { z } from 'zod';
 import {
-  CniCode,
   CniError,
+  CniErrorCode,
   type CniRequest,
   DEFAULT_CNI_VERSION,
   isThirdPartyIpam,
@@ -147,7 +147,7 @@ export function parseCniConfig(
     const issues = parsed.error.issues.map(
       ({ path, message }) => `${path.join('.') || 'network configuration'}: ${message}`,
     );
-    throw new CniError(CniCode.invalidConfig, issues.join('; '));
+    throw new CniError(CniErrorCode.invalidConfig, issues.join('; '));
   }
   const config = parsed.data;
   checkVersion(config.cniVersion);
@@ -159,7 +159,7 @@ export function parseCniConfig(
       if (why === undefined) onIgnored(name);
       else
         throw new CniError(
-          CniCode.unsupportedField,
+          CniErrorCode.unsupportedField,
           `${name} is not supported: remove it from the network configuration`,
           why,
         );
@@ -172,7 +172,7 @@ export function parseCniConfig(
   if (config.bridge !== undefined && config.bridge !== routerBridge) {
     const text = `bridge: expected "${routerBridge}" (the router's bridge), got "${config.bridge}"`;
     throw new CniError(
-      CniCode.invalidConfig,
+      CniErrorCode.invalidConfig,
       text,
       'remove the bridge field from the network configuration',
     );
@@ -199,13 +199,13 @@ function unknownFields(fields: object, known: readonly string[], prefix: string)
 function checkVersion(version: string): void {
   if ((SUPPORTED_CNI_VERSIONS as readonly string[]).includes(version)) return;
   throw new CniError(
-    CniCode.incompatibleVersion,
+    CniErrorCode.incompatibleVersion,
     `incompatible CNI version "${version}"`,
     `set cniVersion to one of ${SUPPORTED_CNI_VERSIONS.join(', ')}`,
   );
 }
 
-export const configuredSubnet = (config: CniConfig): Cidr | null =>
+export const getConfiguredSubnet = (config: CniConfig): Cidr | null =>
   config.ipam.subnet === undefined ? null : networkOf(config.ipam.subnet);
 
 /**
@@ -263,14 +263,14 @@ function parseWantedAddress(field: string, text: string): RequestedPodAddress {
     return { ip: address, prefixLength };
   }
   const expected = 'expected an address like 10.32.0.5 or 10.32.0.5/12';
-  throw new CniError(CniCode.invalidConfig, `${field}: ${expected}, got "${text}"`);
+  throw new CniError(CniErrorCode.invalidConfig, `${field}: ${expected}, got "${text}"`);
 }
 
 function parseWantedMac(field: string, text: string): Mac {
   const mac = canParse(parseMac)(text) ? parseMac(text) : null;
   if (mac !== null && mac !== 0 && !isGroupMac(mac)) return mac;
   const expected = 'expected a unicast MAC address like 02:00:00:00:00:05';
-  throw new CniError(CniCode.invalidConfig, `${field}: ${expected}, got "${text}"`);
+  throw new CniError(CniErrorCode.invalidConfig, `${field}: ${expected}, got "${text}"`);
 }
 
 /** Returns the configuration's DNS settings, with the runtime's overrides applied. */

@@ -4,7 +4,7 @@
  * this.
  * Source: CNI specification 1.1.0 section 2; docs/reference/kubernetes.md 1.
  */
-import { CniCode, CniError, type CniRequest } from '../api/cni.js';
+import { CniError, CniErrorCode, type CniRequest } from '../api/cni.js';
 import { MULTICAST_NETWORK } from '../core/host-cidr.js';
 import {
   addressBits,
@@ -21,12 +21,16 @@ import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
 import { type CniConfig, mergeDnsSettings, type PodRoute } from './network-config.js';
-import { type AttachmentResult, parseDelegatedIpamResult, type ResultAddress } from './result.js';
+import {
+  type CniAttachmentResult,
+  type CniResultAddress,
+  parseDelegatedIpamResult,
+} from './result.js';
 
 const MULTICAST = ['ff00::/8', MULTICAST_NETWORK].map(parseCidr);
 const ANYWHERE = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') } as const;
 
-export const matchesFamilyOf =
+export const createIpFamilyFilter =
   (ip: Ip) =>
   ({ address }: Cidr): boolean =>
     ipFamily(address) === ipFamily(ip);
@@ -36,21 +40,21 @@ export const matchesFamilyOf =
  * @param families The address families that pods should get.
  * @throws {CniError} If no address of those families is available.
  */
-export function resultFromAllocator(
+export function buildCniResultFromAllocator(
   config: CniConfig,
   granted: readonly Cidr[],
-  twins: Ipv6Mapping,
+  ipv6Mapping: Ipv6Mapping,
   families: readonly Family[],
-): AttachmentResult {
+): CniAttachmentResult {
   // Linux disables IPv6 on interfaces whose MTU is below 1280.
   const supportsIpv6 = !config.mtu || config.mtu >= IPV6_MIN_MTU;
-  const all = supportsIpv6 ? twins.withDerived(granted) : granted;
+  const all = supportsIpv6 ? ipv6Mapping.withDerived(granted) : granted;
   const cidrs = families.flatMap((family) =>
     all.filter(({ address }) => ipFamily(address) === family),
   );
   if (cidrs.length === 0) {
     throw new CniError(
-      CniCode.failed,
+      CniErrorCode.failed,
       `pods on this node need IPv${families.join()} addresses to match the node, but the router can only assign ${granted.map(formatCidr).join(' and ')}`,
       'check --ipalloc-range6, and that IPv6 is enabled on the host (net.ipv6.conf.all.disable_ipv6)',
     );
@@ -58,7 +62,7 @@ export function resultFromAllocator(
   const { gateway = null, routes = [] } = config.ipam;
   const ips = cidrs.map((address) => ({
     address,
-    gateway: gateway !== null && matchesFamilyOf(gateway)(address) ? gateway : null,
+    gateway: gateway !== null && createIpFamilyFilter(gateway)(address) ? gateway : null,
   }));
   return { interfaces: [], ips, routes, dns: mergeDnsSettings(config) };
 }
@@ -67,10 +71,10 @@ export function resultFromAllocator(
  * Builds a CNI result from the output of a third-party IPAM plugin.
  * @throws {CniError} If the plugin returned no address.
  */
-export function resultFromDelegatedIpam(
+export function buildCniResultFromDelegatedIpam(
   { ipamResult }: CniRequest,
   config: CniConfig,
-): AttachmentResult {
+): CniAttachmentResult {
   const foreign = parseDelegatedIpamResult(ipamResult);
   return { ...foreign, dns: { ...foreign.dns, ...mergeDnsSettings(config) } };
 }
@@ -81,18 +85,18 @@ export function resultFromDelegatedIpam(
  * @param gatewayFor Returns the gateway for an address that needs one.
  */
 export async function addRoutes(
-  result: AttachmentResult,
+  result: CniAttachmentResult,
   config: CniConfig,
   gatewayFor: (address: Cidr) => Promise<Ip>,
-): Promise<AttachmentResult> {
+): Promise<CniAttachmentResult> {
   // Also check the result, because a third-party IPAM plugin may return routes that are not in the
   // configuration.
   const isDefault = config.ipam.routes === undefined && result.routes.length === 0;
   const hasGateway = result.ips.some(({ gateway }) => gateway !== null);
-  const ips: ResultAddress[] = [];
+  const ips: CniResultAddress[] = [];
   const routes: PodRoute[] = [];
   for (const { address, gateway: known } of result.ips) {
-    const isSameFamily = matchesFamilyOf(address.address);
+    const isSameFamily = createIpFamilyFilter(address.address);
     const isFirst = !ips.some((one) => isSameFamily(one.address));
     const familyRoutes = isFirst
       ? result.routes.filter(({ destination }) => isSameFamily(destination))
@@ -117,12 +121,12 @@ const usesPodGateway = ({ destination, gateway }: PodRoute): boolean =>
  * Returns the routes to install in the pod. If a gateway is outside the pod's subnet, the list
  * starts with an on-link host route to that gateway.
  */
-export function planRoutes({
+export function planPodRoutes({
   ips,
   routes,
-}: Pick<AttachmentResult, 'ips' | 'routes'>): readonly PlannedRoute[] {
+}: Pick<CniAttachmentResult, 'ips' | 'routes'>): readonly PlannedRoute[] {
   return ips.flatMap(({ address, gateway }, index) => {
-    const isSameFamily = matchesFamilyOf(address.address);
+    const isSameFamily = createIpFamilyFilter(address.address);
     if (ips.findIndex((one) => isSameFamily(one.address)) !== index) return [];
     const planned = routes
       .map((route) => ({

@@ -3,16 +3,24 @@
  * runtime supplies.
  */
 import { existsSync } from 'node:fs';
-import { ATTACHMENT_PREFIX, CniCode, CniError, parseCniAttachmentId } from '../api/cni.js';
+import {
+  CNI_ATTACHMENT_ID_PREFIX,
+  CniError,
+  CniErrorCode,
+  parseCniAttachmentId,
+} from '../api/cni.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';
-import type { HostDeps, NetnsHandle } from '../host/linux/host-modules.js';
-import { podPortName } from '../host/linux/interface-names.js';
+import type { HostDeps, NetnsHandle } from '../host/linux/host-deps.js';
+import { derivePodVethName } from '../host/linux/interface-names.js';
 import type { LinkState } from '../host/linux/link-state.js';
-import type { ConnectPlan, WorkloadConnector } from '../workloads/registry/connect.js';
-import type { ResultInterface } from './result.js';
+import type { WorkloadConnector, WorkloadInterfaceSpec } from '../workloads/registry/connect.js';
+import type { CniResultInterface } from './result.js';
 
-export type PodPlan = Pick<ConnectPlan, 'pod' | 'routes' | 'mac' | 'mtu' | 'hairpin'> & {
+export type PodInterfaceSpec = Pick<
+  WorkloadInterfaceSpec,
+  'pod' | 'routes' | 'mac' | 'mtu' | 'hairpin'
+> & {
   /** Identifies the attachment. It is stored as the alias of the host-side interface. */
   readonly ident: string;
   readonly netns: string;
@@ -23,7 +31,7 @@ export type PodPlan = Pick<ConnectPlan, 'pod' | 'routes' | 'mac' | 'mtu' | 'hair
 
 export interface AttachedPod {
   /** The host end of the veth pair, followed by the pod end. */
-  readonly interfaces: readonly ResultInterface[];
+  readonly interfaces: readonly CniResultInterface[];
   /** Destinations that the pod already routes through another interface. */
   readonly routedElsewhere: readonly Cidr[];
 }
@@ -78,7 +86,7 @@ export class PodNetwork {
     if (link !== null) return link.addresses;
     const text = `the bridge ${this.bridge} does not exist`;
     throw new CniError(
-      CniCode.notAvailable,
+      CniErrorCode.notAvailable,
       text,
       'the router will recreate the bridge within a few seconds',
     );
@@ -89,7 +97,12 @@ export class PodNetwork {
    * this finishes configuring it. On failure, any newly created interface is removed.
    * @throws {CniError} If the network namespace is invalid.
    */
-  async attach({ ident, netns: path, ifName, ...settings }: PodPlan): Promise<AttachedPod> {
+  async attach({
+    ident,
+    netns: path,
+    ifName,
+    ...settings
+  }: PodInterfaceSpec): Promise<AttachedPod> {
     const netns = this.#open(path);
     try {
       const { port, link, routedElsewhere } = await this.#deps.connector.attach({
@@ -124,7 +137,7 @@ export class PodNetwork {
 
   connectedPods(): readonly ConnectedPod[] {
     const ports = new Map(this.#deps.connector.podPorts().map((port) => [port.name, port]));
-    return this.#ports(ATTACHMENT_PREFIX).flatMap(({ alias, name }) => {
+    return this.#ports(CNI_ATTACHMENT_ID_PREFIX).flatMap(({ alias, name }) => {
       const attachment = parseCniAttachmentId(alias);
       if (attachment === null) return [];
       const { network, containerId, ifName } = attachment;
@@ -160,7 +173,7 @@ export class PodNetwork {
   missing(idents: readonly string[]): readonly string[] {
     const { ip, netns } = this.#deps;
     const present = new Set(ip.links(netns.host).map(({ name }) => name));
-    return idents.filter((ident) => !present.has(podPortName(ident)));
+    return idents.filter((ident) => !present.has(derivePodVethName(ident)));
   }
 
   /**
@@ -169,7 +182,7 @@ export class PodNetwork {
    */
   async remove(ident: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;
-    const port = ip.link(netns.host, podPortName(ident));
+    const port = ip.link(netns.host, derivePodVethName(ident));
     if (port !== null) await connector.detach(port);
   }
 
@@ -182,15 +195,15 @@ export class PodNetwork {
     const { netns } = this.#deps;
     let handle: NetnsHandle;
     try {
-      handle = netns.open(netnsPaths(path, this.#procPath).find(existsSync) ?? path);
+      handle = netns.open(listNetnsPathCandidates(path, this.#procPath).find(existsSync) ?? path);
     } catch (error) {
       const text = `CNI_NETNS: error accessing namespace "${path}"`;
-      throw new CniError(CniCode.invalidEnvironment, text, String(error));
+      throw new CniError(CniErrorCode.invalidEnvironment, text, String(error));
     }
     if (handle.inode !== netns.host.inode) return handle;
     handle.close();
     const text = `CNI_NETNS: "${path}" is the host's network namespace, not a pod's`;
-    throw new CniError(CniCode.invalidEnvironment, text);
+    throw new CniError(CniErrorCode.invalidEnvironment, text);
   }
 }
 
@@ -200,7 +213,7 @@ export class PodNetwork {
  * PID 1, and host PIDs are only valid in the host's /proc.
  * @param procPath The value of `--proc-path`.
  */
-export function netnsPaths(path: string, procPath: string): readonly string[] {
+export function listNetnsPathCandidates(path: string, procPath: string): readonly string[] {
   const process = /^\/proc\/(?=\d)/.exec(path);
   if (process !== null) return [`${procPath}/${path.slice(process[0].length)}`];
   // The absolute symlink /var/run -> /run would resolve inside the router's own container, so

@@ -1,25 +1,32 @@
 /** Schema of the body of `POST /cni`. */
 import { z } from 'zod';
-import { CONTAINER_ID, INTERFACE_NAME, MAX_NETNS_PATH_CHARS } from '../api/cni.js';
+import {
+  CNI_CONTAINER_ID_PATTERN,
+  CNI_INTERFACE_NAME_PATTERN,
+  MAX_NETNS_PATH_CHARS,
+} from '../api/cni.js';
 
 const emptyOr =
   (pattern: RegExp) =>
   (text: string): boolean =>
     text === '' || pattern.test(text);
 
-export const cniRequest = z.strictObject({
+export const cniRequestSchema = z.strictObject({
   plugin: z.enum(['weave-net', 'weave-ipam']),
   command: z.enum(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']),
   // The container ID must not contain a colon. Other router components allocate addresses under IDs
   // that contain a colon, and a CNI request must not be able to release those addresses.
   containerId: z
     .string()
-    .refine(emptyOr(CONTAINER_ID), 'expected at most 128 letters, digits, "_", "." and "-"'),
+    .refine(
+      emptyOr(CNI_CONTAINER_ID_PATTERN),
+      'expected at most 128 letters, digits, "_", "." and "-"',
+    ),
   netns: z
     .string()
     .max(MAX_NETNS_PATH_CHARS)
     .refine(emptyOr(/^\/[^\0]*$/), 'expected a path'),
-  ifName: z.string().refine(emptyOr(INTERFACE_NAME), 'expected an interface name'),
+  ifName: z.string().refine(emptyOr(CNI_INTERFACE_NAME_PATTERN), 'expected an interface name'),
   config: z.record(z.string(), z.unknown()),
   pod: z.string().max(512).optional(),
   arguments: z

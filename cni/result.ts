@@ -4,7 +4,7 @@
  * Source: CNI specification 0.2.0, 0.3.1, 1.0.0, 1.1.0, section "Result types".
  */
 import { z } from 'zod';
-import { CniCode, CniError } from '../api/cni.js';
+import { CniError, CniErrorCode } from '../api/cni.js';
 import {
   type Cidr,
   type Family,
@@ -17,7 +17,7 @@ import {
 } from '../core/ip.js';
 import type { PodRoute } from './network-config.js';
 
-export interface ResultInterface {
+export interface CniResultInterface {
   readonly name: string;
   readonly mac: string;
   /** Path of the network namespace. Omitted for the host end of the veth pair. */
@@ -25,17 +25,17 @@ export interface ResultInterface {
 }
 
 /** A pod address and its gateway. */
-export interface ResultAddress {
+export interface CniResultAddress {
   readonly address: Cidr;
   readonly gateway: Ip | null;
 }
 
 /** The result of attaching a pod, in a form that is independent of the CNI version. */
-export interface AttachmentResult {
+export interface CniAttachmentResult {
   /** The host end of the veth pair, followed by the pod end. Empty for an IPAM plugin. */
-  readonly interfaces: readonly ResultInterface[];
+  readonly interfaces: readonly CniResultInterface[];
   /** The pod's addresses, with IPv4 first. */
-  readonly ips: readonly ResultAddress[];
+  readonly ips: readonly CniResultAddress[];
   readonly routes: readonly PodRoute[];
   readonly dns: Readonly<Record<string, unknown>>;
 }
@@ -45,7 +45,7 @@ const POD_INTERFACE = 1;
 
 export function formatCniResult(
   version: string,
-  { interfaces, ips, routes, dns }: AttachmentResult,
+  { interfaces, ips, routes, dns }: CniAttachmentResult,
 ): Record<string, unknown> {
   const routesField = (some: readonly PodRoute[]): object =>
     some.length === 0 ? {} : { routes: some.map(formatRoute) };
@@ -76,7 +76,7 @@ export function formatCniResult(
   };
 }
 
-const formatAddress = ({ address, gateway }: ResultAddress) => ({
+const formatAddress = ({ address, gateway }: CniResultAddress) => ({
   address: formatCidr(address),
   ...(gateway === null ? {} : { gateway }),
 });
@@ -104,13 +104,13 @@ const foreignResult = z.object({
  * @throws {CniError} If the result contains no address.
  * @throws {DecodeError} If an address is invalid.
  */
-export function parseDelegatedIpamResult(value: unknown): AttachmentResult {
+export function parseDelegatedIpamResult(value: unknown): CniAttachmentResult {
   const parsed = foreignResult.safeParse(value);
   const { ip4, ip6, ips = [], routes = [], dns = {} } = parsed.success ? parsed.data : {};
   const old = [ip4, ip6].flatMap((part) => part ?? []);
   const all = [...old.map(({ ip, gateway }) => ({ address: ip, gateway })), ...ips];
   if (all.length === 0) {
-    throw new CniError(CniCode.failed, 'the IPAM plugin returned no address; check its log');
+    throw new CniError(CniErrorCode.failed, 'the IPAM plugin returned no address; check its log');
   }
   const addresses = all.map(({ address, gateway }) => ({
     address: parseCidr(address),
@@ -142,7 +142,7 @@ export function addressesFromPrevResult(value: unknown, ifName: string): string[
   const parsed = previousResult.safeParse(value);
   if (!parsed.success) {
     throw new CniError(
-      CniCode.invalidConfig,
+      CniErrorCode.invalidConfig,
       'prevResult: expected the result of the previous ADD',
     );
   }

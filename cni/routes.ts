@@ -3,12 +3,17 @@
  * the request body carries the command, and the response body carries any error code.
  */
 import { CniEndpoints } from '../api/cni.js';
-import { postRoute, type Route } from '../core/io/route-helpers.js';
+import { createPostRoute, type Route } from '../core/io/route-helpers.js';
 import type { CniService } from './cni-service.js';
-import { cniRequest } from './request-schema.js';
+import { cniRequestSchema } from './request-schema.js';
 
 export const cniRoutes = (cni: Pick<CniService, 'run'>): Route[] => [
-  postRoute(CniEndpoints.run, cniRequest, (request, signal) => cni.run(request, signal), {
-    mayBlock: true,
-  }),
+  createPostRoute(
+    CniEndpoints.run,
+    cniRequestSchema,
+    (request, signal) => cni.run(request, signal),
+    {
+      mayBlock: true,
+    },
+  ),
 ];

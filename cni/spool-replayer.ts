@@ -11,7 +11,7 @@ import {
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
 import { SerialQueue } from '../core/serial-queue.js';
-import { cniRequest } from './request-schema.js';
+import { cniRequestSchema } from './request-schema.js';
 
 export interface CniSpoolReplayerDeps {
   readonly env: Env;
@@ -74,7 +74,7 @@ export class CniSpoolReplayer {
     const key = 'spooled CNI requests';
     try {
       for (const path of listSpooledRequests(this.#directory)) {
-        const request = cniRequest.safeParse(readSpooledRequest(path));
+        const request = cniRequestSchema.safeParse(readSpooledRequest(path));
         if (!request.success) {
           const fields = { path, error: z.prettifyError(request.error) };
           log.warn('discarding malformed spooled CNI request', fields);

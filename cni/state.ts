@@ -1,6 +1,6 @@
 /** The section of `workloads.json` that belongs to the CNI service. */
 import { z } from 'zod';
-import type { StoreSection } from '../workloads/registry/workload-store.js';
+import type { WorkloadStoreSectionSpec } from '../workloads/registry/workload-store.js';
 
 const schema = z.object({
   /**
@@ -11,4 +11,4 @@ const schema = z.object({
 
 export type CniState = z.infer<typeof schema>;
 
-export const cniSection: StoreSection<CniState> = { schema, empty: { boot: '' } };
+export const cniStoreSection: WorkloadStoreSectionSpec<CniState> = { schema, empty: { boot: '' } };

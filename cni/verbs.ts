@@ -6,13 +6,13 @@
  */
 
 import {
-  ATTACHMENT_PREFIX,
-  CniCode,
+  CNI_ATTACHMENT_ID_PREFIX,
   CniError,
+  CniErrorCode,
   type CniReply,
   type CniRequest,
-  cniAttachmentId,
   cniNetworkIdPrefix,
+  formatCniAttachmentId,
   isThirdPartyIpam,
 } from '../api/cni.js';
 import { errorText } from '../core/errors.js';
@@ -33,7 +33,7 @@ import type { IpamRunner } from '../ipam/io/runner.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
 import {
   type CniConfig,
-  configuredSubnet,
+  getConfiguredSubnet,
   parseCniConfig,
   parseRequestedAddressing,
   type RequestedPodAddress,
@@ -41,13 +41,13 @@ import {
 } from './network-config.js';
 import {
   addRoutes,
-  matchesFamilyOf,
-  planRoutes,
-  resultFromAllocator,
-  resultFromDelegatedIpam,
+  buildCniResultFromAllocator,
+  buildCniResultFromDelegatedIpam,
+  createIpFamilyFilter,
+  planPodRoutes,
 } from './pod-addressing.js';
 import type { PodNetwork } from './pod-network.js';
-import { type AttachmentResult, addressesFromPrevResult, formatCniResult } from './result.js';
+import { addressesFromPrevResult, type CniAttachmentResult, formatCniResult } from './result.js';
 
 /**
  * The queue key that serialises assigning a gateway address to the bridge. The key cannot collide
@@ -66,7 +66,7 @@ export interface PodAddressAllocator {
   readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'list' | 'lookup' | 'release'>;
 }
 
-export type CniVerbsNetwork = Pick<
+export type PodNetworkOperations = Pick<
   PodNetwork,
   'bridge' | 'bridgeAddresses' | 'attach' | 'addresses' | 'missing' | 'idents' | 'remove'
 >;
@@ -76,11 +76,11 @@ export interface PodAddressesAndRoutes {
   readonly routes: readonly PlannedRoute[];
 }
 
-export interface CniVerbsDeps {
-  readonly network: CniVerbsNetwork;
+export interface CniCommandHandlerDeps {
+  readonly network: PodNetworkOperations;
   /** The IP allocator, or null if IPAM is disabled. */
   readonly addresses: PodAddressAllocator | null;
-  readonly twins: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv6Mapping;
   /** Returns the address families that the cluster uses for pods. */
   readonly families: () => readonly Family[];
   /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
@@ -100,8 +100,8 @@ interface Attachment {
   readonly ident: string;
 }
 
-export class CniVerbs {
-  readonly #deps: CniVerbsDeps;
+export class CniCommandHandler {
+  readonly #deps: CniCommandHandlerDeps;
   /**
    * Serialises the commands for each attachment. It also serialises assigning a gateway address to
    * the bridge. BOUNDED by the number of API connections.
@@ -109,7 +109,7 @@ export class CniVerbs {
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
 
-  constructor(deps: CniVerbsDeps) {
+  constructor(deps: CniCommandHandlerDeps) {
     this.#deps = deps;
   }
 
@@ -119,7 +119,7 @@ export class CniVerbs {
       const { network, onIgnored } = this.#deps;
       const config = parseCniConfig(request.config, request, network.bridge, onIgnored);
       const { containerId, ifName, command } = request;
-      const ident = cniAttachmentId(config.name, containerId, ifName);
+      const ident = formatCniAttachmentId(config.name, containerId, ifName);
       const attachment = { request, config, ident };
       if (command === 'STATUS') return { result: this.#status() };
       if (command === 'GC') return { result: await this.#collect(config) };
@@ -131,7 +131,7 @@ export class CniVerbs {
       const isCniError = error instanceof CniError;
       return {
         error: {
-          code: isCniError ? error.code : CniCode.failed,
+          code: isCniError ? error.code : CniErrorCode.failed,
           msg: errorText(error),
           details: isCniError ? error.details : '',
         },
@@ -176,7 +176,7 @@ export class CniVerbs {
     signal: AbortSignal,
   ): Promise<{ readonly cidrs: readonly Cidr[]; readonly fresh: boolean }> {
     const { runner } = this.#builtIn();
-    const subnet = configuredSubnet(config);
+    const subnet = getConfiguredSubnet(config);
     const holder = { ident, watched: false };
     if (wanted.length === 0) {
       const { cidr, fresh } = await runner.allocate({ ...holder, subnet }, { signal });
@@ -186,7 +186,7 @@ export class CniVerbs {
     const other = runner.lookup(ident, null).find(({ address }) => address !== cidr.address);
     if (other !== undefined) {
       throw new CniError(
-        CniCode.failed,
+        CniErrorCode.failed,
         `cannot assign ${cidr.address}: this attachment already has the address ${formatCidr(other)}`,
         'delete the attachment first',
       );
@@ -200,19 +200,19 @@ export class CniVerbs {
    * address to claim.
    */
   #locate(wanted: readonly RequestedPodAddress[], subnet: Cidr | null) {
-    const { twins } = this.#deps;
+    const { ipv6Mapping } = this.#deps;
     const { defaultSubnet, universe } = this.#builtIn();
-    const network = twins.requireIpv4Cidr(subnet ?? defaultSubnet);
+    const network = ipv6Mapping.requireIpv4Cidr(subnet ?? defaultSubnet);
     const range = subnet === null ? universe : network;
     const cidrs = wanted.map(({ ip, prefixLength }) => ({
       address: ip,
       prefixLength:
         prefixLength ?? network.prefixLength + addressBits(ip) - addressBits(network.address),
     }));
-    const [ipv4, ...others] = cidrs.map((cidr) => twins.requireIpv4Cidr(cidr));
+    const [ipv4, ...others] = cidrs.map((cidr) => ipv6Mapping.requireIpv4Cidr(cidr));
     if (ipv4 !== undefined && !cidrContains(range, ipv4.address)) {
       throw new CniError(
-        CniCode.invalidConfig,
+        CniErrorCode.invalidConfig,
         `${ipv4.address} is not in ${formatCidr(range)}, the range of this network`,
         'request a free address in that range, or omit the address to have one allocated',
       );
@@ -221,7 +221,7 @@ export class CniVerbs {
       return { cidrs, ipv4 };
     }
     throw new CniError(
-      CniCode.invalidConfig,
+      CniErrorCode.invalidConfig,
       `cannot assign ${cidrs.map(formatCidr).join(' and ')}: a pod can only have one IPv4 address and the IPv6 address derived from it`,
       'request only the IPv4 address',
     );
@@ -230,7 +230,10 @@ export class CniVerbs {
   async #add({ request, config, ident }: Attachment, signal: AbortSignal) {
     const { network, addresses: allocator, onConnected } = this.#deps;
     if (request.netns === '') {
-      throw new CniError(CniCode.invalidEnvironment, 'CNI_NETNS: ADD requires a network namespace');
+      throw new CniError(
+        CniErrorCode.invalidEnvironment,
+        'CNI_NETNS: ADD requires a network namespace',
+      );
     }
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const requested = parseRequestedAddressing(config, request);
@@ -240,7 +243,7 @@ export class CniVerbs {
     try {
       const offer =
         granted === null
-          ? resultFromDelegatedIpam(request, config)
+          ? buildCniResultFromDelegatedIpam(request, config)
           : this.#offer(config, granted.cidrs);
       const hostAddresses = new Set<Ip>();
       const given = await addRoutes(offer, config, async (cidr) => {
@@ -248,7 +251,7 @@ export class CniVerbs {
         if (cidrContains(networkOf(cidr), gateway)) hostAddresses.add(gateway);
         return gateway;
       });
-      const planned = planRoutes(given);
+      const planned = planPodRoutes(given);
       const addresses = given.ips.map(({ address }) => address);
       const { interfaces, routedElsewhere } = await network.attach({
         ident,
@@ -276,9 +279,9 @@ export class CniVerbs {
     }
   }
 
-  #offer(config: CniConfig, granted: readonly Cidr[]): AttachmentResult {
-    const { twins, families } = this.#deps;
-    return resultFromAllocator(config, granted, twins, families());
+  #offer(config: CniConfig, granted: readonly Cidr[]): CniAttachmentResult {
+    const { ipv6Mapping, families } = this.#deps;
+    return buildCniResultFromAllocator(config, granted, ipv6Mapping, families());
   }
 
   /**
@@ -289,7 +292,7 @@ export class CniVerbs {
     const { network } = this.#deps;
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const find = (): Cidr | undefined => {
-      const all = network.bridgeAddresses().filter(matchesFamilyOf(address.address));
+      const all = network.bridgeAddresses().filter(createIpFamilyFilter(address.address));
       const hostAddresses = all.filter((one) => !isLinkLocal(one));
       return (
         hostAddresses.find((one) => cidrContains(networkOf(address), one.address)) ??
@@ -301,14 +304,14 @@ export class CniVerbs {
       // The first pods on a host often start concurrently. Serialise these requests so that the
       // bridge is assigned an address only once.
       found = await this.#queue.run(EXPOSE_KEY, async () => {
-        const subnet = usesThirdPartyIpam ? null : configuredSubnet(config);
+        const subnet = usesThirdPartyIpam ? null : getConfiguredSubnet(config);
         if (find() === undefined) await this.#deps.expose(subnet, signal);
         return find();
       });
     }
     if (found !== undefined) return found.address;
     const text = `no gateway: the bridge has no IPv${ipFamily(address.address)} address`;
-    throw new CniError(CniCode.failed, text, 'set ipam.gateway or run "weave expose CIDR"');
+    throw new CniError(CniErrorCode.failed, text, 'set ipam.gateway or run "weave expose CIDR"');
   }
 
   /** Removes an attachment. Succeeds even if there is nothing to delete. */
@@ -327,7 +330,7 @@ export class CniVerbs {
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     if (
       !usesThirdPartyIpam &&
-      (addresses?.runner.lookup(ident, configuredSubnet(config)) ?? []).length === 0
+      (addresses?.runner.lookup(ident, getConfiguredSubnet(config)) ?? []).length === 0
     ) {
       throw checkFailed('the address is not allocated on this host');
     }
@@ -337,7 +340,7 @@ export class CniVerbs {
       throw checkFailed(`${request.ifName} is missing or not connected to the bridge`);
     if (config.prevResult === undefined) {
       throw new CniError(
-        CniCode.invalidConfig,
+        CniErrorCode.invalidConfig,
         'prevResult: CHECK requires the result of the previous ADD',
       );
     }
@@ -354,10 +357,12 @@ export class CniVerbs {
     const valid = config['cni.dev/valid-attachments'];
     if (valid === undefined) {
       const text = 'cni.dev/valid-attachments: GC requires the list of valid attachments';
-      throw new CniError(CniCode.invalidConfig, text);
+      throw new CniError(CniErrorCode.invalidConfig, text);
     }
     const validIdents = new Set(
-      valid.map(({ containerID, ifname }) => cniAttachmentId(config.name, containerID, ifname)),
+      valid.map(({ containerID, ifname }) =>
+        formatCniAttachmentId(config.name, containerID, ifname),
+      ),
     );
     await this.#removeAllExcept(validIdents, cniNetworkIdPrefix(config.name), false);
     return null;
@@ -368,7 +373,7 @@ export class CniVerbs {
    * before the first request.
    */
   async forgetLost(): Promise<void> {
-    await this.#removeAllExcept(new Set(), ATTACHMENT_PREFIX, true);
+    await this.#removeAllExcept(new Set(), CNI_ATTACHMENT_ID_PREFIX, true);
   }
 
   async #removeAllExcept(
@@ -396,8 +401,8 @@ export class CniVerbs {
    * IPAM plugin assigned them.
    */
   addressesOf(ident: string): readonly Ip[] {
-    const { addresses, twins, families } = this.#deps;
-    const all = twins.withDerived(addresses?.runner.lookup(ident, null) ?? []);
+    const { addresses, ipv6Mapping, families } = this.#deps;
+    const all = ipv6Mapping.withDerived(addresses?.runner.lookup(ident, null) ?? []);
     return all.map(({ address }) => address).filter((ip) => families().includes(ipFamily(ip)));
   }
 
@@ -405,7 +410,7 @@ export class CniVerbs {
   lost(): readonly string[] {
     const { network, addresses } = this.#deps;
     const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
-    return network.missing(held.filter((ident) => ident.startsWith(ATTACHMENT_PREFIX)));
+    return network.missing(held.filter((ident) => ident.startsWith(CNI_ATTACHMENT_ID_PREFIX)));
   }
 
   /** Removes a pod's interface and releases its address. */
@@ -421,7 +426,11 @@ export class CniVerbs {
 
   #status(): null {
     if (!this.#deps.ready()) {
-      throw new CniError(CniCode.notAvailable, 'the router is starting', 'try again in a moment');
+      throw new CniError(
+        CniErrorCode.notAvailable,
+        'the router is starting',
+        'try again in a moment',
+      );
     }
     // This call throws if the bridge is missing, in which case no pod can be attached.
     this.#deps.network.bridgeAddresses();
@@ -432,7 +441,7 @@ export class CniVerbs {
     const { addresses } = this.#deps;
     if (addresses !== null) return addresses;
     throw new CniError(
-      CniCode.invalidConfig,
+      CniErrorCode.invalidConfig,
       "the router's IP allocator is disabled",
       'start the router with --ipalloc-range, or set ipam.type to another plugin',
     );
@@ -440,4 +449,4 @@ export class CniVerbs {
 }
 
 const checkFailed = (text: string): CniError =>
-  new CniError(CniCode.checkFailed, text, 'delete the pod, so that the runtime recreates it');
+  new CniError(CniErrorCode.checkFailed, text, 'delete the pod, so that the runtime recreates it');

@@ -62,11 +62,11 @@ export function compactBytes(bytes: Uint8Array): Uint8Array {
  * Overwrites key material with zeros. This is best effort, because the JavaScript engine may
  * already have made copies.
  */
-export function wipe(bytes: Uint8Array): void {
+export function wipeBytes(bytes: Uint8Array): void {
   bytes.fill(0);
 }
 
-export function utf8(text: string): Uint8Array {
+export function encodeUtf8(text: string): Uint8Array {
   return new Uint8Array(Buffer.from(text, 'utf8'));
 }
 

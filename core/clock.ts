@@ -17,14 +17,17 @@ export const systemClock: Clock = {
 };
 
 /** The time at which a state machine's `handleTimeout` must next be called. */
-export interface Timeout {
+export interface TimerDeadline {
   readonly atMs: number;
   /** A constant label for traces, such as `heartbeat`. */
   readonly reason: string;
 }
 
 /** Returns the earlier of two timeouts, or null if both are null. */
-export function earliestTimeout(a: Timeout | null, b: Timeout | null): Timeout | null {
+export function earliestTimeout(
+  a: TimerDeadline | null,
+  b: TimerDeadline | null,
+): TimerDeadline | null {
   if (a === null) return b;
   if (b === null) return a;
   return b.atMs < a.atMs ? b : a;

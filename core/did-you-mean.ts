@@ -1,12 +1,12 @@
 /** Suggests corrections for mistyped commands and options. */
-import { excerpt } from './text.js';
+import { truncateForErrorMessage } from './text.js';
 
 /**
  * Returns the known word that is closest to the typed one, or undefined if no word is similar
  * enough.
  */
-export function closestWord(typed: string, known: Iterable<string>): string | undefined {
-  const word = excerpt(typed);
+export function findClosestWord(typed: string, known: Iterable<string>): string | undefined {
+  const word = truncateForErrorMessage(typed);
   const limit = word.length < 3 ? 0 : word.length < 5 ? 1 : 2;
   const near = [...known].map((one) => ({ one, changes: editDistance(word, one) }));
   return near.filter(({ changes }) => changes <= limit).sort((a, b) => a.changes - b.changes)[0]

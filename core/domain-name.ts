@@ -4,7 +4,7 @@
  * Source: RFC 1035 2.3, RFC 4343 (only ASCII letters are case-insensitive).
  */
 import { DecodeError } from './errors.js';
-import { excerpt } from './text.js';
+import { truncateForErrorMessage } from './text.js';
 
 /** Maximum name length without the final dot. This corresponds to 255 bytes in wire format. */
 const MAX_NAME_CHARS = 253;
@@ -18,13 +18,13 @@ const LABEL = /^[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?$/;
 
 export const ROOT_DOMAIN = '.';
 
-export function fullyQualified(name: string): string {
+export function toFullyQualifiedName(name: string): string {
   return name.endsWith('.') ? name : `${name}.`;
 }
 
 /** Returns the lower-case, fully qualified form of a name, for comparisons. */
-export function canonicalName(name: string): string {
-  return fullyQualified(name).toLowerCase();
+export function canonicalizeDomainName(name: string): string {
+  return toFullyQualifiedName(name).toLowerCase();
 }
 
 /**
@@ -33,7 +33,7 @@ export function canonicalName(name: string): string {
  */
 export function parseHostName(text: string): string {
   const name = text.endsWith('.') ? text.slice(0, -1) : text;
-  const shown = JSON.stringify(excerpt(text));
+  const shown = JSON.stringify(truncateForErrorMessage(text));
   if (name.length > MAX_NAME_CHARS) {
     throw new DecodeError(
       'name-invalid',

@@ -1,6 +1,6 @@
 /** The facilities that every service of the daemon shares. Tests pass fakes for them. */
 import type { Clock } from './clock.js';
-import type { Health } from './health.js';
+import type { HealthTracker } from './health.js';
 import type { Scheduler } from './io/scheduler.js';
 import type { Logger } from './log.js';
 import type { Random } from './random.js';
@@ -14,6 +14,6 @@ export interface Env {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  readonly health: Health;
+  readonly health: HealthTracker;
   readonly scheduler: Scheduler;
 }

@@ -11,7 +11,7 @@ const END = '# written by weave attach: end';
 const DISABLED_PREFIX = '# instead of: ';
 
 /** A handle to a container's /etc/hosts file. */
-export interface ContainerHosts {
+export interface ContainerHostsFile {
   /** The container's own host names, longest first. */
   readonly names: readonly string[];
   /**
@@ -28,7 +28,7 @@ export class HostsFileError extends WeaveError {
   }
 }
 
-export interface HostsChange {
+export interface HostsFileChange {
   /** The container's own host names, longest first. */
   readonly names: readonly string[];
   /** The addresses to which `names` should resolve. */
@@ -40,7 +40,10 @@ export interface HostsChange {
 /**
  * Returns the file content with the given entries added. Entries from earlier calls are preserved.
  */
-export function addToHosts(text: string, { names, addresses, others }: HostsChange): string {
+export function addHostsFileEntries(
+  text: string,
+  { names, addresses, others }: HostsFileChange,
+): string {
   const { foreign, own, waiting } = split(text);
   const hides = addresses.length > 0;
   const hidden = hides ? foreign.filter((line) => definesName(line, names)) : [];
@@ -53,9 +56,9 @@ export function addToHosts(text: string, { names, addresses, others }: HostsChan
 }
 
 /** Returns the file content with the entries for the given addresses removed. */
-export function removeFromHosts(
+export function removeHostsFileEntries(
   text: string,
-  { names, addresses }: Pick<HostsChange, 'names' | 'addresses'>,
+  { names, addresses }: Pick<HostsFileChange, 'names' | 'addresses'>,
 ): string {
   const { foreign, own, waiting } = split(text);
   const remaining = own.filter((line) => !addresses.includes(line.split('\t')[0] ?? ''));

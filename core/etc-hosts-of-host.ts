@@ -27,7 +27,8 @@ export const formatHostsLine = (address: string, name: string): string =>
   `${address}\t${name.replace(/\.$/, '')} ${MARKER}`;
 
 /** Returns all lines managed by Weave Net, including duplicates. */
-export const managedHostsLines = (text: string): string[] => text.split('\n').filter(isManagedLine);
+export const listManagedHostsLines = (text: string): string[] =>
+  text.split('\n').filter(isManagedLine);
 
 /**
  * Adds short aliases to the managed lines, such as `p2` for `p2.weave.local`. An alias is skipped
@@ -55,7 +56,7 @@ function withShortNames(
  * empty list removes all managed lines.
  * @param hostName This host's name; see `withShortNames`.
  */
-export function withMeshHosts(
+export function replaceManagedHostsLines(
   text: string,
   managedLines: readonly string[],
   hostName = '',

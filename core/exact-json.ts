@@ -10,10 +10,10 @@ const listsKeptWhenEmpty = new WeakSet<object>();
 /**
  * Marks every list within a value so that it is serialised as `[]` rather than `null` when empty.
  */
-export function keepEmptyLists<T>(value: T): T {
+export function preserveEmptyJsonArrays<T>(value: T): T {
   if (typeof value !== 'object' || value === null) return value;
   if (Array.isArray(value)) listsKeptWhenEmpty.add(value);
-  for (const inner of Object.values(value)) keepEmptyLists(inner);
+  for (const inner of Object.values(value)) preserveEmptyJsonArrays(inner);
   return value;
 }
 
@@ -45,7 +45,7 @@ function quote(text: string): string {
  * Serialises plain data, which may include bigints. Fields that are `undefined` are omitted.
  * @param indent Spaces per nesting level, or 0 for compact single-line output.
  */
-export function reportJson(value: unknown, indent = 0): string {
+export function stringifyReportJson(value: unknown, indent = 0): string {
   const writer = new ReportWriter(indent);
   writer.write(value, 0);
   return writer.finish();

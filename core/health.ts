@@ -6,7 +6,7 @@ import type { Clock } from './clock.js';
 import type { Logger } from './log.js';
 import { RateLimitedLog } from './rate-limited-log.js';
 
-export class Health {
+export class HealthTracker {
   readonly #clock: Clock;
   readonly #log: RateLimitedLog;
   /** Current warnings by key. BOUNDED by the number of keys, which are constants. */

@@ -6,7 +6,9 @@
 const DESCRIPTION_COLUMN = 26;
 const WIDTH = 100;
 
-export function helpTable(rows: readonly (readonly [typed: string, meaning: string])[]): string {
+export function formatHelpTable(
+  rows: readonly (readonly [typed: string, meaning: string])[],
+): string {
   const indent = ' '.repeat(DESCRIPTION_COLUMN);
   return rows
     .map(([typed, meaning]) => {

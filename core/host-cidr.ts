@@ -66,7 +66,7 @@ export function parseHostCidr(text: string): Cidr {
   } catch (error) {
     throw new RequestError('cidr-invalid', (error as Error).message);
   }
-  expectHostAddress(cidr);
+  assertAssignableAddress(cidr);
   return cidr;
 }
 
@@ -74,7 +74,7 @@ export function parseHostCidr(text: string): Cidr {
  * Checks that an address can be assigned to an interface.
  * @throws {RequestError} `address-unusable` for a reserved, network or broadcast address.
  */
-export function expectHostAddress(cidr: Cidr): void {
+export function assertAssignableAddress(cidr: Cidr): void {
   const reserved = RESERVED.find(([network]) => cidrContains(network, cidr.address));
   if (reserved !== undefined) throw unusable(cidr, reserved[1]);
   if (cidr.prefixLength === 0) throw unusable(cidr, 'missing a network (its prefix length is 0)');

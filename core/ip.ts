@@ -4,7 +4,7 @@
  * sent as JSON or between threads. Source: RFC 5952, RFC 4291.
  */
 import { DecodeError } from './errors.js';
-import { excerpt } from './text.js';
+import { truncateForErrorMessage } from './text.js';
 
 declare const ipBrand: unique symbol;
 /**
@@ -48,7 +48,8 @@ export const addressBits = (ip: Ip): number => (isIpv6(ip) ? 128 : 32);
  */
 export function parseIp(text: string): Ip {
   const ip = toIp(text);
-  if (ip === null) throw new DecodeError('ip-invalid', `invalid IP address "${excerpt(text)}"`);
+  if (ip === null)
+    throw new DecodeError('ip-invalid', `invalid IP address "${truncateForErrorMessage(text)}"`);
   return ip;
 }
 
@@ -89,7 +90,7 @@ export function parseCidr(text: string): Cidr {
   const address = toIp(host);
   const prefixLength = /^\d{1,3}$/.test(length) ? Number(length) : Infinity;
   if (address === null || more !== undefined || prefixLength > addressBits(address)) {
-    throw new DecodeError('cidr-invalid', `invalid CIDR address: ${excerpt(text)}`);
+    throw new DecodeError('cidr-invalid', `invalid CIDR address: ${truncateForErrorMessage(text)}`);
   }
   return { address, prefixLength };
 }
@@ -127,7 +128,7 @@ export function cidrsOverlap(a: Cidr, b: Cidr): boolean {
  * Returns the first and last address of a network as integers. Values from different address
  * families are not comparable.
  */
-export function cidrBounds(network: Cidr): readonly [first: bigint, last: bigint] {
+export function getCidrBounds(network: Cidr): readonly [first: bigint, last: bigint] {
   const { address, prefixLength } = networkOf(network);
   const first = ipBytes(address).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
   return [first, first + (1n << BigInt(addressBits(address) - prefixLength)) - 1n];
@@ -145,7 +146,7 @@ let privateNetworks: readonly Cidr[] | null = null;
  * Returns whether an address is in a private, carrier-grade NAT or unique local range. Source: RFC
  * 6890.
  */
-export function isPrivate(ip: Ip): boolean {
+export function isPrivateAddress(ip: Ip): boolean {
   privateNetworks ??= PRIVATE.map(parseCidr);
   return privateNetworks.some((network) => cidrContains(network, ip));
 }
@@ -167,7 +168,7 @@ export function parseEndpoint(text: string): Endpoint | null {
  * Returns the IP address of an endpoint such as `192.0.2.1:6783`, or null if the endpoint is
  * invalid.
  */
-export const endpointIp = (endpoint: string): Ip | null => parseEndpoint(endpoint)?.ip ?? null;
+export const parseEndpointIp = (endpoint: string): Ip | null => parseEndpoint(endpoint)?.ip ?? null;
 
 /** Returns the byte of the netmask at the given index. */
 function mask(prefixLength: number, index: number): number {

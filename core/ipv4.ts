@@ -13,14 +13,14 @@ import {
   type Cidr as TextCidr,
 } from './ip.js';
 
-import { excerpt } from './text.js';
+import { truncateForErrorMessage } from './text.js';
 
 declare const ipv4Brand: unique symbol;
 /** An IPv4 address as an unsigned 32-bit integer, with the first octet most significant. */
 export type Ipv4 = number & { readonly [ipv4Brand]: true };
 
 /** An address and prefix length. The host bits are preserved. */
-export interface Cidr {
+export interface NumericIpv4Cidr {
   readonly address: Ipv4;
   readonly prefixLength: number;
 }
@@ -44,19 +44,19 @@ export function formatIpv4(address: Ipv4): Ip {
  */
 export function parseIpv4(text: string): Ipv4 {
   if (!text.includes(':')) return toIpv4(parseIp(text));
-  throw new DecodeError('ip-invalid', `invalid IPv4 address "${excerpt(text)}"`);
+  throw new DecodeError('ip-invalid', `invalid IPv4 address "${truncateForErrorMessage(text)}"`);
 }
 
 /**
  * Converts an IPv4 CIDR to its integer form.
  * @throws {DecodeError} `ip-invalid` for an IPv6 network.
  */
-export const toIpv4Cidr = ({ address, prefixLength }: TextCidr): Cidr => ({
+export const toIpv4Cidr = ({ address, prefixLength }: TextCidr): NumericIpv4Cidr => ({
   address: toIpv4(address),
   prefixLength,
 });
 
-export const toCidr = ({ address, prefixLength }: Cidr): TextCidr => ({
+export const toCidr = ({ address, prefixLength }: NumericIpv4Cidr): TextCidr => ({
   address: formatIpv4(address),
   prefixLength,
 });
@@ -65,18 +65,18 @@ export const toCidr = ({ address, prefixLength }: Cidr): TextCidr => ({
  * Parses an IPv4 address in CIDR notation.
  * @throws {DecodeError} `cidr-invalid` if the string is malformed or is an IPv6 network.
  */
-export function parseCidr(text: string): Cidr {
+export function parseIpv4Cidr(text: string): NumericIpv4Cidr {
   if (!text.includes(':')) return toIpv4Cidr(parseAnyCidr(text));
-  throw new DecodeError('cidr-invalid', `${excerpt(text)} is not an IPv4 network`);
+  throw new DecodeError('cidr-invalid', `${truncateForErrorMessage(text)} is not an IPv4 network`);
 }
-export const formatCidr = (cidr: Cidr): string => formatAnyCidr(toCidr(cidr));
+export const formatIpv4Cidr = (cidr: NumericIpv4Cidr): string => formatAnyCidr(toCidr(cidr));
 
 /** Returns the network of a CIDR by clearing its host bits. */
-export function networkOf({ address, prefixLength }: Cidr): Cidr {
+export function toIpv4Network({ address, prefixLength }: NumericIpv4Cidr): NumericIpv4Cidr {
   return { address: ((address & prefixMask(prefixLength)) >>> 0) as Ipv4, prefixLength };
 }
 
-export function cidrContains(network: Cidr, address: Ipv4): boolean {
+export function ipv4CidrContains(network: NumericIpv4Cidr, address: Ipv4): boolean {
   const mask = prefixMask(network.prefixLength);
   return (network.address & mask) === (address & mask);
 }

@@ -31,7 +31,7 @@ const PREFIX_BYTES = DERIVED_IPV6_PREFIX_BITS / 8;
  * It must not depend on which hosts created the network either, because pods and Docker networks
  * cannot be renumbered when two networks merge.
  */
-export function defaultIpv6Range(ipv4Range: Cidr): Cidr {
+export function deriveDefaultIpv6Range(ipv4Range: Cidr): Cidr {
   const digest = digest64(`weave-net ${formatCidr(networkOf(ipv4Range))}`);
   const bytes = Buffer.alloc(16);
   bytes.writeBigUInt64BE(digest, 1);

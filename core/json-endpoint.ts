@@ -1,6 +1,6 @@
 /**
  * Declares a JSON endpoint of the control API. The declarations are in `api/`, and are shared by
- * the server and the client. `getRoute` and `postRoute` serve an endpoint, and `RouterClient.call`
+ * the server and the client. `createGetRoute` and `createPostRoute` serve an endpoint, and `RouterClient.call`
  * calls it.
  */
 
@@ -48,14 +48,14 @@ export type JsonEndpoint<Request, Reply> =
 /** The values of query parameters by name. A client may omit any of them. */
 export type QueryValues<Name extends string> = { readonly [Key in Name]?: string | undefined };
 
-export function getEndpoint<Reply, Name extends string = never>(
+export function defineGetEndpoint<Reply, Name extends string = never>(
   path: string,
   options: EndpointOptions & { readonly query?: readonly Name[] } = {},
 ): GetEndpoint<QueryValues<Name>, Reply> {
   return { method: 'GET', path, query: [], ...options };
 }
 
-export function postEndpoint<Body, Reply>(
+export function definePostEndpoint<Body, Reply>(
   path: string,
   options: EndpointOptions = {},
 ): PostEndpoint<Body, Reply> {

@@ -4,7 +4,7 @@
  */
 
 /** Maximum number of lanes, which are additional data-plane threads. See fastdp/README.md. */
-export const MAX_LANES = 3;
+export const MAX_DATA_PLANE_LANES = 3;
 export const DEFAULT_CONNECTION_LIMIT = 200;
 /** The default maximum number of hosts for which every host connects to every other host. */
 export const DEFAULT_FULL_MESH_LIMIT = 50;

@@ -54,7 +54,7 @@ export class SwitchableLogger implements Logger {
 /**
  * Creates a logger for a worker thread. It forwards each entry to the thread that writes the log.
  */
-export function relayLogger(
+export function createForwardingLogger(
   send: (level: LogLevel, text: string, fields: LogFields) => void,
 ): Logger {
   const at =

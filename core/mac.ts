@@ -2,7 +2,7 @@
  * Represents MAC addresses as 48-bit integers, which the data plane can use directly as map keys.
  */
 import { DecodeError } from './errors.js';
-import { excerpt } from './text.js';
+import { truncateForErrorMessage } from './text.js';
 
 declare const macBrand: unique symbol;
 /** A MAC address as an integer from 0 to 2^48−1, with the first octet most significant. */
@@ -21,7 +21,7 @@ export function formatMac(mac: Mac): string {
  */
 export function parseMac(text: string): Mac {
   if (!/^[0-9a-fA-F]{2}(:[0-9a-fA-F]{2}){5}$/.test(text)) {
-    throw new DecodeError('mac-invalid', `invalid MAC address "${excerpt(text)}"`);
+    throw new DecodeError('mac-invalid', `invalid MAC address "${truncateForErrorMessage(text)}"`);
   }
   return Number.parseInt(text.replaceAll(':', ''), 16) as Mac;
 }

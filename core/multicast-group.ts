@@ -15,9 +15,13 @@ export type MulticastGroup = string & { readonly [groupBrand]: true };
 export type IpFamily = 4 | 6;
 
 /** A multicast event that the data plane observed on the local bridge. */
-export type GroupMessage =
+export type MulticastSnoopingEvent =
   /** An IGMP or MLD report. A single report may join some groups and leave others. */
-  | { readonly type: 'report'; readonly mac: Mac; readonly reports: readonly GroupReport[] }
+  | {
+      readonly type: 'report';
+      readonly mac: Mac;
+      readonly reports: readonly MulticastMembershipReport[];
+    }
   /** The sender issued a membership query or advertised itself as a multicast router. */
   | { readonly type: 'router'; readonly mac: Mac }
   /**
@@ -28,7 +32,7 @@ export type GroupMessage =
   /** The data plane dropped some multicast events because they arrived too quickly. */
   | { readonly type: 'missed' };
 
-export interface GroupReport {
+export interface MulticastMembershipReport {
   readonly group: MulticastGroup;
   /**
    * Whether this is a leave report. The sender may still be a member of the group, because it sends
@@ -38,7 +42,7 @@ export interface GroupReport {
 }
 
 /** An IGMP or MLD query for workloads on this host's bridge. */
-export interface GroupQuery {
+export interface MulticastMembershipQuery {
   readonly family: IpFamily;
   /** The group to query, or null for a general query. */
   readonly group: MulticastGroup | null;
@@ -56,20 +60,30 @@ const IPV4_GROUPS = 0x0100_5e00_0000;
 /** MAC prefix for IPv6 multicast: 33:33 followed by the low 32 bits of the group address. */
 const IPV6_GROUPS = 0x3333_0000_0000;
 
-export function readGroup(buffer: Uint8Array, at: number, family: IpFamily): MulticastGroup {
+export function readMulticastGroup(
+  buffer: Uint8Array,
+  at: number,
+  family: IpFamily,
+): MulticastGroup {
   const bytes = buffer.subarray(at, at + (family === 4 ? 4 : 16));
   return String.fromCharCode(...bytes) as MulticastGroup;
 }
 
-export const groupBytes = (group: MulticastGroup): Uint8Array =>
+export const multicastGroupToBytes = (group: MulticastGroup): Uint8Array =>
   Uint8Array.from(group, (char) => char.charCodeAt(0));
 
-export const groupFamily = (group: MulticastGroup): IpFamily => (group.length === 4 ? 4 : 6);
+export const getMulticastGroupFamily = (group: MulticastGroup): IpFamily =>
+  group.length === 4 ? 4 : 6;
 
 /** Returns the destination MAC address for a multicast group. */
-export function groupMac(group: MulticastGroup): Mac {
-  const last = [...groupBytes(group).subarray(-4)].reduce((sum, byte) => sum * 256 + byte, 0);
-  return (groupFamily(group) === 4 ? IPV4_GROUPS + (last % 2 ** 23) : IPV6_GROUPS + last) as Mac;
+export function multicastGroupToMac(group: MulticastGroup): Mac {
+  const last = [...multicastGroupToBytes(group).subarray(-4)].reduce(
+    (sum, byte) => sum * 256 + byte,
+    0,
+  );
+  return (
+    getMulticastGroupFamily(group) === 4 ? IPV4_GROUPS + (last % 2 ** 23) : IPV6_GROUPS + last
+  ) as Mac;
 }
 
 /**
@@ -85,6 +99,6 @@ export function isSnoopedGroup(buffer: Uint8Array, at: number, family: IpFamily)
   return (first & 0xf0) === 224 && !isLinkLocal;
 }
 
-export function formatGroup(group: MulticastGroup): string {
-  return ipFromBytes(groupBytes(group));
+export function formatMulticastGroup(group: MulticastGroup): string {
+  return ipFromBytes(multicastGroupToBytes(group));
 }

@@ -4,7 +4,7 @@
  */
 
 /** An nftables chain as listed by the kernel. It may belong to any program. */
-export interface ListedChain {
+export interface NftChainInfo {
   /** The numeric address family, such as 2 for `ip`. */
   readonly family: number;
   readonly table: string;
@@ -19,7 +19,7 @@ export interface ListedChain {
   } | null;
 }
 
-export interface ListedRule {
+export interface NftRuleInfo {
   /** The handle that identifies the rule when it is modified or deleted. */
   readonly handle: number;
   /** The rule's comment, or null if it has none. Comments added by iptables are not decoded. */
@@ -34,7 +34,7 @@ export interface ListedRule {
 }
 
 /** A base chain whose only rule passes packets to another chain. */
-export interface ChainHook {
+export interface NftBaseChainSpec {
   readonly table: string;
   readonly name: string;
   /** The hook number within the family, as defined in linux/netfilter_bridge.h. */
@@ -57,7 +57,7 @@ export interface SetElement {
 }
 
 /** A set element as listed by the kernel. */
-export interface ListedElement {
+export interface NftSetElementInfo {
   readonly key: Buffer;
   /** The element's comment, or an empty string if it has none. */
   readonly comment: string;
@@ -68,7 +68,7 @@ export interface ListedElement {
 }
 
 /** An nftables trace event: a rule that matched a packet, or a chain policy that applied to it. */
-export interface TraceStep {
+export interface NftTraceEvent {
   /** The trace ID, which identifies the packet. */
   readonly id: number;
   /** The numeric address family. */

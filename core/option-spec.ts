@@ -50,7 +50,7 @@ export type ParsedOptions<Group extends Readonly<Record<string, OptionSpec>>> = 
  * Returns an option's row in `--help`: its syntax, and its description with the default and
  * environment variable.
  */
-export function optionHelp(name: string, spec: OptionSpec): readonly [string, string] {
+export function formatOptionHelp(name: string, spec: OptionSpec): readonly [string, string] {
   const typed = `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`;
   const fallback = spec.switch || spec.default === '' ? '' : ` (default: ${spec.default})`;
   return [typed, `${spec.description}${fallback}${spec.env === undefined ? '' : ` [${spec.env}]`}`];
@@ -60,7 +60,7 @@ export function optionHelp(name: string, spec: OptionSpec): readonly [string, st
  * Creates an option schema from a parser. If `parse` throws or returns undefined, the error message
  * quotes `expected`.
  */
-export function parsedString<T>(expected: string, parse: (value: string) => T | undefined) {
+export function createOptionSchema<T>(expected: string, parse: (value: string) => T | undefined) {
   return z.string().transform((value, context): T => {
     let parsed: T | undefined;
     try {
@@ -75,7 +75,7 @@ export function parsedString<T>(expected: string, parse: (value: string) => T | 
 }
 
 /** Creates an option schema from a parser that throws errors with user-facing messages. */
-export function checkedString<T>(parse: (value: string) => T) {
+export function createOptionSchemaWithErrors<T>(parse: (value: string) => T) {
   return z.string().transform((value, context): T => {
     try {
       return parse(value);
@@ -88,30 +88,30 @@ export function checkedString<T>(parse: (value: string) => T) {
 }
 
 export const integerInRange = (min: number, max: number, orZero = false) =>
-  parsedString(`${orZero ? '0 or ' : ''}a number from ${min} to ${max}`, (value) => {
+  createOptionSchema(`${orZero ? '0 or ' : ''}a number from ${min} to ${max}`, (value) => {
     if (!/^\d{1,9}$/.test(value)) return undefined;
     const number = Number(value);
     return (orZero && number === 0) || (number >= min && number <= max) ? number : undefined;
   });
 
-const onOff = parsedString('true or false', (value) => {
+const onOff = createOptionSchema('true or false', (value) => {
   if (/^(1|t|true)$/i.test(value)) return true;
   return /^(0|f|false)$/i.test(value) ? false : undefined;
 });
 
-export const anyString = parsedString('text', (value) => value);
+export const anyStringSchema = createOptionSchema('text', (value) => value);
 const isPath = (value: string): boolean =>
   !value.includes('\0') && Buffer.byteLength(value) <= MAX_PATH_BYTES;
-export const filePath = parsedString('a path of at most 4095 bytes', (value) =>
+export const filePath = createOptionSchema('a path of at most 4095 bytes', (value) =>
   value && isPath(value) ? value : undefined,
 );
 
 export const oneOf = <const T extends readonly string[]>(values: T) =>
-  parsedString<T[number]>(`one of ${values.join(', ')}`, (value) =>
+  createOptionSchema<T[number]>(`one of ${values.join(', ')}`, (value) =>
     values.find((v) => v === value),
   );
 
-export const listenAddress = parsedString(
+export const listenAddress = createOptionSchema(
   'host:port, :port, an absolute path or an empty value',
   parseListenAddress,
 );
@@ -121,17 +121,17 @@ export const listenAddress = parsedString(
  * throws if it is invalid.
  */
 export const listOf = <T>(expected: string, parse: (item: string) => T | undefined) =>
-  parsedString<readonly T[]>(`${expected} separated by commas`, (value) => {
+  createOptionSchema<readonly T[]>(`${expected} separated by commas`, (value) => {
     const items = value.split(',').map((item) => item.trim());
     const parsed = items.filter((item) => item !== '').map(parse);
     return parsed.includes(undefined) ? undefined : (parsed as T[]);
   });
 
-export const absolutePath = parsedString('an absolute path or an empty value', (value) =>
+export const absolutePath = createOptionSchema('an absolute path or an empty value', (value) =>
   value === '' || (value.startsWith('/') && isPath(value)) ? value : undefined,
 );
 
-export const socketPath = parsedString(
+export const socketPath = createOptionSchema(
   'the absolute path of a socket, at most 107 bytes long, or an empty value',
   (value) => (value === '' || isSocketPath(value) ? value : undefined),
 );
@@ -146,7 +146,7 @@ export function parseSourceNetwork(text: string): Cidr | undefined {
 }
 
 /** The value of an option, and where it was set. */
-export interface Setting {
+export interface OptionSetting {
   readonly option: string;
   readonly value: string;
   /**
@@ -157,7 +157,7 @@ export interface Setting {
 }
 
 export interface Settings {
-  readonly settings: readonly Setting[];
+  readonly settings: readonly OptionSetting[];
   readonly peers: readonly string[];
   /**
    * Where `peers` was set, for error messages. It is undefined if the peers came from the command

@@ -3,7 +3,7 @@
  * which makes them cheap map keys and provides the ordering that routing relies on.
  */
 import { DecodeError } from './errors.js';
-import { excerpt } from './text.js';
+import { truncateForErrorMessage } from './text.js';
 
 declare const peerNameBrand: unique symbol;
 /** A peer name as an integer from 0 to 2^48−1. The value 0 means "unknown". */
@@ -64,7 +64,7 @@ export function parsePeerName(text: string): PeerName {
   const invalid = (): DecodeError =>
     new DecodeError(
       'peer-name-invalid',
-      `invalid peer name "${excerpt(text)}", expected six hex groups like 82:00:00:00:00:01`,
+      `invalid peer name "${truncateForErrorMessage(text)}", expected six hex groups like 82:00:00:00:00:01`,
     );
   if (text.length > 64) throw invalid();
   const halves = text.split('::');

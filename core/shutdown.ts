@@ -7,7 +7,7 @@ interface Component {
   readonly stop: () => void | Promise<void>;
 }
 
-export class Shutdown {
+export class ShutdownCoordinator {
   readonly #log: Logger;
   /** Components in start order. BOUNDED by the number of components in the program. */
   readonly #components: Component[] = [];

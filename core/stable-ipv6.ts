@@ -22,7 +22,7 @@ export interface LocalIpv6Address {
 }
 
 /** Returns the stable global addresses listed in the content of `/proc/net/if_inet6`. */
-export function stableIpv6Addresses(text: string): LocalIpv6Address[] {
+export function parseStableIpv6Addresses(text: string): LocalIpv6Address[] {
   return text.split('\n').flatMap((line) => {
     const [address = '', , , scope, flags = '', device = ''] = line.trim().split(/\s+/);
     const isStable = scope === GLOBAL && (Number.parseInt(flags, 16) & UNSTABLE_FLAGS) === 0;

@@ -73,7 +73,7 @@ export function parseTargetAddress(text: string): ParsedTarget {
  * Normalises a peer address so that it can be used to look up a connection target. Invalid input is
  * returned unchanged.
  */
-export function targetKey(text: string): string {
+export function normalizeTargetAddress(text: string): string {
   try {
     return parseTargetAddress(text).text;
   } catch {
@@ -88,7 +88,7 @@ export function targetKey(text: string): string {
 const isName = (text: string): boolean => !/^[\d.]+$/.test(text) && HOST_NAME.test(text);
 
 /** Returns the host name or IP address of a target, without its port and brackets. */
-export function targetHost(text: string): string {
+export function parseTargetHost(text: string): string {
   try {
     return parseTargetAddress(text).host;
   } catch {
@@ -97,7 +97,7 @@ export function targetHost(text: string): string {
 }
 
 /** Returns a target's port, or null if the port is missing or not numeric. */
-export function targetPort(text: string): number | null {
+export function parseTargetPort(text: string): number | null {
   const [, port] = /:(\d+)$/.exec(toIp(text) === null ? text : '') ?? [];
   return port === undefined ? null : Number(port);
 }
@@ -106,7 +106,7 @@ export function targetPort(text: string): number | null {
  * Returns a target's numeric port, or `fallback` if it has none.
  * @throws {RequestError} `target-invalid` if the port is a service name.
  */
-export function portNumber({ text, port }: ParsedTarget, fallback: number): number {
+export function getTargetPortOrDefault({ text, port }: ParsedTarget, fallback: number): number {
   if (port === null || /^\d+$/.test(port)) return Number(port ?? fallback);
   throw new RequestError(
     'target-invalid',
@@ -115,7 +115,7 @@ export function portNumber({ text, port }: ParsedTarget, fallback: number): numb
 }
 
 /** Returns the target address with its port replaced. */
-export function withPort(text: string, port: number): string {
+export function replaceTargetPort(text: string, port: number): string {
   const { ip, host } = parseTargetAddress(text);
   return ip === null ? `${host}:${port}` : formatEndpoint({ ip, port });
 }

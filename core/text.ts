@@ -17,7 +17,7 @@ export function truncateText(text: string, maxLength: number): string {
 const MAX_EXCERPT_LENGTH = 100;
 
 /** Truncates untrusted text for quoting in an error message. */
-export function excerpt(text: string): string {
+export function truncateForErrorMessage(text: string): string {
   return truncateText(text, MAX_EXCERPT_LENGTH);
 }
 

@@ -1,6 +1,6 @@
 /** Builds the dashboard's overview from the router's report. The types are in api/overview.ts. */
 
-import { multicastFindings } from '../api/findings.js';
+import { diagnoseMulticastDrops } from '../api/findings.js';
 import {
   assessHostHealth,
   compareNames,
@@ -8,20 +8,24 @@ import {
   isUnencryptedConnection,
 } from '../api/host-health.js';
 import {
-  LinkState,
-  MAX_LINKS,
-  type Overview,
-  type OverviewDrop,
-  type OverviewHost,
-  type OverviewPath,
-  type OverviewWorkload,
+  type FrameDropSummary,
+  type HostStatusSummary,
+  MAX_OVERVIEW_LINKS,
+  type NetworkOverview,
+  OverviewLinkState,
+  type PeerConnectionSummary,
+  type WorkloadSummary,
 } from '../api/overview.js';
-import type { Report, ReportPeer } from '../api/report.js';
-import { type AttachmentView, EXPOSED_TARGET, HOST_IDENT } from '../api/workloads.js';
-import { HOST_PORT_PREFIX } from '../host/linux/interface-names.js';
-import { multicastRows } from '../multicast/index.js';
-import { DROP_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';
-import { findProblems, summarizeHealth } from './find-problems.js';
+import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';
+import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  HOST_DNS_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../api/workloads.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../host/linux/interface-names.js';
+import { buildMulticastStatusRows } from '../multicast/index.js';
+import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';
+import { findNetworkProblems, summarizeHealth } from './find-problems.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
@@ -30,12 +34,12 @@ const MAX_REMOVED = 20;
  * Builds the overview. `notReadyReason` explains why this host cannot carry traffic, and is null if
  * the host is ready.
  */
-export function buildOverview(
-  report: Report,
-  attachments: readonly AttachmentView[],
+export function buildDashboardOverview(
+  report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
   notReadyReason: string | null,
-  events: Overview['events'] = [],
-): Overview {
+  events: NetworkOverview['events'] = [],
+): NetworkOverview {
   const extras = report.WeaveNet;
   const classified = assessHostHealth(report);
   const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
@@ -46,13 +50,13 @@ export function buildOverview(
   return {
     version: report.Version,
     summary: summarizeHealth(classified, links, notReadyReason, warnings.length),
-    problems: findProblems(classified, links, warnings),
+    problems: findNetworkProblems(classified, links, warnings),
     hosts: hostsOf(report, classified, counts, attachments),
     links,
     removed: removedHosts(report),
     events,
     workloads,
-    groups: multicastRows(extras?.Multicast),
+    groups: buildMulticastStatusRows(extras?.Multicast),
     drops: dropsOf(report),
     flows:
       extras?.Flows?.map(({ Source, Destination, Service, BytesPerSecond }) => ({
@@ -68,7 +72,7 @@ export function buildOverview(
  * The subset of the overview that the event log and the history need. It omits the links, which are
  * expensive to compute in a large network.
  */
-export interface NetworkSnapshot extends Pick<Overview, 'version' | 'hosts' | 'removed'> {
+export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts' | 'removed'> {
   /** The local host's active health warnings. */
   readonly warnings: readonly string[];
   /** Peer names of the hosts that are relayed because a direct connection failed. */
@@ -80,7 +84,7 @@ export interface NetworkSnapshot extends Pick<Overview, 'version' | 'hosts' | 'r
   readonly passwordId: string;
 }
 
-export function buildNetworkSnapshot(report: Report, passwordId = ''): NetworkSnapshot {
+export function buildNetworkSnapshot(report: RouterStatusReport, passwordId = ''): NetworkSnapshot {
   const classified = assessHostHealth(report);
   const failed = classified.filter(
     ({ state, connection }) => state === 'relayed' && connection !== null,
@@ -96,20 +100,21 @@ export function buildNetworkSnapshot(report: Report, passwordId = ''): NetworkSn
   };
 }
 
-const warningsOf = (report: Report): readonly string[] => [
+const warningsOf = (report: RouterStatusReport): readonly string[] => [
   ...(report.WeaveNet?.Warnings ?? []),
-  ...multicastFindings(report).map(({ about, text, fix }) => `${about} ${text}; ${fix}`),
+  ...diagnoseMulticastDrops(report).map(({ about, text, fix }) => `${about} ${text}; ${fix}`),
 ];
 
 function hostsOf(
-  report: Report,
+  report: RouterStatusReport,
   classified: readonly HostHealth[],
   linkCounts: readonly number[],
-  attachments: readonly AttachmentView[],
-): OverviewHost[] {
+  attachments: readonly WorkloadAttachmentInfo[],
+): HostStatusSummary[] {
   const { IPAM: ipam, WeaveNet: extras } = report;
   const named = namedHosts(report);
-  const [cidr] = attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs ?? [];
+  const [cidr] =
+    attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
   const fingerprints = new Map(extras?.Members?.Hosts.map((one) => [one.Peer, one.Fingerprint]));
   const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
   const routers = new Map(extras?.Routers?.map((one) => [one.Peer, one]));
@@ -137,7 +142,7 @@ function hostsOf(
   });
 }
 
-function removedHosts({ WeaveNet: extras }: Report): string[] {
+function removedHosts({ WeaveNet: extras }: RouterStatusReport): string[] {
   const { Hosts = [], Removed = [] } = extras?.Members ?? {};
   const names = new Map([...Removed, ...Hosts].map(({ Peer, NickName }) => [Peer, NickName]));
   const nameOf = (peer: string): string => names.get(peer) || peer;
@@ -151,9 +156,11 @@ function removedHosts({ WeaveNet: extras }: Report): string[] {
  * Returns each host's DNS name and address, by peer name. A Weave Net 2 host has a DNS name only if
  * one was set with `weave expose -h`.
  */
-function namedHosts({ DNS: dns, WeaveNet: extras }: Report) {
+function namedHosts({ DNS: dns, WeaveNet: extras }: RouterStatusReport) {
   const exposed = (dns?.Entries ?? [])
-    .filter(({ ContainerID, Tombstone }) => ContainerID === EXPOSED_TARGET && Tombstone === 0)
+    .filter(
+      ({ ContainerID, Tombstone }) => ContainerID === EXPOSE_PSEUDO_CONTAINER_ID && Tombstone === 0,
+    )
     // IPv4 entries are listed first. Reverse the list so that they overwrite IPv6 entries in the
     // map.
     .reverse()
@@ -161,13 +168,15 @@ function namedHosts({ DNS: dns, WeaveNet: extras }: Report) {
   return new Map([...exposed, ...(extras?.Hosts ?? [])].map((host) => [host.Peer, host]));
 }
 
-type Traffic = NonNullable<NonNullable<Report['WeaveNet']>['DataPlane']>['Traffic'][number];
+type Traffic = NonNullable<
+  NonNullable<RouterStatusReport['WeaveNet']>['DataPlane']
+>['Traffic'][number];
 
 function pathOf(
-  { Router: router, WeaveNet: extras }: Report,
+  { Router: router, WeaveNet: extras }: RouterStatusReport,
   index: number,
   traffic: Traffic | undefined,
-): OverviewPath | null {
+): PeerConnectionSummary | null {
   const { Address: underlay = '', State, Attrs = null } = router.Connections?.[index] ?? {};
   if (State !== 'established') return null;
   const { Overlay = null, RoundTrip = null } = extras?.Connections[index] ?? {};
@@ -189,7 +198,7 @@ function pathOf(
  * report a connection, so a connection that only one peer reports is one-way.
  */
 function linksOf(
-  peers: readonly ReportPeer[],
+  peers: readonly PeerStatusReport[],
   indexOf: ReadonlyMap<string | null, number>,
 ): { readonly links: number[]; readonly counts: number[] } {
   const counts = new Array<number>(indexOf.size).fill(0);
@@ -220,25 +229,31 @@ function linksOf(
       const other = code >> 1;
       const works = reported[other] === 2 && (code & 1) === 1;
       if (works) counts[host] = (counts[host] as number) + 1;
-      if (reported[other] === 0) failing.push(other, host, LinkState.oneWay);
+      if (reported[other] === 0) failing.push(other, host, OverviewLinkState.oneWay);
       else if (host > other) continue;
-      else if (!works) failing.push(host, other, LinkState.pending);
-      else if (working.length <= 3 * MAX_LINKS) working.push(host, other, LinkState.works);
+      else if (!works) failing.push(host, other, OverviewLinkState.pending);
+      else if (working.length <= 3 * MAX_OVERVIEW_LINKS)
+        working.push(host, other, OverviewLinkState.works);
     }
     for (const code of outgoing[host] ?? []) reported[code >> 1] = 0;
   }
-  return { links: working.length > 3 * MAX_LINKS ? failing : [...failing, ...working], counts };
+  return {
+    links: working.length > 3 * MAX_OVERVIEW_LINKS ? failing : [...failing, ...working],
+    counts,
+  };
 }
 
 /** Returns the workloads that have a DNS name on any host, plus all local workloads. */
 function workloadsOf(
-  report: Report,
-  attachments: readonly AttachmentView[],
+  report: RouterStatusReport,
+  attachments: readonly WorkloadAttachmentInfo[],
   indexOf: ReadonlyMap<string | null, number>,
-): OverviewWorkload[] {
+): WorkloadSummary[] {
   const live = (report.DNS?.Entries ?? []).filter(
     ({ Tombstone, ContainerID }) =>
-      Tombstone === 0 && ContainerID !== EXPOSED_TARGET && ContainerID !== HOST_IDENT,
+      Tombstone === 0 &&
+      ContainerID !== EXPOSE_PSEUDO_CONTAINER_ID &&
+      ContainerID !== HOST_DNS_PSEUDO_CONTAINER_ID,
   );
   const keyOf = ({ Hostname, Origin, ContainerID }: (typeof live)[number]): string =>
     `${Hostname} ${Origin} ${ContainerID}`;
@@ -247,7 +262,7 @@ function workloadsOf(
   // address is merely derived from the IPv4 address.
   const named = live.filter((one) => !one.Address.includes(':') || !withIpv4.has(keyOf(one)));
   const known = new Set(live.map(({ Address }) => Address));
-  const workloads = attachments.filter(({ target }) => target !== EXPOSED_TARGET);
+  const workloads = attachments.filter(({ target }) => target !== EXPOSE_PSEUDO_CONTAINER_ID);
   const here = workloads.flatMap(({ target, container, cidrs }) => {
     const ipv4 = cidrs.filter((cidr) => !cidr.includes(':'));
     return (ipv4.length > 0 ? ipv4 : cidrs).map((cidr) => ({
@@ -267,15 +282,15 @@ function workloadsOf(
 }
 
 const portOwner = (port: string): string =>
-  port.startsWith(HOST_PORT_PREFIX) ? 'other hosts' : `the workload on port ${port}`;
+  port.startsWith(OVERLAY_INTERFACE_NAME_PREFIX) ? 'other hosts' : `the workload on port ${port}`;
 
 /**
  * Returns the non-zero drop counters. Unexpected drops come first, and each group is sorted by
  * count.
  */
-function dropsOf({ WeaveNet: extras }: Report): OverviewDrop[] {
+function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
   const byPlane = Object.entries(extras?.DataPlane?.Drops ?? {}).map(([reason, count]) => {
-    const [text, isNormal] = DROP_DESCRIPTIONS[reason] ?? [reason, false];
+    const [text, isNormal] = DROP_REASON_DESCRIPTIONS[reason] ?? [reason, false];
     return { text, count, isNormal };
   });
   const byPort = (extras?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({

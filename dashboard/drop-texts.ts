@@ -4,7 +4,7 @@
 
 type DropText = readonly [text: string, isNormal: boolean];
 
-export const DROP_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
+export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
   'frame-too-short': ['frames without a complete Ethernet header', false],
   'frame-too-long': ['frames longer than 65,535 bytes', false],
   'spanning-tree': ['spanning-tree frames, which are never forwarded', true],

@@ -6,9 +6,9 @@
  * is logged only after two consecutive polls have seen it.
  */
 import type { HostState } from '../api/host-health.js';
-import type { NetworkEvent, OverviewHost } from '../api/overview.js';
+import type { HostStatusSummary, NetworkEvent } from '../api/overview.js';
 import { MAX_PEERS } from '../core/limits.js';
-import { targetHost } from '../core/target-address.js';
+import { parseTargetHost } from '../core/target-address.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MAX_EVENTS = 50;
@@ -143,14 +143,14 @@ export class NetworkEventLog {
     return found;
   }
 
-  #compare(host: OverviewHost, hasDirectFailed: boolean, nowMs: number, add: Add): KnownHost {
+  #compare(host: HostStatusSummary, hasDirectFailed: boolean, nowMs: number, add: Add): KnownHost {
     const known = this.#hosts.get(host.name ?? '');
     const { nickname, level, fault, path } = host;
     if (known === undefined) add('ok', nickname, 'has joined');
     const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;
     if (underlay !== null && before !== null && underlay !== before) {
-      const [now, then] = [underlay, before].map(targetHost);
+      const [now, then] = [underlay, before].map(parseTargetHost);
       if (now !== then) add('ok', nickname, `changed its address from ${then} to ${now}`);
     }
     const version = host.version ?? known?.version ?? null;

@@ -1,6 +1,10 @@
 /** Summarises the health of the network and lists its problems. */
 import { HEALTH_LEVELS, type HealthLevel, type HostHealth } from '../api/host-health.js';
-import { LinkState, type Overview, type OverviewProblem } from '../api/overview.js';
+import {
+  type NetworkOverview,
+  type NetworkProblemSummary,
+  OverviewLinkState,
+} from '../api/overview.js';
 
 /**
  * Maximum number of problems reported. Without a limit, a network partition could produce one
@@ -11,15 +15,15 @@ const MAX_PROBLEMS = 20;
 /**
  * Lists the network's problems, most severe first. Hosts with the same error share one entry.
  * BOUNDED by MAX_PROBLEMS.
- * @param links The links between hosts, encoded as in `Overview.links`.
+ * @param links The links between hosts, encoded as in `NetworkOverview.links`.
  * @param warnings The local warnings, each of which includes its own fix.
  */
-export function findProblems(
+export function findNetworkProblems(
   hosts: readonly HostHealth[],
   links: readonly number[],
   warnings: readonly string[],
-): OverviewProblem[] {
-  const problems = new Map<string, OverviewProblem & { readonly hosts: number[] }>();
+): NetworkProblemSummary[] {
+  const problems = new Map<string, NetworkProblemSummary & { readonly hosts: number[] }>();
   const add = (
     level: HealthLevel,
     host: readonly number[],
@@ -53,7 +57,7 @@ export function summarizeHealth(
   links: readonly number[],
   notReadyReason: string | null,
   warnings: number,
-): Overview['summary'] {
+): NetworkOverview['summary'] {
   const network = summarizeNetwork(hosts, links, notReadyReason);
   if (warnings === 0 || network.level !== 'ok') return network;
   const count = warnings === 1 ? '1 warning' : `${warnings} warnings`;
@@ -64,7 +68,7 @@ function summarizeNetwork(
   hosts: readonly HostHealth[],
   links: readonly number[],
   notReadyReason: string | null,
-): Overview['summary'] {
+): NetworkOverview['summary'] {
   const others = hosts.slice(1);
   const at = (wanted: HealthLevel): number => others.filter(({ level }) => level === wanted).length;
   const [unreachable, degraded] = [at('fault'), at('warning')];
@@ -116,7 +120,7 @@ function oneWayLinks(links: readonly number[]): (readonly [from: number, to: num
   const found: [number, number][] = [];
   for (let at = 0; at < links.length; at += 3) {
     const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
-    if (state === LinkState.oneWay && from !== 0 && to !== 0) found.push([from, to]);
+    if (state === OverviewLinkState.oneWay && from !== 0 && to !== 0) found.push([from, to]);
   }
   return found;
 }

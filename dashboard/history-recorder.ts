@@ -5,7 +5,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkHistory } from '../api/overview.js';
 import { formatEventSuffix } from '../api/overview-format.js';
-import type { Report } from '../api/report.js';
+import type { RouterStatusReport } from '../api/report.js';
 import type { Env } from '../core/env.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
@@ -13,7 +13,7 @@ import type { Mesh } from '../mesh/mesh.js';
 import { buildNetworkSnapshot } from './build-overview.js';
 import { NetworkEventLog } from './events.js';
 import { LinkHistory } from './link-history.js';
-import type { RoundTripExchange } from './round-trips.js';
+import type { RttMeasurementExchange } from './round-trips.js';
 import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
@@ -22,8 +22,8 @@ export interface HistoryRecorderDeps {
   readonly store: StoredState<DashboardState>;
   readonly env: Env;
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
-  readonly roundTrips: RoundTripExchange;
-  readonly report: () => Promise<Report>;
+  readonly roundTrips: RttMeasurementExchange;
+  readonly report: () => Promise<RouterStatusReport>;
   /**
    * Returns an ID that changes whenever the network password changes. The ID is kept out of the
    * report, because any local user can read the report.

@@ -2,18 +2,18 @@
  * The entry point of the dashboard. It provides the web page, the overview that `weave top` and
  * `weave events` also use, and the recorded history of the network.
  */
-import type { Feature } from '../api/feature.js';
+import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import type { Mesh } from '../mesh/mesh.js';
 import { HistoryRecorder, type HistoryRecorderDeps } from './history-recorder.js';
-import { RoundTripExchange } from './round-trips.js';
-import { dashboardRoutes, type OverviewSources } from './routes.js';
+import { RttMeasurementExchange } from './round-trips.js';
+import { createDashboardRoutes, type DashboardDataSources } from './routes.js';
 
-export type { RoundTripExchange };
+export type { RttMeasurementExchange };
 
-export interface DashboardDeps extends HistoryRecorderDeps, OverviewSources {}
+export interface DashboardDeps extends HistoryRecorderDeps, DashboardDataSources {}
 
-export interface Dashboard extends Feature {
+export interface Dashboard extends RouterFeature {
   /** Starts recording the history. Call it once the router is ready. */
   start(): void;
 }
@@ -22,14 +22,14 @@ export interface Dashboard extends Feature {
  * Subscribes to the RTTs that other peers publish. Call it before the mesh connects, so that no
  * record is missed, and pass the result to `createDashboard`.
  */
-export function subscribeToRoundTrips(
+export function subscribeToPeerRtts(
   mesh: Pick<Mesh, 'records'>,
   { clock }: Env,
-): RoundTripExchange {
-  return new RoundTripExchange(mesh.records, clock.nowMs());
+): RttMeasurementExchange {
+  return new RttMeasurementExchange(mesh.records, clock.nowMs());
 }
 
 export function createDashboard(deps: DashboardDeps): Dashboard {
   const recorder = new HistoryRecorder(deps);
-  return { routes: dashboardRoutes(deps, recorder), start: () => recorder.start() };
+  return { routes: createDashboardRoutes(deps, recorder), start: () => recorder.start() };
 }

@@ -1,6 +1,6 @@
 /** Records per-minute statistics of the connection to each host for the last hour. */
 import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
-import type { HostHistory, OverviewPath } from '../api/overview.js';
+import type { HostConnectionHistory, PeerConnectionSummary } from '../api/overview.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MINUTES = 60;
@@ -33,7 +33,7 @@ export class LinkHistory {
   }
 
   /** The history of each host, by peer name. */
-  get hosts(): { readonly [peer: string]: HostHistory } {
+  get hosts(): { readonly [peer: string]: HostConnectionHistory } {
     return Object.fromEntries(
       [...this.#hosts].map(([name, { buffer }]) => {
         const read = (statistic: Statistic): (number | null)[] =>
@@ -50,7 +50,7 @@ export class LinkHistory {
     );
   }
 
-  #hourOf(name: string, path: OverviewPath | null): Hour {
+  #hourOf(name: string, path: PeerConnectionSummary | null): Hour {
     const known = this.#hosts.get(name);
     if (known !== undefined) return known;
     const buffer = new Float32Array(STATISTICS.length * MINUTES).fill(Number.NaN);
@@ -63,7 +63,7 @@ export class LinkHistory {
    * Adds a sample to the current minute. The worst value is kept, because an average would hide
    * short outages.
    */
-  #addSample(hour: Hour, level: HealthLevel, path: OverviewPath | null): void {
+  #addSample(hour: Hour, level: HealthLevel, path: PeerConnectionSummary | null): void {
     const change = (statistic: Statistic, toNext: (before: number) => number): void => {
       const place = this.#slot(statistic, this.#minute);
       const before = hour.buffer[place] as number;
@@ -92,5 +92,5 @@ export class LinkHistory {
     STATISTICS.indexOf(statistic) * MINUTES + (minute % MINUTES);
 }
 
-const bytesOf = (path: OverviewPath | null): number =>
+const bytesOf = (path: PeerConnectionSummary | null): number =>
   path === null ? 0 : path.bytesSent + path.bytesReceived;

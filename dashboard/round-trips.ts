@@ -26,7 +26,7 @@ type Steps = ReadonlyMap<PeerName, number>;
 const stepOf = (milliseconds: number): number =>
   Math.min(255, Math.max(0, Math.round(Math.log(milliseconds / LEAST_MS) / Math.log(STEP))));
 
-export class RoundTripExchange {
+export class RttMeasurementExchange {
   readonly #records: RecordPubSub;
   /**
    * The encoded RTT record of each remote host. BOUNDED by the record store, which holds one RTT

@@ -4,13 +4,17 @@
  */
 import { ApiPath } from '../api/http-paths.js';
 import { OverviewEndpoints } from '../api/overview.js';
-import type { Report } from '../api/report.js';
-import type { AttachmentView } from '../api/workloads.js';
+import type { RouterStatusReport } from '../api/report.js';
+import type { WorkloadAttachmentInfo } from '../api/workloads.js';
 import { sendResponse } from '../core/io/http-routes.js';
-import { getRoute, ON_STATUS_LISTENER, type Route } from '../core/io/route-helpers.js';
+import {
+  createGetRoute,
+  type Route,
+  STATUS_LISTENER_ROUTE_OPTIONS,
+} from '../core/io/route-helpers.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import type { HistoryRecorder } from './history-recorder.js';
-import type { DashboardFile } from './static-files.js';
+import type { DashboardFileName } from './static-files.js';
 
 /** The content security policy. It allows only same-origin resources and forbids framing. */
 const POLICY = [
@@ -25,23 +29,26 @@ const POLICY = [
   "frame-ancestors 'none'",
 ].join('; ');
 
-const FILES: readonly (readonly [path: string, file: DashboardFile, type: string])[] = [
+const FILES: readonly (readonly [path: string, file: DashboardFileName, type: string])[] = [
   [ApiPath.page, 'index.html', 'text/html; charset=utf-8'],
   [ApiPath.pageScript, 'app.js', 'text/javascript; charset=utf-8'],
   [ApiPath.pageStyle, 'style.css', 'text/css; charset=utf-8'],
 ];
 
 /** The sources from which the overview is built. */
-export interface OverviewSources {
-  readonly report: () => Promise<Report>;
+export interface DashboardDataSources {
+  readonly report: () => Promise<RouterStatusReport>;
   /** Returns the result of the readiness probe. If the router is not ready, `text` explains why. */
   readonly readiness: () => Promise<{ readonly ok: boolean; readonly text: string }>;
-  readonly attachments: () => Promise<readonly AttachmentView[]>;
+  readonly attachments: () => Promise<readonly WorkloadAttachmentInfo[]>;
 }
 
-export type RecordedHistory = Pick<HistoryRecorder, 'events' | 'history'>;
+export type DashboardHistorySource = Pick<HistoryRecorder, 'events' | 'history'>;
 
-export function dashboardRoutes(sources: OverviewSources, recorder: RecordedHistory): Route[] {
+export function createDashboardRoutes(
+  sources: DashboardDataSources,
+  recorder: DashboardHistorySource,
+): Route[] {
   return [...overviewRoutes(sources, recorder), ...pageRoutes()];
 }
 
@@ -63,19 +70,19 @@ function pageRoutes(): Route[] {
 }
 
 /** Returns the JSON routes that the dashboard, `weave top` and `weave events` use. */
-function overviewRoutes(sources: OverviewSources, recorder: RecordedHistory): Route[] {
+function overviewRoutes(sources: DashboardDataSources, recorder: DashboardHistorySource): Route[] {
   const overview = singleFlight(async () => {
-    const { buildOverview } = await import('./build-overview.js');
+    const { buildDashboardOverview } = await import('./build-overview.js');
     const [report, attachments, { ok, text }] = await Promise.all([
       sources.report(),
       sources.attachments(),
       sources.readiness(),
     ]);
-    return buildOverview(report, attachments, ok ? null : text, recorder.events);
+    return buildDashboardOverview(report, attachments, ok ? null : text, recorder.events);
   });
   const history = singleFlight(async () => recorder.history);
   return [
-    getRoute(OverviewEndpoints.overview, () => overview(), ON_STATUS_LISTENER),
-    getRoute(OverviewEndpoints.history, () => history(), ON_STATUS_LISTENER),
+    createGetRoute(OverviewEndpoints.overview, () => overview(), STATUS_LISTENER_ROUTE_OPTIONS),
+    createGetRoute(OverviewEndpoints.history, () => history(), STATUS_LISTENER_ROUTE_OPTIONS),
   ];
 }

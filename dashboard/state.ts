@@ -9,7 +9,7 @@ const networkEvent = z.object({
   text: z.string(),
 });
 
-export const dashboardState = z.object({
+export const dashboardStateSchema = z.object({
   /** The event log, and the state needed to continue it after a restart. See events.ts. */
   record: z
     .object({
@@ -21,4 +21,4 @@ export const dashboardState = z.object({
     .default({ events: [], hosts: {}, version: '', passwordId: '' }),
 });
 
-export type DashboardState = z.infer<typeof dashboardState>;
+export type DashboardState = z.infer<typeof dashboardStateSchema>;

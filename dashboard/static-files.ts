@@ -5,14 +5,14 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { RequestError } from '../core/errors.js';
 
-export type DashboardFile = 'index.html' | 'app.js' | 'style.css';
+export type DashboardFileName = 'index.html' | 'app.js' | 'style.css';
 
 /**
  * Returns the contents of a static file. It searches the parent directories for
  * `dashboard/browser`, because the depth of this module depends on how it was bundled.
  * @throws {RequestError} `page-missing`
  */
-export async function readDashboardFile(name: DashboardFile): Promise<string> {
+export async function readDashboardFile(name: DashboardFileName): Promise<string> {
   let directory = dirname(fileURLToPath(import.meta.url));
   while (!existsSync(join(directory, 'dashboard/browser/app.js'))) {
     const parent = dirname(directory);

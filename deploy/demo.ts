@@ -27,9 +27,9 @@ import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
-import { httpTransport } from '../api/io/http-transport.js';
+import { createHttpTransport } from '../api/io/http-transport.js';
 import { RouterClient } from '../api/router-client.js';
-import { newNetworkPassword } from '../core/crypto/network-password.js';
+import { generateNetworkPassword } from '../core/crypto/network-password.js';
 import { errorText } from '../core/errors.js';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
@@ -111,7 +111,7 @@ async function startRouter(host: Host, password: string): Promise<void> {
   const log = hostFilePath(host, 'weave.log');
   const child = background(nodeIn(host, 'router/main.js', ...options), openSync(log, 'w'));
   const router = new RouterClient(
-    httpTransport([{ kind: 'unix', path: hostFilePath(host, 'weave.sock') }]),
+    createHttpTransport([{ kind: 'unix', path: hostFilePath(host, 'weave.sock') }]),
   );
   const deadlineMs = performance.now() + CONNECT_TIMEOUT_MS;
   while (child.exitCode === null && performance.now() < deadlineMs) {
@@ -150,7 +150,7 @@ async function demo(server: Server | undefined): Promise<void> {
   console.log('Starting two hosts in network namespaces, each with a router and a workload …\n');
   await isolateFiles();
   await createHosts();
-  const password = newNetworkPassword({ bytes: randomBytes });
+  const password = generateNetworkPassword({ bytes: randomBytes });
   await Promise.all(HOSTS.map((host) => startRouter(host, password)));
   await show('host1', 'status', 'connections');
   const client = await show('host1', 'attach', 'client');

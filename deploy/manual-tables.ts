@@ -13,7 +13,7 @@ const TABLE = /<!-- (commands|options): ([\w ]+?) -->\n[\s\S]*?<!-- end -->/g;
 /**
  * Returns the document with its tables regenerated. Throws if a table refers to an unknown group.
  */
-export function withTables(document: string): string {
+export function regenerateDocumentTables(document: string): string {
   return document.replace(TABLE, (_, kind: string, group: string) => {
     const rows = kind === 'commands' ? commandRows(group) : optionRows(group);
     const table = rows.map((cells) => `| ${cells.map(inCell).join(' | ')} |\n`).join('');
@@ -42,15 +42,15 @@ function optionRows(group: string): string[][] {
   return [['option, variable', 'default', 'meaning'], ['---', '---', '---'], ...rows];
 }
 
-export function documentPaths(root: string): string[] {
+export function listDocumentPaths(root: string): string[] {
   const names = readdirSync(join(root, 'docs'), { encoding: 'utf8' });
   return names.filter((name) => name.endsWith('.md')).map((name) => join(root, 'docs', name));
 }
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? '').href) {
-  for (const path of documentPaths(process.cwd())) {
+  for (const path of listDocumentPaths(process.cwd())) {
     const before = readFileSync(path, 'utf8');
-    const after = withTables(before);
+    const after = regenerateDocumentTables(before);
     if (after !== before) writeFileSync(path, after);
   }
 }

@@ -18,8 +18,8 @@ import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
 import {
   extractReleaseNotes,
-  PUBLIC_KEY,
   packChart,
+  RELEASE_PUBLIC_KEY_FILE,
   ReleaseKey,
   signFiles,
 } from './package/release-files.js';
@@ -51,9 +51,11 @@ function release(): void {
   for (const [command, source] of Object.entries(TOOLS)) {
     if (spawnSync('sh', ['-c', command]).status !== 0) throw new Error(`install ${source} first`);
   }
-  const published = join(root, 'deploy', PUBLIC_KEY);
+  const published = join(root, 'deploy', RELEASE_PUBLIC_KEY_FILE);
   if (!existsSync(published)) {
-    throw new Error(`deploy/${PUBLIC_KEY} is missing; see docs/releasing.md to create it`);
+    throw new Error(
+      `deploy/${RELEASE_PUBLIC_KEY_FILE} is missing; see docs/releasing.md to create it`,
+    );
   }
   const key = new ReleaseKey(published);
   if (run('git status --porcelain', false) !== '') {

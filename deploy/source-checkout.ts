@@ -1,6 +1,6 @@
 /** Runs `weave` commands for `npm start` and `npm stop`, when `weave` is not on the PATH. */
-import { httpTransport } from '../api/io/http-transport.js';
-import { candidateApiAddresses } from '../api/router-address.js';
+import { createHttpTransport } from '../api/io/http-transport.js';
+import { listCandidateApiAddresses } from '../api/router-address.js';
 import { RouterClient } from '../api/router-client.js';
 import type { CommandContext } from '../cli/command-interface.js';
 import { toCommandFailure } from '../cli/exit.js';
@@ -15,9 +15,9 @@ const withNpx = (text: string): string => text.replace(/(^ +|'|-> )(weave [a-z])
  * Creates the context for running `weave` commands from a source checkout.
  * @param socket The value of `--socket`, or null for the default.
  */
-export function checkoutContext(socket: string | null): CommandContext {
+export function createSourceCheckoutContext(socket: string | null): CommandContext {
   return {
-    router: new RouterClient(httpTransport(candidateApiAddresses(socket, process.env))),
+    router: new RouterClient(createHttpTransport(listCandidateApiAddresses(socket, process.env))),
     // Disable the interactive output of commands, because `npm start` and `npm stop` print their
     // own summary.
     host: { ...createHostActions(), isTerminal: false },

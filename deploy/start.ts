@@ -11,20 +11,20 @@ import { connect } from '../cli/commands/connect.js';
 import { join, joinToken } from '../cli/commands/join.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { describeThisHost } from '../cli/describe-this-host.js';
-import { CommandFailure, EXIT } from '../cli/exit.js';
+import { CommandFailure, EXIT_CODES } from '../cli/exit.js';
 import { awaitConnection } from '../cli/first-connection.js';
 import { formatJoinCommand, issueToken } from '../cli/issue-token.js';
-import { optionValue, withoutOption } from '../cli/parse-args.js';
+import { findOptionValue, removeOptionFromArgs } from '../cli/parse-args.js';
 import { readLocalFile } from '../router/options/local-files.js';
-import { settingsFromArguments } from '../router/options/option-sources.js';
-import { parseStartRequest } from '../router/options/router-config.js';
-import { checkoutContext, runMain } from './source-checkout.js';
+import { parseCommandLineSettings } from '../router/options/option-sources.js';
+import { parseStartupAction } from '../router/options/router-config.js';
+import { createSourceCheckoutContext, runMain } from './source-checkout.js';
 
 const CONNECT_TIMEOUT_MS = 5_000;
 
 const given = process.argv.slice(2);
-const args = withoutOption('socket', given);
-const checkout = checkoutContext(optionValue('socket', given));
+const args = removeOptionFromArgs('socket', given);
+const checkout = createSourceCheckoutContext(findOptionValue('socket', given));
 /**
  * A context that formats the join command for a source checkout, even if the Weave Net package is
  * also installed on this host.
@@ -47,7 +47,7 @@ function preparePasswordFile([peer]: readonly string[]): () => void {
   // A newly generated password would not match the peer's network.
   if (peer !== undefined) {
     throw new CommandFailure(
-      EXIT.failed,
+      EXIT_CODES.failed,
       `This host doesn't have the password of ${peer}'s network. On that host, run:\n\n` +
         '    npm start -- join-token\n\nThen run the command that it prints on this host.\n' +
         `If that network is not encrypted, run: npm start -- --password= ${peer}`,
@@ -64,12 +64,12 @@ function preparePasswordFile([peer]: readonly string[]): () => void {
 /** Returns the dashboard's URL according to the arguments and the configuration file. */
 function dashboardUrl(routerArgs: readonly string[]): string | null {
   const argv = ['status-addr', 'config'].flatMap((name) => {
-    const value = optionValue(name, routerArgs);
+    const value = findOptionValue(name, routerArgs);
     return value === null ? [] : `--${name}=${value}`;
   });
   const { version } = context.host;
   const input = { argv, env: process.env, readFile: readLocalFile, hostName: hostname(), version };
-  const request = parseStartRequest(input);
+  const request = parseStartupAction(input);
   const address = request.kind === 'run' ? request.loaded.config.status : null;
   if (address?.kind !== 'tcp') return null;
   const host = [null, '0.0.0.0', '::'].includes(address.host) ? '127.0.0.1' : `${address.host}`;
@@ -104,7 +104,7 @@ async function printSummary(headline: string, routerArgs: readonly string[]): Pr
     'Stop:       npm stop    (npm stop -- --purge also removes the bridge, state and password)',
   ];
   console.log(lines.join('\n'));
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 async function reportConnection(): Promise<void> {
@@ -129,13 +129,13 @@ async function start(): Promise<number> {
   if (command === 'join-token') return await joinToken.run(words, context);
   if (command === 'join') {
     const code = await join.run(words, quiet);
-    return code === EXIT.ok ? await printSummary('Weave Net is running.', words) : code;
+    return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', words) : code;
   }
-  const { peers } = settingsFromArguments(args);
+  const { peers } = parseCommandLineSettings(args);
   if (!args.includes('--take-over') && (await context.router.isRunning())) {
     if (peers.length < args.length) {
       const text = "Weave Net is already running. To change its options, run 'npm stop' first.";
-      throw new CommandFailure(EXIT.alreadyRunning, text);
+      throw new CommandFailure(EXIT_CODES.alreadyRunning, text);
     }
     if (peers.length > 0) await connect.run(peers, context);
     await reportConnection();
@@ -143,7 +143,7 @@ async function start(): Promise<number> {
   }
   const removeUnusedFile = preparePasswordFile(peers);
   const code = await launchRouter(args, quiet).catch(addPurgeAdvice).finally(removeUnusedFile);
-  if (code !== EXIT.ok || args.includes('--check-config')) return code;
+  if (code !== EXIT_CODES.ok || args.includes('--check-config')) return code;
   await reportConnection();
   return await printSummary('Weave Net is running.', args);
 }

@@ -5,26 +5,30 @@
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import {
-  DEFAULT_CNI_SPOOL,
+  DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_DB_PREFIX,
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
 } from '../api/defaults.js';
-import { StateFile } from '../api/host-resources.js';
+import { StateFileName } from '../api/host-resources.js';
 import { reset, stop } from '../cli/commands/stop.js';
-import { CommandFailure, EXIT } from '../cli/exit.js';
-import { checkoutContext, runMain } from './source-checkout.js';
+import { CommandFailure, EXIT_CODES } from '../cli/exit.js';
+import { createSourceCheckoutContext, runMain } from './source-checkout.js';
 
 const args = process.argv.slice(2);
-const context = checkoutContext(null);
+const context = createSourceCheckoutContext(null);
 
 /** Removes the files that `weave reset` keeps for the next launch. */
 function removeRemainingFiles(): void {
-  const files = [DEFAULT_PASSWORD_PATH, DEFAULT_LOG_PATH, `${DEFAULT_DB_PREFIX}${StateFile.lock}`];
+  const files = [
+    DEFAULT_PASSWORD_PATH,
+    DEFAULT_LOG_PATH,
+    `${DEFAULT_DB_PREFIX}${StateFileName.lock}`,
+  ];
   for (const file of files) rmSync(file, { force: true });
   const parents = [DEFAULT_PASSWORD_PATH, DEFAULT_DB_PREFIX, DEFAULT_SOCKET_PATH].map(dirname);
-  for (const directory of [DEFAULT_CNI_SPOOL, ...parents].filter((path) => existsSync(path))) {
+  for (const directory of [DEFAULT_CNI_SPOOL_DIR, ...parents].filter((path) => existsSync(path))) {
     const names = readdirSync(directory);
     if (names.length === 0) rmdirSync(directory);
     else console.log(`Kept ${directory}, which still contains: ${names.join(', ')}`);
@@ -49,21 +53,21 @@ async function purge(): Promise<number> {
   await reset.run(['--force'], { ...context, host: { ...context.host, removeLaunchSettings } });
   removeRemainingFiles();
   console.log('Removed the router with its bridge, nftables tables, state, password and log.');
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 async function main(): Promise<number> {
   const isPurge = args.includes('--purge');
   if (args.some((arg) => arg !== '--purge')) {
-    throw new CommandFailure(EXIT.failed, 'Usage: npm stop [-- --purge]');
+    throw new CommandFailure(EXIT_CODES.failed, 'Usage: npm stop [-- --purge]');
   }
   if (!isPurge && !(await context.router.isRunning())) {
     console.log('Weave Net is not running.');
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   }
   if (!context.host.isRoot) {
     const command = `sudo env "PATH=$PATH" npm stop${isPurge ? ' -- --purge' : ''}`;
-    throw new CommandFailure(EXIT.failed, `This command needs root. Run:\n    ${command}`);
+    throw new CommandFailure(EXIT_CODES.failed, `This command needs root. Run:\n    ${command}`);
   }
   if (isPurge) return await purge();
   await stop.run([], context);
@@ -71,7 +75,7 @@ async function main(): Promise<number> {
     "Weave Net has stopped. The bridge, addresses and password are kept for the next 'npm start'.\n" +
       'To remove them, run: npm stop -- --purge',
   );
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 await runMain(main);

@@ -13,12 +13,12 @@ const OTHER_TYPES = 'other';
  * Upper bounds of the latency histogram buckets, in seconds. Local answers take microseconds, and
  * forwarded queries can take seconds.
  */
-export const DURATION_BUCKETS_S: readonly number[] = [
+export const DNS_LATENCY_BUCKETS_SECONDS: readonly number[] = [
   ...[0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05],
   ...[0.1, 0.25, 0.5, 1, 2.5, 5],
 ];
 
-export type DropReason =
+export type DnsDropReason =
   | 'short'
   | 'response'
   | 'stranger'
@@ -27,9 +27,9 @@ export type DropReason =
   | 'too-large'
   | 'fault';
 
-export type UpstreamFailure = 'timeout' | 'unreachable' | 'malformed' | 'loop' | 'overload';
+export type DnsUpstreamFailure = 'timeout' | 'unreachable' | 'malformed' | 'loop' | 'overload';
 
-export interface QueryCount {
+export interface DnsQueryCount {
   readonly type: string;
   readonly rcode: string;
   readonly count: number;
@@ -40,8 +40,8 @@ export class DnsCounters {
    * Query counts by type and response code. BOUNDED by the size of COUNTED_TYPES times the 24
    * response codes.
    */
-  readonly #queries = new Map<string, QueryCount>();
-  readonly #drops: Record<DropReason, number> = {
+  readonly #queries = new Map<string, DnsQueryCount>();
+  readonly #drops: Record<DnsDropReason, number> = {
     short: 0,
     response: 0,
     stranger: 0,
@@ -50,14 +50,16 @@ export class DnsCounters {
     'too-large': 0,
     fault: 0,
   };
-  readonly #upstreamFailures: Record<UpstreamFailure, number> = {
+  readonly #upstreamFailures: Record<DnsUpstreamFailure, number> = {
     timeout: 0,
     unreachable: 0,
     malformed: 0,
     loop: 0,
     overload: 0,
   };
-  readonly #durations: number[] = new Array(DURATION_BUCKETS_S.length + 1).fill(0) as number[];
+  readonly #durations: number[] = new Array(DNS_LATENCY_BUCKETS_SECONDS.length + 1).fill(
+    0,
+  ) as number[];
   #durationSumMs = 0;
   #forwarded = 0;
 
@@ -70,11 +72,11 @@ export class DnsCounters {
     this.#observe(durationMs);
   }
 
-  drop(reason: DropReason): void {
+  drop(reason: DnsDropReason): void {
     this.#drops[reason]++;
   }
 
-  upstreamFailed(reason: UpstreamFailure): void {
+  upstreamFailed(reason: DnsUpstreamFailure): void {
     this.#upstreamFailures[reason]++;
   }
 
@@ -86,12 +88,15 @@ export class DnsCounters {
     this.#durationSumMs += durationMs;
     const seconds = durationMs / 1000;
     let bucket = 0;
-    while (bucket < DURATION_BUCKETS_S.length && seconds > (DURATION_BUCKETS_S[bucket] ?? 0))
+    while (
+      bucket < DNS_LATENCY_BUCKETS_SECONDS.length &&
+      seconds > (DNS_LATENCY_BUCKETS_SECONDS[bucket] ?? 0)
+    )
       bucket++;
     (this.#durations[bucket] as number)++;
   }
 
-  read(): DnsCounts {
+  read(): DnsCounterSnapshot {
     return {
       queries: [...this.#queries.values()],
       drops: { ...this.#drops },
@@ -103,11 +108,13 @@ export class DnsCounters {
   }
 }
 
-export interface DnsCounts {
-  readonly queries: readonly QueryCount[];
-  readonly drops: Readonly<Record<DropReason, number>>;
-  readonly upstreamFailures: Readonly<Record<UpstreamFailure, number>>;
-  /** Non-cumulative counts for each bucket in DURATION_BUCKETS_S, plus one overflow bucket. */
+export interface DnsCounterSnapshot {
+  readonly queries: readonly DnsQueryCount[];
+  readonly drops: Readonly<Record<DnsDropReason, number>>;
+  readonly upstreamFailures: Readonly<Record<DnsUpstreamFailure, number>>;
+  /**
+   * Non-cumulative counts for each bucket in DNS_LATENCY_BUCKETS_SECONDS, plus one overflow bucket.
+   */
   readonly durationCounts: readonly number[];
   readonly durationSumS: number;
   readonly forwarded: number;

@@ -7,19 +7,19 @@
 import { type Answer, encode } from 'dns-packet';
 import { type Random, randomBelow } from '../core/random.js';
 import {
-  HEADER_BYTES,
-  MIN_UDP_BYTES,
-  parseQuery,
-  type Query,
+  DEFAULT_DNS_UDP_PAYLOAD_BYTES,
+  DNS_HEADER_BYTES,
+  type DnsQuery,
+  parseDnsQuery,
   RCODES,
   type Rcode,
 } from './parse-query.js';
-import type { Zone, ZoneAnswer, ZoneRecord } from './zone-answers.js';
+import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './zone-answers.js';
 
 /** Maximum UDP message size, chosen to avoid IP fragmentation (RFC 9715). */
 const UDP_PAYLOAD_BYTES = 1232;
 /** Maximum TCP message size, limited by the 16-bit length prefix. */
-export const TCP_PAYLOAD_BYTES = 0xffff;
+export const MAX_DNS_TCP_MESSAGE_BYTES = 0xffff;
 
 const QR = 0x8000;
 const AA = 0x0400;
@@ -28,15 +28,15 @@ const RA = 0x0080;
 /** Mask of the header fields that are copied from the query to the response: opcode, RD and CD. */
 const COPIED_FLAGS = 0x7910;
 /** Compression pointer to the question's name, which directly follows the header. */
-const POINTER = Buffer.from([0xc0, HEADER_BYTES]);
+const POINTER = Buffer.from([0xc0, DNS_HEADER_BYTES]);
 
 /** The contents of a response. An error response has a response code and no records. */
-export type DnsResponseContent = Omit<ZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
+export type DnsResponseContent = Omit<DnsZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
 
 export type DnsQueryVerdict =
   | {
       readonly kind: 'answer';
-      readonly query: Query;
+      readonly query: DnsQuery;
       readonly content: DnsResponseContent;
       /**
        * Whether this is an error such as FORMERR. Errors are rate-limited, because floods and
@@ -44,10 +44,10 @@ export type DnsQueryVerdict =
        */
       readonly isError: boolean;
     }
-  | { readonly kind: 'forward'; readonly query: Query }
+  | { readonly kind: 'forward'; readonly query: DnsQuery }
   | { readonly kind: 'drop'; readonly reason: 'short' | 'response' };
 
-export const errorResponseContent = (rcode: Rcode): DnsResponseContent => ({
+export const createDnsErrorContent = (rcode: Rcode): DnsResponseContent => ({
   rcode,
   authoritative: false,
   chain: [],
@@ -64,14 +64,14 @@ export const errorResponseContent = (rcode: Rcode): DnsResponseContent => ({
  */
 export function classifyDnsQuery(
   bytes: Buffer,
-  zone: Zone,
+  zone: LocalDnsZone,
   isProbe: (name: string) => boolean,
 ): DnsQueryVerdict {
-  const parsed = parseQuery(bytes);
+  const parsed = parseDnsQuery(bytes);
   if (parsed.kind === 'ignore') return { kind: 'drop', reason: parsed.reason };
   const { query } = parsed;
   const error = (rcode: Rcode): DnsQueryVerdict => {
-    return { kind: 'answer', query, content: errorResponseContent(rcode), isError: true };
+    return { kind: 'answer', query, content: createDnsErrorContent(rcode), isError: true };
   };
   if (parsed.kind === 'error') return error(parsed.rcode);
   // This server's loop probe has come back, which means that the upstream resolver forwards queries
@@ -83,13 +83,13 @@ export function classifyDnsQuery(
 }
 
 /** Returns the maximum response size for the client, in bytes. */
-export function maxResponseBytes({ edns }: Query, transport: 'udp' | 'tcp'): number {
-  if (transport === 'tcp') return TCP_PAYLOAD_BYTES;
-  return Math.min(edns?.udpBytes ?? MIN_UDP_BYTES, UDP_PAYLOAD_BYTES);
+export function getMaxDnsResponseBytes({ edns }: DnsQuery, transport: 'udp' | 'tcp'): number {
+  if (transport === 'tcp') return MAX_DNS_TCP_MESSAGE_BYTES;
+  return Math.min(edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES, UDP_PAYLOAD_BYTES);
 }
 
-export function encodeAnswer(
-  query: Query,
+export function encodeDnsResponse(
+  query: DnsQuery,
   content: DnsResponseContent,
   limitBytes: number,
   random: Random,
@@ -97,7 +97,7 @@ export function encodeAnswer(
   const opt = query.edns === null ? [] : [encodeOpt(content.rcode)];
   const answers = content.chain.map(encodeRecord);
   let remainingBytes =
-    limitBytes - HEADER_BYTES - query.question.length - sizeOf([...answers, ...opt]);
+    limitBytes - DNS_HEADER_BYTES - query.question.length - sizeOf([...answers, ...opt]);
   let isTruncated = false;
   for (const record of rotateRandomly(content.records, random)) {
     const bytes = encodeRecord(record);
@@ -113,7 +113,7 @@ export function encodeAnswer(
     authorities = [];
     additionals = [];
   }
-  const header = Buffer.alloc(HEADER_BYTES);
+  const header = Buffer.alloc(DNS_HEADER_BYTES);
   const copied = QR | RA | (query.flags & COPIED_FLAGS) | (RCODES[content.rcode] & 15);
   header.writeUInt16BE(query.id, 0);
   header.writeUInt16BE(copied | (content.authoritative ? AA : 0) | (isTruncated ? TC : 0), 2);
@@ -149,16 +149,16 @@ function encodeOpt(rcode: Rcode): Buffer {
     flags: 0,
     options: [],
   } as unknown as Answer;
-  return encode({ type: 'response', additionals: [opt] }).subarray(HEADER_BYTES);
+  return encode({ type: 'response', additionals: [opt] }).subarray(DNS_HEADER_BYTES);
 }
 
 /**
  * Encodes one record. `dns-packet` only encodes whole messages, so the header is stripped
  * afterwards.
  */
-function encodeRecord({ owner, ...record }: ZoneRecord): Buffer {
+function encodeRecord({ owner, ...record }: DnsZoneRecord): Buffer {
   const answer = { ...record, name: owner ?? '.' } as Answer;
-  const bytes = encode({ type: 'response', answers: [answer] }).subarray(HEADER_BYTES);
+  const bytes = encode({ type: 'response', answers: [answer] }).subarray(DNS_HEADER_BYTES);
   // Replace the placeholder root name, a single zero byte, with a pointer to the question's name.
   return owner === null ? Buffer.concat([POINTER, bytes.subarray(1)]) : bytes;
 }

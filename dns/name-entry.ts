@@ -5,13 +5,13 @@
  */
 import { parseIpv4 } from '../core/ipv4.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { RecordData } from './record-data.js';
+import type { DnsRecordData } from './record-data.js';
 
 /**
  * Maximum entry version, which only a malicious peer can reach. The limit is well below 2^53, where
  * JavaScript numbers lose precision.
  */
-export const MAX_VERSION = 2 ** 52;
+export const MAX_NAME_ENTRY_VERSION = 2 ** 52;
 /** Maximum length of a valid DNS name, including the trailing dot. */
 export const MAX_HOSTNAME_CHARS = 254;
 /**
@@ -19,7 +19,7 @@ export const MAX_HOSTNAME_CHARS = 254;
  */
 export const MAX_CONTAINER_ID_CHARS = 1024;
 
-export interface NameEntry extends RecordData {
+export interface DnsNameEntry extends DnsRecordData {
   /** The name with a trailing dot, in the letter case in which it was registered. */
   readonly hostname: string;
   /** The peer that registered the entry. No other peer changes it. */
@@ -36,19 +36,19 @@ export interface NameEntry extends RecordData {
 }
 
 /** A batch of entries that one peer sends to another. */
-export interface NamesMessage {
+export interface DnsGossipMessage {
   /** The sender's clock, in Unix seconds. */
   readonly timestamp: number;
-  readonly entries: readonly NameEntry[];
+  readonly entries: readonly DnsNameEntry[];
 }
 
-export const isLive = ({ tombstone }: NameEntry): boolean => tombstone === 0;
+export const isLiveNameEntry = ({ tombstone }: DnsNameEntry): boolean => tombstone === 0;
 
 /**
  * Returns a key that is shared by all versions of an entry. It is case-sensitive, as in Weave Net
  * 2.
  */
-export function nameEntryKey(entry: Omit<NameEntry, 'version' | 'tombstone'>): string {
+export function computeNameEntryKey(entry: Omit<DnsNameEntry, 'version' | 'tombstone'>): string {
   const { hostname, origin, containerId, type, data } = entry;
   return `${hostname}\0${origin}\0${containerId}\0${type}\0${data}`;
 }
@@ -57,12 +57,12 @@ export function nameEntryKey(entry: Omit<NameEntry, 'version' | 'tombstone'>): s
  * Returns whether `received` replaces `known`. The higher version wins, and the later tombstone
  * breaks a tie.
  */
-export function supersedes(received: NameEntry, known: NameEntry): boolean {
+export function supersedesNameEntry(received: DnsNameEntry, known: DnsNameEntry): boolean {
   if (received.version !== known.version) return received.version > known.version;
   return received.tombstone > known.tombstone;
 }
 
-type Order = (a: NameEntry, b: NameEntry) => number;
+type Order = (a: DnsNameEntry, b: DnsNameEntry) => number;
 
 const compareTexts = (a: string, b: string): number => (a === b ? 0 : a < b ? -1 : 1);
 
@@ -73,9 +73,9 @@ const orderWithin: Order = (a, b) =>
   (a.type === 'A' ? parseIpv4(a.data) - parseIpv4(b.data) : compareTexts(a.data, b.data));
 
 /** Compares entries in wire order, which sorts names case-sensitively with upper case first. */
-export const compareInWireOrder: Order = (a, b) =>
+export const compareNameEntriesInWireOrder: Order = (a, b) =>
   compareTexts(a.hostname, b.hostname) || orderWithin(a, b);
 
 /** Compares entries for display, sorting names case-insensitively. */
-export const compareForDisplay: Order = (a, b) =>
+export const compareNameEntriesForDisplay: Order = (a, b) =>
   compareTexts(a.hostname.toLowerCase(), b.hostname.toLowerCase()) || orderWithin(a, b);

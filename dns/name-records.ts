@@ -9,20 +9,20 @@
  * HEX_ID marker followed by 32 bytes. Legacy peers publish no records, so their names are accepted
  * unsigned (legacy/name-channel.ts).
  */
-import { ByteReader, ByteWriter, fromHex, fromUtf8, toHex, utf8 } from '../core/bytes.js';
+import { ByteReader, ByteWriter, encodeUtf8, fromHex, fromUtf8, toHex } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
 import {
-  isLive,
+  computeNameEntryKey,
+  type DnsNameEntry,
+  isLiveNameEntry,
   MAX_CONTAINER_ID_CHARS,
   MAX_HOSTNAME_CHARS,
-  MAX_VERSION,
-  type NameEntry,
-  nameEntryKey,
+  MAX_NAME_ENTRY_VERSION,
 } from './name-entry.js';
-import type { NameRegistry } from './names.js';
-import { parseRecord, type RecordData } from './record-data.js';
+import type { DnsNameRegistry } from './names.js';
+import { type DnsRecordData, parseDnsRecordData } from './record-data.js';
 
 /**
  * Maximum number of DNS names per signed record. Records are kept small because every change
@@ -32,17 +32,17 @@ export const MAX_NAMES_PER_RECORD = 16;
 const HEX_ID = 0xffff;
 const HEX_ID_BYTES = 32;
 
-export class NameRecordSync {
+export class DnsNameReplicator {
   readonly #store: RecordPubSub;
   /** The names in each record, keyed by entry identity. BOUNDED by the size of the name table. */
-  readonly #records: Map<string, NameEntry>[] = [];
+  readonly #records: Map<string, DnsNameEntry>[] = [];
   /** Maps each entry's identity to the index of its record. */
   readonly #recordIndexes = new Map<string, number>();
 
-  constructor(names: NameRegistry, records: RecordPubSub) {
+  constructor(names: DnsNameRegistry, records: RecordPubSub) {
     this.#store = records;
     records.subscribe(HOST_RECORD_TYPE.names, {
-      decode: (content, { origin }) => decodeNames(content, origin),
+      decode: (content, { origin }) => decodeDnsNameEntries(content, origin),
       onRecords: (host, entryLists) => {
         if (names.isKnownPeer(host)) names.replace(host, entryLists.flat());
         else names.table.dropPeer(host);
@@ -52,17 +52,17 @@ export class NameRecordSync {
   }
 
   /** Republishes the records that contain the changed local names. */
-  write(changed: readonly NameEntry[]): void {
+  write(changed: readonly DnsNameEntry[]): void {
     const touched = new Set<number>();
     for (const entry of changed) {
-      const identity = nameEntryKey(entry);
+      const identity = computeNameEntryKey(entry);
       const recordIndex = this.#recordIndexes.get(identity);
       const known =
         recordIndex === undefined ? undefined : this.#records[recordIndex]?.get(identity);
-      if (isLive(entry) ? known?.version === entry.version : known === undefined) continue;
+      if (isLiveNameEntry(entry) ? known?.version === entry.version : known === undefined) continue;
       const number = recordIndex ?? this.#findFreeRecord();
-      const recordEntries = this.#records[number] as Map<string, NameEntry>;
-      if (isLive(entry)) {
+      const recordEntries = this.#records[number] as Map<string, DnsNameEntry>;
+      if (isLiveNameEntry(entry)) {
         recordEntries.set(identity, entry);
         this.#recordIndexes.set(identity, number);
       } else {
@@ -73,7 +73,7 @@ export class NameRecordSync {
     }
     for (const number of touched) {
       const names = this.#records[number]?.values() ?? [];
-      this.#store.publish(HOST_RECORD_TYPE.names, number, encodeNames(names));
+      this.#store.publish(HOST_RECORD_TYPE.names, number, encodeDnsNameEntries(names));
     }
   }
 
@@ -84,10 +84,10 @@ export class NameRecordSync {
 }
 
 /** Encodes the names of one record. An empty list encodes to zero bytes. */
-export function encodeNames(names: Iterable<NameEntry>): Uint8Array {
+export function encodeDnsNameEntries(names: Iterable<DnsNameEntry>): Uint8Array {
   const writer = new ByteWriter();
   const text = (value: string): void => {
-    const bytes = utf8(value);
+    const bytes = encodeUtf8(value);
     writer.u16be(bytes.length).bytes(bytes);
   };
   for (const { hostname, containerId, type, data, version } of names) {
@@ -105,19 +105,19 @@ export function encodeNames(names: Iterable<NameEntry>): Uint8Array {
  * Decodes the names in one record, skipping those with an unsupported type or invalid data.
  * @throws {DecodeError} `truncated` or `names-invalid`.
  */
-export function decodeNames(content: Uint8Array, origin: PeerName): NameEntry[] {
+export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): DnsNameEntry[] {
   const reader = new ByteReader(content);
   const text = (): string => {
     const length = reader.u16be();
     return length === HEX_ID ? toHex(reader.bytes(HEX_ID_BYTES)) : fromUtf8(reader.bytes(length));
   };
-  const names: NameEntry[] = [];
+  const names: DnsNameEntry[] = [];
   for (let count = 1; reader.remaining > 0; count++) {
     const [hostname, containerId, type, data] = [text(), text(), text(), text()];
     const version = Number(reader.u64be());
     const isTooLong =
       hostname.length > MAX_HOSTNAME_CHARS || containerId.length > MAX_CONTAINER_ID_CHARS;
-    if (count > MAX_NAMES_PER_RECORD || isTooLong || version > MAX_VERSION) {
+    if (count > MAX_NAMES_PER_RECORD || isTooLong || version > MAX_NAME_ENTRY_VERSION) {
       throw new DecodeError(
         'names-invalid',
         "a peer's DNS name record exceeds the count, length or version limit",
@@ -134,9 +134,9 @@ export function decodeNames(content: Uint8Array, origin: PeerName): NameEntry[] 
  * Parses DNS record data from a peer. Returns null if the type or data is not recognised, for
  * example because the peer runs a later version.
  */
-function parseForeign(type: string, data: string): RecordData | null {
+function parseForeign(type: string, data: string): DnsRecordData | null {
   try {
-    return parseRecord(type, data);
+    return parseDnsRecordData(type, data);
   } catch (error) {
     if (error instanceof DecodeError) return null;
     throw error;

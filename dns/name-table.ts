@@ -5,18 +5,23 @@
  * Source: docs/reference/weavedns.md 2, 4.3, 5.
  */
 
-import { canonicalName, parentDomain, ROOT_DOMAIN } from '../core/domain-name.js';
+import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import type { PeerName } from '../core/peer-name.js';
-import { isLive, type NameEntry, nameEntryKey, supersedes } from './name-entry.js';
-import { reverseName } from './record-data.js';
+import {
+  computeNameEntryKey,
+  type DnsNameEntry,
+  isLiveNameEntry,
+  supersedesNameEntry,
+} from './name-entry.js';
+import { toReverseLookupName } from './record-data.js';
 
 /**
  * Maximum entries per peer, including tombstones. A typical host has a few hundred workloads with a
  * few names each.
  */
-export const MAX_ENTRIES_PER_PEER = 10_000;
+export const MAX_DNS_ENTRIES_PER_PEER = 10_000;
 /** Maximum total number of entries from remote peers. A full table uses about 100 MB of memory. */
-export const MAX_ENTRIES = 200_000;
+export const MAX_REMOTE_DNS_ENTRIES = 200_000;
 /**
  * Maximum number of parent domains to index. Once the limit is reached, a name with a new parent
  * domain is only accepted if it has at most ALWAYS_ALLOWED_LABELS labels.
@@ -24,7 +29,7 @@ export const MAX_ENTRIES = 200_000;
 const MAX_DOMAINS = 200_000;
 const ALWAYS_ALLOWED_LABELS = 4;
 /** Tombstones are kept for twice the clock skew that is allowed between peers. */
-export const TOMBSTONE_LIFETIME_S = 1800;
+export const TOMBSTONE_LIFETIME_SECONDS = 1800;
 
 /**
  * Number of tombstones to evict in one batch when a peer reaches its entry limit. Evicting them
@@ -32,19 +37,22 @@ export const TOMBSTONE_LIFETIME_S = 1800;
  */
 const TOMBSTONES_PER_EVICTION = 1000;
 
-type Entries = Map<string, NameEntry>;
+type Entries = Map<string, DnsNameEntry>;
 
 export interface NameMergeResult {
   /** The entries that were added or updated. */
-  readonly changed: readonly NameEntry[];
+  readonly changed: readonly DnsNameEntry[];
   /** Number of entries rejected because their origin or the whole table is at its limit. */
   readonly refused: number;
 }
 
-export class NameTable {
+export class DnsNameTable {
   /** Called synchronously for every changed entry, possibly in the middle of a larger update. */
   onChange: () => void = () => {};
-  /** All entries, keyed by origin and identity. BOUNDED by MAX_ENTRIES_PER_PEER and MAX_ENTRIES. */
+  /**
+   * All entries, keyed by origin and identity. BOUNDED by MAX_DNS_ENTRIES_PER_PEER and
+   * MAX_REMOTE_DNS_ENTRIES.
+   */
   readonly #byOrigin = new Map<PeerName, Entries>();
   /** Live entries by canonical name. This and the next two indexes are BOUNDED by #byOrigin. */
   readonly #byName = new Map<string, Entries>();
@@ -64,7 +72,7 @@ export class NameTable {
 
   /**
    * Creates an empty table. The entries of `localPeer` are indexed by container and do not count
-   * towards MAX_ENTRIES.
+   * towards MAX_REMOTE_DNS_ENTRIES.
    */
   constructor(localPeer: PeerName | null = null) {
     this.localPeer = localPeer;
@@ -86,7 +94,7 @@ export class NameTable {
   }
 
   /** Yields all entries, including tombstones, in no particular order. */
-  *all(): IterableIterator<NameEntry> {
+  *all(): IterableIterator<DnsNameEntry> {
     for (const entries of this.#byOrigin.values()) yield* entries.values();
   }
 
@@ -95,21 +103,21 @@ export class NameTable {
     return this.#revisions;
   }
 
-  entriesOf(origin: PeerName): Iterable<NameEntry> {
+  entriesOf(origin: PeerName): Iterable<DnsNameEntry> {
     return this.#byOrigin.get(origin)?.values() ?? [];
   }
 
-  find(entry: Omit<NameEntry, 'version' | 'tombstone'>): NameEntry | undefined {
-    return this.#byOrigin.get(entry.origin)?.get(nameEntryKey(entry));
+  find(entry: Omit<DnsNameEntry, 'version' | 'tombstone'>): DnsNameEntry | undefined {
+    return this.#byOrigin.get(entry.origin)?.get(computeNameEntryKey(entry));
   }
 
   /** Returns the live entries for a canonical name. */
-  lookUp(name: string): Iterable<NameEntry> {
+  lookUp(name: string): Iterable<DnsNameEntry> {
     return this.#byName.get(name)?.values() ?? [];
   }
 
   /** Returns the local peer's live entries for a container. */
-  entriesOfContainer(containerId: string): Iterable<NameEntry> {
+  entriesOfContainer(containerId: string): Iterable<DnsNameEntry> {
     return this.#byContainer.get(containerId)?.values() ?? [];
   }
 
@@ -119,7 +127,7 @@ export class NameTable {
   }
 
   /** Returns the live address entries for a canonical name under `in-addr.arpa.` or `ip6.arpa.`. */
-  lookUpReverse(name: string): Iterable<NameEntry> {
+  lookUpReverse(name: string): Iterable<DnsNameEntry> {
     return this.#byReverse.get(name)?.values() ?? [];
   }
 
@@ -127,15 +135,15 @@ export class NameTable {
    * Merges entries into the table. If `isAuthoritative` is set, they replace existing entries
    * regardless of version.
    */
-  merge(received: readonly NameEntry[], isAuthoritative = false): NameMergeResult {
-    const changed = new Map<string, NameEntry>();
+  merge(received: readonly DnsNameEntry[], isAuthoritative = false): NameMergeResult {
+    const changed = new Map<string, DnsNameEntry>();
     let refused = 0;
     for (const entry of received) {
-      const identity = nameEntryKey(entry);
+      const identity = computeNameEntryKey(entry);
       const known = this.#byOrigin.get(entry.origin)?.get(identity);
       const isKnown = isAuthoritative
         ? isSameVersion
-        : (a: NameEntry, b: NameEntry) => !supersedes(a, b);
+        : (a: DnsNameEntry, b: DnsNameEntry) => !supersedesNameEntry(a, b);
       if (known !== undefined && isKnown(entry, known)) continue;
       if (
         (known === undefined && !this.#hasRoom(entry.origin)) ||
@@ -169,7 +177,7 @@ export class NameTable {
     for (const entries of this.#byOrigin.values()) {
       for (const [identity, entry] of entries) {
         const ageS = nowS - entry.tombstone;
-        if (!isLive(entry) && Math.abs(ageS) > TOMBSTONE_LIFETIME_S) {
+        if (!isLiveNameEntry(entry) && Math.abs(ageS) > TOMBSTONE_LIFETIME_SECONDS) {
           this.#drop(identity, entry);
         }
       }
@@ -180,8 +188,8 @@ export class NameTable {
     const sizeOf = (peer: PeerName): number => this.#byOrigin.get(peer)?.size ?? 0;
     const own = this.localPeer;
     const isFull = (): boolean =>
-      sizeOf(origin) >= MAX_ENTRIES_PER_PEER ||
-      (origin !== own && this.#size - (own === null ? 0 : sizeOf(own)) >= MAX_ENTRIES);
+      sizeOf(origin) >= MAX_DNS_ENTRIES_PER_PEER ||
+      (origin !== own && this.#size - (own === null ? 0 : sizeOf(own)) >= MAX_REMOTE_DNS_ENTRIES);
     if (!isFull()) return true;
     // Return early if there is nothing to evict, to avoid scanning all of the peer's entries on
     // every insert.
@@ -194,9 +202,9 @@ export class NameTable {
    * Returns whether the parent domain index has room for an entry. A 254-character name can have
    * 126 parent domains.
    */
-  #hasRoomForParents(entry: NameEntry): boolean {
-    if (!isLive(entry) || this.#below.size < MAX_DOMAINS) return true;
-    const name = canonicalName(entry.hostname);
+  #hasRoomForParents(entry: DnsNameEntry): boolean {
+    if (!isLiveNameEntry(entry) || this.#below.size < MAX_DOMAINS) return true;
+    const name = canonicalizeDomainName(entry.hostname);
     return (
       this.#below.has(parentDomain(name)) || name.split('.').length - 1 <= ALWAYS_ALLOWED_LABELS
     );
@@ -204,14 +212,16 @@ export class NameTable {
 
   /** Drops the oldest tombstones of a peer to make room for live entries. */
   #evictTombstones(origin: PeerName): void {
-    const dead = [...(this.#byOrigin.get(origin) ?? [])].filter(([, entry]) => !isLive(entry));
+    const dead = [...(this.#byOrigin.get(origin) ?? [])].filter(
+      ([, entry]) => !isLiveNameEntry(entry),
+    );
     dead.sort(([, a], [, b]) => a.tombstone - b.tombstone);
     for (const [identity, entry] of dead.slice(0, TOMBSTONES_PER_EVICTION)) {
       this.#drop(identity, entry);
     }
   }
 
-  #put(identity: string, entry: NameEntry, known: NameEntry | undefined): void {
+  #put(identity: string, entry: DnsNameEntry, known: DnsNameEntry | undefined): void {
     if (known !== undefined) this.#forget(identity, known);
     let entries = this.#byOrigin.get(entry.origin);
     if (entries === undefined) {
@@ -220,13 +230,13 @@ export class NameTable {
     }
     entries.set(identity, entry);
     this.#size++;
-    if (isLive(entry)) this.#index(identity, entry);
+    if (isLiveNameEntry(entry)) this.#index(identity, entry);
     else this.#countTombstones(entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
     this.onChange();
   }
 
-  #drop(identity: string, entry: NameEntry): void {
+  #drop(identity: string, entry: DnsNameEntry): void {
     this.#forget(identity, entry);
     const entries = this.#byOrigin.get(entry.origin);
     entries?.delete(identity);
@@ -238,24 +248,24 @@ export class NameTable {
   }
 
   /** Removes an entry from counts and indexes. The caller removes it from #byOrigin. */
-  #forget(identity: string, entry: NameEntry): void {
+  #forget(identity: string, entry: DnsNameEntry): void {
     this.#size--;
-    if (!isLive(entry)) {
+    if (!isLiveNameEntry(entry)) {
       this.#countTombstones(entry.origin, -1);
       return;
     }
-    const name = canonicalName(entry.hostname);
+    const name = canonicalizeDomainName(entry.hostname);
     if (removeFrom(this.#byName, name, identity)) this.#countBelow(name, -1);
-    if (isAddress(entry)) removeFrom(this.#byReverse, reverseName(entry), identity);
+    if (isAddress(entry)) removeFrom(this.#byReverse, toReverseLookupName(entry), identity);
     if (entry.origin === this.localPeer) {
       removeFrom(this.#byContainer, entry.containerId, identity);
     }
   }
 
-  #index(identity: string, entry: NameEntry): void {
-    const name = canonicalName(entry.hostname);
+  #index(identity: string, entry: DnsNameEntry): void {
+    const name = canonicalizeDomainName(entry.hostname);
     if (addTo(this.#byName, name, identity, entry)) this.#countBelow(name, 1);
-    if (isAddress(entry)) addTo(this.#byReverse, reverseName(entry), identity, entry);
+    if (isAddress(entry)) addTo(this.#byReverse, toReverseLookupName(entry), identity, entry);
     if (entry.origin === this.localPeer) {
       addTo(this.#byContainer, entry.containerId, identity, entry);
     }
@@ -276,17 +286,17 @@ export class NameTable {
   }
 }
 
-const isSameVersion = (a: NameEntry, b: NameEntry): boolean =>
+const isSameVersion = (a: DnsNameEntry, b: DnsNameEntry): boolean =>
   a.version === b.version && a.tombstone === b.tombstone;
 
-const isAddress = ({ type }: NameEntry): boolean => type === 'A' || type === 'AAAA';
+const isAddress = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
 
 /** Adds an entry to an index. Returns whether the key is new. */
 function addTo(
   index: Map<string, Entries>,
   key: string,
   identity: string,
-  entry: NameEntry,
+  entry: DnsNameEntry,
 ): boolean {
   const entries = index.get(key);
   if (entries !== undefined) {

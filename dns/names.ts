@@ -8,29 +8,29 @@
  *                 └──no── pending until the peer is in the topology, for up to 30 s
  *    peer lost ── 5 s grace ──────> its entries move from the table to pending
  */
-import type { Clock, Timeout } from '../core/clock.js';
-import { canonicalName, isWithinDomain } from '../core/domain-name.js';
+import type { Clock, TimerDeadline } from '../core/clock.js';
+import { canonicalizeDomainName, isWithinDomain } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import type { LogFields } from '../core/log.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import {
-  isLive,
-  MAX_VERSION,
-  type NameEntry,
-  type NamesMessage,
-  nameEntryKey,
+  computeNameEntryKey,
+  type DnsGossipMessage,
+  type DnsNameEntry,
+  isLiveNameEntry,
+  MAX_NAME_ENTRY_VERSION,
 } from './name-entry.js';
-import { NameTable, TOMBSTONE_LIFETIME_S } from './name-table.js';
-import type { RecordData } from './record-data.js';
+import { DnsNameTable, TOMBSTONE_LIFETIME_SECONDS } from './name-table.js';
+import type { DnsRecordData } from './record-data.js';
 
 /** Maximum clock skew. Gossip from a peer with a larger skew is rejected. */
 const MAX_CLOCK_SKEW_S = 900;
 /** How long an unreachable peer's names are kept, so that a flapping link does not remove them. */
-export const PEER_GRACE_MS = 5_000;
+export const LOST_PEER_DNS_GRACE_MS = 5_000;
 /** How long pending entries wait for their origin to appear in the topology. */
 export const PENDING_ENTRY_LIFETIME_MS = 30_000;
 /** Maximum number of pending entries. The entries of the longest-waiting peer are dropped first. */
-export const MAX_PENDING_ENTRIES = 10_000;
+export const MAX_PENDING_DNS_ENTRIES = 10_000;
 
 /**
  * How long a clock skew warning stays active. The warning is renewed whenever neighbours resend the
@@ -41,13 +41,13 @@ const SKEW_KNOWN_MS = 150_000;
 const CHECK_INTERVAL_MS = 500;
 const EXPIRE_INTERVAL_MS = 60_000;
 
-export interface NameRegistryOptions {
+export interface DnsNameRegistryOptions {
   readonly localPeer: PeerName;
   /** The local domain, in canonical form. Only names within it can be registered on this host. */
   readonly domain: string;
 }
 
-export interface NameRegistryDeps {
+export interface DnsNameRegistryDeps {
   readonly clock: Clock;
   /** Returns whether the peer is in the topology. */
   readonly isKnownPeer: (name: PeerName) => boolean;
@@ -62,25 +62,25 @@ export interface NameRegistryDeps {
  * Selects local entries. An omitted field matches everything, and names are compared
  * case-insensitively.
  */
-export interface NameFilter {
+export interface DnsEntryFilter {
   readonly hostname?: string;
   readonly containerId?: string;
-  readonly record?: RecordData;
+  readonly record?: DnsRecordData;
 }
 
 interface PendingEntries {
-  readonly entries: Map<string, NameEntry>;
+  readonly entries: Map<string, DnsNameEntry>;
   readonly sinceMs: number;
 }
 
-export class NameRegistry {
+export class DnsNameRegistry {
   /** Called with changed local entries, which must be broadcast. */
-  onBroadcast: (entries: readonly NameEntry[]) => void = () => {};
+  onBroadcast: (entries: readonly DnsNameEntry[]) => void = () => {};
   /**
    * Called with pending entries once their origin has joined the topology. The callback must gossip
    * the entries to neighbours.
    */
-  onPendingAccepted: (entries: readonly NameEntry[]) => void = () => {};
+  onPendingAccepted: (entries: readonly DnsNameEntry[]) => void = () => {};
   /**
    * Returns whether the peer publishes signed name records, in which case gossip about its names is
    * not trusted.
@@ -88,11 +88,12 @@ export class NameRegistry {
   publishesSignedNames: (peer: PeerName) => boolean = () => false;
   /** Called after local names are registered or removed. */
   onOwnChanged: () => void = () => {};
-  readonly table: NameTable;
-  readonly #options: NameRegistryOptions;
-  readonly #deps: NameRegistryDeps;
+  readonly table: DnsNameTable;
+  readonly #options: DnsNameRegistryOptions;
+  readonly #deps: DnsNameRegistryDeps;
   /**
-   * Entries whose origin is not in the topology. BOUNDED by MAX_PENDING_ENTRIES across all peers.
+   * Entries whose origin is not in the topology. BOUNDED by MAX_PENDING_DNS_ENTRIES across all
+   * peers.
    */
   readonly #pending = new Map<PeerName, PendingEntries>();
   #pendingCount = 0;
@@ -115,10 +116,10 @@ export class NameRegistry {
     'names-pending-dropped': 0,
   };
 
-  constructor(options: NameRegistryOptions, deps: NameRegistryDeps) {
+  constructor(options: DnsNameRegistryOptions, deps: DnsNameRegistryDeps) {
     this.#options = options;
     this.#deps = deps;
-    this.table = new NameTable(options.localPeer);
+    this.table = new DnsNameTable(options.localPeer);
   }
 
   get counters(): Readonly<Record<string, number>> {
@@ -134,12 +135,12 @@ export class NameRegistry {
   }
 
   /** Returns the local peer's live entries. */
-  own(): readonly NameEntry[] {
-    return [...this.table.entriesOf(this.#options.localPeer)].filter(isLive);
+  own(): readonly DnsNameEntry[] {
+    return [...this.table.entriesOf(this.#options.localPeer)].filter(isLiveNameEntry);
   }
 
   isLocal(hostname: string): boolean {
-    return isWithinDomain(canonicalName(hostname), this.#options.domain);
+    return isWithinDomain(canonicalizeDomainName(hostname), this.#options.domain);
   }
 
   /**
@@ -147,10 +148,10 @@ export class NameRegistry {
    * @param hostname A valid name within the local domain.
    * @throws {RequestError} `names-full` if this host has too many names.
    */
-  register(hostname: string, containerId: string, record: RecordData): NameEntry {
+  register(hostname: string, containerId: string, record: DnsRecordData): DnsNameEntry {
     const known = this.#ownEntry(hostname, containerId, record);
-    const isDead = known !== undefined && !isLive(known);
-    const next: NameEntry = {
+    const isDead = known !== undefined && !isLiveNameEntry(known);
+    const next: DnsNameEntry = {
       ...record,
       hostname: known?.hostname ?? hostname,
       origin: this.#options.localPeer,
@@ -158,7 +159,7 @@ export class NameRegistry {
       version: known === undefined ? 0 : known.version + (isDead ? 1 : 0),
       tombstone: 0,
     };
-    const fresh = next.version > MAX_VERSION ? this.#respell(next) : next;
+    const fresh = next.version > MAX_NAME_ENTRY_VERSION ? this.#respell(next) : next;
     const { refused, changed } = this.table.merge([fresh]);
     if (refused > 0) {
       throw new RequestError('names-full', 'too many names are registered on this host', 409);
@@ -170,14 +171,14 @@ export class NameRegistry {
   }
 
   /** Removes the local entries that match the filter, and returns their tombstones. */
-  remove(filter: NameFilter): readonly NameEntry[] {
+  remove(filter: DnsEntryFilter): readonly DnsNameEntry[] {
     const tombstone = this.#nowS();
     const { hostname, containerId, record } = filter;
-    const name = hostname === undefined ? undefined : canonicalName(hostname);
+    const name = hostname === undefined ? undefined : canonicalizeDomainName(hostname);
     const dead = this.#localCandidates(name, containerId)
       .filter(
         (entry) =>
-          (name === undefined || canonicalName(entry.hostname) === name) &&
+          (name === undefined || canonicalizeDomainName(entry.hostname) === name) &&
           (containerId === undefined || entry.containerId === containerId) &&
           (record === undefined || (entry.type === record.type && entry.data === record.data)),
       )
@@ -195,16 +196,16 @@ export class NameRegistry {
    * new and the entries to relay for a broadcast, or null if the message is rejected.
    */
   handleGossip(
-    message: NamesMessage & { readonly unusable: number },
+    message: DnsGossipMessage & { readonly unusable: number },
     nowMs: number,
-  ): { readonly news: readonly NameEntry[]; readonly relayed: readonly NameEntry[] } | null {
+  ): { readonly news: readonly DnsNameEntry[]; readonly relayed: readonly DnsNameEntry[] } | null {
     const nowS = this.#nowS();
     this.#counters['names-unusable'] += message.unusable;
     if (Math.abs(message.timestamp - nowS) > MAX_CLOCK_SKEW_S) {
       this.#counters['names-clock-skew']++;
       // Don't warn if the message only covers hosts with signed name records, which clock skew does
       // not affect.
-      const isNeeded = ({ origin }: NameEntry): boolean =>
+      const isNeeded = ({ origin }: DnsNameEntry): boolean =>
         origin !== this.#options.localPeer && !this.publishesSignedNames(origin);
       if (!message.entries.some(isNeeded)) return null;
       const skewS = message.timestamp - nowS;
@@ -213,9 +214,9 @@ export class NameRegistry {
       this.#deps.warn('clock-skew', text, { skewS, limitS: MAX_CLOCK_SKEW_S });
       return null;
     }
-    const relayed: NameEntry[] = [];
-    const accepted: NameEntry[] = [];
-    const corrected: NameEntry[] = [];
+    const relayed: DnsNameEntry[] = [];
+    const accepted: DnsNameEntry[] = [];
+    const corrected: DnsNameEntry[] = [];
     for (const entry of message.entries) {
       if (entry.origin === this.#options.localPeer) {
         const correction = this.#correct(entry, nowS);
@@ -243,15 +244,15 @@ export class NameRegistry {
   }
 
   /** Replaces all of a host's entries with the names from its signed records. */
-  replace(origin: PeerName, entries: readonly NameEntry[]): void {
-    const wanted = new Map(entries.map((entry) => [nameEntryKey(entry), entry]));
+  replace(origin: PeerName, entries: readonly DnsNameEntry[]): void {
+    const wanted = new Map(entries.map((entry) => [computeNameEntryKey(entry), entry]));
     const changes = [...wanted.values()].filter((entry) => {
       const known = this.table.find(entry);
-      return known === undefined || !isLive(known) || known.version !== entry.version;
+      return known === undefined || !isLiveNameEntry(known) || known.version !== entry.version;
     });
     const tombstone = this.#nowS();
     for (const known of this.table.entriesOf(origin)) {
-      if (!isLive(known) || wanted.has(nameEntryKey(known))) continue;
+      if (!isLiveNameEntry(known) || wanted.has(computeNameEntryKey(known))) continue;
       changes.push({ ...known, version: known.version + 1, tombstone });
     }
     this.#put(changes, true);
@@ -275,7 +276,7 @@ export class NameRegistry {
   handlePeerGone(name: PeerName, nowMs: number): void {
     // Names from signed records are removed when the record store drops those records.
     if (!this.table.hasEntriesOf(name) || this.publishesSignedNames(name)) return;
-    this.#leaving.set(name, nowMs + PEER_GRACE_MS);
+    this.#leaving.set(name, nowMs + LOST_PEER_DNS_GRACE_MS);
   }
 
   handleTimeout(nowMs: number): void {
@@ -293,7 +294,7 @@ export class NameRegistry {
    * Returns the next timeout. It is short while entries are pending or a peer is leaving, and
    * otherwise is the next tombstone expiry.
    */
-  nextTimeout(): Timeout {
+  nextTimeout(): TimerDeadline {
     if (this.#pending.size > 0 || this.#leaving.size > 0) {
       return { atMs: this.#checkedMs + CHECK_INTERVAL_MS, reason: 'check pending DNS entries' };
     }
@@ -307,7 +308,7 @@ export class NameRegistry {
   #localCandidates(
     name: string | undefined,
     containerId: string | undefined,
-  ): readonly NameEntry[] {
+  ): readonly DnsNameEntry[] {
     const { table } = this;
     if (containerId !== undefined) return [...table.entriesOfContainer(containerId)];
     if (name === undefined) return this.own();
@@ -318,11 +319,15 @@ export class NameRegistry {
     return Math.floor(this.#deps.clock.wallMs() / 1000);
   }
 
-  #ownEntry(hostname: string, containerId: string, record: RecordData): NameEntry | undefined {
+  #ownEntry(
+    hostname: string,
+    containerId: string,
+    record: DnsRecordData,
+  ): DnsNameEntry | undefined {
     const origin = this.#options.localPeer;
     const exact = this.table.find({ ...record, hostname, origin, containerId });
-    if (exact !== undefined && isLive(exact)) return exact;
-    const name = canonicalName(hostname);
+    if (exact !== undefined && isLiveNameEntry(exact)) return exact;
+    const name = canonicalizeDomainName(hostname);
     for (const entry of this.table.lookUp(name)) {
       const same = entry.origin === origin && entry.containerId === containerId;
       if (same && entry.type === record.type && entry.data === record.data) return entry;
@@ -334,27 +339,31 @@ export class NameRegistry {
    * Checks a received entry that has the local peer as its origin, usually from before a restart.
    * Returns the correction to broadcast, or null if the entry is correct.
    */
-  #correct(entry: NameEntry, nowS: number): NameEntry | null {
+  #correct(entry: DnsNameEntry, nowS: number): DnsNameEntry | null {
     const known = this.table.find(entry);
     if (known === undefined) {
-      if (!isLive(entry)) return null;
+      if (!isLiveNameEntry(entry)) return null;
       // The increment has no effect at MAX_VERSION, but a tombstone still wins over a live entry of
       // the same version.
-      return { ...entry, tombstone: nowS, version: Math.min(entry.version + 1, MAX_VERSION) };
+      return {
+        ...entry,
+        tombstone: nowS,
+        version: Math.min(entry.version + 1, MAX_NAME_ENTRY_VERSION),
+      };
     }
     const isBehind = known.version < entry.version;
     const differs = known.version === entry.version && known.tombstone !== entry.tombstone;
     if (!isBehind && !differs) return null;
-    if (entry.version < MAX_VERSION) return { ...known, version: entry.version + 1 };
-    if (isLive(known)) return isLive(entry) ? null : this.#respell(known);
-    return isLive(entry) ? { ...known, version: MAX_VERSION } : null;
+    if (entry.version < MAX_NAME_ENTRY_VERSION) return { ...known, version: entry.version + 1 };
+    if (isLiveNameEntry(known)) return isLiveNameEntry(entry) ? null : this.#respell(known);
+    return isLiveNameEntry(entry) ? { ...known, version: MAX_NAME_ENTRY_VERSION } : null;
   }
 
   /**
    * Returns a new entry for the same name with the case of one letter flipped. An entry at
    * MAX_VERSION can no longer be updated, but a different spelling counts as a new entry.
    */
-  #respell(entry: NameEntry): NameEntry {
+  #respell(entry: DnsNameEntry): DnsNameEntry {
     const { hostname } = entry;
     for (let at = 0; at < hostname.length; at++) {
       const letter = hostname[at] as string;
@@ -371,12 +380,12 @@ export class NameRegistry {
    * Otherwise they would circulate forever, because peers expire them at different times. A
    * tombstone dated far in the future is given the current time.
    */
-  #merge(entries: readonly NameEntry[], nowS: number): readonly NameEntry[] {
+  #merge(entries: readonly DnsNameEntry[], nowS: number): readonly DnsNameEntry[] {
     const wanted = entries.flatMap((entry) => {
       const ageS = nowS - entry.tombstone;
-      if (isLive(entry) || Math.abs(ageS) <= TOMBSTONE_LIFETIME_S) return [entry];
+      if (isLiveNameEntry(entry) || Math.abs(ageS) <= TOMBSTONE_LIFETIME_SECONDS) return [entry];
       const known = this.table.find(entry);
-      if (known !== undefined && isLive(known)) {
+      if (known !== undefined && isLiveNameEntry(known)) {
         return [ageS < 0 ? { ...entry, tombstone: nowS } : entry];
       }
       this.#counters['names-old-tombstones']++;
@@ -389,7 +398,7 @@ export class NameRegistry {
    * Writes entries to the table and reports problems. If `isAuthoritative` is set, existing
    * versions are ignored.
    */
-  #put(entries: readonly NameEntry[], isAuthoritative: boolean): readonly NameEntry[] {
+  #put(entries: readonly DnsNameEntry[], isAuthoritative: boolean): readonly DnsNameEntry[] {
     const { changed, refused } = this.table.merge(entries, isAuthoritative);
     this.#noteOtherDomain(changed);
     if (refused > 0) {
@@ -405,8 +414,10 @@ export class NameRegistry {
    * Warns if a peer uses a different `--dns-domain`. Its names are stored and listed, but this
    * server does not resolve them.
    */
-  #noteOtherDomain(entries: readonly NameEntry[]): void {
-    const foreign = entries.filter((entry) => isLive(entry) && !this.isLocal(entry.hostname));
+  #noteOtherDomain(entries: readonly DnsNameEntry[]): void {
+    const foreign = entries.filter(
+      (entry) => isLiveNameEntry(entry) && !this.isLocal(entry.hostname),
+    );
     const [first] = foreign;
     if (first === undefined) return;
     this.#counters['names-other-domain'] += foreign.length;
@@ -420,7 +431,7 @@ export class NameRegistry {
    * Stores an entry until its origin is in the topology. On a new connection, names may arrive
    * before the topology does.
    */
-  #addPending(entry: NameEntry, nowMs: number): void {
+  #addPending(entry: DnsNameEntry, nowMs: number): void {
     let pending = this.#pending.get(entry.origin);
     if (pending === undefined) {
       pending = { entries: new Map(), sinceMs: nowMs };
@@ -432,7 +443,7 @@ export class NameRegistry {
     pending.entries.set(key, entry);
     if (before === undefined) this.#pendingCount++;
     this.#counters['names-pending']++;
-    while (this.#pendingCount > MAX_PENDING_ENTRIES) {
+    while (this.#pendingCount > MAX_PENDING_DNS_ENTRIES) {
       const [oldest] = this.#pending.keys();
       this.#dropPending(oldest as PeerName);
     }
@@ -446,7 +457,7 @@ export class NameRegistry {
   }
 
   #checkPending(nowMs: number): void {
-    const news: NameEntry[] = [];
+    const news: DnsNameEntry[] = [];
     for (const [origin, pending] of this.#pending) {
       if (this.publishesSignedNames(origin)) this.#dropPending(origin);
       else if (this.isKnownPeer(origin)) {

@@ -3,11 +3,11 @@
  * depending on what is wrong. Source: RFC 1035 4.1, RFC 6891, RFC 9619 (one question).
  */
 import { type DecodedPacket, decode } from 'dns-packet';
-import { canonicalName } from '../core/domain-name.js';
+import { canonicalizeDomainName } from '../core/domain-name.js';
 
-export const HEADER_BYTES = 12;
+export const DNS_HEADER_BYTES = 12;
 /** The UDP response size that every DNS client must accept. */
-export const MIN_UDP_BYTES = 512;
+export const DEFAULT_DNS_UDP_PAYLOAD_BYTES = 512;
 
 export type Rcode = keyof typeof RCODES;
 /**
@@ -24,7 +24,7 @@ export const RCODES = {
   BADVERS: 16,
 } as const;
 
-export interface Query {
+export interface DnsQuery {
   readonly id: number;
   /** The header's 16-bit flags field. QR is always clear. */
   readonly flags: number;
@@ -38,12 +38,12 @@ export interface Query {
   readonly edns: { readonly udpBytes: number } | null;
 }
 
-export type ParsedQuery =
-  | { readonly kind: 'query'; readonly query: Query }
+export type DnsQueryParseResult =
+  | { readonly kind: 'query'; readonly query: DnsQuery }
   /**
    * An invalid query. The response carries `rcode`, and echoes the question if it could be decoded.
    */
-  | { readonly kind: 'error'; readonly rcode: Rcode; readonly query: Query }
+  | { readonly kind: 'error'; readonly rcode: Rcode; readonly query: DnsQuery }
   | { readonly kind: 'ignore'; readonly reason: 'short' | 'response' };
 
 /**
@@ -54,12 +54,12 @@ const QR = 0x8000;
 const OPCODE = 0x7800;
 
 /** Parses and validates a DNS query. It never throws. */
-export function parseQuery(bytes: Buffer): ParsedQuery {
-  if (bytes.length < HEADER_BYTES) return { kind: 'ignore', reason: 'short' };
+export function parseDnsQuery(bytes: Buffer): DnsQueryParseResult {
+  if (bytes.length < DNS_HEADER_BYTES) return { kind: 'ignore', reason: 'short' };
   const flags = bytes.readUInt16BE(2);
   // Never answer a response, or two servers could reply to each other forever.
   if ((flags & QR) !== 0) return { kind: 'ignore', reason: 'response' };
-  const blank: Query = {
+  const blank: DnsQuery = {
     id: bytes.readUInt16BE(0),
     flags,
     name: '.',
@@ -68,7 +68,11 @@ export function parseQuery(bytes: Buffer): ParsedQuery {
     question: new Uint8Array(0),
     edns: null,
   };
-  const error = (rcode: Rcode, query = blank): ParsedQuery => ({ kind: 'error', rcode, query });
+  const error = (rcode: Rcode, query = blank): DnsQueryParseResult => ({
+    kind: 'error',
+    rcode,
+    query,
+  });
   if ((flags & OPCODE) !== 0) return error('NOTIMP');
   if (bytes.readUInt16BE(4) !== 1) return error('FORMERR');
   const questionEnd = endOfQuestion(bytes);
@@ -85,13 +89,16 @@ export function parseQuery(bytes: Buffer): ParsedQuery {
   const opts = (packet.additionals ?? []).filter((record) => record.type === 'OPT');
   const opt = opts[0];
   if (opts.length > 1) return error('FORMERR');
-  const query: Query = {
+  const query: DnsQuery = {
     ...blank,
-    name: canonicalName(asked.name),
+    name: canonicalizeDomainName(asked.name),
     type: asked.type,
     class: asked.class ?? 'IN',
-    question: Buffer.from(bytes.subarray(HEADER_BYTES, questionEnd)),
-    edns: opt?.type === 'OPT' ? { udpBytes: Math.max(MIN_UDP_BYTES, opt.udpPayloadSize) } : null,
+    question: Buffer.from(bytes.subarray(DNS_HEADER_BYTES, questionEnd)),
+    edns:
+      opt?.type === 'OPT'
+        ? { udpBytes: Math.max(DEFAULT_DNS_UDP_PAYLOAD_BYTES, opt.udpPayloadSize) }
+        : null,
   };
   if (opt?.type === 'OPT' && opt.ednsVersion > 0) return error('BADVERS', query);
   if (query.class !== 'IN' && query.class !== 'ANY') return error('REFUSED', query);
@@ -113,14 +120,14 @@ function hasRoomForRecords(bytes: Buffer, start: number): boolean {
  * for separators in string form.
  */
 function endOfQuestion(bytes: Buffer): number | null {
-  let at = HEADER_BYTES;
+  let at = DNS_HEADER_BYTES;
   for (;;) {
     const length = bytes[at];
     if (length === undefined || length > 63) return null;
     if (length === 0) break;
     if (bytes.subarray(at + 1, at + 1 + length).includes(0x2e)) return null;
     at += 1 + length;
-    if (at - HEADER_BYTES > 254) return null;
+    if (at - DNS_HEADER_BYTES > 254) return null;
   }
   return at + 5 <= bytes.length ? at + 5 : null;
 }

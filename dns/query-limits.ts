@@ -15,7 +15,7 @@ const QUERY_REFILL_MS = 0.1;
 const ERROR_BURST = 20;
 const ERROR_REFILL_MS = 100;
 
-export type DnsQueryAdmission = 'serve' | 'stranger' | 'flood';
+export type DnsAccessDecision = 'serve' | 'stranger' | 'flood';
 
 interface Source {
   isServed: boolean;
@@ -24,7 +24,7 @@ interface Source {
   errors: TokenBucket | null;
 }
 
-export class QueryLimits {
+export class DnsQueryLimiter {
   readonly #isServed: (address: string) => boolean;
   /** Rate limiter state by client address. BOUNDED by MAX_SOURCES. */
   readonly #sources = new Map<string, Source>();
@@ -37,7 +37,7 @@ export class QueryLimits {
     this.#isServed = isServed;
   }
 
-  admit(address: string, nowMs: number): DnsQueryAdmission {
+  admit(address: string, nowMs: number): DnsAccessDecision {
     const source = this.#sourceOf(address, nowMs);
     // Recheck a client that was refused before, because this host may since have joined the
     // client's network.

@@ -7,16 +7,16 @@
  *   SRV    10 60 8080 web.weave.local. priority, weight, port, target (RFC 2782)
  */
 
-import { fullyQualified, parseHostName } from '../core/domain-name.js';
+import { parseHostName, toFullyQualifiedName } from '../core/domain-name.js';
 import { DecodeError } from '../core/errors.js';
 import { parseIp } from '../core/ip.js';
-import { excerpt } from '../core/text.js';
+import { truncateForErrorMessage } from '../core/text.js';
 
-export const RECORD_TYPES = ['A', 'AAAA', 'CNAME', 'SRV'] as const;
-export type RecordType = (typeof RECORD_TYPES)[number];
+export const DNS_RECORD_TYPES = ['A', 'AAAA', 'CNAME', 'SRV'] as const;
+export type DnsRecordType = (typeof DNS_RECORD_TYPES)[number];
 
-export interface RecordData {
-  readonly type: RecordType;
+export interface DnsRecordData {
+  readonly type: DnsRecordType;
   readonly data: string;
 }
 
@@ -31,7 +31,7 @@ export interface SrvData {
  * Parses an IP address into an A or AAAA record.
  * @throws {DecodeError} `ip-invalid` if the text is not an IP address.
  */
-export function parseAddress(text: string): RecordData {
+export function parseAddressRecord(text: string): DnsRecordData {
   if (text.includes(':')) return { type: 'AAAA', data: parseIpv6(text) };
   return { type: 'A', data: parseIp(text) };
 }
@@ -44,7 +44,7 @@ export function parseAddress(text: string): RecordData {
  */
 export function parseIpv6(text: string): string {
   const invalid = (): DecodeError =>
-    new DecodeError('ip-invalid', `invalid IPv6 address "${excerpt(text)}"`);
+    new DecodeError('ip-invalid', `invalid IPv6 address "${truncateForErrorMessage(text)}"`);
   if (!/^[0-9A-Fa-f:.]{2,45}$/.test(text)) throw invalid();
   try {
     return new URL(`http://[${text}]`).hostname.slice(1, -1);
@@ -58,11 +58,11 @@ export function parseIpv6(text: string): string {
  * @throws {DecodeError} `record-type-invalid`, `record-data-invalid`, `ip-invalid` or
  *   `name-invalid`.
  */
-export function parseRecord(type: string, text: string): RecordData {
+export function parseDnsRecordData(type: string, text: string): DnsRecordData {
   switch (type) {
     case 'A':
     case 'AAAA': {
-      const record = parseAddress(text);
+      const record = parseAddressRecord(text);
       if (record.type === type) return record;
       throw new DecodeError(
         'record-data-invalid',
@@ -76,7 +76,7 @@ export function parseRecord(type: string, text: string): RecordData {
     default:
       throw new DecodeError(
         'record-type-invalid',
-        `record type "${type.slice(0, 20)}": expected ${RECORD_TYPES.join(', ')}`,
+        `record type "${type.slice(0, 20)}": expected ${DNS_RECORD_TYPES.join(', ')}`,
       );
   }
 }
@@ -91,20 +91,20 @@ export function parseSrv(text: string): SrvData {
   if (match === null || Math.max(priority, weight, port) > 0xffff) {
     throw new DecodeError(
       'record-data-invalid',
-      `SRV data "${excerpt(text)}": expected PRIORITY WEIGHT PORT TARGET, with numbers up to 65535`,
+      `SRV data "${truncateForErrorMessage(text)}": expected PRIORITY WEIGHT PORT TARGET, with numbers up to 65535`,
     );
   }
   return { priority, weight, port, target: parseHostName(match[4] as string) };
 }
 
 function formatSrv({ priority, weight, port, target }: SrvData): string {
-  return `${priority} ${weight} ${port} ${fullyQualified(target)}`;
+  return `${priority} ${weight} ${port} ${toFullyQualifiedName(target)}`;
 }
 
 /**
  * Returns the lower-case reverse lookup name of an A or AAAA record (RFC 1035 3.5, RFC 3596 2.5).
  */
-export function reverseName({ type, data }: RecordData): string {
+export function toReverseLookupName({ type, data }: DnsRecordData): string {
   if (type === 'A') return `${data.split('.').reverse().join('.')}.in-addr.arpa.`;
   const [head = '', tail] = data.split('::');
   const groupsOf = (part: string | undefined): string[] =>

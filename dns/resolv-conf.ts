@@ -22,7 +22,7 @@ export function parseNameServers(text: string): readonly string[] {
  * Returns whether the text looks like an IP address, with an optional zone ID. Host names cannot be
  * used as name servers.
  */
-export function isServerAddress(text: string): boolean {
+export function isNameServerAddress(text: string): boolean {
   return (
     /^\d{1,3}(\.\d{1,3}){3}$/.test(text) || /^[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[\w.-]+)?$/.test(text)
   );

@@ -42,17 +42,17 @@ export interface ResolverLoopProbe {
   readonly name: string;
 }
 
-export interface UpstreamsDeps {
+export interface UpstreamResolversDeps {
   readonly random: Random;
   readonly onLoop: (address: string) => void;
 }
 
 export class UpstreamResolvers {
-  readonly #deps: UpstreamsDeps;
+  readonly #deps: UpstreamResolversDeps;
   /** The state of each upstream resolver. BOUNDED by the number of servers in resolv.conf. */
   #servers: Server[] = [];
 
-  constructor(deps: UpstreamsDeps) {
+  constructor(deps: UpstreamResolversDeps) {
     this.#deps = deps;
   }
 

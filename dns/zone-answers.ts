@@ -7,39 +7,39 @@
 import type { Answer } from 'dns-packet';
 import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../core/ip.js';
-import { compareForDisplay, type NameEntry } from './name-entry.js';
-import type { NameTable } from './name-table.js';
-import { parseSrv, RECORD_TYPES, type RecordType } from './record-data.js';
+import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.js';
+import type { DnsNameTable } from './name-table.js';
+import { DNS_RECORD_TYPES, type DnsRecordType, parseSrv } from './record-data.js';
 
 /** A resource record in a response. It has `owner` in place of the `name` field of `dns-packet`. */
-export type ZoneRecord = Omit<Extract<Answer, { data: unknown }>, 'name'> & {
+export type DnsZoneRecord = Omit<Extract<Answer, { data: unknown }>, 'name'> & {
   /** The record's owner name, or null to echo the queried name in its original case. */
   readonly owner: string | null;
 };
 
-export interface ZoneAnswer {
+export interface DnsZoneAnswer {
   readonly kind: 'answer';
   readonly rcode: 'NOERROR' | 'NXDOMAIN';
   readonly authoritative: boolean;
   /** The CNAME records that were followed to reach `records`, in order. */
-  readonly chain: readonly ZoneRecord[];
+  readonly chain: readonly DnsZoneRecord[];
   /** The answer records. They are rotated in each response for load balancing. */
-  readonly records: readonly ZoneRecord[];
-  readonly authorities: readonly ZoneRecord[];
-  readonly additionals: readonly ZoneRecord[];
+  readonly records: readonly DnsZoneRecord[];
+  readonly authorities: readonly DnsZoneRecord[];
+  readonly additionals: readonly DnsZoneRecord[];
 }
 
-export type ZoneResult = ZoneAnswer | { readonly kind: 'forward' };
+export type DnsZoneLookupResult = DnsZoneAnswer | { readonly kind: 'forward' };
 
-export interface ZoneOptions {
+export interface DnsZoneOptions {
   /** The local domain, in canonical form. */
   readonly domain: string;
   /** TTL of all records and of negative answers, in seconds. */
   readonly ttlSeconds: number;
 }
 
-export interface ZoneDeps {
-  readonly table: NameTable;
+export interface DnsZoneDeps {
+  readonly table: DnsNameTable;
   /** Returns the overlay networks, for whose reverse zones this server is authoritative. */
   readonly overlayNetworks: () => readonly Cidr[];
 }
@@ -49,7 +49,7 @@ export interface ZoneDeps {
  * 65,535-byte message.
  */
 const MAX_ADDITIONALS = 4_096;
-const FORWARD: ZoneResult = { kind: 'forward' };
+const FORWARD: DnsZoneLookupResult = { kind: 'forward' };
 /** Maximum length of a CNAME chain. A longer chain is assumed to be a loop. */
 const MAX_CHAIN = 8;
 /**
@@ -84,11 +84,11 @@ function addressOf(numbers: readonly number[], { labelBits, labels }: ReverseTre
   return ipFromBytes(bytes);
 }
 
-export class Zone {
-  readonly #options: ZoneOptions;
-  readonly #deps: ZoneDeps;
+export class LocalDnsZone {
+  readonly #options: DnsZoneOptions;
+  readonly #deps: DnsZoneDeps;
 
-  constructor(options: ZoneOptions, deps: ZoneDeps) {
+  constructor(options: DnsZoneOptions, deps: DnsZoneDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -97,7 +97,7 @@ export class Zone {
    * Resolves a canonical name. `type` is the query type as `dns-packet` names it, such as `A` or
    * `UNKNOWN_65`.
    */
-  resolve(name: string, type: string): ZoneResult {
+  resolve(name: string, type: string): DnsZoneLookupResult {
     // DS records of a domain belong to its parent zone.
     if (type === 'DS' || name === ROOT_DOMAIN) return FORWARD;
     if (isWithinDomain(name, this.#options.domain)) return this.#resolveLocal(name, type);
@@ -108,7 +108,7 @@ export class Zone {
     return FORWARD;
   }
 
-  #resolveLocal(name: string, type: string): ZoneAnswer {
+  #resolveLocal(name: string, type: string): DnsZoneAnswer {
     const { domain } = this.#options;
     const isApex = name === domain;
     const entries = [...this.#deps.table.lookUp(name)];
@@ -116,7 +116,7 @@ export class Zone {
       return this.#negative('NXDOMAIN', domain);
     }
     if (isApex && type === 'SOA') return this.#positive([this.#soa(null)]);
-    const chain: ZoneRecord[] = [];
+    const chain: DnsZoneRecord[] = [];
     const end = type === 'CNAME' ? entries : this.#follow(entries, chain);
     const owner = chain.length === 0 ? null : (chain.at(-1)?.data as string);
     const records = this.#recordsOf(end, type, owner);
@@ -125,7 +125,7 @@ export class Zone {
   }
 
   /** Resolves a single-label name within the local domain. The response keeps the short name. */
-  #resolveShort(name: string, type: string): ZoneResult {
+  #resolveShort(name: string, type: string): DnsZoneLookupResult {
     const answer = this.#resolveLocal(`${name}${this.#options.domain}`, type);
     if (answer.rcode === 'NOERROR') return { ...answer, authorities: [] };
     if (DELEGATION_TYPES.has(type)) return FORWARD;
@@ -133,12 +133,12 @@ export class Zone {
     return { ...answer, authoritative: false, authorities: [] };
   }
 
-  #resolveReverse(name: string, type: string): ZoneResult {
-    const [first] = [...this.#deps.table.lookUpReverse(name)].sort(compareForDisplay);
+  #resolveReverse(name: string, type: string): DnsZoneLookupResult {
+    const [first] = [...this.#deps.table.lookUpReverse(name)].sort(compareNameEntriesForDisplay);
     const zone = this.#reverseZone(name);
     if (first !== undefined) {
       const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#common() };
-      if (type === 'PTR' || type === 'ANY') return this.#positive([record as ZoneRecord]);
+      if (type === 'PTR' || type === 'ANY') return this.#positive([record as DnsZoneRecord]);
       return this.#negative('NOERROR', zone?.owner ?? name);
     }
     if (zone === null) return FORWARD;
@@ -179,13 +179,13 @@ export class Zone {
    * Follows CNAME records and appends them to `chain`. A CNAME is ignored if its name also has
    * other records.
    */
-  #follow(entries: readonly NameEntry[], chain: ZoneRecord[]): readonly NameEntry[] {
+  #follow(entries: readonly DnsNameEntry[], chain: DnsZoneRecord[]): readonly DnsNameEntry[] {
     let at = entries;
     let owner: string | null = null;
     for (let step = 0; step < MAX_CHAIN; step++) {
       const alias = at.find(({ type }) => type === 'CNAME');
       if (alias === undefined || at.some(({ type }) => type !== 'CNAME')) return at;
-      chain.push({ owner, type: 'CNAME', data: alias.data, ...this.#common() } as ZoneRecord);
+      chain.push({ owner, type: 'CNAME', data: alias.data, ...this.#common() } as DnsZoneRecord);
       owner = alias.data;
       at = [...this.#deps.table.lookUp(alias.data.toLowerCase())];
     }
@@ -196,10 +196,14 @@ export class Zone {
    * Returns the distinct records of the queried type. An ANY query returns records of only one type
    * (RFC 8482).
    */
-  #recordsOf(entries: readonly NameEntry[], asked: string, owner: string | null): ZoneRecord[] {
+  #recordsOf(
+    entries: readonly DnsNameEntry[],
+    asked: string,
+    owner: string | null,
+  ): DnsZoneRecord[] {
     const wanted =
       asked === 'ANY'
-        ? RECORD_TYPES.find((type) => entries.some((entry) => entry.type === type))
+        ? DNS_RECORD_TYPES.find((type) => entries.some((entry) => entry.type === type))
         : asked;
     const data = new Set(entries.filter(({ type }) => type === wanted).map((entry) => entry.data));
     return [...data].map(
@@ -209,17 +213,17 @@ export class Zone {
           type: wanted,
           data: wanted === 'SRV' ? parseSrv(text) : text,
           ...this.#common(),
-        }) as ZoneRecord,
+        }) as DnsZoneRecord,
     );
   }
 
   /** Returns the address records of SRV targets, which saves the client further queries. */
-  #srvTargetAddresses(records: readonly ZoneRecord[]): ZoneRecord[] {
+  #srvTargetAddresses(records: readonly DnsZoneRecord[]): DnsZoneRecord[] {
     const targets = records.flatMap((record) =>
       record.type === 'SRV' ? [(record.data as { target: string }).target] : [],
     );
-    const addressTypes: readonly RecordType[] = ['A', 'AAAA'];
-    const found: ZoneRecord[] = [];
+    const addressTypes: readonly DnsRecordType[] = ['A', 'AAAA'];
+    const found: DnsZoneRecord[] = [];
     for (const target of new Set(targets)) {
       const entries = [...this.#deps.table.lookUp(target.toLowerCase())];
       for (const type of addressTypes) {
@@ -231,7 +235,7 @@ export class Zone {
     return found;
   }
 
-  #positive(records: readonly ZoneRecord[]): ZoneAnswer {
+  #positive(records: readonly DnsZoneRecord[]): DnsZoneAnswer {
     return {
       kind: 'answer',
       rcode: 'NOERROR',
@@ -243,11 +247,11 @@ export class Zone {
     };
   }
 
-  #negative(rcode: ZoneAnswer['rcode'], owner: string): ZoneAnswer {
+  #negative(rcode: DnsZoneAnswer['rcode'], owner: string): DnsZoneAnswer {
     return { ...this.#positive([]), rcode, authorities: [this.#soa(owner)] };
   }
 
-  #soa(owner: string | null): ZoneRecord {
+  #soa(owner: string | null): DnsZoneRecord {
     const { domain, ttlSeconds } = this.#options;
     const below = (label: string): string =>
       domain === ROOT_DOMAIN ? `${label}.` : `${label}.${domain}`;
@@ -258,7 +262,7 @@ export class Zone {
       ...SOA_TIMERS,
       minimum: ttlSeconds,
     };
-    return { owner, type: 'SOA', data, ...this.#common() } as ZoneRecord;
+    return { owner, type: 'SOA', data, ...this.#common() } as DnsZoneRecord;
   }
 
   #common(): { readonly class: 'IN'; readonly ttl: number } {

@@ -34,7 +34,7 @@ export function createAddressPool(subnet: string, range: string, defaultSubnet: 
   return { subnet: whole, range: part };
 }
 
-export const poolId = ({ subnet, range }: AddressPool): string =>
+export const formatPoolId = ({ subnet, range }: AddressPool): string =>
   `weave-${formatCidr(subnet)}-${formatCidr(range)}`;
 
 /**

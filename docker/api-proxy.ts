@@ -32,9 +32,12 @@ const CREATE = /^POST (?:\/v[\d.]+)?\/containers\/create[? ]/;
  * Rewrites a container creation request before it is sent to the engine.
  * @throws {WeaveError} To reject the request.
  */
-export type ContainerCreateHook = (body: JsonObject, name: string) => Promise<PlannedContainer>;
+export type ContainerCreateHook = (
+  body: JsonObject,
+  name: string,
+) => Promise<RewrittenCreateRequest>;
 
-export interface PlannedContainer {
+export interface RewrittenCreateRequest {
   readonly body: JsonObject;
   /** Runs after the engine has created the container. If it throws, the container is removed. */
   readonly afterCreate: (id: string) => Promise<void>;

@@ -14,7 +14,7 @@
  * The endpoint option. Its value is `NAME PATH`: the container's fully qualified hostname, and the
  * path of its /etc/hosts file on the host.
  */
-export const HOSTS_OPTION = 'works.weave.hosts';
+export const ETC_HOSTS_ENDPOINT_OPTION = 'works.weave.hosts';
 
 const VALUE = /^(\S+) (\/.*\/containers\/[0-9a-f]{64}\/hosts)$/;
 
@@ -25,7 +25,7 @@ export interface ContainerHostsEntry {
 
 export const formatHostsOption = ({ name, path }: ContainerHostsEntry): string => `${name} ${path}`;
 
-/** Parses the value of `HOSTS_OPTION`. Returns null if it is missing or malformed. */
+/** Parses the value of `ETC_HOSTS_ENDPOINT_OPTION`. Returns null if it is missing or malformed. */
 export function parseHostsOption(value: unknown): ContainerHostsEntry | null {
   const [, name, path] = VALUE.exec(typeof value === 'string' ? value : '') ?? [];
   return name === undefined || path === undefined ? null : { name, path };

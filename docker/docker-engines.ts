@@ -7,8 +7,8 @@ import { existsSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { z } from 'zod';
 import { WeaveError } from '../core/errors.js';
-import { engineCall } from '../workloads/registry/engine-api.js';
-import { isEngineAwake } from '../workloads/registry/engine-presence.js';
+import { sendContainerEngineRequest } from '../workloads/registry/engine-api.js';
+import { isContainerEngineAvailable } from '../workloads/registry/engine-presence.js';
 
 const PING_TIMEOUT_MS = 1000;
 /**
@@ -91,7 +91,7 @@ export interface DockerContainerConfig {
   readonly restarts: boolean;
 }
 
-export class DockerEngines {
+export class DockerEngineClient {
   readonly #sockets: readonly string[];
   /**
    * Maps each engine socket that has responded to true for Docker, or false for Podman. BOUNDED by
@@ -120,14 +120,16 @@ export class DockerEngines {
 
   /** Returns the sockets of the Docker engines that are responding. */
   responsiveSockets(): Promise<readonly string[]> {
-    return this.#detectDocker(this.#sockets.filter((path) => isEngineAwake(path)));
+    return this.#detectDocker(this.#sockets.filter((path) => isContainerEngineAvailable(path)));
   }
 
   async #detectDocker(sockets: readonly string[]): Promise<readonly string[]> {
     const found: string[] = [];
     for (const socket of sockets) {
       if (this.#isDocker.get(socket) === false) continue;
-      const reply = await engineCall(socket, { path: '/version' }).catch(() => null);
+      const reply = await sendContainerEngineRequest(socket, { path: '/version' }).catch(
+        () => null,
+      );
       if (reply?.status !== 200) continue;
       const { Components } = version.safeParse(parse(reply.body)).data ?? {};
       const isDocker = Components?.some(({ Name }) => Name.includes('Podman')) !== true;
@@ -281,9 +283,10 @@ export class DockerEngines {
     const startedMs = performance.now();
     await Promise.all(
       this.#sockets.map(async (socket) => {
-        if (!isEngineAwake(socket)) return;
+        if (!isContainerEngineAvailable(socket)) return;
         const request = { path: '/_ping', timeoutMs: PING_TIMEOUT_MS };
-        if ((await engineCall(socket, request).catch(() => null)) !== null) responding.push(socket);
+        if ((await sendContainerEngineRequest(socket, request).catch(() => null)) !== null)
+          responding.push(socket);
       }),
     );
     const waitMs = Math.max(MIN_INSPECT_MS, INSPECT_FACTOR * (performance.now() - startedMs));
@@ -299,7 +302,7 @@ export class DockerEngines {
       // errors.
       const request = { path: `/containers/${id}/json`, timeoutMs: CHANGE_TIMEOUT_MS };
       const replies = dockerSockets.map(async (socket) => {
-        const { status } = await engineCall(socket, request);
+        const { status } = await sendContainerEngineRequest(socket, request);
         if (status !== 200) throw failed(`${status}`);
       });
       // Wait until one engine has returned the container, or until the request has failed on every
@@ -321,7 +324,7 @@ function parse(text: string): unknown {
 }
 
 async function get(socket: string, path: string): Promise<unknown> {
-  const { status, body } = await engineCall(socket, { path });
+  const { status, body } = await sendContainerEngineRequest(socket, { path });
   if (status === 404) return null;
   if (status !== 200) throw failed(body);
   return parse(body);
@@ -335,7 +338,7 @@ async function change(
   accepted = 200,
 ): Promise<void> {
   const request = { method, path, json, timeoutMs: CHANGE_TIMEOUT_MS };
-  const { status, body } = await engineCall(socket, request);
+  const { status, body } = await sendContainerEngineRequest(socket, request);
   if (status >= 300 && status !== accepted) throw failed(body);
 }
 

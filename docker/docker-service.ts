@@ -13,10 +13,10 @@ import { openOptionalListener } from '../core/io/optional-listeners.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
-import type { HostDeps } from '../host/linux/host-modules.js';
+import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { NameService } from '../workloads/names/name-service.js';
-import type { ContainerNaming } from '../workloads/names/options.js';
+import type { ContainerNamingRules } from '../workloads/names/options.js';
 import { stripPrefixLength } from '../workloads/names/workload-names.js';
 import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { ContainerEvent } from '../workloads/registry/engine-api.js';
@@ -25,28 +25,28 @@ import type {
   WorkloadRegistryRunner,
 } from '../workloads/registry/registry-runner.js';
 import type { WorkloadStore } from '../workloads/registry/workload-store.js';
-import { DockerEngines } from './docker-engines.js';
-import { KernelEndpointLinks } from './endpoint-links.js';
-import { EngineNetworks, LOCAL_DRIVER } from './engine-networks.js';
+import { DockerEngineClient } from './docker-engines.js';
+import { KernelVethManager } from './endpoint-links.js';
+import { DockerNetworkManager, LOCAL_SCOPE_DRIVER_NAME } from './engine-networks.js';
 import { IpamDriver } from './ipam-driver.js';
-import { JoinedContainers } from './joined-containers.js';
+import { ContainerNetworkConfigurator } from './joined-containers.js';
 import { type DockerLease, DockerLeases } from './leases.js';
-import { LegacyContainers } from './legacy/containers.js';
+import { LegacyContainerScanner } from './legacy/containers.js';
 import { NetworkDriver } from './network-driver.js';
 import type { DockerConfig, ProxyConfig } from './options.js';
 import type { PluginCounters } from './plugin-app.js';
 import { PluginSocket } from './plugin-server.js';
 import { ProxyService } from './proxy-service.js';
-import { Reconnections } from './reconnections.js';
+import { ContainerReconnector } from './reconnections.js';
 import type { DockerStatus } from './report.js';
-import { dockerSection, type StoredLease } from './state.js';
+import { dockerStateSection, type StoredLease } from './state.js';
 
 export interface DockerServiceOptions {
   readonly config: DockerConfig;
   readonly bridge: string;
   readonly engineSockets: readonly string[];
   /** The rules for deriving DNS names from containers, or null if DNS is disabled. */
-  readonly naming: ContainerNaming | null;
+  readonly naming: ContainerNamingRules | null;
 }
 
 export interface DockerServiceDeps {
@@ -73,15 +73,15 @@ const RETRY_INTERVAL_MS = 15_000;
 export class DockerService implements WorkloadListener {
   readonly #options: DockerServiceOptions;
   readonly #deps: DockerServiceDeps;
-  readonly #engines: DockerEngines;
-  readonly #links: KernelEndpointLinks;
+  readonly #engines: DockerEngineClient;
+  readonly #links: KernelVethManager;
   readonly #leases: DockerLeases;
   readonly #ipam: IpamDriver;
   readonly #network: NetworkDriver;
-  readonly #networks: EngineNetworks;
-  readonly #joined: JoinedContainers;
-  readonly #legacyContainers: LegacyContainers;
-  readonly #reconnections: Reconnections;
+  readonly #networks: DockerNetworkManager;
+  readonly #joined: ContainerNetworkConfigurator;
+  readonly #legacyContainers: LegacyContainerScanner;
+  readonly #reconnections: ContainerReconnector;
   readonly #queue = new SerialQueue();
   #listening: PluginSocket[] = [];
   #proxy: ProxyService | null = null;
@@ -98,7 +98,7 @@ export class DockerService implements WorkloadListener {
     this.#deps = deps;
     const { config, bridge, engineSockets } = options;
     const { host, hostDeps, connector, workloads, ipam, names } = deps;
-    const workloadStore = deps.workloadStore.section(dockerSection);
+    const workloadStore = deps.workloadStore.section(dockerStateSection);
     const { env } = deps;
     const onChange = (): void => workloadStore.touch();
     this.#leases = new DockerLeases(
@@ -107,9 +107,9 @@ export class DockerService implements WorkloadListener {
       onChange,
     );
     workloadStore.keep('leases', () => this.#leases.list().map(storedLease));
-    const engines = new DockerEngines(engineSockets);
+    const engines = new DockerEngineClient(engineSockets);
     this.#engines = engines;
-    this.#links = new KernelEndpointLinks(bridge, { ...hostDeps, connector });
+    this.#links = new KernelVethManager(bridge, { ...hostDeps, connector });
     this.#ipam = new IpamDriver({
       addresses: ipam,
       leases: this.#leases,
@@ -120,27 +120,27 @@ export class DockerService implements WorkloadListener {
       env,
     });
     const defaultSubnet = config.meshSocket === null ? null : (ipam?.defaultSubnet ?? null);
-    this.#networks = new EngineNetworks(
+    this.#networks = new DockerNetworkManager(
       { managed: config.managed, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
       workloadStore.loaded.networks,
       { engines, onChange, env },
     );
     workloadStore.keep('networks', () => this.#networks.list());
-    this.#joined = new JoinedContainers({
+    this.#joined = new ContainerNetworkConfigurator({
       engines,
       leases: this.#leases,
       links: this.#links,
       host,
       workloads,
       names,
-      twins: hostDeps.twins,
+      ipv6Mapping: hostDeps.ipv6Mapping,
     });
-    this.#legacyContainers = new LegacyContainers(config.proxy?.isDefault ?? true, {
+    this.#legacyContainers = new LegacyContainerScanner(config.proxy?.isDefault ?? true, {
       engines,
       workloads,
       env,
     });
-    this.#reconnections = new Reconnections(workloadStore.loaded.reconnections, {
+    this.#reconnections = new ContainerReconnector(workloadStore.loaded.reconnections, {
       engines,
       env,
       save: async () => {
@@ -155,7 +155,7 @@ export class DockerService implements WorkloadListener {
       links: this.#links,
       editFile: (path, edit) => editFile(path, edit),
       networks: this.#networks,
-      twins: hostDeps.twins,
+      ipv6Mapping: hostDeps.ipv6Mapping,
       env,
     });
   }
@@ -331,7 +331,7 @@ export class DockerService implements WorkloadListener {
       naming,
       env,
       defaultSubnet,
-      driver: LOCAL_DRIVER,
+      driver: LOCAL_SCOPE_DRIVER_NAME,
     });
     this.#proxy = service;
     try {

@@ -5,12 +5,12 @@
 import { INTERFACE_PREFIX } from '../api/host-resources.js';
 import { parseCidr } from '../core/ip.js';
 import { parseMac } from '../core/mac.js';
-import { neighbourSysctls } from '../host/bridge/sysctls.js';
-import type { HostDeps } from '../host/linux/host-modules.js';
-import { ENDPOINT_PORT_PREFIXES } from '../host/linux/interface-names.js';
+import { buildNeighbourSysctls } from '../host/bridge/sysctls.js';
+import type { HostDeps } from '../host/linux/host-deps.js';
+import { DOCKER_VETH_NAME_PREFIXES } from '../host/linux/interface-names.js';
 import type { Attachment } from '../host/linux/link-state.js';
 import type { WorkloadConnector } from '../workloads/registry/connect.js';
-import type { EndpointLinks } from './network-driver.js';
+import type { EndpointVethManager } from './network-driver.js';
 
 /** The number of characters of an endpoint ID that are used in an interface name. */
 const ID_CHARS = 8;
@@ -18,14 +18,14 @@ const ID_CHARS = 8;
  * The name prefixes of the bridge ports for Docker endpoints. Weave Net 2 used a different prefix,
  * followed by nine characters of the endpoint ID instead of eight.
  */
-const [PORT_PREFIX, LEGACY_PORT_PREFIX] = ENDPOINT_PORT_PREFIXES;
+const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
 const LEGACY_ID_CHARS = 9;
 
 type EndpointLinksDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl'> & {
   readonly connector: WorkloadConnector;
 };
 
-export class KernelEndpointLinks implements EndpointLinks {
+export class KernelVethManager implements EndpointVethManager {
   readonly #bridge: string;
   readonly #deps: EndpointLinksDeps;
 
@@ -41,7 +41,7 @@ export class KernelEndpointLinks implements EndpointLinks {
     const { link } = await connector.attach({
       netns: netns.host,
       interfaceName: this.farEnd(endpoint),
-      portName: portName(endpoint),
+      portName: getEndpointPortName(endpoint),
       alias: '',
       addresses: [],
       routes: [],
@@ -61,7 +61,7 @@ export class KernelEndpointLinks implements EndpointLinks {
   async remove(endpoint: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;
     const legacyName = LEGACY_PORT_PREFIX + endpoint.slice(0, LEGACY_ID_CHARS);
-    for (const name of [portName(endpoint), legacyName]) {
+    for (const name of [getEndpointPortName(endpoint), legacyName]) {
       const port = ip.link(netns.host, name);
       if (port !== null) await connector.detach(port);
     }
@@ -69,7 +69,7 @@ export class KernelEndpointLinks implements EndpointLinks {
 
   exists(endpoint: string): boolean {
     const { ip, netns } = this.#deps;
-    return ip.link(netns.host, portName(endpoint)) !== null;
+    return ip.link(netns.host, getEndpointPortName(endpoint)) !== null;
   }
 
   /**
@@ -84,7 +84,7 @@ export class KernelEndpointLinks implements EndpointLinks {
     ip.change(netns.host, [{ setLink: portName, alias }]);
     const inside = netns.open(netnsPath);
     try {
-      sysctl.writeAll(inside, neighbourSysctls(interfaceName, cidrs.map(parseCidr)));
+      sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, cidrs.map(parseCidr)));
       await netns.announce(inside, interfaceName);
     } finally {
       inside.close();
@@ -93,5 +93,5 @@ export class KernelEndpointLinks implements EndpointLinks {
 }
 
 /** Returns the name of the bridge-side end of an endpoint's veth pair. */
-export const portName = (endpoint: string): string =>
+export const getEndpointPortName = (endpoint: string): string =>
   `${PORT_PREFIX}${endpoint.slice(0, ID_CHARS)}`;

@@ -4,7 +4,7 @@
  */
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
-import type { DockerEngines, DockerNetwork } from './docker-engines.js';
+import type { DockerEngineClient, DockerNetwork } from './docker-engines.js';
 import {
   MULTICAST_OPTION,
   type NetworkSettings,
@@ -18,12 +18,12 @@ const DEFAULT_NETWORK = 'weave';
  * The name of the local-scope network driver. Docker derives it from the name of the plugin's
  * socket file.
  */
-export const LOCAL_DRIVER = 'weavemesh';
+export const LOCAL_SCOPE_DRIVER_NAME = 'weavemesh';
 const GLOBAL_DRIVER = 'weave';
 /** How long an engine may take to finish deleting a network after it has notified the plugin. */
 const REMOVAL_MS = 1000;
 
-export interface EngineNetworksOptions {
+export interface DockerNetworkManagerOptions {
   readonly managed: DockerConfig['managed'];
   /**
    * The subnet of the `weave` network in CIDR notation, or null if that network should not be
@@ -32,25 +32,25 @@ export interface EngineNetworksOptions {
   readonly defaultSubnet: string | null;
 }
 
-export interface EngineNetworksDeps {
-  readonly engines: DockerEngines;
+export interface DockerNetworkManagerDeps {
+  readonly engines: DockerEngineClient;
   /** Called whenever the result of `list()` changes. */
   readonly onChange: () => void;
   readonly env: Env;
 }
 
-export class EngineNetworks implements NetworkSettingsStore {
-  readonly #options: EngineNetworksOptions;
-  readonly #deps: EngineNetworksDeps;
+export class DockerNetworkManager implements NetworkSettingsStore {
+  readonly #options: DockerNetworkManagerOptions;
+  readonly #deps: DockerNetworkManagerDeps;
   /** Settings by network ID. BOUNDED by the number of networks in the engines. */
   readonly #networks: Map<string, NetworkSettings>;
   /** The time at which an engine last deleted a network. */
   #removedAtMs: number | null = null;
 
   constructor(
-    options: EngineNetworksOptions,
+    options: DockerNetworkManagerOptions,
     stored: readonly (readonly [string, NetworkSettings])[],
-    deps: EngineNetworksDeps,
+    deps: DockerNetworkManagerDeps,
   ) {
     this.#options = options;
     this.#networks = new Map(stored);
@@ -119,13 +119,13 @@ export class EngineNetworks implements NetworkSettingsStore {
     const present = await engines.network(socket, DEFAULT_NETWORK);
     if (present === null) {
       const options = { [MULTICAST_OPTION]: 'true' };
-      const plan = { name: DEFAULT_NETWORK, driver: LOCAL_DRIVER, subnet, options };
+      const plan = { name: DEFAULT_NETWORK, driver: LOCAL_SCOPE_DRIVER_NAME, subnet, options };
       await engines.createNetwork(socket, plan);
       log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
       return;
     }
     const subnets = present.IPAM.Config?.map(({ Subnet }) => Subnet) ?? [];
-    if (present.Driver === LOCAL_DRIVER && subnets.includes(subnet)) return;
+    if (present.Driver === LOCAL_SCOPE_DRIVER_NAME && subnets.includes(subnet)) return;
     const has = `driver ${present.Driver} and subnet ${subnets.join(' ')}`;
     throw new Error(
       `a network with that name already exists with ${has}; remove it with "docker network rm weave", and the router will recreate it`,
@@ -152,6 +152,6 @@ export class EngineNetworks implements NetworkSettingsStore {
   }
 
   async #listNetworks(socket: string): Promise<readonly DockerNetwork[]> {
-    return await this.#deps.engines.networks(socket, [LOCAL_DRIVER, GLOBAL_DRIVER]);
+    return await this.#deps.engines.networks(socket, [LOCAL_SCOPE_DRIVER_NAME, GLOBAL_DRIVER]);
   }
 }

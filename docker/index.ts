@@ -3,13 +3,13 @@
  * implementation is imported on demand, so a host without a container engine doesn't spend memory
  * on it.
  */
-import type { Feature } from '../api/feature.js';
-import type { ContainerNaming } from '../workloads/names/options.js';
+import type { RouterFeature } from '../api/feature.js';
+import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { DockerService, DockerServiceDeps } from './docker-service.js';
 import type { DockerConfig } from './options.js';
 import type { PluginSocket } from './plugin-server.js';
-import { dockerReport } from './report.js';
-import { dockerRoutes } from './routes.js';
+import { buildDockerReport } from './report.js';
+import { createDockerRoutes } from './routes.js';
 
 /** The part of the router's configuration that Docker support reads. */
 export interface DockerFeatureConfig {
@@ -17,7 +17,7 @@ export interface DockerFeatureConfig {
   readonly bridge: string;
   readonly engineSockets: readonly string[];
   /** The configuration of the name service, or null if it is disabled. */
-  readonly dns: { readonly naming: ContainerNaming } | null;
+  readonly dns: { readonly naming: ContainerNamingRules } | null;
 }
 
 /**
@@ -25,10 +25,10 @@ export interface DockerFeatureConfig {
  * engine calls the plugin as soon as the socket exists.
  */
 export interface DockerFeature
-  extends Feature,
+  extends RouterFeature,
     Pick<DockerService, 'start' | 'discard' | 'renumber'> {}
 
-export interface ManagedPluginSocket extends Feature {
+export interface ManagedPluginSocket extends RouterFeature {
   readonly socket: PluginSocket;
 }
 
@@ -50,12 +50,12 @@ export async function openManagedPluginSocket(
 /**
  * Imports the implementation early, so that loading it doesn't add to the downtime of an upgrade.
  */
-export async function preloadDocker({ engineSockets }: DockerFeatureConfig): Promise<void> {
+export async function preloadDockerModules({ engineSockets }: DockerFeatureConfig): Promise<void> {
   if (engineSockets.length > 0) await import('./docker-service.js');
 }
 
 /** Creates the feature. Returns null if no container engine is configured. */
-export async function createDocker(
+export async function createDockerFeature(
   { docker: config, bridge, engineSockets, dns }: DockerFeatureConfig,
   deps: DockerServiceDeps,
 ): Promise<DockerFeature | null> {
@@ -64,8 +64,8 @@ export async function createDocker(
   const naming = dns?.naming ?? null;
   const service = new DockerService({ config, bridge, engineSockets, naming }, deps);
   return {
-    routes: dockerRoutes(service),
-    report: () => ({ ...dockerReport(service.status()), counters: service.counters }),
+    routes: createDockerRoutes(service),
+    report: () => ({ ...buildDockerReport(service.status()), counters: service.counters }),
     start: () => service.start(),
     discard: () => service.discard(),
     renumber: (address) => service.renumber(address),

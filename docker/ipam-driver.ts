@@ -11,9 +11,9 @@ import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, parseIp } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
-import { ANONYMOUS_IDENT, EXPOSE_IDENT } from '../ipam/interfaces.js';
+import { ANONYMOUS_OWNER_ID, EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
 import type { IpamRunner } from '../ipam/io/runner.js';
-import { type AddressPool, createAddressPool, parsePoolId, poolId } from './address-pool.js';
+import { type AddressPool, createAddressPool, formatPoolId, parsePoolId } from './address-pool.js';
 import type { DockerLease, DockerLeases } from './leases.js';
 
 /**
@@ -25,7 +25,7 @@ export interface DockerAddressAllocator {
   readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'explain' | 'free' | 'holderOf'>;
 }
 
-const ANONYMOUS_OWNER = { ident: ANONYMOUS_IDENT, watched: false };
+const ANONYMOUS_OWNER = { ident: ANONYMOUS_OWNER_ID, watched: false };
 
 export interface IpamDriverDeps {
   /** The address allocator, or null if IPAM is disabled. */
@@ -95,7 +95,7 @@ export class IpamDriver {
     const subnet = formatCidr(pool.subnet);
     // The overlay has no gateway. Return the subnet address as a placeholder, because the engine
     // would otherwise allocate a gateway address.
-    return { PoolID: poolId(pool), Pool: subnet, Data: { [GATEWAY]: subnet } };
+    return { PoolID: formatPoolId(pool), Pool: subnet, Data: { [GATEWAY]: subnet } };
   }
 
   /**
@@ -197,7 +197,7 @@ export class IpamDriver {
     const { leases, isPresent } = this.#deps;
     const { address } = cidr;
     const owner = this.#addresses.runner.holderOf(address);
-    if (isGateway && owner === EXPOSE_IDENT) return;
+    if (isGateway && owner === EXPOSED_HOST_OWNER_ID) return;
     const lease = leases.at(address);
     if (owner !== null && lease?.isReleased !== true) {
       // The existing allocation may be stale, because the engine does not repeat a release request

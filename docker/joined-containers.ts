@@ -11,16 +11,16 @@ import type { HostNetwork } from '../host/host-network.js';
 import type { Attachment } from '../host/linux/link-state.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
-import type { DockerEngines } from './docker-engines.js';
-import { type KernelEndpointLinks, portName } from './endpoint-links.js';
-import type { DockerLease, DockerLeases, LeasedContainer } from './leases.js';
+import type { DockerEngineClient } from './docker-engines.js';
+import { getEndpointPortName, type KernelVethManager } from './endpoint-links.js';
+import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
 
-export interface JoinedContainersDeps {
-  readonly engines: Pick<DockerEngines, 'responsiveSockets' | 'network' | 'aliases'>;
+export interface ContainerNetworkConfiguratorDeps {
+  readonly engines: Pick<DockerEngineClient, 'responsiveSockets' | 'network' | 'aliases'>;
   readonly leases: DockerLeases;
-  readonly links: Pick<KernelEndpointLinks, 'complete'>;
+  readonly links: Pick<KernelVethManager, 'complete'>;
   readonly host: Pick<HostNetwork, 'attachments'>;
-  readonly twins: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv6Mapping;
   readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'containerState'> & {
     readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
   };
@@ -28,14 +28,14 @@ export interface JoinedContainersDeps {
   readonly names: Pick<NameService, 'workloadAttached'> | null;
 }
 
-export class JoinedContainers {
-  readonly #deps: JoinedContainersDeps;
+export class ContainerNetworkConfigurator {
+  readonly #deps: ContainerNetworkConfiguratorDeps;
   /** The IDs of endpoints whose container has been set up. BOUNDED by the number of endpoints. */
   #configured = new Set<string>();
   /** Serialises updates, so that a stale container name cannot overwrite a newer one. */
   readonly #queue = new SerialQueue();
 
-  constructor(deps: JoinedContainersDeps) {
+  constructor(deps: ContainerNetworkConfiguratorDeps) {
     this.#deps = deps;
   }
 
@@ -81,13 +81,13 @@ export class JoinedContainers {
 
   async #setUp(
     lease: DockerLease,
-    container: LeasedContainer,
+    container: LeaseOwnerContainer,
     attachments: readonly Attachment[],
   ): Promise<void> {
     const { engines, leases, links, names } = this.#deps;
     const { cidr, endpoint, container: before } = lease;
     if (endpoint === null) return;
-    const port = portName(endpoint.id);
+    const port = getEndpointPortName(endpoint.id);
     const attachment = attachments.find(({ portName }) => portName === port);
     // The engine has not yet moved the interface into the container and configured it.
     if (attachment === undefined || !attachment.isUp) return;
@@ -113,7 +113,7 @@ export class JoinedContainers {
    * addresses.
    */
   #configuredCidrs({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
-    return this.#deps.twins.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
+    return this.#deps.ipv6Mapping.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
   }
 
   /**

@@ -30,7 +30,7 @@ export interface DockerEndpoint {
   readonly hasMulticastRoute: boolean;
 }
 
-export interface LeasedContainer {
+export interface LeaseOwnerContainer {
   /** The full container ID. */
   readonly id: string;
   readonly name: string;
@@ -47,7 +47,7 @@ export interface DockerLease {
    */
   readonly endpoint: DockerEndpoint | null;
   /** The container that uses or last used the address, or null if unknown. */
-  readonly container: LeasedContainer | null;
+  readonly container: LeaseOwnerContainer | null;
   /**
    * Whether another IPAM driver chose the address. The engine sends this plugin no ReleaseAddress
    * request for such an address.

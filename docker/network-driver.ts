@@ -13,16 +13,20 @@ import { type Cidr, formatCidr, parseCidr } from '../core/ip.js';
 import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge/bridge-plan.js';
-import { HOSTS_OPTION, parseHostsOption, removeNonOverlayEntries } from './container-etc-hosts.js';
+import {
+  ETC_HOSTS_ENDPOINT_OPTION,
+  parseHostsOption,
+  removeNonOverlayEntries,
+} from './container-etc-hosts.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { DockerEndpoint, DockerLeases } from './leases.js';
 
 export interface NetworkDriverDeps {
   readonly leases: DockerLeases;
   readonly ipam: Pick<IpamDriver, 'useForeign' | 'release'>;
-  readonly links: EndpointLinks;
+  readonly links: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
-  readonly twins: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv6Mapping;
   /**
    * Edits a file on the host in place.
    * @throws {Error} If the file cannot be read or written.
@@ -32,7 +36,7 @@ export interface NetworkDriverDeps {
 }
 
 /** Manages the veth pairs between the bridge and containers. */
-export interface EndpointLinks {
+export interface EndpointVethManager {
   /**
    * Creates an endpoint's veth pair, and returns the MAC address of the container's end.
    * @param mac The MAC address to use, or null for a random one.
@@ -133,7 +137,7 @@ export class NetworkDriver {
     wanted: InterfaceRequest | null,
     options: Readonly<Record<string, unknown>> = {},
   ): Promise<{ readonly MacAddress?: string; readonly AddressIPv6?: string }> {
-    const { leases, ipam, links, networks, twins } = this.#deps;
+    const { leases, ipam, links, networks, ipv6Mapping } = this.#deps;
     if (wanted === null) {
       const text = 'Interface is missing: the network needs an IPAM driver, such as weavemesh';
       throw new RequestError('interface-missing', text);
@@ -151,9 +155,10 @@ export class NetworkDriver {
         leases.update(cidr.address, {
           endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
         });
-        this.#fixEtcHosts(options[HOSTS_OPTION]);
+        this.#fixEtcHosts(options[ETC_HOSTS_ENDPOINT_OPTION]);
       }
-      const derivedIpv6 = cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? twins.toIpv6(cidr) : null;
+      const derivedIpv6 =
+        cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? ipv6Mapping.toIpv6(cidr) : null;
       // Return only the interface fields that the request left empty. The engine rejects a response
       // that includes a field that the engine has already set.
       return {
@@ -211,9 +216,9 @@ export class NetworkDriver {
   #fixEtcHosts(option: unknown): void {
     const hostsEntry = parseHostsOption(option);
     if (hostsEntry === null) return;
-    const { leases, editFile, twins } = this.#deps;
+    const { leases, editFile, ipv6Mapping } = this.#deps;
     const { log } = this.#deps.env;
-    const leased = twins.withDerived(leases.list().map(({ cidr }) => cidr));
+    const leased = ipv6Mapping.withDerived(leases.list().map(({ cidr }) => cidr));
     const overlayAddresses = new Set<string>(leased.map(({ address }) => address));
     try {
       editFile(hostsEntry.path, (text) =>

@@ -3,18 +3,18 @@
  * configuration.
  * Source: docs/reference/docker.md 3.
  */
-import { PLUGIN_SOCKETS } from '../api/host-resources.js';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
 import { DEFAULT_ENGINE_SOCKETS } from '../core/containers.js';
 import { isSocketPath } from '../core/listen-address.js';
 import {
+  createOptionSchema,
   flagOption,
   listOf,
   type ParsedOptions,
-  parsedString,
   socketPath,
   valueOption,
 } from '../core/option-spec.js';
-import { isInterfaceName } from '../host/linux/interface-names.js';
+import { isValidInterfaceName } from '../host/linux/interface-names.js';
 
 /**
  * The proxy's default socket. Weave Net 2 used `weave.sock` for its proxy, but that name now
@@ -27,9 +27,11 @@ const engineSockets = listOf('Unix sockets like unix:///var/run/docker.sock', (i
   return isSocketPath(path) ? path : undefined;
 });
 
-const bridges = listOf('interface names', (item) => (isInterfaceName(item) ? item : undefined));
+const bridges = listOf('interface names', (item) =>
+  isValidInterfaceName(item) ? item : undefined,
+);
 
-const proxySocket = parsedString(
+const proxySocket = createOptionSchema(
   'a Unix socket like unix:///run/weave/docker.sock (the proxy does not listen on TCP)',
   (value) => {
     const path = value.replace(/^unix:\/\//, '');
@@ -59,12 +61,12 @@ export const dockerOptions = {
   'plugin-mesh-socket': valueOption(
     socketPath,
     'socket of the "weavemesh" driver; Docker names the driver after this file (empty to disable)',
-    PLUGIN_SOCKETS.mesh,
+    DOCKER_PLUGIN_SOCKET_PATHS.mesh,
   ),
   'plugin-socket': valueOption(
     socketPath,
     'socket of the "weave" driver, which requires a Docker cluster store (empty to disable)',
-    PLUGIN_SOCKETS.network,
+    DOCKER_PLUGIN_SOCKET_PATHS.network,
   ),
   'plugin-v2': flagOption('run as a Docker managed plugin, for swarm mode'),
   'plugin-v2-multicast': flagOption("enable multicast on the managed plugin's networks"),

@@ -10,11 +10,11 @@ import { toIpv4Cidr } from '../core/ipv4.js';
 import { isSubnet } from '../ipam/space/range.js';
 import { parseAddressArguments } from '../workloads/addresses/address-arguments.js';
 import { replaceAllGo } from '../workloads/names/go-regexp.js';
-import type { ContainerNaming } from '../workloads/names/options.js';
+import type { ContainerNamingRules } from '../workloads/names/options.js';
 
 export type JsonObject = Readonly<Record<string, unknown>>;
 
-export interface ProxyRules {
+export interface ContainerRewriteOptions {
   /** Whether containers that don't set WEAVE_CIDR are attached. */
   readonly isDefault: boolean;
   readonly defaultSubnet: Cidr;
@@ -26,7 +26,7 @@ export interface ProxyRules {
     readonly address: string;
     /** The DNS domain, without a trailing dot. */
     readonly domain: string;
-    readonly naming: ContainerNaming;
+    readonly naming: ContainerNamingRules;
   } | null;
 }
 
@@ -69,7 +69,7 @@ const MAX_PREFIX = 30;
 export function planContainerCreate(
   body: JsonObject,
   name: string,
-  rules: ProxyRules,
+  rules: ContainerRewriteOptions,
 ): ContainerCreatePlan | null {
   const mode = text(object(body['HostConfig'])['NetworkMode']);
   const addressArgs = parseWeaveCidrVariable(texts(body['Env']), mode, rules.isDefault);
@@ -121,7 +121,7 @@ function planConnections(addressArgs: readonly string[], mode: string, defaultSu
   return { connections, later };
 }
 
-function withNames(body: JsonObject, name: string, rules: ProxyRules): JsonObject {
+function withNames(body: JsonObject, name: string, rules: ContainerRewriteOptions): JsonObject {
   const { dns } = rules;
   if (dns === null) return body;
   const { label, match, replacement } = dns.naming;
@@ -141,7 +141,7 @@ function withNames(body: JsonObject, name: string, rules: ProxyRules): JsonObjec
  * Returns the fully qualified hostname for a container creation request, or null if the user mapped
  * that name with `--add-host`. As in Docker, the hostname defaults to the short container ID.
  */
-export function containerFqdn(body: JsonObject, id: string): string | null {
+export function getContainerFqdn(body: JsonObject, id: string): string | null {
   const host = text(body['Hostname']) || id.slice(0, 12);
   const name = [host, text(body['Domainname'])].filter((part) => part !== '').join('.');
   const given = texts(object(body['HostConfig'])['ExtraHosts']);
@@ -155,7 +155,11 @@ export function containerFqdn(body: JsonObject, id: string): string | null {
  * Adds the router's DNS server to a container's HostConfig. A search domain is set only for unnamed
  * containers. For a named container, the resolver derives the search domain from the hostname.
  */
-function withDns(hostConfig: JsonObject, hasName: boolean, { dns }: ProxyRules): JsonObject {
+function withDns(
+  hostConfig: JsonObject,
+  hasName: boolean,
+  { dns }: ContainerRewriteOptions,
+): JsonObject {
   if (dns === null) return hostConfig;
   const search = texts(hostConfig['DnsSearch']);
   return {

@@ -10,29 +10,29 @@ import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
 import type { NameService } from '../workloads/names/name-service.js';
-import type { ContainerNaming } from '../workloads/names/options.js';
+import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
 import { ApiProxy } from './api-proxy.js';
-import { formatHostsOption, HOSTS_OPTION } from './container-etc-hosts.js';
-import type { DockerEngines } from './docker-engines.js';
+import { ETC_HOSTS_ENDPOINT_OPTION, formatHostsOption } from './container-etc-hosts.js';
+import type { DockerEngineClient } from './docker-engines.js';
 import { MULTICAST_OPTION } from './network-driver.js';
 import { DEFAULT_PROXY_SOCKET, type ProxyConfig } from './options.js';
 import {
   type ContainerCreatePlan,
-  containerFqdn,
+  type ContainerRewriteOptions,
+  getContainerFqdn,
   type JsonObject,
-  type ProxyRules,
   planContainerCreate,
 } from './proxy-rules.js';
 
 export interface ProxyServiceDeps {
-  readonly engines: DockerEngines;
+  readonly engines: DockerEngineClient;
   readonly workloads: WorkloadRegistryRunner;
   readonly defaultSubnet: Cidr;
   /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
-  readonly naming: ContainerNaming | null;
+  readonly naming: ContainerNamingRules | null;
   /** The network driver to use for networks that are created for WEAVE_CIDR. */
   readonly driver: string;
   readonly env: Env;
@@ -99,7 +99,7 @@ export class ProxyService {
     }
   }
 
-  #rules(): ProxyRules {
+  #rules(): ContainerRewriteOptions {
     const { names, naming, defaultSubnet } = this.#deps;
     // If the router's DNS server is not listening, keep Docker's default DNS settings for the
     // container.
@@ -130,10 +130,10 @@ export class ProxyService {
   }
 
   async #endpointOptions(body: JsonObject, id: string): Promise<Record<string, string>> {
-    const name = containerFqdn(body, id);
+    const name = getContainerFqdn(body, id);
     if (name === null) return {};
     const dataDirectory = await this.#deps.engines.dataDirectory(this.#engineSocket);
     const path = join(dataDirectory, 'containers', id, 'hosts');
-    return { [HOSTS_OPTION]: formatHostsOption({ name, path }) };
+    return { [ETC_HOSTS_ENDPOINT_OPTION]: formatHostsOption({ name, path }) };
   }
 }

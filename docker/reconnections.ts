@@ -7,9 +7,9 @@
 
 import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
-import type { DockerEngines } from './docker-engines.js';
+import type { DockerEngineClient } from './docker-engines.js';
 
-export interface Reconnection {
+export interface PendingContainerReconnect {
   /** The socket path of the container's engine. */
   readonly engine: string;
   readonly container: { readonly id: string; readonly name: string };
@@ -18,30 +18,30 @@ export interface Reconnection {
   readonly aliases: readonly string[];
 }
 
-export interface ReconnectionsDeps {
+export interface ContainerReconnectorDeps {
   readonly engines: Pick<
-    DockerEngines,
+    DockerEngineClient,
     'responsiveSockets' | 'resolveContainerId' | 'network' | 'connect' | 'disconnect'
   > &
-    Pick<DockerEngines, 'aliases'>;
+    Pick<DockerEngineClient, 'aliases'>;
   readonly env: Env;
   /** Persists the pending reconnections, and resolves when they are on disk. */
   readonly save: () => Promise<unknown>;
 }
 
-export class Reconnections {
+export class ContainerReconnector {
   /** Pending reconnections, each with its last error. BOUNDED by the number of local containers. */
-  readonly #waiting = new Map<Reconnection, string | null>();
+  readonly #waiting = new Map<PendingContainerReconnect, string | null>();
   /** Reconnections that `start` is still working on. BOUNDED by the number of local containers. */
-  readonly #inProgress = new Set<Reconnection>();
-  readonly #deps: ReconnectionsDeps;
+  readonly #inProgress = new Set<PendingContainerReconnect>();
+  readonly #deps: ContainerReconnectorDeps;
 
-  constructor(stored: readonly Reconnection[], deps: ReconnectionsDeps) {
+  constructor(stored: readonly PendingContainerReconnect[], deps: ContainerReconnectorDeps) {
     for (const reconnection of stored) this.#waiting.set(reconnection, null);
     this.#deps = deps;
   }
 
-  list(): readonly Reconnection[] {
+  list(): readonly PendingContainerReconnect[] {
     return [...this.#waiting.keys()];
   }
 
@@ -49,7 +49,10 @@ export class Reconnections {
    * Disconnects a container, runs `between`, and connects the container again.
    * @throws {WeaveError} If a step fails. A failed connect is retried later.
    */
-  async start(reconnection: Reconnection, between: () => Promise<void>): Promise<void> {
+  async start(
+    reconnection: PendingContainerReconnect,
+    between: () => Promise<void>,
+  ): Promise<void> {
     const { engines, save } = this.#deps;
     this.#waiting.set(reconnection, null);
     this.#inProgress.add(reconnection);
@@ -80,7 +83,7 @@ export class Reconnections {
     }
   }
 
-  async #connect(reconnection: Reconnection): Promise<void> {
+  async #connect(reconnection: PendingContainerReconnect): Promise<void> {
     const { engines } = this.#deps;
     const { engine, container, network, aliases } = reconnection;
     try {
@@ -97,7 +100,7 @@ export class Reconnections {
     }
   }
 
-  async #finish(reconnection: Reconnection): Promise<void> {
+  async #finish(reconnection: PendingContainerReconnect): Promise<void> {
     this.#waiting.delete(reconnection);
     this.#updateWarnings();
     await this.#deps.save();

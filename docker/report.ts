@@ -1,7 +1,7 @@
 /** Builds the Docker section of the report. Source: docs/reference/http-api.md 8. */
 import { basename } from 'node:path/posix';
 import type { ReportSection } from '../api/feature.js';
-import type { Report } from '../api/report.js';
+import type { RouterStatusReport } from '../api/report.js';
 import type { DockerConfig } from './options.js';
 
 export interface DockerStatus {
@@ -15,7 +15,7 @@ export interface DockerStatus {
   readonly reservedAddresses: number;
 }
 
-export function dockerReport(status: DockerStatus): ReportSection {
+export function buildDockerReport(status: DockerStatus): ReportSection {
   const { plugin, proxy, containers, reservedAddresses } = status;
   return {
     legacy: {
@@ -26,7 +26,11 @@ export function dockerReport(status: DockerStatus): ReportSection {
   };
 }
 
-function pluginReport({ globalSocket, meshSocket, managed }: DockerConfig): Report['Plugin'] {
+function pluginReport({
+  globalSocket,
+  meshSocket,
+  managed,
+}: DockerConfig): RouterStatusReport['Plugin'] {
   // Docker names a driver after its socket file.
   const driver = (path: string | null): string => basename(path ?? '', '.sock');
   return {

@@ -6,7 +6,7 @@ import { ApiPath } from '../api/http-paths.js';
 import { type Route, sendText } from '../core/io/route-helpers.js';
 import type { DockerService } from './docker-service.js';
 
-export const dockerRoutes = (docker: Pick<DockerService, 'status'>): Route[] => [
+export const createDockerRoutes = (docker: Pick<DockerService, 'status'>): Route[] => [
   {
     method: 'GET',
     path: ApiPath.proxyAddresses,

@@ -1,6 +1,6 @@
 /** Defines the Docker section of `workloads.json`. */
 import { z } from 'zod';
-import type { StoreSection } from '../workloads/registry/workload-store.js';
+import type { WorkloadStoreSectionSpec } from '../workloads/registry/workload-store.js';
 
 /** The stored form of `DockerLease` in leases.ts. */
 const lease = z.object({
@@ -35,7 +35,7 @@ const schema = z.object({
 
 export type StoredLease = Readonly<z.infer<typeof lease>>;
 
-export const dockerSection: StoreSection<z.infer<typeof schema>> = {
+export const dockerStateSection: WorkloadStoreSectionSpec<z.infer<typeof schema>> = {
   schema,
   empty: { leases: [], networks: [], reconnections: [] },
   leasedAddresses: ({ leases }) => leases.map(({ cidr }) => cidr),

@@ -4,9 +4,9 @@
  * broadcasts never count.
  */
 import type { PeerName } from '../core/peer-name.js';
-import { ACTIVE_INTERVAL_MS } from '../mesh/overlay.js';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay.js';
 
-export class ActivePeers {
+export class ActivePeerTracker {
   readonly #onActive: (peer: PeerName) => void;
   /**
    * The time at which each peer was last reported as active. BOUNDED by the number of known peers.
@@ -16,7 +16,7 @@ export class ActivePeers {
   #lastPeer = -1;
   #lastUntilMs = 0;
 
-  /** Creates a tracker that calls `onActive` at most once per ACTIVE_INTERVAL_MS for each peer. */
+  /** Creates a tracker that calls `onActive` at most once per PEER_ACTIVITY_REPORT_INTERVAL_MS for each peer. */
   constructor(onActive: (peer: PeerName) => void) {
     this.#onActive = onActive;
   }
@@ -24,13 +24,13 @@ export class ActivePeers {
   note(peer: PeerName, nowMs: number): void {
     if (peer === this.#lastPeer && nowMs < this.#lastUntilMs) return;
     let reportedMs = this.#reportedMs.get(peer);
-    if (reportedMs === undefined || nowMs - reportedMs >= ACTIVE_INTERVAL_MS) {
+    if (reportedMs === undefined || nowMs - reportedMs >= PEER_ACTIVITY_REPORT_INTERVAL_MS) {
       reportedMs = nowMs;
       this.#reportedMs.set(peer, nowMs);
       this.#onActive(peer);
     }
     this.#lastPeer = peer;
-    this.#lastUntilMs = reportedMs + ACTIVE_INTERVAL_MS;
+    this.#lastUntilMs = reportedMs + PEER_ACTIVITY_REPORT_INTERVAL_MS;
   }
 
   forget(peer: PeerName): void {

@@ -6,7 +6,7 @@
  * `flush`. No input from peers or workloads causes an exception. See README.md for the pipeline
  * stages.
  */
-import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import {
   type AeadCiphers,
   MAX_BATCH_DATAGRAMS,
@@ -16,23 +16,28 @@ import { errorText, WeaveError } from '../core/errors.js';
 import { ipFamily, parseIp } from '../core/ip.js';
 import { type Logger, silentLogger } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
-import type { GroupMessage, GroupQuery } from '../core/multicast-group.js';
+import type { MulticastMembershipQuery, MulticastSnoopingEvent } from '../core/multicast-group.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import { SocketAddress } from '../core/socket-address.js';
-import type { ForwardingTables, OverlayEvent, OverlayPeering, PairKey } from '../mesh/overlay.js';
-import { ActivePeers } from './active-peers.js';
+import type {
+  EndToEndKey,
+  ForwardingTables,
+  OverlayConnectionParams,
+  OverlayEvent,
+} from '../mesh/overlay.js';
+import { ActivePeerTracker } from './active-peers.js';
 import { DataPlaneCounters } from './counters.js';
-import { DropReason, sendFailureReason } from './drop-reason.js';
+import { DropReason, errnoToDropReason } from './drop-reason.js';
 import { ReceivedDatagram } from './inbound/datagram.js';
 import { RecordDispatcher } from './inbound/dispatch.js';
 import { LoopGuard } from './inbound/loop-guard.js';
 import { InboundPipeline } from './inbound.js';
 import type { KernelMacSync } from './kernel/kernel-macs.js';
-import { vniDestination, vniSource } from './kernel/map-layout.js';
+import { getVniDestinationShortId, getVniSourceShortId } from './kernel/map-layout.js';
 import { DecryptResult } from './keys/aead-keys.js';
 import type { ObservedMac } from './lane-macs.js';
-import { ControlTag, SILENCE_CHECK_MS } from './link/contact-interface.js';
+import { ControlTag, SILENCE_CHECK_INTERVAL_MS } from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
 import {
@@ -43,11 +48,11 @@ import {
   PROBE_INTERVAL_PER_LINK_MS,
 } from './link/round-trip-meter.js';
 import { type MacLookup, type MacObserver, MacTable } from './mac-table.js';
-import { DirectedArp } from './outbound/directed-arp.js';
-import { FrameForwarding } from './outbound/forward.js';
-import { MulticastLinks } from './outbound/multicast-links.js';
+import { ArpUnicastConverter } from './outbound/directed-arp.js';
+import { FrameForwarder } from './outbound/forward.js';
+import { MulticastLinkSelector } from './outbound/multicast-links.js';
 import { DatagramSealer } from './outbound/seal.js';
-import { PeerSealer } from './outbound/seal-for-peer.js';
+import { EndToEndFrameEncryptor } from './outbound/seal-for-peer.js';
 import { SendTarget } from './outbound/send-target.js';
 import { OutboundPipeline } from './outbound.js';
 import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
@@ -56,8 +61,8 @@ import type { GsoFrame } from './packet/gso-frame.js';
 import type { IcmpErrorSink } from './packet/icmp.js';
 import { buildMembershipQuery } from './packet/igmp-mld.js';
 import type { DatagramPort, SendFailure, TapPort } from './port-interfaces.js';
-import { RelayedPeers } from './relayed-pairs.js';
-import { Routes } from './routes.js';
+import { RelayedPeerKeyStore } from './relayed-pairs.js';
+import { ForwardingTable } from './routes.js';
 import type { DataPlaneStatus, LinkStatus } from './status.js';
 
 export interface DataPlaneOptions {
@@ -126,15 +131,15 @@ export class DataPlane {
   readonly #log: Logger;
   readonly #preciseMs: () => number;
   readonly #counters = new DataPlaneCounters();
-  readonly #routes: Routes;
-  readonly #active = new ActivePeers((peer) => this.#events.push({ type: 'active', peer }));
+  readonly #routes: ForwardingTable;
+  readonly #active = new ActivePeerTracker((peer) => this.#events.push({ type: 'active', peer }));
   readonly #macs: MacTable;
-  readonly #pairs: RelayedPeers;
+  readonly #pairs: RelayedPeerKeyStore;
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
   readonly #sealer: DatagramSealer;
-  readonly #forwarding: FrameForwarding;
-  readonly #arp: DirectedArp | null;
-  readonly #groups: MulticastLinks;
+  readonly #forwarding: FrameForwarder;
+  readonly #arp: ArpUnicastConverter | null;
+  readonly #groups: MulticastLinkSelector;
   readonly #outbound: OutboundPipeline;
   readonly #inbound: InboundPipeline;
   readonly #dispatcher: RecordDispatcher;
@@ -156,11 +161,11 @@ export class DataPlane {
    */
   readonly #gsoLossPeers: PeerName[] = [];
   /** Timer for the next check for silent links, or null while no frames are flowing. */
-  #watch: Timeout | null = null;
+  #watch: TimerDeadline | null = null;
   /** Value of `framesMoved` at the last check for silent links. */
   #watchedFrames = 0;
   /** Cached next timeout, or undefined if it must be recomputed. */
-  #timeout: Timeout | null | undefined;
+  #timeout: TimerDeadline | null | undefined;
   /** MAC address sync for the kernel fast path, or null if the fast path is not in use. */
   #kernelAddresses: KernelMacSync | null = null;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
@@ -178,16 +183,16 @@ export class DataPlane {
     this.#ciphers = { aead: deps.aead, aegis: deps.aegis ?? null };
     this.#log = deps.log ?? silentLogger;
     this.#preciseMs = deps.preciseMs ?? (() => this.#nowMs);
-    const routes = new Routes(localPeer);
+    const routes = new ForwardingTable(localPeer);
     this.#routes = routes;
     this.#macs = new MacTable(options);
     const macs = deps.laneMacs ?? this.#macs;
     const sealer = new DatagramSealer(options, { datagrams, secretbox, counters });
     this.#sealer = sealer;
     const active = this.#active;
-    const arp = options.floodsArp === true || lane > 0 ? null : new DirectedArp();
+    const arp = options.floodsArp === true || lane > 0 ? null : new ArpUnicastConverter();
     this.#arp = arp;
-    const groups = new MulticastLinks(options, { routes, active });
+    const groups = new MulticastLinkSelector(options, { routes, active });
     this.#groups = groups;
     groups.onBranchesWanted = (source) =>
       void this.#events.push({ type: 'branches-wanted', source });
@@ -195,11 +200,11 @@ export class DataPlane {
     const common = { macs, counters, active, arp, groups };
     const onWanted = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
-    const pairs = new RelayedPeers(options, { ...this.#ciphers, counters, onWanted });
+    const pairs = new RelayedPeerKeyStore(options, { ...this.#ciphers, counters, onWanted });
     this.#pairs = pairs;
     pairs.onReady = (peer) => this.#sendWaiting(peer);
-    const peerSealer = new PeerSealer({ pairs, sealer, counters });
-    const forwarding = new FrameForwarding(options, { ...common, routes, sealer, peerSealer });
+    const peerSealer = new EndToEndFrameEncryptor({ pairs, sealer, counters });
+    const forwarding = new FrameForwarder(options, { ...common, routes, sealer, peerSealer });
     this.#forwarding = forwarding;
     const loops = new LoopGuard();
     const dispatcher = new RecordDispatcher(
@@ -228,7 +233,7 @@ export class DataPlane {
   }
 
   /** Installs an end-to-end key for a relayed peer. See `Overlay.setPairKey`. */
-  setPairKey(peer: PeerName, key: PairKey, nowMs: number): void {
+  setPairKey(peer: PeerName, key: EndToEndKey, nowMs: number): void {
     // // Only the primary data plane thread uses end-to-end keys. Sharing a key between threads
     // would cause nonce reuse.
     if (this.#lane > 0) return;
@@ -250,7 +255,7 @@ export class DataPlane {
    * Creates the link for a connection. Emits a `failed` event if its addresses or cipher are
    * unusable.
    */
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     if (this.#links.has(peering.connId)) return;
     const { connId } = peering;
     try {
@@ -390,8 +395,8 @@ export class DataPlane {
     nowMs: number,
   ): void {
     this.#nowMs = nowMs;
-    const source = this.#routes.peerOf(vniSource(vni));
-    const destination = this.#routes.peerOf(vniDestination(vni));
+    const source = this.#routes.peerOf(getVniSourceShortId(vni));
+    const destination = this.#routes.peerOf(getVniDestinationShortId(vni));
     if (source === -1 || destination === -1) {
       this.#counters.drop(DropReason.unknownPeer);
       return;
@@ -494,7 +499,7 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (this.#dirty.size > 0) return { atMs: this.#nowMs, reason: 'flush' };
     const arpAtMs = this.#arp?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
     const arp =
@@ -548,12 +553,12 @@ export class DataPlane {
   }
 
   /** Returns the next snooped IGMP or MLD event, or null if there is none. */
-  pollGroupMessage(): GroupMessage | null {
+  pollGroupMessage(): MulticastSnoopingEvent | null {
     return this.#groups.snooping.poll();
   }
 
   /** Sends an IGMP or MLD query to local workloads. */
-  sendMulticastQuery(groupQuery: GroupQuery): void {
+  sendMulticastQuery(groupQuery: MulticastMembershipQuery): void {
     const query = buildMembershipQuery(groupQuery, this.#querierMac);
     if (!this.#tap.write(query, 0, query.length, false)) this.#counters.drop(DropReason.tapRefused);
   }
@@ -639,7 +644,7 @@ export class DataPlane {
    */
   #scheduleSilenceCheck(nowMs: number): void {
     if (this.#watch !== null || this.framesMoved === this.#watchedFrames) return;
-    this.#watch = { atMs: nowMs + SILENCE_CHECK_MS, reason: 'silence-check' };
+    this.#watch = { atMs: nowMs + SILENCE_CHECK_INTERVAL_MS, reason: 'silence-check' };
   }
 
   #watchLinks(nowMs: number): void {
@@ -689,7 +694,7 @@ export class DataPlane {
    * itself.
    */
   #handleSendFailure(failure: SendFailure): void {
-    this.#counters.drop(sendFailureReason(failure.errno));
+    this.#counters.drop(errnoToDropReason(failure.errno));
     const link = this.#links.get(failure.connId);
     if (failure.errno !== EMSGSIZE || link === undefined) return;
     link.path.handleTooBig(failure.pathMtuBytes, this.#nowMs);

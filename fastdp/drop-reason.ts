@@ -107,7 +107,7 @@ export const DROP_REASON_NAMES: readonly string[] = Object.keys(DropReason).map(
 );
 
 /** Returns the drop reason for a failed send, given a positive Linux errno. */
-export function sendFailureReason(errno: number): DropReason {
+export function errnoToDropReason(errno: number): DropReason {
   switch (errno) {
     case 90:
       return DropReason.sendTooBig;

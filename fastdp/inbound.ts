@@ -12,10 +12,10 @@ import { findSenderLink } from './inbound/ingest.js';
 import { openDatagram } from './inbound/open.js';
 import type { Link } from './link/link.js';
 import { splitRecords } from './packet/datagram-layout.js';
-import type { Routes } from './routes.js';
+import type { ForwardingTable } from './routes.js';
 
 export interface InboundDeps {
-  readonly routes: Routes;
+  readonly routes: ForwardingTable;
   readonly dispatcher: RecordDispatcher;
   readonly secretbox: Secretbox;
   readonly counters: DataPlaneCounters;

@@ -37,7 +37,7 @@ const MOVE_REPORT_MS = 100;
  */
 const REPORTS = { capacity: 1024, refillMs: 5 };
 
-export class LaneMacs implements MacLookup {
+export class SharedMacTableReader implements MacLookup {
   readonly #localPeer: PeerName;
   readonly #table: ReadonlyMacTable;
   readonly #onHeard: (heard: ObservedMac) => void;

@@ -10,7 +10,7 @@
  * Learning is also rate-limited per peer, which limits the cost of a MAC flooding attack. Frames
  * from addresses that were not learnt are still forwarded.
  */
-import type { Timeout } from '../core/clock.js';
+import type { TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
@@ -33,10 +33,10 @@ const SCAN_MS = 60_000;
  * The delay filters out injected frames that the bridge sends back, which return within
  * milliseconds. outbound.ts detects most real moves sooner by checking the frame's contents.
  */
-export const TAKEOVER_GUARD_MS = 2_000;
+export const MAC_MOVE_HOLD_DOWN_MS = 2_000;
 /**
  * How long the flow caches may reuse a MAC lookup. Cached frames do not refresh the table, so this
- * must be a small fraction of TAKEOVER_GUARD_MS.
+ * must be a small fraction of MAC_MOVE_HOLD_DOWN_MS.
  */
 export const FLOW_CACHE_TTL_MS = 250;
 /** Number of moves within CONTEST_MS after which an address is reported as a duplicate. */
@@ -79,7 +79,7 @@ interface MacEntry {
   seenMs: number;
   /**
    * The time at which the last frame arrived from the remote peer, excluding flow cache hits. See
-   * TAKEOVER_GUARD_MS.
+   * MAC_MOVE_HOLD_DOWN_MS.
    */
   remoteFrameMs: number;
   /** Number of moves since `movesSinceMs`. The count restarts after CONTEST_MS. */
@@ -107,7 +107,7 @@ export class MacTable {
    * Cached result of `nextTimeout`. The method is called on every loop iteration, but its result
    * changes only once a minute.
    */
-  #scan: Timeout | null = null;
+  #scan: TimerDeadline | null = null;
   #moves = 0;
   /** Addresses that keep moving between two peers. BOUNDED by MAX_CONTESTED. */
   readonly #contested = new Map<number, FlappingMac & { readonly atMs: number }>();
@@ -171,7 +171,7 @@ export class MacTable {
     const entry = this.#entryFor(mac, this.#localPeer, nowMs);
     if (entry === undefined) return true;
     const isRemote = entry.peer !== this.#localPeer;
-    if (isRemote && nowMs - entry.remoteFrameMs < TAKEOVER_GUARD_MS) return false;
+    if (isRemote && nowMs - entry.remoteFrameMs < MAC_MOVE_HOLD_DOWN_MS) return false;
     this.moveHere(mac, nowMs);
     return true;
   }
@@ -223,7 +223,7 @@ export class MacTable {
     for (const entry of [...entries.values()]) this.#remove(entry);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const atMs = this.#scanAtMs;
     if (atMs === null) return null;
     if (this.#scan?.atMs !== atMs) this.#scan = { atMs, reason: 'mac-scan' };

@@ -10,15 +10,15 @@ import type { LoopGuard } from './inbound/loop-guard.js';
 import type { MacLookup } from './mac-table.js';
 import { captureFrame } from './outbound/capture.js';
 import { OutboundFlowCache } from './outbound/captured-flow-run.js';
-import type { FrameForwarding } from './outbound/forward.js';
-import { SegmentLimit } from './outbound/segment-limit.js';
+import type { FrameForwarder } from './outbound/forward.js';
+import { GsoSegmentRateLimiter } from './outbound/segment-limit.js';
 import { SendTarget } from './outbound/send-target.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
 
 export interface OutboundDeps {
   readonly macs: MacLookup;
-  readonly forwarding: FrameForwarding;
+  readonly forwarding: FrameForwarder;
   readonly counters: DataPlaneCounters;
   /**
    * Records the frames that were recently flooded to the bridge, to detect when the bridge sends
@@ -30,12 +30,12 @@ export interface OutboundDeps {
 export class OutboundPipeline {
   readonly #localPeer: PeerName;
   readonly #macs: MacLookup;
-  readonly #forwarding: FrameForwarding;
+  readonly #forwarding: FrameForwarder;
   readonly #counters: DataPlaneCounters;
   readonly #loops: LoopGuard;
   readonly #frame = new Frame();
   readonly #flowCache = new OutboundFlowCache();
-  readonly #segments = new SegmentLimit();
+  readonly #segments = new GsoSegmentRateLimiter();
   /** Destination of the cached flow. */
   readonly #target = new SendTarget();
 

@@ -3,14 +3,14 @@
  * waiting for a key. A key is requested on the first frame and every three minutes while frames
  * flow. It is wiped after five idle minutes.
  */
-import type { Timeout } from '../core/clock.js';
+import type { TimerDeadline } from '../core/clock.js';
 import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
-import type { PairKey } from '../mesh/overlay.js';
+import type { EndToEndKey } from '../mesh/overlay.js';
 import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
-import { PairKeys } from './keys/pair-keys.js';
+import { EndToEndKeyring } from './keys/pair-keys.js';
 import type { FrameBytes } from './packet/frame.js';
 
 /** Maximum number of peers with end-to-end keys. The least recently used peer is evicted. */
@@ -32,8 +32,8 @@ const KEY_REQUEST_INTERVAL_MS = 1_000;
  */
 const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
 
-export interface RelayedPeer {
-  readonly keys: PairKeys;
+export interface RelayedPeerKeyState {
+  readonly keys: EndToEndKeyring;
   /** The MTU of the relayed path, as reported by a relay. It is reset at the next rekey. */
   mtu: number;
   usedAtMs: number;
@@ -47,19 +47,19 @@ interface WaitingFrame {
   readonly untilMs: number;
 }
 
-export interface PairsDeps extends AeadCiphers {
+export interface RelayedPeerKeyStoreDeps extends AeadCiphers {
   readonly counters: DataPlaneCounters;
   /** Called to request a key for a peer, normally at most once per second. */
   readonly onWanted: (peer: PeerName) => void;
 }
 
-export class RelayedPeers {
+export class RelayedPeerKeyStore {
   /** Called when a peer's key becomes usable, so that the waiting frames can be sent. */
   onReady: (peer: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
-  readonly #deps: PairsDeps;
+  readonly #deps: RelayedPeerKeyStoreDeps;
   /** Key state by peer. BOUNDED by MAX_PAIRS. */
-  readonly #pairs = new Map<PeerName, RelayedPeer>();
+  readonly #pairs = new Map<PeerName, RelayedPeerKeyState>();
   /** Total number of frames waiting for a key. */
   #waitingCount = 0;
   /** The time at which the oldest waiting frame expires. */
@@ -67,12 +67,12 @@ export class RelayedPeers {
   readonly #unknownPeerLimit = new TokenBucket(UNKNOWN_PEER_LIMIT, 0);
   #expiryScanAtMs: number | null = null;
 
-  constructor(options: { readonly localPeer: PeerName }, deps: PairsDeps) {
+  constructor(options: { readonly localPeer: PeerName }, deps: RelayedPeerKeyStoreDeps) {
     this.#localPeer = options.localPeer;
     this.#deps = deps;
   }
 
-  install(peer: PeerName, key: PairKey, nowMs: number): void {
+  install(peer: PeerName, key: EndToEndKey, nowMs: number): void {
     const pair = this.#pairWith(peer, nowMs);
     pair.keys.install(key, nowMs);
     pair.mtu = Number.POSITIVE_INFINITY;
@@ -89,7 +89,7 @@ export class RelayedPeers {
    * Returns the key state for encrypting a frame to a peer, or null if there is no usable key.
    * Requests a new key if one is due.
    */
-  toSeal(peer: PeerName, nowMs: number): RelayedPeer | null {
+  toSeal(peer: PeerName, nowMs: number): RelayedPeerKeyState | null {
     const pair = this.#pairWith(peer, nowMs);
     if (pair.keys.isDue(nowMs)) this.#requestKey(peer, pair, nowMs);
     return pair.keys.canSeal ? pair : null;
@@ -155,7 +155,7 @@ export class RelayedPeers {
     this.#pairs.delete(peer);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (this.#waitingCount > 0) return { atMs: this.#dropAtMs, reason: 'pair-key-wait' };
     return this.#expiryScanAtMs === null
       ? null
@@ -172,16 +172,21 @@ export class RelayedPeers {
     this.#expiryScanAtMs = this.#pairs.size === 0 ? null : nowMs + EXPIRY_SCAN_INTERVAL_MS;
   }
 
-  #pairWith(peer: PeerName, nowMs: number): RelayedPeer {
+  #pairWith(peer: PeerName, nowMs: number): RelayedPeerKeyState {
     const known = this.#pairs.get(peer);
     if (known !== undefined) {
       known.usedAtMs = nowMs;
       return known;
     }
     if (this.#pairs.size >= MAX_PAIRS) this.#forgetOldest();
-    const keys = new PairKeys({ localPeer: this.#localPeer, remotePeer: peer }, this.#deps);
+    const keys = new EndToEndKeyring({ localPeer: this.#localPeer, remotePeer: peer }, this.#deps);
     const times = { usedAtMs: nowMs, wantedAtMs: Number.NEGATIVE_INFINITY };
-    const pair: RelayedPeer = { keys, mtu: Number.POSITIVE_INFINITY, ...times, waiting: [] };
+    const pair: RelayedPeerKeyState = {
+      keys,
+      mtu: Number.POSITIVE_INFINITY,
+      ...times,
+      waiting: [],
+    };
     this.#pairs.set(peer, pair);
     this.#expiryScanAtMs ??= nowMs + EXPIRY_SCAN_INTERVAL_MS;
     return pair;
@@ -198,7 +203,7 @@ export class RelayedPeers {
     if (oldest !== null) this.forget(oldest);
   }
 
-  #requestKey(peer: PeerName, pair: RelayedPeer, nowMs: number): void {
+  #requestKey(peer: PeerName, pair: RelayedPeerKeyState, nowMs: number): void {
     if (nowMs - pair.wantedAtMs < KEY_REQUEST_INTERVAL_MS) return;
     pair.wantedAtMs = nowMs;
     this.#deps.onWanted(peer);

@@ -10,7 +10,7 @@ import { readU16, readU32, readU48 } from './packet/datagram-layout.js';
 
 const NO_LINKS: readonly Link[] = [];
 
-export class Routes {
+export class ForwardingTable {
   readonly #localPeer: PeerName;
   #tables: ForwardingTables = { peers: new Set(), unicast: new Map(), broadcast: new Map() };
   /** The active link to each neighbour. BOUNDED by the connection limit. */

@@ -13,23 +13,27 @@ import { formatMac, type Mac, parseMac } from '../core/mac.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
 import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
-import { AttachmentScanner } from './bridge/list-workloads.js';
+import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
 import { MulticastSnooping } from './bridge/multicast-snooping.js';
 import { PortAliasRestorer } from './bridge/port-aliases.js';
 import type { BridgeSnapshot } from './firewall/anti-spoofing-rules.js';
 import { probeFirewall } from './firewall/find-dropping-rule.js';
 import { FirewallWriter } from './firewall/firewall-writer.js';
-import type { DnsRedirect, LanNetworks } from './firewall/host-ruleset.js';
+import type { DnsRedirect, RoutedLanSubnets } from './firewall/host-ruleset.js';
 import { PortSecurity, type PortSecurityOptions } from './firewall/port-security.js';
 import { JobQueue } from './job-queue.js';
-import { hostLeftovers, removeLeftovers } from './leftovers.js';
+import { listRemovableHostResources, removeLeftoverResources } from './leftovers.js';
 import { KernelTableMonitor } from './linux/full-kernel-tables.js';
-import type { HostDeps } from './linux/host-modules.js';
-import { isVmPort, isWeavePort } from './linux/interface-names.js';
+import type { HostDeps } from './linux/host-deps.js';
+import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from './linux/link-state.js';
-import { ExposureManager, type ExposureRecord, type ExposureStore } from './routes/exposures.js';
-import { HostRoutes } from './routes/host-routes.js';
-import { Ipv6Forwarding } from './routes/ipv6-forwarding.js';
+import {
+  ExposedAddressManager,
+  type ExposedAddressRecord,
+  type ExposedAddressStore,
+} from './routes/exposures.js';
+import { HostRouteManager } from './routes/host-routes.js';
+import { Ipv6ForwardingChecker } from './routes/ipv6-forwarding.js';
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
@@ -49,7 +53,7 @@ export interface HostNetworkOptions {
   readonly meshPort: number;
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
-  readonly exposureStore: ExposureStore;
+  readonly exposureStore: ExposedAddressStore;
   readonly portSecurity: PortSecurityOptions;
   /** Whether bridged packets between workloads must traverse netfilter. */
   readonly filtersBridge: boolean;
@@ -57,7 +61,7 @@ export interface HostNetworkOptions {
   readonly trustedSubnets?: readonly Cidr[];
 }
 
-export interface HostCounters {
+export interface HostRepairCounters {
   readonly ruleRepairs: number;
   readonly bridgeRepairs: number;
   readonly tapRepairs: number;
@@ -79,10 +83,10 @@ export class HostNetwork {
   readonly #netfilter: BridgeNetfilter | null;
   readonly #snooping = new MulticastSnooping();
   readonly #aliases = new PortAliasRestorer();
-  readonly #attachments: AttachmentScanner;
-  readonly #exposures: ExposureManager;
-  readonly routes: HostRoutes;
-  readonly ipv6Forwarding: Ipv6Forwarding;
+  readonly #attachments: AttachedWorkloadScanner;
+  readonly #exposures: ExposedAddressManager;
+  readonly routes: HostRouteManager;
+  readonly ipv6Forwarding: Ipv6ForwardingChecker;
   readonly portSecurity: PortSecurity;
   readonly #options: HostNetworkOptions;
   readonly #deps: HostDeps;
@@ -111,18 +115,18 @@ export class HostNetwork {
     this.#bridge = new Bridge({ bridge, tapName, mtu, peerMac: formatMac(options.peerMac) }, deps);
     this.#netfilter = options.filtersBridge ? new BridgeNetfilter(bridge, deps) : null;
     const routes = { bridge, meshPort };
-    this.routes = new HostRoutes(routes, {
+    this.routes = new HostRouteManager(routes, {
       ...deps,
       exposures: () => this.#exposures.list(),
       neighbours: () => this.#exposures.neighbours,
     });
-    this.ipv6Forwarding = new Ipv6Forwarding(deps);
-    this.#attachments = new AttachmentScanner(this.#bridge, deps);
+    this.ipv6Forwarding = new Ipv6ForwardingChecker(deps);
+    this.#attachments = new AttachedWorkloadScanner(this.#bridge, deps);
     const onPortRepair = (): void => {
       this.#counters.portRepairs += 1;
     };
     this.portSecurity = new PortSecurity(options.portSecurity, deps, this.filter, onPortRepair);
-    this.#exposures = new ExposureManager(
+    this.#exposures = new ExposedAddressManager(
       {
         bridge,
         apiPorts,
@@ -246,7 +250,7 @@ export class HostNetwork {
   }
 
   /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
-  setLans(lans: LanNetworks): Promise<void> {
+  setLans(lans: RoutedLanSubnets): Promise<void> {
     return this.#queue.run(() => this.#exposures.setLans(lans));
   }
 
@@ -263,7 +267,7 @@ export class HostNetwork {
     this.#exposures.setNeighbours(addresses);
   }
 
-  exposures(): ExposureRecord[] {
+  exposures(): ExposedAddressRecord[] {
     return this.#exposures.list();
   }
 
@@ -373,27 +377,27 @@ export class HostNetwork {
       this.#isUp = false;
       await this.filter.stop();
       this.#exposures.forget();
-      const leftovers = hostLeftovers(this.#options.bridge, this.#deps);
-      const problems = await removeLeftovers(leftovers);
+      const leftovers = listRemovableHostResources(this.#options.bridge, this.#deps);
+      const problems = await removeLeftoverResources(leftovers);
       if (problems.length > 0) throw new WeaveError('reset-incomplete', problems.join('; '));
     });
   }
 
-  counters(): HostCounters {
+  counters(): HostRepairCounters {
     return { ...this.#counters };
   }
 }
 
 function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[]): BridgeSnapshot {
-  const others = links.filter((link) => link.master === name && !isWeavePort(link.name));
+  const others = links.filter((link) => link.master === name && !isWeaveBridgePort(link.name));
   const externalPorts = others.map((link) => link.name);
-  return { mtu, mac, externalPorts, hasNetworks: !others.every(isVmPort) };
+  return { mtu, mac, externalPorts, hasNetworks: !others.every(isVmBridgePort) };
 }
 
 const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>
   new Set(links.map(({ name }) => name));
 
-function totalRepairs(counters: HostCounters): number {
+function totalRepairs(counters: HostRepairCounters): number {
   const { ruleRepairs, bridgeRepairs, tapRepairs, addressRepairs, portRepairs } = counters;
   return ruleRepairs + bridgeRepairs + tapRepairs + addressRepairs + portRepairs;
 }

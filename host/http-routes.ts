@@ -1,7 +1,7 @@
 /** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
 import { z } from 'zod';
 import { MAX_PROBE_PACKETS, PacketFilterEndpoints } from '../api/packet-filter.js';
-import { postRoute, type Route } from '../core/io/route-helpers.js';
+import { createPostRoute, type Route } from '../core/io/route-helpers.js';
 import type { HostNetwork } from './host-network.js';
 
 const ipText = z.union([z.ipv4(), z.ipv6()], 'expected an IP address');
@@ -24,8 +24,8 @@ const packetFilterRequest = z.strictObject({
     .max(MAX_PROBE_PACKETS, `expected at most ${MAX_PROBE_PACKETS} packets`),
 });
 
-export const hostRoutes = (host: Pick<HostNetwork, 'probeFirewall'>): Route[] => [
-  postRoute(
+export const createFirewallProbeRoutes = (host: Pick<HostNetwork, 'probeFirewall'>): Route[] => [
+  createPostRoute(
     PacketFilterEndpoints.probe,
     packetFilterRequest,
     async ({ packets }) => ({ verdicts: await host.probeFirewall(packets) }),

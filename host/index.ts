@@ -2,7 +2,7 @@
  * The entry point of the host network feature, which manages the bridge, the firewall and the
  * host's overlay addresses.
  */
-import type { Feature } from '../api/feature.js';
+import type { RouterFeature } from '../api/feature.js';
 import type { ContainerEngines } from '../core/containers.js';
 import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';
@@ -11,25 +11,29 @@ import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
 import { readBridgeMac } from './bridge/bridge.js';
-import { createHostDeps } from './create-host-modules.js';
+import { createHostDeps } from './create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from './host-network.js';
-import { hostRoutes } from './http-routes.js';
-import type { HostDeps } from './linux/host-modules.js';
+import { createFirewallProbeRoutes } from './http-routes.js';
+import type { HostDeps } from './linux/host-deps.js';
 import { DEFAULT_TAP_NAME } from './linux/interface-names.js';
 import { hostMetrics } from './metrics.js';
-import type { HostOwnConfig } from './options.js';
-import type { HostState } from './state.js';
+import type { HostNetworkSettings } from './options.js';
+import type { StoredHostState } from './state.js';
 
 export { handleDeviceEvent } from './bridge/device-events.js';
-export { createHostDeps } from './create-host-modules.js';
+export { createHostDeps } from './create-host-deps.js';
 export { LOOPED_PORT_FRAMES_PER_SECOND } from './firewall/traffic-limit.js';
 export type { HostNetwork } from './host-network.js';
-export { hostLeftovers, listLeftovers, removeLeftovers } from './leftovers.js';
-export { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
+export {
+  describeLeftoverResources,
+  listRemovableHostResources,
+  removeLeftoverResources,
+} from './leftovers.js';
+export { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from './linux/interface-names.js';
 export { StateLock } from './state-lock.js';
 
 /** The host network's options, plus the settings of other features that affect the firewall. */
-export interface HostConfig extends HostOwnConfig {
+export interface HostConfig extends HostNetworkSettings {
   /** The port for connections between routers (`--port`). */
   readonly port: number;
   readonly http: ListenAddress | null;
@@ -44,7 +48,7 @@ export interface HostConfig extends HostOwnConfig {
 
 export interface HostFeatureDeps {
   readonly env: Env;
-  readonly store: StoredState<HostState>;
+  readonly store: StoredState<StoredHostState>;
   readonly engines: ContainerEngines;
   /**
    * Chooses the local peer name. `bridgeMac` is the existing bridge's MAC address, or null if there
@@ -53,7 +57,7 @@ export interface HostFeatureDeps {
   readonly chooseName: (bridgeMac: Mac | null) => PeerName;
 }
 
-export interface HostFeature extends Feature {
+export interface HostFeature extends RouterFeature {
   /** The peer name, which is also the MAC address of a newly created bridge. */
   readonly name: PeerName;
   readonly host: HostNetwork;
@@ -82,7 +86,7 @@ export function createHost(config: HostConfig, deps: HostFeatureDeps): HostFeatu
     name,
     host,
     hostDeps,
-    routes: hostRoutes(host),
+    routes: createFirewallProbeRoutes(host),
     report: () => ({
       extras: { Ports: host.portSecurity.report() },
       diagnostics: { Host: host.counters() },
@@ -103,7 +107,7 @@ export function createHost(config: HostConfig, deps: HostFeatureDeps): HostFeatu
 function networkOptions(
   config: HostConfig,
   name: PeerName,
-  store: StoredState<HostState>,
+  store: StoredState<StoredHostState>,
 ): HostNetworkOptions {
   const { http, status, expectNpc } = config;
   return {

@@ -8,46 +8,50 @@
 import { existsSync, readdirSync, readFileSync, readlinkSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import {
+  CNI_PLUGIN_FILE_PREFIX,
+  CNI_PLUGIN_NAMES,
   CONFLIST_FILE,
   LEGACY_CNI_CONFIG_FILE,
   LIBC_DIRECTORY,
-  PLUGIN_FILE_PREFIX,
-  PLUGIN_NAMES,
   REFERENCE_PLUGIN_PREFIX,
   SUSPENDED_CONFLIST_FILE,
 } from '../api/cni-conflist.js';
 import {
+  ALLOW_RULES_NFT_TABLE,
+  BRIDGE_PORT_NFT_TABLE,
+  DOCKER_PLUGIN_SOCKET_PATHS,
+  FIREWALL_PROBE_NFT_TABLE,
   INTERFACE_PREFIX,
   isWeaveRouterUnit,
   NFT_TABLE,
   NPC_NFT_TABLE,
-  PLUGIN_SOCKETS,
-  PORT_TABLE,
-  PROBE_TABLE,
-  RULE_TABLE,
 } from '../api/host-resources.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
-import { HOSTS_FILE, managedHostsLines, withMeshHosts } from '../core/etc-hosts-of-host.js';
-import { editFile, readIfFile } from '../core/io/edit-file.js';
 import {
-  hostRootForNetns,
+  HOSTS_FILE,
+  listManagedHostsLines,
+  replaceManagedHostsLines,
+} from '../core/etc-hosts-of-host.js';
+import { editFile, readRegularFileOrNull } from '../core/io/edit-file.js';
+import {
+  findHostRootForNetns,
   listManagedResolvConfs,
-  removeResolver,
+  removeNetnsResolvConf,
   resolveHostPath,
 } from '../core/io/netns-resolver.js';
-import type { ListedChain } from '../core/nftables.js';
-import { AttachmentScanner } from './bridge/list-workloads.js';
-import { restoredNeighbourLimits } from './bridge/sysctls.js';
-import { acceptChainPrefix, toChainRef } from './firewall/foreign-chain-scripts.js';
+import type { NftChainInfo } from '../core/nftables.js';
+import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
+import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
+import { getAcceptChainPrefix, toChainRef } from './firewall/foreign-chain-scripts.js';
 import { removeAcceptChain } from './firewall/foreign-chains.js';
-import type { HostDeps, TableName } from './linux/host-modules.js';
-import { HOST_PORT_GROUP, WORKLOAD_PORT_GROUP } from './linux/interface-names.js';
+import type { HostDeps, NftTableName } from './linux/host-deps.js';
+import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from './linux/interface-names.js';
 import { describeLanRoutes } from './linux/lan-routes.js';
 import type { LinkState } from './linux/link-state.js';
 import { describeReplyRoutes } from './linux/reply-routes.js';
 import { describeUnderlayRoutes } from './linux/underlay-routes.js';
 
-export interface Leftover {
+export interface RemovableHostResource {
   /** A human-readable name for this kind of resource. */
   readonly description: string;
   /**
@@ -64,8 +68,11 @@ export interface Leftover {
  * interfaces are included, even if Weave Net 2 created them. Weave Net 2's iptables rules are not
  * included.
  */
-export function hostLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
-  const root = hostRootForNetns(deps.netns.host.inode);
+export function listRemovableHostResources(
+  bridge: string,
+  deps: HostDeps,
+): readonly RemovableHostResource[] {
+  const root = findHostRootForNetns(deps.netns.host.inode);
   return [
     ...firewallLeftovers(bridge, deps),
     ...kernelLeftovers(bridge, deps),
@@ -73,24 +80,25 @@ export function hostLeftovers(bridge: string, deps: HostDeps): readonly Leftover
   ];
 }
 
-const TABLES: readonly TableName[] = [
+const TABLES: readonly NftTableName[] = [
   { family: 'ip', name: NFT_TABLE },
   { family: 'ip6', name: NFT_TABLE },
   // The firewall probe tables are left behind if the router is killed during `weave trace`.
-  { family: 'ip', name: PROBE_TABLE },
-  { family: 'ip6', name: PROBE_TABLE },
+  { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
+  { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'inet', name: NPC_NFT_TABLE },
   { family: 'bridge', name: NPC_NFT_TABLE },
-  { family: 'bridge', name: PORT_TABLE },
-  { family: 'inet', name: RULE_TABLE },
-  { family: 'bridge', name: RULE_TABLE },
+  { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE },
+  { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
+  { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
 ];
 
-function firewallLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
+function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHostResource[] {
   const { nft, netns } = deps;
   const { host } = netns;
-  const chains = (): readonly ListedChain[] => nft.listChains(host);
-  const isManaged = ({ name }: ListedChain): boolean => name.startsWith(acceptChainPrefix(bridge));
+  const chains = (): readonly NftChainInfo[] => nft.listChains(host);
+  const isManaged = ({ name }: NftChainInfo): boolean =>
+    name.startsWith(getAcceptChainPrefix(bridge));
   const tables = (): string[] =>
     TABLES.filter((table) => nft.fingerprint(host, [table]) !== '').map(
       ({ family, name }) => `${family} ${name}`,
@@ -121,15 +129,15 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] 
   ];
 }
 
-function kernelLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
+function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHostResource[] {
   const { ip, netns, sysctl } = deps;
   const { host } = netns;
   const isManaged = ({ name, group }: LinkState): boolean =>
     name === bridge ||
     name.startsWith(INTERFACE_PREFIX) ||
-    [HOST_PORT_GROUP, WORKLOAD_PORT_GROUP].includes(group);
+    [OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP].includes(group);
   const links = (): LinkState[] => ip.links(host).filter(isManaged);
-  const limits = () => restoredNeighbourLimits((key) => sysctl.read(host, key));
+  const limits = () => planNeighbourTableLimitRestore((key) => sysctl.read(host, key));
   return [
     {
       description: 'routes',
@@ -153,7 +161,7 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
         // Remove the nftables rules inside workloads first, because the workloads cannot be found
         // once their bridge ports are deleted.
         const workloads = { require: () => ({ bridge: found as LinkState, links: all }) };
-        if (found !== undefined) await new AttachmentScanner(workloads, deps).removeRules();
+        if (found !== undefined) await new AttachedWorkloadScanner(workloads, deps).removeRules();
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
         for (const end of ends) if (end.status === 'rejected') throw end.reason;
       },
@@ -170,9 +178,9 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
  * Returns the kinds of files that the router creates on the host. `root` is the mount point of the
  * host's file system.
  */
-function fileLeftovers(root: string): readonly Leftover[] {
+function fileLeftovers(root: string): readonly RemovableHostResource[] {
   const hosts = (): string => resolveHostPath(root, HOSTS_FILE);
-  const sockets = Object.values(PLUGIN_SOCKETS);
+  const sockets = Object.values(DOCKER_PLUGIN_SOCKET_PATHS);
   /**
    * The symlink that enables the systemd service. The path is determined by the unit's `WantedBy`
    * setting.
@@ -181,13 +189,14 @@ function fileLeftovers(root: string): readonly Leftover[] {
   return [
     {
       description: `lines in ${HOSTS_FILE}`,
-      find: () => managedHostsLines(readIfFile(hosts()) ?? ''),
-      remove: () => editFile(hosts(), (text) => withMeshHosts(text, []), { encoding: 'latin1' }),
+      find: () => listManagedHostsLines(readRegularFileOrNull(hosts()) ?? ''),
+      remove: () =>
+        editFile(hosts(), (text) => replaceManagedHostsLines(text, []), { encoding: 'latin1' }),
     },
     files(
       'resolv.conf files of network namespaces',
       () => listManagedResolvConfs(root),
-      removeResolver,
+      removeNetnsResolvConf,
     ),
     files('Docker plugin sockets', () => {
       // Skip sockets that are in use. A router that is shutting down removes its own sockets.
@@ -196,15 +205,15 @@ function fileLeftovers(root: string): readonly Leftover[] {
       return idle.map((path) => `${root}${path}`).filter(existsSync);
     }),
     files('enabled systemd unit', () =>
-      isWeaveRouterUnit(readIfFile(unit) ?? '') ? [`${root}${unit}`] : [],
+      isWeaveRouterUnit(readRegularFileOrNull(unit) ?? '') ? [`${root}${unit}`] : [],
     ),
-    cniConfigLeftover(`${root}/etc/cni/net.d`),
-    cniPluginsLeftover(`${root}/opt/cni/bin`),
+    createCniConfigCleanup(`${root}/etc/cni/net.d`),
+    createCniPluginCleanup(`${root}/opt/cni/bin`),
   ];
 }
 
 /** Describes Weave Net's CNI configuration files in the runtime's configuration directory. */
-export const cniConfigLeftover = (directory: string): Leftover =>
+export const createCniConfigCleanup = (directory: string): RemovableHostResource =>
   files('CNI configuration', () =>
     filesIn(directory, (name) =>
       [CONFLIST_FILE, SUSPENDED_CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE].includes(name),
@@ -212,14 +221,15 @@ export const cniConfigLeftover = (directory: string): Leftover =>
   );
 
 /** Describes Weave Net's CNI plugin files in the runtime's plugin directory. */
-export const cniPluginsLeftover = (directory: string): Leftover =>
+export const createCniPluginCleanup = (directory: string): RemovableHostResource =>
   files('CNI plugins', () =>
     filesIn(
       directory,
       (name) =>
-        [...PLUGIN_NAMES, LIBC_DIRECTORY].includes(name) ||
+        [...CNI_PLUGIN_NAMES, LIBC_DIRECTORY].includes(name) ||
         [name, linkTarget(join(directory, name))].some(
-          (file) => file.startsWith(PLUGIN_FILE_PREFIX) || file.startsWith(REFERENCE_PLUGIN_PREFIX),
+          (file) =>
+            file.startsWith(CNI_PLUGIN_FILE_PREFIX) || file.startsWith(REFERENCE_PLUGIN_PREFIX),
         ),
     ),
   );
@@ -228,7 +238,7 @@ const files = (
   what: string,
   find: () => string[],
   remove = (path: string): void => rmSync(path, { recursive: true, force: true }),
-): Leftover => ({
+): RemovableHostResource => ({
   description: what,
   find,
   remove: () => {
@@ -261,7 +271,7 @@ const NO_SUCH_FEATURE = ['EPROTONOSUPPORT', 'EAFNOSUPPORT', 'EOPNOTSUPP', 'EINVA
  * Returns the existing instances of a resource.
  * @throws {WeaveError} `leftovers-unknown` if they cannot be listed.
  */
-function found({ description: what, find }: Leftover): readonly string[] {
+function found({ description: what, find }: RemovableHostResource): readonly string[] {
   try {
     return find();
   } catch (error) {
@@ -275,14 +285,16 @@ function found({ description: what, find }: Leftover): readonly string[] {
  * Returns a description of each resource that the router has left on the host.
  * @throws {WeaveError} `leftovers-unknown` if any kind of resource cannot be listed.
  */
-export const listLeftovers = (leftovers: readonly Leftover[]): string[] =>
+export const describeLeftoverResources = (leftovers: readonly RemovableHostResource[]): string[] =>
   leftovers.flatMap((leftover) => found(leftover).map((one) => `${leftover.description}: ${one}`));
 
 /**
  * Removes the resources that the router has left on the host. Returns an error message for each
  * kind of resource that could not be listed or removed.
  */
-export async function removeLeftovers(leftovers: readonly Leftover[]): Promise<string[]> {
+export async function removeLeftoverResources(
+  leftovers: readonly RemovableHostResource[],
+): Promise<string[]> {
   const problems: string[] = [];
   for (const leftover of leftovers) {
     await remove(leftover).catch((error: unknown) => problems.push(errorText(error)));
@@ -290,7 +302,7 @@ export async function removeLeftovers(leftovers: readonly Leftover[]): Promise<s
   return problems;
 }
 
-async function remove(leftover: Leftover): Promise<void> {
+async function remove(leftover: RemovableHostResource): Promise<void> {
   if (found(leftover).length === 0) return;
   let reason = 'another program recreated them';
   try {

@@ -1,8 +1,8 @@
 /** The Prometheus metrics of the bridge ports. */
-import type { Report } from '../api/report.js';
+import type { RouterStatusReport } from '../api/report.js';
 import { counter, gauge, type MetricFamily } from '../core/metrics.js';
 
-export const hostMetrics: readonly MetricFamily<Report>[] = [
+export const hostMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   counter(
     'weave_port_frames_dropped_total',
     'Workload frames dropped on ingress to the bridge, by port and reason.',

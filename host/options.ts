@@ -5,12 +5,12 @@
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { DEFAULT_MTU } from '../core/limits.js';
 import {
+  createOptionSchema,
   filePath,
   flagOption,
   integerInRange,
   oneOf,
   type ParsedOptions,
-  parsedString,
   valueOption,
 } from '../core/option-spec.js';
 
@@ -19,7 +19,7 @@ import {
  * always passes. The bridge name is fixed because network manager configuration, suggested firewall
  * commands and `weave reset` depend on it.
  */
-const bridgeName = parsedString(
+const bridgeName = createOptionSchema(
   `"${DEFAULT_BRIDGE_NAME}", the only supported bridge name`,
   (value) => (value === DEFAULT_BRIDGE_NAME ? value : undefined),
 );
@@ -65,7 +65,7 @@ type HostValues = ParsedOptions<
     typeof procPathOptions
 >;
 
-export type HostOwnConfig = Readonly<ReturnType<typeof buildHostConfig>>;
+export type HostNetworkSettings = Readonly<ReturnType<typeof buildHostConfig>>;
 
 export function buildHostConfig(values: HostValues) {
   return {

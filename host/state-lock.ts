@@ -7,7 +7,7 @@
 import { closeSync, existsSync, mkdirSync, openSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { StateFile } from '../api/host-resources.js';
+import { StateFileName } from '../api/host-resources.js';
 import type { Clock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { tryLock } from '../sys/file-lock.js';
@@ -34,7 +34,7 @@ export class StateLock {
    *   followed by `lock`.
    */
   constructor(options: { readonly dbPrefix: string }, deps: { readonly clock: Clock }) {
-    this.path = `${options.dbPrefix}${StateFile.lock}`;
+    this.path = `${options.dbPrefix}${StateFileName.lock}`;
     this.#clock = deps.clock;
   }
 

@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import { parseCidr } from '../core/ip.js';
 
-export const hostState = z.object({
+export const hostStateSchema = z.object({
   /**
    * The host's overlay addresses, or null if the host has never been assigned any. See
    * routes/exposures.ts.
@@ -13,7 +13,7 @@ export const hostState = z.object({
     .default(null),
 });
 
-export type HostState = z.infer<typeof hostState>;
+export type StoredHostState = z.infer<typeof hostStateSchema>;
 
 /**
  * Returns the stored state without any addresses that cannot be parsed, for example after a manual
@@ -21,9 +21,9 @@ export type HostState = z.infer<typeof hostState>;
  * @param isReadable Runs a validation function. If the function throws, it logs a warning and
  *   returns false.
  */
-export function validHostState(
-  { exposures }: HostState,
+export function sanitizeHostState(
+  { exposures }: StoredHostState,
   isReadable: (check: () => void) => boolean,
-): HostState {
+): StoredHostState {
   return { exposures: exposures?.filter(({ cidr }) => isReadable(() => parseCidr(cidr))) ?? null };
 }

@@ -9,21 +9,21 @@
  * Source: docs/reference/ipam.md.
  */
 import { strict as assert } from 'node:assert';
-import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { RequestError } from '../core/errors.js';
-import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { DigestibleState, GossipData } from '../mesh/gossip-channel.js';
+import type { DigestComparableState, GossipData } from '../mesh/gossip-channel.js';
 import { AllocationState } from './allocation/allocation-state.js';
-import { PendingRequests } from './allocation/requests.js';
-import { ArrivalGate } from './arrival-gate.js';
+import { PendingAddressRequests } from './allocation/requests.js';
+import { AddressConflictCheck } from './arrival-gate.js';
 import { explainIpamProblems } from './explain-problems.js';
 import {
   type AllocateRequest,
-  ANONYMOUS_IDENT,
+  ANONYMOUS_OWNER_ID,
   type ClaimRequest,
-  EXPOSE_IDENT,
+  EXPOSED_HOST_OWNER_ID,
   type ExistingAllocation,
   IPAM_CHANNEL,
   type IpamAction,
@@ -32,30 +32,30 @@ import {
   type IpamFinding,
   type IpamGauges,
   type IpamOptions,
+  type IpamRequestId,
   type IpamSnapshot,
   type IpamStateMachine,
   type IpamStatus,
   type OwnedAddresses,
   type PeerRemovalOptions,
-  type RequestId,
-  type RestoreOutcome,
+  type SnapshotRestoreOutcome,
   type UnmanagedAddressStatus,
 } from './interfaces.js';
-import { AllocationGate } from './may-allocate.js';
+import { AllocationPauseTracker } from './may-allocate.js';
 import { IpamActionQueue } from './outbox.js';
-import { encodeUnicast } from './peers/codec.js';
-import { InitialSplitElection } from './peers/election.js';
+import { encodeIpamUnicast } from './peers/codec.js';
+import { RangeDivisionConsensus } from './peers/election.js';
 import { IpamPeerTable } from './peers/peers.js';
-import { RangeHandshakes } from './peers/range-handshake.js';
+import { RangeHandshakeManager } from './peers/range-handshake.js';
 import { IpamSignatures } from './peers/signatures.js';
-import { PeerDepartures } from './removal/departures.js';
-import { RING_YIELD_WEIGHTS } from './ring/choose-ring.js';
+import { PeerDepartureHandler } from './removal/departures.js';
+import { RING_REPLACEMENT_SCORE_WEIGHTS } from './ring/choose-ring.js';
 import { IpamGossipUpdate, RingGossip } from './ring-gossip.js';
 import {
   type IpamSnapshotInputs,
-  restoreSnapshot,
+  restoreIpamSnapshot,
   snapshotWithoutAllocations,
-  takeSnapshot,
+  takeIpamSnapshot,
 } from './snapshot.js';
 import { cidrToHostRange, cidrToRange, rangeContains } from './space/range.js';
 import { subtractRanges } from './space/space.js';
@@ -67,7 +67,7 @@ import {
   type IpamStatusInputs,
   listStrandedAddresses,
 } from './status.js';
-import { DEFAULT_TUNING, type IpamTuning, TICK_MS } from './tuning.js';
+import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './tuning.js';
 
 export class Allocator implements IpamStateMachine {
   readonly name = IPAM_CHANNEL;
@@ -75,7 +75,7 @@ export class Allocator implements IpamStateMachine {
    * The gossip state, split into parts for digest comparison. There is only one part, because a
    * ring is always merged as a whole.
    */
-  readonly parts: DigestibleState = {
+  readonly parts: DigestComparableState = {
     digests: () => new Map([[0, this.#ringGossip.digestState()]]),
     stateOf: () => this.#gossipData,
   };
@@ -83,18 +83,18 @@ export class Allocator implements IpamStateMachine {
   readonly #options: IpamOptions;
   readonly #peers: IpamPeerTable;
   readonly #allocationState: AllocationState;
-  readonly #requests: PendingRequests;
-  readonly #departures: PeerDepartures;
+  readonly #requests: PendingAddressRequests;
+  readonly #departures: PeerDepartureHandler;
   readonly #signatures: IpamSignatures;
-  readonly #handshakes: RangeHandshakes;
-  readonly #gate: AllocationGate;
-  readonly #arrival = new ArrivalGate();
+  readonly #handshakes: RangeHandshakeManager;
+  readonly #gate: AllocationPauseTracker;
+  readonly #arrival = new AddressConflictCheck();
   readonly #unmanaged = new UnmanagedAddresses();
   readonly #tuning: IpamTuning;
   readonly #outbox: IpamActionQueue;
   readonly #ringGossip: RingGossip;
   readonly #gossipData: GossipData;
-  readonly #election: InitialSplitElection;
+  readonly #election: RangeDivisionConsensus;
   #uid: bigint;
   #nextId = 1;
   #tickAtMs: number | null = null;
@@ -107,7 +107,7 @@ export class Allocator implements IpamStateMachine {
   /** Fingerprint of the last persisted state, excluding allocations. Used to detect changes. */
   #storedKey = '';
 
-  constructor(options: IpamOptions, deps: IpamDeps, tuning: IpamTuning = DEFAULT_TUNING) {
+  constructor(options: IpamOptions, deps: IpamDeps, tuning: IpamTuning = DEFAULT_IPAM_TUNING) {
     this.#options = options;
     this.#uid = options.uid;
     const { localPeer } = options;
@@ -139,12 +139,12 @@ export class Allocator implements IpamStateMachine {
         warn: (text, fields) => outbox.log('warn', text, fields),
       },
     );
-    const holdings = this.#allocationState;
-    this.#departures = new PeerDepartures(
+    const allocationState = this.#allocationState;
+    this.#departures = new PeerDepartureHandler(
       { localPeer, takeOverIncrement: tuning.takeOverIncrement },
       {
         peers,
-        holdings,
+        allocationState,
         outbox,
         random: deps.random,
         isMember: (peer) => this.#signatures.hasKey(peer),
@@ -155,11 +155,11 @@ export class Allocator implements IpamStateMachine {
     );
     this.#handshakes = this.#makeHandshakes(deps);
     const handshakes = this.#handshakes;
-    this.#gate = new AllocationGate(localPeer);
+    this.#gate = new AllocationPauseTracker(localPeer);
     const isHeld = (): boolean => this.#gate.reason !== null;
     this.#election = this.#makeElection();
-    this.#requests = new PendingRequests({
-      holdings,
+    this.#requests = new PendingAddressRequests({
+      allocationState,
       peers,
       outbox,
       handshakes,
@@ -171,7 +171,7 @@ export class Allocator implements IpamStateMachine {
     });
     this.#ringGossip = new RingGossip(localPeer, {
       peers,
-      holdings,
+      allocationState,
       election: this.#election,
       requests: this.#requests,
       outbox,
@@ -188,12 +188,12 @@ export class Allocator implements IpamStateMachine {
     snapshot: IpamSnapshot | null,
     preClaims: readonly ExistingAllocation[],
     nowMs: number,
-  ): RestoreOutcome {
+  ): SnapshotRestoreOutcome {
     assert(this.#tickAtMs === null, 'the allocator has already been started');
     this.#nowMs = nowMs;
-    this.#tickAtMs = nowMs + TICK_MS;
+    this.#tickAtMs = nowMs + IPAM_TICK_INTERVAL_MS;
     const { localPeer, init, universe } = this.#options;
-    const outcome = restoreSnapshot(
+    const outcome = restoreIpamSnapshot(
       snapshot,
       localPeer,
       cidrToRange(universe),
@@ -210,14 +210,14 @@ export class Allocator implements IpamStateMachine {
     this.#gate.start(nowMs);
     if (restored) this.#gate.requireConfirmation(nowMs, this.#tuning.startHoldMs);
     for (const { ident, cidr, watched } of preClaims) {
-      this.#allocationState.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
+      this.#allocationState.adopt(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
     }
     if (preClaims.length > 0) this.#outbox.save();
     this.handlePeersChanged(nowMs);
     return outcome;
   }
 
-  allocate(request: AllocateRequest, nowMs: number): RequestId {
+  allocate(request: AllocateRequest, nowMs: number): IpamRequestId {
     const subnet = request.subnet ?? this.#options.defaultSubnet;
     const what = `Allocate request for ${request.ident}`;
     return this.#request(what, nowMs, (id) =>
@@ -225,7 +225,7 @@ export class Allocator implements IpamStateMachine {
     );
   }
 
-  claim(request: ClaimRequest, nowMs: number): RequestId {
+  claim(request: ClaimRequest, nowMs: number): IpamRequestId {
     const what = `Claim request for ${request.ident}`;
     this.#unmanaged.forget(request.cidr.address);
     return this.#request(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
@@ -234,30 +234,30 @@ export class Allocator implements IpamStateMachine {
   adopt({ ident, cidr, watched }: ExistingAllocation, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#unmanaged.forget(cidr.address);
-    this.#allocationState.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
+    this.#allocationState.adopt(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
     this.#outbox.save();
     this.#requests.claimStranded(nowMs);
     this.#finish(nowMs);
   }
 
-  prime(nowMs: number): RequestId {
+  prime(nowMs: number): IpamRequestId {
     return this.#request('Prime request', nowMs, (id) => this.#requests.prime(id));
   }
 
-  takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): RequestId {
+  takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): IpamRequestId {
     this.handlePeersChanged(nowMs);
     return this.#request('Takeover', nowMs, (id) =>
       this.#departures.takeOver(peer, id, options, nowMs),
     );
   }
 
-  cancel(id: RequestId, nowMs: number): void {
+  cancel(id: IpamRequestId, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#requests.cancel(id);
   }
 
   free(ident: string, address: Ipv4, nowMs: number): void {
-    const key = ident === ANONYMOUS_IDENT ? formatIpv4(address) : ident;
+    const key = ident === ANONYMOUS_OWNER_ID ? formatIpv4(address) : ident;
     if (!this.#allocationState.release(key, address)) {
       const text = `Free: address ${formatIpv4(address)} not found for ${ident}`;
       throw new RequestError('ipam-not-found', text);
@@ -273,7 +273,7 @@ export class Allocator implements IpamStateMachine {
     this.#released(nowMs);
   }
 
-  lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
+  lookup(ident: string, subnet: NumericIpv4Cidr | null): readonly NumericIpv4Cidr[] {
     const range = cidrToHostRange(subnet ?? this.#options.defaultSubnet);
     return this.#allocationState.owned
       .cidrsOf(ident)
@@ -348,8 +348,8 @@ export class Allocator implements IpamStateMachine {
   handleStall(nowMs: number, isCertain: boolean): void {
     this.#nowMs = nowMs;
     this.#outbox.log('warn', 'process was stalled or suspended; reconfirming IP ranges with peers');
-    const { standstillHoldMs, startHoldMs } = this.#tuning;
-    this.#gate.requireConfirmation(nowMs, isCertain ? standstillHoldMs : startHoldMs);
+    const { stallHoldMs, startHoldMs } = this.#tuning;
+    this.#gate.requireConfirmation(nowMs, isCertain ? stallHoldMs : startHoldMs);
     this.#handshakes.renew(nowMs);
     this.#finish(nowMs);
   }
@@ -386,7 +386,7 @@ export class Allocator implements IpamStateMachine {
     this.#handshakes.handleTimeout(nowMs);
     this.#updateGate(nowMs);
     if (nowMs < this.#tickAtMs) return;
-    this.#tickAtMs = nowMs + TICK_MS;
+    this.#tickAtMs = nowMs + IPAM_TICK_INTERVAL_MS;
     this.handlePeersChanged(nowMs);
     const { conflicts } = this.#allocationState;
     conflicts.expire(nowMs);
@@ -399,7 +399,7 @@ export class Allocator implements IpamStateMachine {
     this.#finish(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (this.#tickAtMs === null) return null;
     const others = Math.min(this.#election.nextRepeatMs, this.#handshakes.nextTimeoutMs());
     const next = this.#requests.nextTimeout(Math.min(this.#tickAtMs, others));
@@ -435,7 +435,7 @@ export class Allocator implements IpamStateMachine {
     return {
       head: isChanged ? snapshotWithoutAllocations(parts) : null,
       holders: this.#allocationState.owned.takeChanged(),
-      snapshot: () => takeSnapshot(this.#snapshotParts()),
+      snapshot: () => takeIpamSnapshot(this.#snapshotParts()),
     };
   }
 
@@ -443,7 +443,7 @@ export class Allocator implements IpamStateMachine {
     return {
       localPeer: this.#options.localPeer,
       uid: this.#uid,
-      holdings: this.#allocationState,
+      allocationState: this.#allocationState,
       vote: this.#election.votes,
       reclaimAfterMs: this.#options.reclaimAfterMs,
     };
@@ -453,7 +453,7 @@ export class Allocator implements IpamStateMachine {
     return {
       options: this.#options,
       peers: this.#peers,
-      holdings: this.#allocationState,
+      allocationState: this.#allocationState,
       requests: this.#requests,
       election: this.#election,
       hold: this.#gate,
@@ -462,7 +462,7 @@ export class Allocator implements IpamStateMachine {
     };
   }
 
-  #request(what: string, nowMs: number, run: (id: RequestId) => void): RequestId {
+  #request(what: string, nowMs: number, run: (id: IpamRequestId) => void): IpamRequestId {
     this.#nowMs = nowMs;
     const id = this.#nextId++;
     if (this.#leaving) this.#complete(id, 'ipam-leaving', `${what} cancelled`);
@@ -473,13 +473,13 @@ export class Allocator implements IpamStateMachine {
     return id;
   }
 
-  #complete(id: RequestId, code: string, text: string): void {
+  #complete(id: IpamRequestId, code: string, text: string): void {
     this.#outbox.complete(id, { status: 'failed', code, text });
   }
 
-  #makeElection(): InitialSplitElection {
+  #makeElection(): RangeDivisionConsensus {
     const { localPeer, init } = this.#options;
-    return new InitialSplitElection(
+    return new RangeDivisionConsensus(
       { localPeer, init },
       {
         targetCount: () => this.#peers.targetCount(),
@@ -600,9 +600,9 @@ export class Allocator implements IpamStateMachine {
     for (const peer of given) this.#ringGossip.sendRing(peer, this.#nowMs);
   }
 
-  #makeHandshakes({ random, mesh }: IpamDeps): RangeHandshakes {
+  #makeHandshakes({ random, mesh }: IpamDeps): RangeHandshakeManager {
     const { ring, owned, space, conflicts } = this.#allocationState;
-    return new RangeHandshakes(this.#options.localPeer, this.#tuning.handshakeEnabled, {
+    return new RangeHandshakeManager(this.#options.localPeer, this.#tuning.handshakeEnabled, {
       random,
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
@@ -629,7 +629,7 @@ export class Allocator implements IpamStateMachine {
       admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
       mayConfirm: (peer) => this.#departures.mayConfirm(peer),
       send: (to, handshake) => {
-        const payload = encodeUnicast({ type: 'handshake', handshake });
+        const payload = encodeIpamUnicast({ type: 'handshake', handshake });
         this.#signatures.signHandshake(to, payload);
         this.#outbox.unicast(to, payload);
       },
@@ -652,8 +652,8 @@ export class Allocator implements IpamStateMachine {
     const { ring, owned } = this.#allocationState;
     const owners = ring.owners();
     if (owners.size !== 1 || !owners.has(this.#options.localPeer)) return 0;
-    const hasWorkloads = [...owned.idents()].some((ident) => ident !== EXPOSE_IDENT);
-    const { wasToldToConnect, hasNoWorkloads } = RING_YIELD_WEIGHTS;
+    const hasWorkloads = [...owned.idents()].some((ident) => ident !== EXPOSED_HOST_OWNER_ID);
+    const { wasToldToConnect, hasNoWorkloads } = RING_REPLACEMENT_SCORE_WEIGHTS;
     return (
       (this.#peers.targetCount() > 0 ? wasToldToConnect : 0) + (hasWorkloads ? 0 : hasNoWorkloads)
     );

@@ -11,7 +11,7 @@
  *      ^                                                                                    │
  *      └─────────────────────────────────── no peers left ──────────────────────────────────┘
  */
-import type { Timeout } from '../core/clock.js';
+import type { TimerDeadline } from '../core/clock.js';
 
 /**
  * How long to wait for peers to confirm the local ranges. A peer with IPAM disabled never sends a
@@ -30,7 +30,7 @@ const TRANSFER_TIMEOUT_MS = 5_000;
  */
 const AGREE_TIMEOUT_MS = 60_000;
 
-export interface ArrivalGateInputs {
+export interface AddressConflictCheckInputs {
   /** Number of other peers in the topology. */
   readonly contacts: number;
   /** Whether all connected peers share one ring, or the local ring is certain to be kept. */
@@ -40,7 +40,7 @@ export interface ArrivalGateInputs {
   readonly undecided: number;
 }
 
-export class ArrivalGate {
+export class AddressConflictCheck {
   #phase: 'alone' | 'meeting' | 'joined' = 'alone';
   #sinceMs = 0;
   /**
@@ -57,7 +57,7 @@ export class ArrivalGate {
 
   /** Advances the state machine. Returns true only on the transition to `joined`. */
   update(
-    { contacts, isAgreed, isConfirmed, undecided }: ArrivalGateInputs,
+    { contacts, isAgreed, isConfirmed, undecided }: AddressConflictCheckInputs,
     nowMs: number,
   ): boolean {
     this.#nextMs = null;
@@ -89,7 +89,7 @@ export class ArrivalGate {
     return true;
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#nextMs === null ? null : { atMs: this.#nextMs, reason: 'arrival' };
   }
 }

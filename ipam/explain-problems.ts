@@ -3,12 +3,12 @@
  * The suggested fixes are in api/faults.ts.
  */
 import { formatDuration } from '../core/duration.js';
-import { type Cidr, formatCidr, formatIpv4 } from '../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
 import type { IpamFinding, IpamProblemCode, IpamStatus } from './interfaces.js';
-import { checkPeerRemovalAdvice } from './peers/rmpeer-check.js';
+import { checkPeerRemovalAdvisable } from './peers/rmpeer-check.js';
 import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/range.js';
 import { formatDuplicateOwner, type IpamStatusInputs } from './status.js';
 
@@ -89,8 +89,8 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatu
         ),
       ];
     case 'isolated': {
-      const { holdings, peers, options } = inputs;
-      const missing = [...holdings.ring.owners()]
+      const { allocationState, peers, options } = inputs;
+      const missing = [...allocationState.ring.owners()]
         .filter((peer) => peer !== options.localPeer && !peers.isReachable(peer))
         .map((peer) => peers.describe(peer));
       return [
@@ -108,8 +108,8 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatu
  * reported, because it is likely to return.
  */
 function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): IpamFinding[] {
-  const { peers, holdings } = inputs;
-  const view = { peers, owners: holdings.ring.owners() };
+  const { peers, allocationState } = inputs;
+  const view = { peers, owners: allocationState.ring.owners() };
   const absent = status.owners.filter(
     ({ reachable, isAbsenceExpected }) => !reachable && !isAbsenceExpected,
   );
@@ -119,7 +119,7 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
     return status.pauseReason === 'isolated' ? [] : [explainIsolation(inputs, absent)];
   }
   return absent.flatMap(({ peer, nickname, addresses, free, unreachableMs }) => {
-    const doubt = checkPeerRemovalAdvice(peer, view, nowMs);
+    const doubt = checkPeerRemovalAdvisable(peer, view, nowMs);
     if (doubt?.kind === 'recent') return [];
     const share = ((100 * addresses) / status.universeAddresses).toFixed(1);
     const name = formatPeerName(peer);
@@ -143,9 +143,9 @@ function explainIsolation({ peers }: IpamStatusInputs, absent: IpamStatus['owner
 
 function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
   if (status.entries.length === 0 || status.pauseReason !== null) return [];
-  const waiting = new Map<string, { subnet: Cidr; idents: string[] }>();
+  const waiting = new Map<string, { subnet: NumericIpv4Cidr; idents: string[] }>();
   for (const { ident, subnet } of status.pendingAllocates) {
-    const key = formatCidr(subnet);
+    const key = formatIpv4Cidr(subnet);
     const entry = waiting.get(key) ?? { subnet, idents: [] };
     entry.idents.push(escapeUnprintable(ident));
     waiting.set(key, entry);
@@ -159,10 +159,10 @@ function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): IpamFin
 
 /** Describes how the addresses of an exhausted subnet are distributed among peers. */
 function describeDistribution(
-  { holdings, peers, options }: IpamStatusInputs,
-  subnet: Cidr,
+  { allocationState, peers, options }: IpamStatusInputs,
+  subnet: NumericIpv4Cidr,
 ): string {
-  const { ring, space } = holdings;
+  const { ring, space } = allocationState;
   const range = cidrToHostRange(subnet);
   const used = space.countOwned(range) - space.countFree(range);
   const places = [`${used} in use here, ${space.countFree(range)} free here`];
@@ -183,16 +183,19 @@ function describeDistribution(
   return places.slice(0, MAX_PER_CATEGORY).join('; ');
 }
 
-function explainClaims({ holdings, peers }: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
+function explainClaims(
+  { allocationState, peers }: IpamStatusInputs,
+  status: IpamStatus,
+): IpamFinding[] {
   return status.pendingClaims.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr }) => {
-    const owner = holdings.ring.ownerOf(cidr.address);
-    const cause = holdings.ring.isEmpty
+    const owner = allocationState.ring.ownerOf(cidr.address);
+    const cause = allocationState.ring.isEmpty
       ? 'the allocation range has not been divided among peers yet'
       : peers.isReachable(owner)
         ? `its owner ${escapeUnprintable(peers.describe(owner))} has not replied yet`
         : `its owner ${escapeUnprintable(peers.describe(owner))} is unreachable`;
     return finding(
-      `the claim of ${formatCidr(cidr)} for ${escapeUnprintable(ident)} is pending: ${cause}`,
+      `the claim of ${formatIpv4Cidr(cidr)} for ${escapeUnprintable(ident)} is pending: ${cause}`,
     );
   });
 }
@@ -205,8 +208,11 @@ function explainConflicts({ peers }: IpamStatusInputs, status: IpamStatus): Ipam
   });
 }
 
-function explainRefusals({ holdings, peers }: IpamStatusInputs, nowMs: number): IpamFinding[] {
-  return holdings.conflicts.refusals.map(({ peer, text, sinceMs }) => {
+function explainRefusals(
+  { allocationState, peers }: IpamStatusInputs,
+  nowMs: number,
+): IpamFinding[] {
+  return allocationState.conflicts.refusals.map(({ peer, text, sinceMs }) => {
     const who = escapeUnprintable(peers.describe(peer));
     const since = formatDuration(nowMs - sinceMs);
     return finding(

@@ -9,14 +9,14 @@
  * it has them.
  * Source: docs/reference/ipam.md 7, 8, 10 to 13, 16, 17.
  */
-import type { Timeout } from '../core/clock.js';
-import type { Cidr, Ipv4 } from '../core/ipv4.js';
+import type { TimerDeadline } from '../core/clock.js';
+import type { Ipv4, NumericIpv4Cidr } from '../core/ipv4.js';
 import type { LogFields } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
 import type { GossipChannel, GossipData } from '../mesh/gossip-channel.js';
-import type { KeyBook, SignatureCheck } from '../mesh/members/key-book.js';
+import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.js';
 
 /** Name of the IPAM gossip channel, as defined by Weave Net 2. */
 export const IPAM_CHANNEL = 'IPallocation';
@@ -24,17 +24,17 @@ export const IPAM_CHANNEL = 'IPallocation';
  * The identifier to use when the caller does not know which workload an address is for. Such an
  * allocation is stored with the IP address as its identifier.
  */
-export const ANONYMOUS_IDENT = '_';
+export const ANONYMOUS_OWNER_ID = '_';
 /** Identifier of the host's own addresses on the bridge. */
-export const EXPOSE_IDENT = 'weave:expose';
+export const EXPOSED_HOST_OWNER_ID = 'weave:expose';
 /**
  * Prefix of a virtual machine's identifier. The rest of the identifier is the VM's MAC address,
  * which stays the same when the VM migrates to another host.
  */
-export const VM_IDENT_PREFIX = 'mac:';
+export const VM_OWNER_ID_PREFIX = 'mac:';
 
 /** How the allocation range is initially divided among peers. */
-export type IpamInit =
+export type IpamInitMode =
   /**
    * Peers use Paxos to agree on how to divide the range. `peers` is the expected number of peers.
    * If that is null or 0, the number is estimated from the connection targets.
@@ -57,13 +57,13 @@ export interface IpamOptions {
    * The allocation range (`--ipalloc-range`): a network of at least 4 addresses with no host bits
    * set. See `parseSubnet`.
    */
-  readonly universe: Cidr;
+  readonly universe: NumericIpv4Cidr;
   /**
    * The default subnet (`--ipalloc-default-subnet`, or else the allocation range). It must overlap
    * the allocation range and may be larger.
    */
-  readonly defaultSubnet: Cidr;
-  readonly init: IpamInit;
+  readonly defaultSubnet: NumericIpv4Cidr;
+  readonly init: IpamInitMode;
   /**
    * How long a peer must be unreachable before a majority may take over its ranges automatically
    * (`--ipalloc-reclaim-after`, at least 5 minutes). Null disables automatic takeover.
@@ -72,7 +72,7 @@ export interface IpamOptions {
 }
 
 /** A peer in the mesh topology. */
-export interface KnownPeer {
+export interface IpamPeerInfo {
   readonly name: PeerName;
   readonly nickname: string;
 }
@@ -80,7 +80,7 @@ export interface KnownPeer {
 /** The allocator's read-only view of the mesh. Its methods may be called at any time. */
 export interface IpamMeshView {
   /** Returns all peers in the topology, including the local peer. */
-  peers(): Iterable<KnownPeer>;
+  peers(): Iterable<IpamPeerInfo>;
   /** Returns the peer's UID, which changes whenever its router restarts, or 0 if it is unknown. */
   uidOf(peer: PeerName): bigint;
   /**
@@ -116,8 +116,8 @@ export interface IpamDeps {
    * The members' host keys. Null if the network has no password, in which case every peer is
    * trusted.
    */
-  readonly keys?: KeyBook | null | undefined;
-  readonly isSigned?: SignatureCheck | undefined;
+  readonly keys?: MemberKeyring | null | undefined;
+  readonly isSigned?: SignatureVerifier | undefined;
 }
 
 /** Options that relax the safety checks for removing a dead peer. See peers/rmpeer-check.ts. */
@@ -135,7 +135,7 @@ export interface PeerRemovalOptions {
  * Identifies an allocator request, and matches it to the `complete` action that carries its result.
  * IDs are positive and never reused.
  */
-export type RequestId = number;
+export type IpamRequestId = number;
 
 export interface AllocateRequest {
   readonly ident: string;
@@ -143,7 +143,7 @@ export interface AllocateRequest {
    * The subnet to allocate from, or null for the default subnet. It must have at least 4 addresses,
    * have no host bits set, and overlap the allocation range.
    */
-  readonly subnet: Cidr | null;
+  readonly subnet: NumericIpv4Cidr | null;
   /**
    * Whether the identifier names a monitored workload, whose addresses are released when it exits.
    */
@@ -152,7 +152,7 @@ export interface AllocateRequest {
 
 export interface ClaimRequest {
   readonly ident: string;
-  readonly cidr: Cidr;
+  readonly cidr: NumericIpv4Cidr;
   readonly watched: boolean;
   /**
    * Whether to report success immediately if the peer that owns the address is unknown or
@@ -182,7 +182,7 @@ export type IpamResult =
   | {
       readonly status: 'granted';
       readonly request: 'allocate';
-      readonly cidr: Cidr;
+      readonly cidr: NumericIpv4Cidr;
       /**
        * Whether the address was newly allocated. If so, and the API client has already
        * disconnected, the caller must free the address.
@@ -205,7 +205,7 @@ export type IpamAction =
   /** Sends a message through the channel's `GossipSender`. Delivery is best-effort. */
   | { readonly type: 'unicast'; readonly destination: PeerName; readonly payload: Uint8Array }
   | { readonly type: 'broadcast'; readonly data: GossipData }
-  | { readonly type: 'complete'; readonly id: RequestId; readonly result: IpamResult }
+  | { readonly type: 'complete'; readonly id: IpamRequestId; readonly result: IpamResult }
   /**
    * Reports that this previously isolated host has finished its address conflict check (see
    * arrival-gate.ts). `strays` are addresses in use here that other peers own. They must be
@@ -224,7 +224,7 @@ export interface OwnedAddresses {
   readonly ident: string;
   readonly watched: boolean;
   /** Addresses in the order in which they were allocated. */
-  readonly cidrs: readonly Cidr[];
+  readonly cidrs: readonly NumericIpv4Cidr[];
 }
 
 export interface RingEntry {
@@ -310,7 +310,7 @@ export interface IpamChange {
  */
 export interface ExistingAllocation {
   readonly ident: string | null;
-  readonly cidr: Cidr;
+  readonly cidr: NumericIpv4Cidr;
   readonly watched: boolean;
 }
 
@@ -318,7 +318,12 @@ export interface ExistingAllocation {
  * The result of restoring a snapshot. For outcomes other than `restored` and `empty`, the caller
  * must move the stored file aside instead of overwriting it.
  */
-export type RestoreOutcome = 'restored' | 'empty' | 'other-peer' | 'other-range' | 'damaged';
+export type SnapshotRestoreOutcome =
+  | 'restored'
+  | 'empty'
+  | 'other-peer'
+  | 'other-range'
+  | 'damaged';
 
 /** Summary of the ranges that one peer owns. */
 export interface RangeOwnerStatus {
@@ -350,13 +355,13 @@ export interface RangeConflictStatus {
 /** An address in use here whose range belongs to another peer. */
 export interface StrandedAddressStatus {
   readonly ident: string;
-  readonly cidr: Cidr;
+  readonly cidr: NumericIpv4Cidr;
   readonly owner: PeerName;
 }
 
 /** An address that is in use both on this host and on another peer. */
 export interface DuplicateAddressStatus {
-  readonly cidr: Cidr;
+  readonly cidr: NumericIpv4Cidr;
   /** Identifier of the local workload that uses the address. */
   readonly ident: string;
   /**
@@ -379,9 +384,9 @@ export type AllocationPauseReason = 'starting' | 'checking' | 'isolated' | 'clon
 export interface IpamStatus {
   /** The text shown after `Status: ` in `weave status`. */
   readonly summary: string;
-  readonly universe: Cidr;
+  readonly universe: NumericIpv4Cidr;
   readonly universeAddresses: number;
-  readonly defaultSubnet: Cidr;
+  readonly defaultSubnet: NumericIpv4Cidr;
   /** Number of addresses allocated from local ranges. */
   readonly activeAddresses: number;
   /**
@@ -407,8 +412,11 @@ export interface IpamStatus {
   }[];
   /** Range owners, with the local peer first and the rest sorted by peer name. */
   readonly owners: readonly RangeOwnerStatus[];
-  readonly pendingClaims: readonly { readonly ident: string; readonly cidr: Cidr }[];
-  readonly pendingAllocates: readonly { readonly ident: string; readonly subnet: Cidr }[];
+  readonly pendingClaims: readonly { readonly ident: string; readonly cidr: NumericIpv4Cidr }[];
+  readonly pendingAllocates: readonly {
+    readonly ident: string;
+    readonly subnet: NumericIpv4Cidr;
+  }[];
   readonly conflicts: readonly RangeConflictStatus[];
   readonly stranded: readonly StrandedAddressStatus[];
   readonly duplicates: readonly DuplicateAddressStatus[];
@@ -458,24 +466,24 @@ export interface IpamStateMachine extends GossipChannel {
     snapshot: IpamSnapshot | null,
     preClaims: readonly ExistingAllocation[],
     nowMs: number,
-  ): RestoreOutcome;
+  ): SnapshotRestoreOutcome;
 
   /**
    * Requests an address. The result is delivered later in exactly one `complete` action, as it is
    * for `claim`, `prime` and `takeOver`.
    */
-  allocate(request: AllocateRequest, nowMs: number): RequestId;
-  claim(request: ClaimRequest, nowMs: number): RequestId;
+  allocate(request: AllocateRequest, nowMs: number): IpamRequestId;
+  claim(request: ClaimRequest, nowMs: number): IpamRequestId;
   /** Starts the initial consensus if necessary, and completes once the range has been divided. */
-  prime(nowMs: number): RequestId;
+  prime(nowMs: number): IpamRequestId;
   /**
    * Takes over the ranges of a dead peer, provided that all reachable v3 peers agree that it is
    * dead. Always fails while the peer is in the topology.
    * @param peer The peer's nickname or formatted peer name.
    */
-  takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): RequestId;
+  takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): IpamRequestId;
   /** Cancels a request. Does nothing if the request has already completed. */
-  cancel(id: RequestId, nowMs: number): void;
+  cancel(id: IpamRequestId, nowMs: number): void;
 
   /**
    * Records an address that was found in use on this host, regardless of which peer owns its range.
@@ -495,7 +503,7 @@ export interface IpamStateMachine extends GossipChannel {
    * Returns an identifier's addresses within a subnet (the default subnet if null), excluding the
    * network and broadcast addresses.
    */
-  lookup(ident: string, subnet: Cidr | null): readonly Cidr[];
+  lookup(ident: string, subnet: NumericIpv4Cidr | null): readonly NumericIpv4Cidr[];
   list(): readonly OwnedAddresses[];
   /**
    * Returns the identifier that an address is allocated to on this host, or null if it is not
@@ -543,7 +551,7 @@ export interface IpamStateMachine extends GossipChannel {
   handleStall(nowMs: number, isCertain: boolean): void;
 
   handleTimeout(nowMs: number): void;
-  nextTimeout(): Timeout | null;
+  nextTimeout(): TimerDeadline | null;
   /**
    * Returns the next action, or null if there is none. The file header describes the ordering
    * rules.

@@ -13,7 +13,7 @@
 import type { PeerName } from '../core/peer-name.js';
 import type { AllocationPauseReason } from './interfaces.js';
 
-export interface AllocationGateInputs {
+export interface AllocationPauseInputs {
   /** Whether another host may have the same peer name. */
   readonly isCloned: boolean;
   /** Peers that own ranges in the ring. */
@@ -34,7 +34,7 @@ export interface AllocationGateInputs {
   electorate(lostAtMs: number): readonly PeerName[];
 }
 
-export class AllocationGate {
+export class AllocationPauseTracker {
   readonly #localPeer: PeerName;
   #reason: AllocationPauseReason | null = null;
   /**
@@ -66,13 +66,13 @@ export class AllocationGate {
   }
 
   /** Re-evaluates whether allocation is paused. Returns whether the pause reason changed. */
-  update(view: AllocationGateInputs, nowMs: number): boolean {
+  update(view: AllocationPauseInputs, nowMs: number): boolean {
     const before = this.#reason;
     this.#reason = this.#next(view, nowMs);
     return this.#reason !== before;
   }
 
-  #next(view: AllocationGateInputs, nowMs: number): AllocationPauseReason | null {
+  #next(view: AllocationPauseInputs, nowMs: number): AllocationPauseReason | null {
     const { owners, reclaimAfterMs, awaited } = view;
     const isCutOff = this.#isCutOff(view);
     if (!isCutOff) this.#lastMajorityMs = nowMs;
@@ -109,7 +109,7 @@ export class AllocationGate {
    * Returns whether the unreachable peers form a majority of voters, and could therefore take over
    * the local ranges.
    */
-  #isCutOff(view: AllocationGateInputs): boolean {
+  #isCutOff(view: AllocationPauseInputs): boolean {
     if (view.reclaimAfterMs === null) return false;
     const isLost = (peer: PeerName): boolean => peer !== this.#localPeer && !view.isKnown(peer);
     return [...view.owners].filter(isLost).some((peer) => {

@@ -8,8 +8,8 @@ import type { GossipData } from '../mesh/gossip-channel.js';
 import type {
   IpamAction,
   IpamChange,
+  IpamRequestId,
   IpamResult,
-  RequestId,
   StrandedAddressStatus,
 } from './interfaces.js';
 
@@ -46,7 +46,7 @@ export class IpamActionQueue {
     this.#actions.push({ type: 'broadcast', data: this.#gossipData });
   }
 
-  complete(id: RequestId, result: IpamResult): void {
+  complete(id: IpamRequestId, result: IpamResult): void {
     this.#actions.push({ type: 'complete', id, result });
   }
 

@@ -8,31 +8,31 @@ import type { Ipv4 } from '../core/ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
 import type { AllocationState } from './allocation/allocation-state.js';
-import type { PendingRequests } from './allocation/requests.js';
+import type { PendingAddressRequests } from './allocation/requests.js';
 import type { IpamActionQueue } from './outbox.js';
 import {
   decodeIpamState,
-  decodeUnicast,
+  decodeIpamUnicast,
   encodeIpamState,
-  encodeUnicast,
+  encodeIpamUnicast,
   type IpamGossipState,
   type TakeoverMessage,
 } from './peers/codec.js';
-import type { InitialSplitElection } from './peers/election.js';
+import type { RangeDivisionConsensus } from './peers/election.js';
 import type { IpamPeerTable } from './peers/peers.js';
-import type { RangeHandshakes } from './peers/range-handshake.js';
+import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import type { IpamSignatures } from './peers/signatures.js';
 import type { PaxosNodeEntry } from './ring/paxos.js';
-import { checkRing, findOwnerInRing, ringId } from './ring/ring.js';
+import { checkRing, computeRingId, findOwnerInRing } from './ring/ring.js';
 import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';
 
 export interface RingGossipDeps {
   readonly peers: IpamPeerTable;
-  readonly holdings: AllocationState;
-  readonly election: InitialSplitElection;
-  readonly requests: PendingRequests;
+  readonly allocationState: AllocationState;
+  readonly election: RangeDivisionConsensus;
+  readonly requests: PendingAddressRequests;
   readonly outbox: IpamActionQueue;
-  readonly handshakes: RangeHandshakes;
+  readonly handshakes: RangeHandshakeManager;
   readonly signatures: IpamSignatures;
   /**
    * Called when the ring changes. If `isDisputed` is set, peers must confirm the local ranges
@@ -94,8 +94,8 @@ export class RingGossip {
    * Returns a digest of the replicated state. Peers that have converged compute the same digest.
    */
   digestState(): bigint {
-    const { peers, holdings, election } = this.#deps;
-    const { ring } = holdings;
+    const { peers, allocationState, election } = this.#deps;
+    const { ring } = allocationState;
     const votes = ring.isEmpty ? (election.knowledge ?? []) : [];
     const order = (a: PaxosNodeEntry, b: PaxosNodeEntry): number =>
       a.node.name - b.node.name || Number(a.node.uid - b.node.uid);
@@ -120,7 +120,7 @@ export class RingGossip {
 
   sendRing(to: PeerName, nowMs: number, ballot: TakeoverMessage | null = null): void {
     const state = this.#state(nowMs, ballot);
-    this.#deps.outbox.unicast(to, encodeUnicast({ type: 'ring-update', state }));
+    this.#deps.outbox.unicast(to, encodeIpamUnicast({ type: 'ring-update', state }));
   }
 
   /**
@@ -146,7 +146,7 @@ export class RingGossip {
    * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
    */
   handleUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
-    const message = this.#decode(() => decodeUnicast(payload));
+    const message = this.#decode(() => decodeIpamUnicast(payload));
     const { requests, count, peers, handshakes, signatures } = this.#deps;
     switch (message?.type) {
       case undefined:
@@ -193,7 +193,7 @@ export class RingGossip {
         claim: null,
       };
       const state = { ...this.#state(nowMs, null), nicknames, paxos: [], ring: null, v3: v3Fields };
-      this.#ping = { atMs: nowMs, payload: encodeUnicast({ type: 'ring-update', state }) };
+      this.#ping = { atMs: nowMs, payload: encodeIpamUnicast({ type: 'ring-update', state }) };
     }
     this.#deps.outbox.unicast(to, this.#ping.payload);
   }
@@ -208,8 +208,8 @@ export class RingGossip {
   }
 
   #state(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
-    const { peers, holdings, election, handshakes, signatures } = this.#deps;
-    const { ring } = holdings;
+    const { peers, allocationState, election, handshakes, signatures } = this.#deps;
+    const { ring } = allocationState;
     const { v3Peers, reclaimAfterMs } = peers;
     const claim = ring.isEmpty ? null : signatures.signClaim(handshakes.claims.localClaim);
     return {
@@ -222,7 +222,7 @@ export class RingGossip {
   }
 
   #handleState(state: IpamGossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
-    const { peers, holdings, election, handshakes, signatures, count } = this.#deps;
+    const { peers, allocationState, election, handshakes, signatures, count } = this.#deps;
     // A peer with a host key never sends a state in the legacy format, so such a message is forged.
     // Broadcasts are exempt, because a legacy peer that relays a broadcast replaces the payload
     // with its own state.
@@ -247,7 +247,7 @@ export class RingGossip {
         handshakes.handleClaim(writer, claim, nowMs);
       else count('ipam-messages-forged');
     }
-    const hasRing = !holdings.ring.isEmpty;
+    const hasRing = !allocationState.ring.isEmpty;
     if (state.ring !== null) this.#handleRing(state as StateWithRing, sender, delivery, nowMs);
     else {
       // Don't attribute a broadcast state to the sender, because a legacy peer that relays a
@@ -274,13 +274,13 @@ export class RingGossip {
     delivery: Delivery,
     nowMs: number,
   ): void {
-    const { holdings, onRingChanged, handshakes, signatures } = this.#deps;
+    const { allocationState, onRingChanged, handshakes, signatures } = this.#deps;
     const writer = ring.peer === 0 ? sender : ring.peer;
-    const id = ringId(ring);
+    const id = computeRingId(ring);
     const isLegacy = v3Fields === null && !signatures.hasKey(writer);
     if (isLegacy || writer === sender) handshakes.handleState(writer, id, ring, nowMs);
     handshakes.noteOwner(writer, (address) => findOwnerInRing(ring, address));
-    const localRing = holdings.ring;
+    const localRing = allocationState.ring;
     const isOther =
       !localRing.isEmpty &&
       id !== localRing.id &&
@@ -297,7 +297,7 @@ export class RingGossip {
     if (handshakes.claims.preferredRing(nowMs) === id) this.#adoptRing(ring, writer, nowMs);
     else if (isLegacy && handshakes.claims.hasLegacyPeers(localRing.id))
       this.#mergeRing(ring, sender, nowMs);
-    if (holdings.ring.id === id) onRingChanged(nowMs, true);
+    if (allocationState.ring.id === id) onRingChanged(nowMs, true);
   }
 
   /** Records that a peer is configured with a different allocation range. */
@@ -309,21 +309,21 @@ export class RingGossip {
 
   /** Replaces the local ring with an independently created ring that takes precedence. */
   #adoptRing(ring: ReceivedRing, writer: PeerName, nowMs: number): void {
-    const { holdings, outbox, peers, count } = this.#deps;
+    const { allocationState, outbox, peers, count } = this.#deps;
     try {
       checkRing(ring);
     } catch (error) {
       this.#refuse(error, ring, writer, nowMs);
       return;
     }
-    holdings.adoptRing(ring);
+    allocationState.adoptRing(ring);
     count('ipam-rings-adopted');
     outbox.log(
       'warn',
       'allocation range was initialised twice; adopting the ring of another peer',
       {
         peer: peers.describe(writer),
-        kept: `${holdings.owned.addressCount}`,
+        kept: `${allocationState.owned.addressCount}`,
       },
     );
   }
@@ -333,9 +333,9 @@ export class RingGossip {
    * rather than a relayed copy.
    */
   #mergeRing(ring: ReceivedRing, sender: PeerName, nowMs: number, isFirstHand = false): void {
-    const { holdings, onRingChanged } = this.#deps;
+    const { allocationState, onRingChanged } = this.#deps;
     try {
-      const { isChanged, isDisputed } = holdings.merge(ring, nowMs, isFirstHand);
+      const { isChanged, isDisputed } = allocationState.merge(ring, nowMs, isFirstHand);
       if (isChanged || isDisputed) onRingChanged(nowMs, isDisputed);
     } catch (error) {
       this.#refuse(error, ring, sender, nowMs);
@@ -343,12 +343,12 @@ export class RingGossip {
   }
 
   #refuse(error: unknown, ring: ReceivedRing, sender: PeerName, nowMs: number): void {
-    const { holdings, count, peers, outbox } = this.#deps;
+    const { allocationState, count, peers, outbox } = this.#deps;
     if (!(error instanceof ProtocolError)) throw error;
     count('ipam-rings-refused');
     const peer = ring.peer === 0 ? sender : ring.peer;
     const text = this.#explainRefusal(error, ring);
-    if (!holdings.conflicts.refuse(peer, error.code, text, nowMs)) return;
+    if (!allocationState.conflicts.refuse(peer, error.code, text, nowMs)) return;
     outbox.log('warn', 'cannot merge IPAM ring received from peer', {
       code: error.code,
       peer: peers.describe(peer),
@@ -357,8 +357,8 @@ export class RingGossip {
   }
 
   #explainRefusal(error: ProtocolError, theirs: ReceivedRing): string {
-    const { peers, holdings } = this.#deps;
-    const { ring } = holdings;
+    const { peers, allocationState } = this.#deps;
+    const { ring } = allocationState;
     const names = (list: readonly PeerName[]): string =>
       list.map((peer) => peers.describe(peer)).join(' ');
     switch (error.code) {
@@ -385,20 +385,20 @@ export class RingGossip {
   }
 
   #handleSpaceRequest(range: AddressRange, source: PeerName, nowMs: number): void {
-    const { holdings, outbox, count, isHeld, handshakes } = this.#deps;
-    if (holdings.ring.isEmpty || source === this.#localPeer) return;
+    const { allocationState, outbox, count, isHeld, handshakes } = this.#deps;
+    if (allocationState.ring.isEmpty || source === this.#localPeer) return;
     if (isHeld()) {
       handshakes.defer(source, range);
       return;
     }
     if (!handshakes.mayGive(source, range, nowMs)) return;
-    const given = holdings.donate(range);
+    const given = allocationState.donate(range);
     if (given === null) {
-      outbox.unicast(source, encodeUnicast({ type: 'denied', range }));
+      outbox.unicast(source, encodeIpamUnicast({ type: 'denied', range }));
     } else {
-      holdings.ring.grant(given, source);
+      allocationState.ring.grant(given, source);
       handshakes.noteGiven(source, given);
-      holdings.syncWithRing();
+      allocationState.syncWithRing();
       count('ipam-ranges-granted');
       outbox.save();
       outbox.log('debug', 'donated IP range to peer', {

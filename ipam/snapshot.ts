@@ -6,26 +6,31 @@ import { DecodeError, ProtocolError } from '../core/errors.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../core/peer-name.js';
 import type { AllocationState } from './allocation/allocation-state.js';
-import type { IpamChange, IpamSnapshot, RestoreOutcome, StoredAllocation } from './interfaces.js';
+import type {
+  IpamChange,
+  IpamSnapshot,
+  SnapshotRestoreOutcome,
+  StoredAllocation,
+} from './interfaces.js';
 import type { AddressRange } from './space/range.js';
 
 export interface IpamSnapshotInputs {
   readonly localPeer: PeerName;
   readonly uid: bigint;
-  readonly holdings: AllocationState;
+  readonly allocationState: AllocationState;
   readonly vote: string | null;
   readonly reclaimAfterMs: number | null;
 }
 
-export function takeSnapshot(inputs: IpamSnapshotInputs): IpamSnapshot {
-  return { ...snapshotWithoutAllocations(inputs), owned: inputs.holdings.owned.snapshot() };
+export function takeIpamSnapshot(inputs: IpamSnapshotInputs): IpamSnapshot {
+  return { ...snapshotWithoutAllocations(inputs), owned: inputs.allocationState.owned.snapshot() };
 }
 
 /** Returns a snapshot of everything except the allocations. */
 export function snapshotWithoutAllocations(
   inputs: IpamSnapshotInputs,
 ): Omit<IpamSnapshot, 'owned'> {
-  const { ring } = inputs.holdings;
+  const { ring } = inputs.allocationState;
   return {
     localPeer: inputs.localPeer,
     universe: { start: ring.range.start, end: ring.range.end },
@@ -53,18 +58,18 @@ export function mergeIpamChanges(earlier: IpamChange | null, later: IpamChange):
 /**
  * Loads a snapshot into the allocation state. Nothing is loaded unless the result is `restored`.
  */
-export function restoreSnapshot(
+export function restoreIpamSnapshot(
   snapshot: IpamSnapshot | null,
   localPeer: PeerName,
   universe: AddressRange,
-  holdings: AllocationState,
-): RestoreOutcome {
+  allocationState: AllocationState,
+): SnapshotRestoreOutcome {
   if (snapshot === null) return 'empty';
   if (snapshot.localPeer !== localPeer) return 'other-peer';
   const { start, end } = snapshot.universe;
   if (start !== universe.start || end !== universe.end) return 'other-range';
   try {
-    holdings.ring.install(
+    allocationState.ring.install(
       snapshot.ring.entries.map(([token, peer, version, free]) => ({
         token: token as Ipv4,
         peer: peerNameFromNumber(peer),
@@ -77,7 +82,7 @@ export function restoreSnapshot(
     if (error instanceof ProtocolError || error instanceof DecodeError) return 'damaged';
     throw error;
   }
-  holdings.owned.restore(snapshot.owned);
-  holdings.rebuildFreeSpace();
+  allocationState.owned.restore(snapshot.owned);
+  allocationState.rebuildFreeSpace();
   return 'restored';
 }

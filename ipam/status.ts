@@ -2,12 +2,12 @@
  * Builds the IPAM data for `weave status`, `weave report` and the metrics. Source:
  * docs/reference/ipam.md 17.
  */
-import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
 import type { AllocationState } from './allocation/allocation-state.js';
-import type { PendingRequests } from './allocation/requests.js';
+import type { PendingAddressRequests } from './allocation/requests.js';
 import {
   type DuplicateAddressStatus,
   type IpamGauges,
@@ -16,29 +16,29 @@ import {
   type RangeOwnerStatus,
   type StrandedAddressStatus,
   type UnmanagedAddressStatus,
-  VM_IDENT_PREFIX,
+  VM_OWNER_ID_PREFIX,
 } from './interfaces.js';
-import type { AllocationGate } from './may-allocate.js';
-import type { InitialSplitElection } from './peers/election.js';
+import type { AllocationPauseTracker } from './may-allocate.js';
+import type { RangeDivisionConsensus } from './peers/election.js';
 import type { IpamPeerTable } from './peers/peers.js';
-import type { RangeHandshakes } from './peers/range-handshake.js';
+import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import { cidrSize, rangeSize } from './space/range.js';
 import type { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 
 export interface IpamStatusInputs {
   readonly options: IpamOptions;
   readonly peers: IpamPeerTable;
-  readonly holdings: AllocationState;
-  readonly requests: PendingRequests;
-  readonly election: InitialSplitElection;
-  readonly hold: AllocationGate;
-  readonly handshakes: RangeHandshakes;
+  readonly allocationState: AllocationState;
+  readonly requests: PendingAddressRequests;
+  readonly election: RangeDivisionConsensus;
+  readonly hold: AllocationPauseTracker;
+  readonly handshakes: RangeHandshakeManager;
   readonly strangers: UnmanagedAddresses;
 }
 
 export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamStatus {
-  const { options, peers, holdings, requests, election } = inputs;
-  const { ring, space, conflicts } = holdings;
+  const { options, peers, allocationState, requests, election } = inputs;
+  const { ring, space, conflicts } = allocationState;
   const { awaiting } = election;
   return {
     summary: summarize(inputs),
@@ -68,7 +68,7 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
       subnet,
     })),
     conflicts: conflicts.status(nowMs),
-    stranded: listStrandedAddresses(holdings),
+    stranded: listStrandedAddresses(allocationState),
     duplicates: listDuplicates(inputs),
     moved: listShared(inputs).filter((one) => isMigration(one, inputs)),
     unmanaged: listUnmanaged(inputs),
@@ -78,8 +78,8 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
 }
 
 export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
-  const { options, peers, holdings, requests } = inputs;
-  const { ring, space, owned, conflicts } = holdings;
+  const { options, peers, allocationState, requests } = inputs;
+  const { ring, space, owned, conflicts } = allocationState;
   const unreachable = new Set<PeerName>();
   let lost = 0;
   for (const range of ring.ranges()) {
@@ -103,8 +103,8 @@ export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
 }
 
 function summarize(inputs: IpamStatusInputs): string {
-  const { peers, holdings, requests, election, hold } = inputs;
-  const { ring } = holdings;
+  const { peers, allocationState, requests, election, hold } = inputs;
+  const { ring } = allocationState;
   const { reason: held } = hold;
   const conflict = describeAddressConflict(inputs);
   if (conflict !== null) return `${conflict} - see 'weave ipam check'`;
@@ -123,10 +123,10 @@ function summarize(inputs: IpamStatusInputs): string {
 }
 
 function listOwners(
-  { options, peers, holdings }: IpamStatusInputs,
+  { options, peers, allocationState }: IpamStatusInputs,
   nowMs: number,
 ): RangeOwnerStatus[] {
-  const { ring, space } = holdings;
+  const { ring, space } = allocationState;
   const addresses = new Map<PeerName, number>();
   for (const range of ring.ranges()) {
     addresses.set(range.peer, (addresses.get(range.peer) ?? 0) + rangeSize(range));
@@ -150,7 +150,7 @@ function listOwners(
 export function listStrandedAddresses({ owned, ring }: AllocationState): StrandedAddressStatus[] {
   return [...owned.stranded.keys()].map((address) => ({
     ident: owned.holderOf(address) ?? formatIpv4(address),
-    cidr: owned.cidrOf(address) as Cidr,
+    cidr: owned.cidrOf(address) as NumericIpv4Cidr,
     owner: ring.ownerOf(address),
   }));
 }
@@ -160,9 +160,9 @@ export function listStrandedAddresses({ owned, ring }: AllocationState): Strande
  * none.
  */
 export function describeAddressConflict(inputs: IpamStatusInputs): string | null {
-  const { peers, holdings } = inputs;
+  const { peers, allocationState } = inputs;
   const duplicates = listDuplicates(inputs);
-  const { conflicts } = holdings;
+  const { conflicts } = allocationState;
   const others = [...new Set([...duplicates.map(({ peer }) => peer), ...conflicts.peers])];
   if (others.length === 0) return null;
   const [first] = duplicates;
@@ -194,7 +194,7 @@ const isMigration = (
   { ident, peer, peerIdent }: DuplicateAddressStatus,
   { peers }: IpamStatusInputs,
 ): boolean =>
-  ident.startsWith(VM_IDENT_PREFIX) &&
+  ident.startsWith(VM_OWNER_ID_PREFIX) &&
   (peerIdent === ident || (peerIdent === '' && peers.v3Peers.has(peer)));
 
 /**
@@ -202,8 +202,8 @@ const isMigration = (
  * the address, whereas a legacy peer only reports that the address is in use.
  */
 function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
-  const { holdings, handshakes, strangers } = inputs;
-  const { owned, ring } = holdings;
+  const { allocationState, handshakes, strangers } = inputs;
+  const { owned, ring } = allocationState;
   const shared = handshakes.shared.list();
   const denied = [...owned.stranded]
     .filter(([, { duplicate }]) => duplicate)
@@ -213,7 +213,7 @@ function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
     .filter(({ address }) => owned.holderOf(address) !== undefined && !known.has(address))
     .map(({ address, mac }) => ({ address, peer: UNKNOWN_PEER, ident: `MAC ${formatMac(mac)}` }));
   return [...shared, ...denied, ...unknown].map(({ address, peer, ident }) => ({
-    cidr: owned.cidrOf(address) as Cidr,
+    cidr: owned.cidrOf(address) as NumericIpv4Cidr,
     ident: owned.holderOf(address) ?? formatIpv4(address),
     peer,
     peerIdent: ident,
@@ -221,10 +221,12 @@ function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
 }
 
 function listUnmanaged({
-  holdings,
+  allocationState,
   strangers,
 }: IpamStatusInputs): readonly UnmanagedAddressStatus[] {
-  return strangers.list.filter(({ address }) => holdings.owned.holderOf(address) === undefined);
+  return strangers.list.filter(
+    ({ address }) => allocationState.owned.holderOf(address) === undefined,
+  );
 }
 
 /**

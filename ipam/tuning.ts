@@ -1,8 +1,8 @@
 /**
- * Timeouts and sizes that the protocol leaves to the implementation. `LEGACY_TUNING` has the values
+ * Timeouts and sizes that the protocol leaves to the implementation. `LEGACY_IPAM_TUNING` has the values
  * of Weave Net 2, which tests use to replay recorded Weave Net 2 runs.
  */
-import { HAND_OVER_INCREMENT, TAKE_OVER_INCREMENT } from './ring/ring.js';
+import { PEER_LEAVE_VERSION_INCREMENT, TAKEOVER_VERSION_INCREMENT } from './ring/ring.js';
 import {
   type RingConflict,
   type RingConflictResolution,
@@ -21,7 +21,7 @@ export interface IpamTuning {
    * How long to wait for other owners to confirm the local ranges after a process stall. This is
    * longer than `startHoldMs`, because peers may be slow to reconnect.
    */
-  readonly standstillHoldMs: number;
+  readonly stallHoldMs: number;
   /**
    * Whether connected peers must confirm the local ranges before allocation. See
    * range-handshake.ts.
@@ -43,27 +43,27 @@ export interface IpamTuning {
   readonly resolve: (conflict: RingConflict) => RingConflictResolution;
 }
 
-export const DEFAULT_TUNING: IpamTuning = {
+export const DEFAULT_IPAM_TUNING: IpamTuning = {
   freeReportMs: 30_000,
   startHoldMs: 5_000,
-  standstillHoldMs: 10 * 60_000,
+  stallHoldMs: 10 * 60_000,
   handshakeEnabled: true,
   restingAddresses: 1024,
   claimBlockSize: 16,
-  takeOverIncrement: TAKE_OVER_INCREMENT,
+  takeOverIncrement: TAKEOVER_VERSION_INCREMENT,
   resolve: resolveV3Conflict,
 };
 
-export const LEGACY_TUNING: IpamTuning = {
+export const LEGACY_IPAM_TUNING: IpamTuning = {
   freeReportMs: 0,
   startHoldMs: 0,
-  standstillHoldMs: 0,
+  stallHoldMs: 0,
   handshakeEnabled: false,
   restingAddresses: 0,
   claimBlockSize: 1,
-  takeOverIncrement: HAND_OVER_INCREMENT,
+  takeOverIncrement: PEER_LEAVE_VERSION_INCREMENT,
   resolve: resolveV3Conflict,
 };
 
 /** Interval of the allocator's periodic tick, which drives retries and repeated proposals. */
-export const TICK_MS = 5_000;
+export const IPAM_TICK_INTERVAL_MS = 5_000;

@@ -2,7 +2,7 @@
  * The entry point of Kubernetes support. The implementation is imported on demand, so a host
  * outside a cluster doesn't spend memory on it.
  */
-import type { Feature } from '../api/feature.js';
+import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import type { Logger } from '../core/log.js';
 import type { WatchedResource } from './client/resource-watcher.js';
@@ -26,7 +26,7 @@ export async function prepareKubernetes(
   return await prepareNode(config, config.kubernetes, deps);
 }
 
-export interface ClusterWatch extends Feature {
+export interface ClusterWatch extends RouterFeature {
   /** The address of the API server. */
   readonly server: string;
   /** Reports whether every watched resource kind has been listed at least once. */
@@ -58,10 +58,12 @@ export async function watchCluster(
 }
 
 /** Queries the container runtime for its pods, and returns `namespace/name` keyed by sandbox ID. */
-export async function podNames(procPath: string): Promise<ReadonlyMap<string, string>> {
-  const { findRuntime } = await import('./runtime/find-runtime.js');
+export async function listPodNamesBySandboxId(
+  procPath: string,
+): Promise<ReadonlyMap<string, string>> {
+  const { findContainerRuntime } = await import('./runtime/find-runtime.js');
   const { CriClient } = await import('./runtime/cri-client.js');
-  const runtime = findRuntime(procPath);
+  const runtime = findContainerRuntime(procPath);
   const sandboxes = runtime === null ? [] : await new CriClient(runtime.socketPath).sandboxes();
   return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));
 }
@@ -72,8 +74,8 @@ export async function uninstallNode(
   processEnv: Environment,
   log: Logger,
 ): Promise<void> {
-  const { findHostFiles } = await import('./node/host-files.js');
-  const host = await findHostFiles(config, processEnv, log);
+  const { createNodeFileManager } = await import('./node/host-files.js');
+  const host = await createNodeFileManager(config, processEnv, log);
   for (const fault of await host.remove()) {
     log.warn("failed to remove a pod's firewall rules", { fault });
   }

@@ -7,7 +7,7 @@
 import { ConfigError } from '../core/errors.js';
 import { parseHostCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, networkOf } from '../core/ip.js';
-import { flagOption, type Setting, type Settings } from '../core/option-spec.js';
+import { flagOption, type OptionSetting, type Settings } from '../core/option-spec.js';
 import { canParse } from '../core/text.js';
 import type { IpamConfig } from '../workloads/addresses/options.js';
 
@@ -45,7 +45,7 @@ export interface KubernetesConfig {
 }
 
 /** Maps each router option to the environment variable that sets it and to its default value. */
-export const MANIFEST_VARIABLES = {
+export const MANIFEST_ENV_VARIABLES_BY_OPTION = {
   nickname: ['HOSTNAME', ''],
   'host-root': ['HOST_ROOT', '/host'],
   'db-prefix': ['DB_PREFIX', '/weavedb/weave-net'],
@@ -96,14 +96,14 @@ const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !
  * it is set but empty, this is the first node of a mesh.
  * @param parseArguments The router's command-line parser, which is applied to EXTRA_ARGS.
  */
-export function withManifestSettings(
+export function mergeManifestSettings(
   commandLine: Settings,
   env: Environment,
   parseArguments: (argv: readonly string[]) => Settings,
 ): Settings {
   const extra = parseArguments(words(env['EXTRA_ARGS']));
-  const variables = Object.entries(MANIFEST_VARIABLES).map(
-    ([option, [field, defaultValue]]): Setting => {
+  const variables = Object.entries(MANIFEST_ENV_VARIABLES_BY_OPTION).map(
+    ([option, [field, defaultValue]]): OptionSetting => {
       const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : defaultValue;
       return { option, value: env[field] || fallback, field };
     },
@@ -114,7 +114,7 @@ export function withManifestSettings(
     ...(isSecond(env) ? SECOND_NETWORK_OPTIONS : {}),
     'proc-path': `${root}/proc`,
   };
-  const settings = Object.entries(fixed).map(([option, value]): Setting => {
+  const settings = Object.entries(fixed).map(([option, value]): OptionSetting => {
     return { option, value, field: '--kubernetes' };
   });
   // An empty WEAVE_PASSWORD means that the cluster is unencrypted, so ignore any password file on

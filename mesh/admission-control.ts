@@ -8,32 +8,40 @@
  *                    └────────────────┴───────────────────┴─────────> refused
  */
 import { equalBytes } from '../core/bytes.js';
-import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { computeHostId, formatFingerprint } from '../core/crypto/host-key.js';
 import { DecodeError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { excerpt } from '../core/text.js';
+import { truncateForErrorMessage } from '../core/text.js';
 import { CONTROL_TAG } from './control-message.js';
-import type { Members } from './members/members.js';
-import { MEMBERS_FEATURE, MembersExchange, type Rejection } from './members/members-exchange.js';
+import type { NetworkMembership } from './members/members.js';
+import {
+  MEMBERSHIP_DIGEST_FEATURE_KEY,
+  MembershipExchange,
+  type MembershipRejection,
+} from './members/members-exchange.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
 import {
-  type Admission,
-  type AdmissionView,
+  type AdmissionMeshState,
+  type AdmitPeerDecision,
+  createDuplicateConnectionReason,
+  createNameCollisionReason,
   decideAdmission,
-  duplicateConnectionReason,
-  nameCollisionReason,
 } from './peer/admission.js';
-import { type CloseReason, closeReasonFromError, localCloseReason } from './peer/close-reasons.js';
+import {
+  type CloseReason,
+  closeReasonFromError,
+  createLocalCloseReason,
+} from './peer/close-reasons.js';
 import type { PeerHandshakeInfo } from './peer/connection.js';
 import {
-  decodeNameMessage,
-  encodeNameRefusal,
-  type NameClaims,
+  decodePeerNameMessage,
+  encodeNameTakenRefusal,
+  type PeerNameConflictResolver,
 } from './peer/duplicate-peer-name.js';
-import { prepareHandshakes } from './peer/key-exchange-v3.js';
-import { isLostByInitiator } from './peer/open-connections.js';
+import { precomputeCpaceGenerator } from './peer/key-exchange-v3.js';
+import { hasInitiatorLostConnection } from './peer/open-connections.js';
 import {
   type AdmittedSession,
   isAdmitted,
@@ -43,7 +51,7 @@ import {
 import { isDataUnencrypted } from './peer/trusted-subnets.js';
 
 /** The mesh state, other than sessions, that admission decisions depend on. */
-export interface SessionsView {
+export interface SessionAdmissionMeshView {
   readonly shortId: () => number | null;
   readonly nickname: () => string;
   /** Whether the peer is in the topology or is a remembered neighbour. */
@@ -65,7 +73,7 @@ export interface SessionsView {
   readonly overlays: readonly string[];
 }
 
-const NEW_PASSWORD = localCloseReason(
+const NEW_PASSWORD = createLocalCloseReason(
   'missed-password',
   'the network password has changed; set the new password on this Weave Net 2 peer',
 );
@@ -75,8 +83,8 @@ const CLOSED_BY_PEER: ReadonlySet<string> = new Set(['closed-by-peer', 'socket-e
 
 export interface AdmissionControlDeps {
   readonly table: SessionTable;
-  readonly view: SessionsView;
-  readonly names: NameClaims;
+  readonly view: SessionAdmissionMeshView;
+  readonly names: PeerNameConflictResolver;
   readonly counters: MeshCounters;
   /** Asks the owner of this object to call `flush` soon. */
   readonly onPending: () => void;
@@ -87,7 +95,7 @@ export interface AdmissionControlDeps {
   readonly onAdmit: (
     session: Session,
     introduction: PeerHandshakeInfo,
-    admission: Admission,
+    admission: AdmitPeerDecision,
     nowMs: number,
   ) => void;
   readonly close: (session: Session, reason: CloseReason, nowMs: number) => void;
@@ -101,7 +109,7 @@ export class AdmissionControl {
   readonly #options: MeshOptions;
   readonly #deps: AdmissionControlDeps;
   /** The membership exchange, or null if the network has no password and any host may join. */
-  readonly #exchange: MembersExchange | null;
+  readonly #exchange: MembershipExchange | null;
   /**
    * Sessions with membership messages that `flush` still has to send. BOUNDED by the number of
    * sessions.
@@ -117,11 +125,11 @@ export class AdmissionControl {
     const { members } = options;
     this.#passwordId = members?.passwordId ?? '';
     this.#exchange = members === null ? null : this.#makeExchange(members);
-    if (members !== null) prepareHandshakes(members);
+    if (members !== null) precomputeCpaceGenerator(members);
   }
 
-  #makeExchange(members: Members): MembersExchange {
-    const exchange = new MembersExchange({
+  #makeExchange(members: NetworkMembership): MembershipExchange {
+    const exchange = new MembershipExchange({
       members,
       send: (connId, payload) => {
         const session = this.#deps.table.get(connId);
@@ -173,7 +181,10 @@ export class AdmissionControl {
       return;
     }
     this.#inExchange.add(session);
-    const digests = { own: session.membersDigest, theirs: features.get(MEMBERS_FEATURE) ?? '' };
+    const digests = {
+      own: session.membersDigest,
+      theirs: features.get(MEMBERSHIP_DIGEST_FEATURE_KEY) ?? '',
+    };
     const host = { name, publicKey: hostKey };
     const isKnown = this.#exchange.meet(session.connId, host, digests, nowMs);
     if (isKnown) this.#decide(session, introduction, nowMs);
@@ -195,7 +206,11 @@ export class AdmissionControl {
   /**
    * Continues admission after the membership check. `rejection` is null if the peer is a member.
    */
-  #handleMembershipResult(connId: number, rejection: Rejection | null, nowMs: number): void {
+  #handleMembershipResult(
+    connId: number,
+    rejection: MembershipRejection | null,
+    nowMs: number,
+  ): void {
     const session = this.#deps.table.get(connId);
     const introduction = session?.connection.introduction ?? null;
     if (session === undefined || introduction === null) return;
@@ -205,7 +220,7 @@ export class AdmissionControl {
     this.#unflushed.add(session);
   }
 
-  #handleMembersChanged(members: Members, nowMs: number): void {
+  #handleMembersChanged(members: NetworkMembership, nowMs: number): void {
     this.#deps.onMembersChanged();
     for (const session of [...this.#deps.table.admitted()])
       this.#reviewName(session, members, nowMs);
@@ -222,7 +237,7 @@ export class AdmissionControl {
   /**
    * Closes the session if the membership list now binds the peer's name to a different host key.
    */
-  #reviewName(session: AdmittedSession, members: Members, nowMs: number): void {
+  #reviewName(session: AdmittedSession, members: NetworkMembership, nowMs: number): void {
     const { introduction, remoteAddr } = session;
     const { name, hostKey } = introduction;
     const key = members.keyOf(name);
@@ -230,7 +245,7 @@ export class AdmissionControl {
     const nameOwner = `the host ${formatFingerprint(computeHostId(name, key))}`;
     this.#deps.close(
       session,
-      nameCollisionReason({ ...introduction, remoteAddr }, nameOwner),
+      createNameCollisionReason({ ...introduction, remoteAddr }, nameOwner),
       nowMs,
     );
   }
@@ -272,7 +287,7 @@ export class AdmissionControl {
       return;
     }
     if (decision.closes !== null && existing !== undefined) {
-      this.#deps.close(existing, duplicateConnectionReason(introduction), nowMs);
+      this.#deps.close(existing, createDuplicateConnectionReason(introduction), nowMs);
     }
     if (decision.reason.code === 'duplicate-connection' && !session.outbound) {
       this.#deps.probe(existing, nowMs);
@@ -321,13 +336,13 @@ export class AdmissionControl {
       if (introduction.uid !== uid) continue;
       const { name, seniorityMs } = introduction;
       const address = this.#deps.table.byPeer(name)?.remoteAddr ?? this.#deps.view.addressOf(name);
-      const { nickname } = decodeNameMessage(answer);
-      const nameOwner = `the host ${excerpt(nickname)} (${address || 'address unknown'})`;
-      const reason = nameCollisionReason(
+      const { nickname } = decodePeerNameMessage(answer);
+      const nameOwner = `the host ${truncateForErrorMessage(nickname)} (${address || 'address unknown'})`;
+      const reason = createNameCollisionReason(
         { ...introduction, remoteAddr: session.remoteAddr },
         nameOwner,
       );
-      const last = { tag: CONTROL_TAG.nameTaken, payload: encodeNameRefusal(address, answer) };
+      const last = { tag: CONTROL_TAG.nameTaken, payload: encodeNameTakenRefusal(address, answer) };
       session.connection.refuse(reason, nowMs, seniorityMs === null ? null : last);
       this.#deps.drain(session, nowMs);
     }
@@ -368,7 +383,7 @@ export class AdmissionControl {
       const isLegacy = existing !== undefined && existing.introduction.seniorityMs === null;
       if (introduction.uid !== uid || !isLegacy) continue;
       this.#deps.probe(existing, nowMs);
-      session.connection.refuse(duplicateConnectionReason(introduction), nowMs);
+      session.connection.refuse(createDuplicateConnectionReason(introduction), nowMs);
       this.#deps.drain(session, nowMs);
     }
     this.resumeAfterNameCheck(uid, nowMs);
@@ -376,7 +391,7 @@ export class AdmissionControl {
 
   /** Notifies the membership layer that the session has been admitted. */
   handleAdmitted({ connId }: Session, { name, hostKey }: PeerHandshakeInfo, nowMs: number): void {
-    if (hostKey === null) this.#options.members?.welcomeOriginal(name);
+    if (hostKey === null) this.#options.members?.admitLegacyPeer(name);
     else this.#exchange?.welcome(connId, nowMs);
   }
 
@@ -389,7 +404,7 @@ export class AdmissionControl {
     for (const uid of this.#deps.names.takeUnanswered(nowMs)) this.#handleUnanswered(uid, nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return earliestTimeout(this.#exchange?.nextTimeout() ?? null, this.#deps.names.nextTimeout());
   }
 
@@ -416,37 +431,40 @@ function describeExisting(
   { uid, connections }: PeerHandshakeInfo,
   { outbound, openedMs }: Session,
   hasAsked: boolean,
-): AdmissionView['existing'] {
+): AdmissionMeshState['existing'] {
   const { connectionUid } = introduction;
   const old = { connectionUid, establishedMs };
   const isLost =
     (hasAsked && uid !== introduction.uid) ||
-    (!outbound && isLostByInitiator(old, connections, openedMs));
+    (!outbound && hasInitiatorLostConnection(old, connections, openedMs));
   return { connId, connectionUid, isLost };
 }
 
 const impostorReason = ({ name, nickname }: PeerHandshakeInfo): CloseReason =>
-  localCloseReason(
+  createLocalCloseReason(
     'impostor',
-    `a host claims to be ${excerpt(nickname)} (${formatPeerName(name)}) but does not have that host's key`,
+    `a host claims to be ${truncateForErrorMessage(nickname)} (${formatPeerName(name)}) but does not have that host's key`,
   );
 
 function nonMemberReason(
   { name, nickname }: PeerHandshakeInfo,
-  { reason, byPeer }: Rejection,
+  { reason, byPeer }: MembershipRejection,
 ): CloseReason {
-  const peer = `${excerpt(nickname)} (${formatPeerName(name)})`;
+  const peer = `${truncateForErrorMessage(nickname)} (${formatPeerName(name)})`;
   if (reason === 'silent') {
-    return localCloseReason(
+    return createLocalCloseReason(
       'members-timeout',
       `timed out waiting for the membership list from ${peer}`,
     );
   }
   if (reason === 'removed') {
     return byPeer
-      ? localCloseReason('removed', `${peer} says that this host was removed from the network`)
-      : localCloseReason('peer-removed', `${peer} was removed from the network`);
+      ? createLocalCloseReason(
+          'removed',
+          `${peer} says that this host was removed from the network`,
+        )
+      : createLocalCloseReason('peer-removed', `${peer} was removed from the network`);
   }
   const text = `${peer} and this host have different passwords; one of them must join again`;
-  return localCloseReason(byPeer ? 'new-password' : 'missed-password', text);
+  return createLocalCloseReason(byPeer ? 'new-password' : 'missed-password', text);
 }

@@ -5,14 +5,14 @@ import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import type { Gossip } from './gossip/gossip.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
-import type { OverlaySwitch } from './overlay-switch.js';
+import type { TransportSelector } from './overlay-switch.js';
 import type { DirectLinkStatus } from './pair/direct-links-through-nat.js';
-import type { Dialer, TargetStatus } from './peer/dial.js';
-import { versionRange } from './peer/handshake.js';
+import type { Dialer, DialTargetStatus } from './peer/dial.js';
+import { selectProtocolVersionRange } from './peer/handshake.js';
 import type { RefusedConnection } from './peer/recent-refusals.js';
 import type { AdmittedSession } from './peer/session-table.js';
 import type { PeerStateTracker } from './records/peer-state.js';
-import type { Sessions } from './sessions.js';
+import type { SessionManager } from './sessions.js';
 import type {
   ConnectionStatus,
   MeshStatus,
@@ -20,7 +20,7 @@ import type {
   PeerStatus,
   RouteStatus,
 } from './status.js';
-import { showLinkAddress } from './topology/link-address.js';
+import { formatLinkAddress } from './topology/link-address.js';
 import type { Topology } from './topology/topology.js';
 
 /**
@@ -29,11 +29,11 @@ import type { Topology } from './topology/topology.js';
  */
 export interface MeshStatusSources {
   readonly topology: Topology;
-  readonly sessions: Sessions;
+  readonly sessions: SessionManager;
   readonly dialer: Dialer;
   readonly peerStates: PeerStateTracker;
   readonly gossip: Gossip;
-  readonly overlays: OverlaySwitch;
+  readonly overlays: TransportSelector;
   readonly direct: readonly DirectLinkStatus[];
   /** Why traffic is being held (see `Mesh.dataHold`), or null if no link is held. */
   readonly dataHold: string | null;
@@ -57,7 +57,7 @@ const NO_SESSION = {
 
 export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources): MeshStatus {
   const { topology, sessions, dialer, nowMs } = source;
-  const versions = versionRange({ ...options, credentials: options.members });
+  const versions = selectProtocolVersionRange({ ...options, credentials: options.members });
   return {
     name: options.name,
     nickname: topology.table.self.nickname,
@@ -97,7 +97,7 @@ function peerStatuses({ table }: Topology): PeerStatus[] {
         connections ??= [...links.values()].map((link) => ({
           peer: link.remotePeer,
           nickname: table.peers.get(link.remotePeer)?.nickname ?? '',
-          ...showLinkAddress(link),
+          ...formatLinkAddress(link),
           established: link.established,
         }));
         return connections;
@@ -156,7 +156,10 @@ const NO_ROUTE_CODES = /^tcp-(enetunreach|eafnosupport)$/;
 /**
  * Returns the status of a dial target, or null if the target is connected or not currently needed.
  */
-function targetStatus(target: TargetStatus, source: MeshStatusSources): ConnectionStatus | null {
+function targetStatus(
+  target: DialTargetStatus,
+  source: MeshStatusSources,
+): ConnectionStatus | null {
   const { address, state, lastError, tryAtMs, isInMesh, direct } = target;
   if (isInMesh && !direct && NO_ROUTE_CODES.test(lastError?.code ?? '')) return null;
   const peer = target.peer === null ? null : { name: target.peer, nickname: target.nickname };

@@ -94,7 +94,7 @@ export function decodeGossip(tag: number, bytes: Uint8Array): GossipMessage {
 }
 
 /** The arguments of `Connection.send`. */
-export interface TaggedPayload {
+export interface TaggedControlMessage {
   readonly tag: number;
   readonly payload: Uint8Array;
 }
@@ -108,7 +108,7 @@ export interface TaggedPayload {
 export function encodeOverlayControl(
   message: OverlayControlMessage,
   oldStyle: boolean,
-): TaggedPayload {
+): TaggedControlMessage {
   if (oldStyle) return { tag: message.subTag, payload: message.data };
   const head = Uint8Array.of(message.forwarderIndex, message.subTag);
   return { tag: CONTROL_TAG.overlayControl, payload: concatBytes(head, message.data) };
@@ -138,7 +138,7 @@ export function decodeOverlayControl(
  * Returns true if messages with this tag are addressed to one of the connection's overlay
  * transports.
  */
-export function isOverlayTag(tag: number): boolean {
+export function isOverlayControlTag(tag: number): boolean {
   return (
     tag === CONTROL_TAG.overlayControl ||
     (tag >= CONTROL_TAG.sleeveEstablished && tag <= CONTROL_TAG.sleevePmtuVerified)

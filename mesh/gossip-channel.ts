@@ -34,7 +34,7 @@ export interface GossipData {
 }
 
 /** State that is split into independent parts, which neighbours can compare by digest. */
-export interface DigestibleState {
+export interface DigestComparableState {
   /**
    * Returns a uniformly distributed 64-bit digest of each part, keyed by a 48-bit number such as a
    * peer name. Peers with identical parts have identical digests. Empty parts are omitted.
@@ -62,14 +62,15 @@ export interface GossipChannel {
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null;
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void;
   /**
-   * Splits a payload of at least LARGE_MESSAGE_BYTES into smaller payloads that each take at most a
-   * few milliseconds to process. Channels whose payloads are always small omit this function.
+   * Splits a payload of at least LARGE_GOSSIP_THRESHOLD_BYTES into smaller payloads that each take
+   * at most a few milliseconds to process. Channels whose payloads are always small omit this
+   * function.
    */
   readonly cut?: (payload: Uint8Array) => Iterable<Uint8Array>;
   /** Returns the complete state, for periodic gossip and new connections. */
   completeState(): GossipData | null;
   /** The state's parts, for digest comparison. If undefined, the complete state is always sent. */
-  readonly parts?: DigestibleState | undefined;
+  readonly parts?: DigestComparableState | undefined;
   /**
    * Whether the channel initiates digest comparisons with new neighbours itself, instead of leaving
    * that to the gossip layer.

@@ -4,9 +4,9 @@ import type { Cidr, Ip } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
-import type { KeyBook, SignatureCheck } from './members/key-book.js';
-import type { Members } from './members/members.js';
-import type { Overlay } from './overlay.js';
+import type { MemberKeyring, SignatureVerifier } from './members/keyring.js';
+import type { NetworkMembership } from './members/members.js';
+import type { OverlayTransport } from './overlay.js';
 import type { ProtocolVersion } from './peer/connection.js';
 import type { DialAction } from './peer/dial.js';
 import type { PeerNameOwner } from './peer/duplicate-peer-name.js';
@@ -26,7 +26,7 @@ export interface MeshOptions {
   /** The router's TCP and UDP port. Discovered peers are assumed to use the same port. */
   readonly port: number;
   /** The membership list, or null if the network has no password and sessions are unencrypted. */
-  readonly members: Members | null;
+  readonly members: NetworkMembership | null;
   readonly minVersion: ProtocolVersion;
   readonly maxVersion: ProtocolVersion;
   /** Whether to dial addresses learnt from other peers. */
@@ -50,20 +50,20 @@ export interface MeshOptions {
 export interface MeshDeps {
   readonly random: Random;
   /** Overrides the members' host keys, for simulations without a password. */
-  readonly keys?: KeyBook;
-  readonly isSigned?: SignatureCheck;
+  readonly keys?: MemberKeyring;
+  readonly isSigned?: SignatureVerifier;
   /** Clock for timing expensive work (see RouteScheduler). Inputs carry their own timestamps. */
   readonly clock?: Clock;
   /**
    * The overlay transports in order of preference, such as fastdp before sleeve. Must not be empty.
    * The mesh sets their `onEvent` callbacks.
    */
-  readonly overlays: readonly Overlay[];
+  readonly overlays: readonly OverlayTransport[];
   readonly log: Logger;
 }
 
 /** An accepted or dialled TCP connection. Addresses are formatted as `ip:port`. */
-export interface NewSocket {
+export interface NewTcpConnection {
   /** A connection ID that is unique within this process and never reused. */
   readonly connId: number;
   readonly remoteAddr: string;

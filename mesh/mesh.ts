@@ -11,42 +11,50 @@
  *   pollAction <── writes and closes, then dials, then gossip for writable sockets
  */
 import { strict as assert } from 'node:assert';
-import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
 import { buildMeshStatus } from './build-mesh-status.js';
-import { isOverlayTag } from './control-message.js';
+import { isOverlayControlTag } from './control-message.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
-import type { KeyBook } from './members/key-book.js';
-import { CardsChannel } from './members/legacy/cards-channel.js';
+import type { MemberKeyring } from './members/keyring.js';
+import { MemberIdentityChannel } from './members/legacy/cards-channel.js';
 import { MeshCounters } from './mesh-counters.js';
-import type { MeshAction, MeshDeps, MeshOptions, NewSocket } from './mesh-types.js';
-import { Neighbours } from './neighbours.js';
+import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
+import { NeighbourManager } from './neighbours.js';
 import type { DataCipher } from './overlay.js';
-import { OverlaySwitch, type OverlaySwitchAction, type PeerEvent } from './overlay-switch.js';
-import { publicIpv4 } from './pair/candidates.js';
-import { RelayedPeers } from './pair/relayed-peers.js';
-import { type CloseReason, localCloseReason } from './peer/close-reasons.js';
+import {
+  type OverlayPeerEvent,
+  TransportSelector,
+  type TransportSelectorAction,
+} from './overlay-switch.js';
+import { findPublicIpv4 } from './pair/candidates.js';
+import { RelayedPeerManager } from './pair/relayed-peers.js';
+import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
 import type { DialError } from './peer/dial-target-backoff.js';
-import { NameClaims, type PeerNameOwner } from './peer/duplicate-peer-name.js';
+import { PeerNameConflictResolver, type PeerNameOwner } from './peer/duplicate-peer-name.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
 import { type AnnouncedHostState, type PeerState, PeerStateTracker } from './records/peer-state.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/record.js';
 import { RecordStore } from './records/record-store.js';
-import { SessionGossip } from './session-gossip.js';
-import { SessionOverlays } from './session-overlays.js';
-import { Sessions } from './sessions.js';
+import { SessionGossipAdapter } from './session-gossip.js';
+import { SessionTransportManager } from './session-overlays.js';
+import { SessionManager } from './sessions.js';
 import type { MeshStatus } from './status.js';
-import { EAGER_FEATURE, LinkSelector, poorlyConnectedNeighbours } from './topology/chosen-links.js';
+import {
+  FULL_MESH_LIMIT_FEATURE_KEY,
+  LinkSelector,
+  listPoorlyConnectedNeighbours,
+} from './topology/chosen-links.js';
 import { findPeerAddress } from './topology/link-address.js';
 import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology } from './topology/topology.js';
-import { VersionLimits } from './topology/version-limits.js';
+import { TopologyVersionLimits } from './topology/version-limits.js';
 
 /**
  * Delay before resynchronising after a peer name is released, so that all hosts have seen the
@@ -54,7 +62,7 @@ import { VersionLimits } from './topology/version-limits.js';
  */
 const RELEASE_DELAY_MS = 1_000;
 
-const INTERNAL_ERROR = localCloseReason(
+const INTERNAL_ERROR = createLocalCloseReason(
   'internal-error',
   'internal error while handling a message from the peer; see the log of this router',
 );
@@ -84,19 +92,19 @@ export class Mesh {
    * shutdown, because peers would attribute the announcement to that host.
    */
   #hasLostName = false;
-  readonly #names: NameClaims;
-  readonly #sessions: Sessions;
-  readonly #neighbours: Neighbours;
+  readonly #names: PeerNameConflictResolver;
+  readonly #sessions: SessionManager;
+  readonly #neighbours: NeighbourManager;
   readonly #gossip: Gossip;
-  readonly #messages: SessionGossip;
-  readonly #overlays: OverlaySwitch;
-  readonly #paths: SessionOverlays;
-  readonly #relayed: RelayedPeers;
+  readonly #messages: SessionGossipAdapter;
+  readonly #overlays: TransportSelector;
+  readonly #paths: SessionTransportManager;
+  readonly #relayed: RelayedPeerManager;
   /**
    * The channel that distributes member identities. It is null unless the network has a password
    * and uses protocol 3.
    */
-  readonly #identities: CardsChannel | null;
+  readonly #identities: MemberIdentityChannel | null;
   readonly #peerGoneListeners: ((name: PeerName) => void)[] = [];
   readonly #peersChangedListeners: (() => void)[] = [];
   /**
@@ -117,7 +125,7 @@ export class Mesh {
     const { name, discovery, connLimit } = options;
     const eager = discovery ? (options.eager ?? DEFAULT_FULL_MESH_LIMIT) : Number.POSITIVE_INFINITY;
     const chosen = new LinkSelector({ self: name, eager, connLimit }, deps);
-    const announced = discovery ? { [EAGER_FEATURE]: `${chosen.eager}` } : {};
+    const announced = discovery ? { [FULL_MESH_LIMIT_FEATURE_KEY]: `${chosen.eager}` } : {};
     this.#options = {
       ...options,
       // Protocols 1 and 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
@@ -130,7 +138,7 @@ export class Mesh {
     const count = (event: string): void => counters.add(event);
     const nowMs = (): number => this.#nowMs;
     const onPending = (): void => this.onPending();
-    const overlays = new OverlaySwitch({ overlays: deps.overlays, onPending });
+    const overlays = new TransportSelector({ overlays: deps.overlays, onPending });
     const keys = options.maxVersion < 3 ? null : (deps.keys ?? options.members);
     this.records = new RecordStore({
       self: name,
@@ -145,7 +153,7 @@ export class Mesh {
     this.#overlays = overlays;
     this.#topology = topology;
     const { table, routes, channel } = topology;
-    this.#names = new NameClaims(options, {
+    this.#names = new PeerNameConflictResolver(options, {
       hostKey: (options.maxVersion >= 3 && options.members?.hostKey) || null,
       keyOf: (name) => options.members?.keyOf(name) ?? null,
       isNew: () => options.members?.isNew ?? true,
@@ -160,7 +168,7 @@ export class Mesh {
       },
       onLost: (holder) => this.#loseName(holder),
     });
-    const sessions = new Sessions(this.#options, {
+    const sessions = new SessionManager(this.#options, {
       random,
       counters,
       log,
@@ -197,14 +205,14 @@ export class Mesh {
         this.#handleEnded(session, reason, superseded, nowMs),
     });
     this.#sessions = sessions;
-    this.#paths = new SessionOverlays(this.#options, {
+    this.#paths = new SessionTransportManager(this.#options, {
       overlays,
       sessions,
       topology,
       dataHold: () => this.dataHold(),
       onSeen: (nowMs) => this.#relayed.handleSeen(nowMs),
     });
-    this.#relayed = new RelayedPeers(this.#options, {
+    this.#relayed = new RelayedPeerManager(this.#options, {
       random,
       overlays,
       sessions: sessions.table,
@@ -223,7 +231,7 @@ export class Mesh {
         this.#neighbours.dialer.refreshSoon(this.#nowMs);
       },
     });
-    this.#neighbours = new Neighbours(this.#options, {
+    this.#neighbours = new NeighbourManager(this.#options, {
       random,
       chosen,
       sessions,
@@ -238,19 +246,27 @@ export class Mesh {
       { localPeer: options.name },
       {
         routes: () => routes.forGossip(this.#nowMs),
-        fewLinked: () => poorlyConnectedNeighbours(table.self, table.peers),
+        fewLinked: () => listPoorlyConnectedNeighbours(table.self, table.peers),
         connectionTo: (peer) => sessions.table.byPeer(peer)?.connId,
         onError: (connId, message, error, nowMs) =>
           this.#messages.handleInvalid(connId, message, error, nowMs),
       },
     );
     this.#gossip = gossip;
-    this.#messages = new SessionGossip({ self: name, gossip, sessions, counters, log, onPending });
+    this.#messages = new SessionGossipAdapter({
+      self: name,
+      gossip,
+      sessions,
+      counters,
+      log,
+      onPending,
+    });
     this.#topologySender = gossip.register(channel);
     topology.awaitsMore = () => gossip.hasMore;
     this.records.sender = this.#messages.register(this.records);
     const { members, maxVersion } = options;
-    this.#identities = members === null || maxVersion < 3 ? null : new CardsChannel(members);
+    this.#identities =
+      members === null || maxVersion < 3 ? null : new MemberIdentityChannel(members);
     const { pairing, direct } = this.#relayed;
     for (const component of [this.#names, pairing, direct, this.#identities]) {
       if (component !== null) component.sender = gossip.register(component);
@@ -344,12 +360,12 @@ export class Mesh {
     this.#peerGoneListeners.push(listener);
   }
 
-  handleAccepted(socket: NewSocket, nowMs: number): void {
+  handleAccepted(socket: NewTcpConnection, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.handleAccepted(socket);
   }
 
-  handleDialed(socket: NewSocket, direct: boolean, nowMs: number): void {
+  handleDialed(socket: NewTcpConnection, direct: boolean, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.handleDialed(socket, direct, nowMs);
   }
@@ -426,7 +442,7 @@ export class Mesh {
     }
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     let next = earliestTimeout(this.#neighbours.nextTimeout(), this.#topology.nextTimeout());
     next = earliestTimeout(next, this.#sessions.nextTimeout(this.#nowMs));
     next = earliestTimeout(next, this.#relayed.direct?.nextTimeout() ?? null);
@@ -567,7 +583,7 @@ export class Mesh {
     for (const listener of this.#peerGoneListeners) listener(peer);
   }
 
-  #makeTopology({ random, clock }: MeshDeps, keys: KeyBook | null): Topology {
+  #makeTopology({ random, clock }: MeshDeps, keys: MemberKeyring | null): Topology {
     const { name, nickname, uid, shortId } = this.#options;
     return new Topology(
       { self: { name, nickname, uid, shortId } },
@@ -576,7 +592,7 @@ export class Mesh {
         clock,
         members:
           keys &&
-          new VersionLimits({
+          new TopologyVersionLimits({
             self: name,
             records: this.records,
             hasKey: (host) => keys.keyOf(host) !== null,
@@ -635,7 +651,7 @@ export class Mesh {
       shortId,
       remoteTcpAddr: remoteAddr,
       outbound,
-      ipv4: publicIpv4(introduction.addresses),
+      ipv4: findPublicIpv4(introduction.addresses),
     };
     const needsFullState = this.#topology.linkAdded({ ...link, comparesDigests: digests }, nowMs);
     this.#gossip.addConnection(connId, digests, nowMs);
@@ -646,7 +662,7 @@ export class Mesh {
   }
 
   #handleMessage(session: Session, tag: number, payload: Uint8Array, nowMs: number): void {
-    if (isOverlayTag(tag)) this.#overlays.handleControl(session.connId, tag, payload, nowMs);
+    if (isOverlayControlTag(tag)) this.#overlays.handleControl(session.connId, tag, payload, nowMs);
     else this.#messages.handleMessage(session, tag, payload, nowMs);
   }
 
@@ -660,14 +676,14 @@ export class Mesh {
     this.#neighbours.handleEnded(session, reason, nowMs);
   }
 
-  #handleOverlay(action: OverlaySwitchAction, nowMs: number): void {
+  #handleOverlay(action: TransportSelectorAction, nowMs: number): void {
     if (!('connId' in action)) this.#handlePeerEvent(action, nowMs);
     else if (this.#relayed.direct?.handleOverlay(action, nowMs) !== true) {
       this.#paths.handle(action, nowMs);
     }
   }
 
-  #handlePeerEvent(event: PeerEvent, nowMs: number): void {
+  #handlePeerEvent(event: OverlayPeerEvent, nowMs: number): void {
     switch (event.type) {
       case 'pair-wanted':
         this.#relayed.pairing?.requestKey(event.peer, nowMs);

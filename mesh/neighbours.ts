@@ -2,30 +2,30 @@
  * Manages this router's neighbours: which peers to dial (peer/dial.ts), which connections to close
  * as unnecessary (topology/chosen-links.ts), and which peers to remember across restarts.
  */
-import { earliestTimeout, type Timeout } from '../core/clock.js';
-import { endpointIp, formatEndpoint } from '../core/ip.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
+import { formatEndpoint, parseEndpointIp } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
 import type { MeshAction, MeshOptions } from './mesh-types.js';
-import { alternativeEndpoints } from './pair/candidates.js';
-import { type CloseReason, localCloseReason } from './peer/close-reasons.js';
+import { listAlternativeEndpoints } from './pair/candidates.js';
+import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
 import { Dialer } from './peer/dial.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
 import type { PeerDepartureKind, PeerStateTracker } from './records/peer-state.js';
-import type { Sessions } from './sessions.js';
+import type { SessionManager } from './sessions.js';
 import type { LinkSelector } from './topology/chosen-links.js';
 import type { PeerTable } from './topology/peer-table.js';
 
-const UNUSED = localCloseReason(
+const UNUSED = createLocalCloseReason(
   'unused',
   'no workload is using this connection, and the peer is reachable through other peers',
 );
 
-export interface NeighboursDeps {
+export interface NeighbourManagerDeps {
   readonly random: Random;
   readonly chosen: LinkSelector;
-  readonly sessions: Sessions;
+  readonly sessions: SessionManager;
   readonly topology: PeerTable;
   readonly peerStates: PeerStateTracker;
   readonly nowMs: () => number;
@@ -35,14 +35,14 @@ export interface NeighboursDeps {
   readonly onTargets: (action: Extract<MeshAction, { type: 'targets-changed' }>) => void;
 }
 
-export class Neighbours {
+export class NeighbourManager {
   readonly dialer: Dialer;
   readonly #self: PeerName;
-  readonly #deps: NeighboursDeps;
+  readonly #deps: NeighbourManagerDeps;
   /** The value of `#targetsKey` when the targets were last saved. */
   #savedTargets = '';
 
-  constructor(options: MeshOptions, deps: NeighboursDeps) {
+  constructor(options: MeshOptions, deps: NeighbourManagerDeps) {
     const {
       name: self,
       port: ownPort,
@@ -62,9 +62,9 @@ export class Neighbours {
           connections: sessions.table.admitted(),
           otherAddresses: (peer) => {
             const session = sessions.table.byPeer(peer);
-            const remote = endpointIp(session?.remoteAddr ?? '');
+            const remote = parseEndpointIp(session?.remoteAddr ?? '');
             if (session === undefined || remote === null) return [];
-            return alternativeEndpoints(
+            return listAlternativeEndpoints(
               remote,
               session.introduction.addresses,
               isOverlayAddress,
@@ -153,7 +153,7 @@ export class Neighbours {
     this.dialer.refreshSoon(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return earliestTimeout(this.dialer.nextTimeout(), this.#deps.chosen.nextTimeout());
   }
 

@@ -5,7 +5,7 @@
  * and closes when all have failed. Partial transports, which carry only some frames, do not count
  * for either decision.
  *
- *   commonOverlays -> prepare -> confirm -> (established | failed)* -> stop
+ *   findSharedTransports -> prepare -> confirm -> (established | failed)* -> stop
  *
  * Transports may report events synchronously or later. `pollAction` returns the results.
  */
@@ -13,13 +13,13 @@ import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
 import {
+  DEFAULT_TRANSPORT_NAME,
+  type EndToEndKey,
   type ForwardingTables,
-  OLD_STYLE_OVERLAY,
-  type Overlay,
   type OverlayAttributes,
+  type OverlayConnectionParams,
   type OverlayEvent,
-  type OverlayPeering,
-  type PairKey,
+  type OverlayTransport,
 } from './overlay.js';
 
 /**
@@ -28,7 +28,7 @@ import {
  */
 const OLD_STYLE_TAGS: ReadonlySet<number> = new Set([1, 2, 3]);
 
-export type OverlaySwitchAction =
+export type TransportSelectorAction =
   | {
       readonly type: 'send';
       readonly connId: number;
@@ -58,18 +58,18 @@ export type OverlaySwitchAction =
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /** The neighbour has reported this host's observed address (see `OverlayEvent`). */
   | Extract<OverlayEvent, { type: 'seen' }>
-  | PeerEvent;
+  | OverlayPeerEvent;
 
 /**
  * A transport event about a peer that is not necessarily a neighbour. It is forwarded unchanged.
  */
-export type PeerEvent = Extract<
+export type OverlayPeerEvent = Extract<
   OverlayEvent,
   { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' }
 >;
 
 /** The overlay transport that a connection is using, for status output. */
-export interface OverlayChoice {
+export interface SelectedTransport {
   readonly overlay: string;
   /** A sentence that explains why this overlay transport was chosen. */
   readonly reason: string;
@@ -83,13 +83,13 @@ export interface OverlayChoice {
  * message per 10 ms, and path MTU discovery needs only a tenth of that. The limit stops a peer from
  * filling the data plane thread's queue.
  */
-export const OVERLAY_CONTROL_BURST = 256;
+export const OVERLAY_CONTROL_MESSAGE_BURST = 256;
 const CONTROL_INTERVAL_MS = 10;
 /** Maximum size of a transport control message. The longest valid message is 66 bytes. */
-export const MAX_CONTROL_BYTES = 1024;
+export const MAX_OVERLAY_CONTROL_MESSAGE_BYTES = 1024;
 
 interface Candidate {
-  readonly overlay: Overlay;
+  readonly overlay: OverlayTransport;
   /**
    * The overlay transport's state. `held` means that it is not working at the moment but keeps
    * retrying.
@@ -130,25 +130,25 @@ interface ConnectionOverlays {
  * (wire-protocol.md C1).
  * @param peerOverlays The peer's transports, or null if it announced none, which implies sleeve.
  */
-export function commonOverlays(
+export function findSharedTransports(
   localOverlays: readonly string[],
   peerOverlays: readonly string[] | null,
 ): readonly string[] {
-  const accepted = peerOverlays ?? [OLD_STYLE_OVERLAY];
+  const accepted = peerOverlays ?? [DEFAULT_TRANSPORT_NAME];
   return localOverlays.filter(
     (name, index) => accepted.includes(name) && localOverlays.indexOf(name) === index,
   );
 }
 
-export class OverlaySwitch {
-  readonly #overlays: readonly Overlay[];
+export class TransportSelector {
+  readonly #overlays: readonly OverlayTransport[];
   /** Overlay transport state by connection ID. BOUNDED by the number of admitted connections. */
   readonly #connections = new Map<number, ConnectionOverlays>();
   /**
    * Actions not yet polled. BOUNDED by the events of one overlay transport call, because the owner
    * polls after every input.
    */
-  readonly #actions: OverlaySwitchAction[] = [];
+  readonly #actions: TransportSelectorAction[] = [];
   readonly #onPending: () => void;
   readonly #counters = {
     'overlay-control-too-often': 0,
@@ -166,7 +166,10 @@ export class OverlaySwitch {
    * Subscribes to the overlay transports' events. `onPending` is called whenever `pollAction` may
    * have new results.
    */
-  constructor(deps: { readonly overlays: readonly Overlay[]; readonly onPending: () => void }) {
+  constructor(deps: {
+    readonly overlays: readonly OverlayTransport[];
+    readonly onPending: () => void;
+  }) {
     this.#overlays = deps.overlays;
     this.#onPending = deps.onPending;
     for (const overlay of this.#overlays) {
@@ -187,7 +190,7 @@ export class OverlaySwitch {
     return this.#counters;
   }
 
-  pollAction(): OverlaySwitchAction | null {
+  pollAction(): TransportSelectorAction | null {
     return this.#actions.shift() ?? null;
   }
 
@@ -195,11 +198,11 @@ export class OverlaySwitch {
    * Prepares every transport that both ends of a new connection support.
    * @param peerOverlays The transports that the peer announced, or null if it announced none.
    */
-  prepare(peering: OverlayPeering, peerOverlays: readonly string[] | null): void {
-    const common = commonOverlays(this.names, peerOverlays);
+  prepare(peering: OverlayConnectionParams, peerOverlays: readonly string[] | null): void {
+    const common = findSharedTransports(this.names, peerOverlays);
     const candidates = common.map(
       (name): Candidate => ({
-        overlay: this.#overlays.find((overlay) => overlay.name === name) as Overlay,
+        overlay: this.#overlays.find((overlay) => overlay.name === name) as OverlayTransport,
         state: 'prepared',
         fault: '',
         attributes: {},
@@ -212,7 +215,7 @@ export class OverlaySwitch {
       candidates,
       oldStyle: peerOverlays === null,
       controlBudget: new TokenBucket(
-        { capacity: OVERLAY_CONTROL_BURST, refillMs: CONTROL_INTERVAL_MS },
+        { capacity: OVERLAY_CONTROL_MESSAGE_BURST, refillMs: CONTROL_INTERVAL_MS },
         0,
       ),
       hasKey: peering.sessionKey !== null,
@@ -246,7 +249,7 @@ export class OverlaySwitch {
       this.#counters['overlay-control-too-often']++;
       return;
     }
-    const isShort = payload.length <= MAX_CONTROL_BYTES;
+    const isShort = payload.length <= MAX_OVERLAY_CONTROL_MESSAGE_BYTES;
     const message = isShort ? decodeOverlayControl(tag, payload, connection.oldStyle) : null;
     if (message === null) {
       this.#counters['overlay-control-unreadable']++;
@@ -300,7 +303,7 @@ export class OverlaySwitch {
     for (const overlay of this.#overlays) overlay.setForwarding(tables);
   }
 
-  setPairKey(peer: PeerName, key: PairKey): void {
+  setPairKey(peer: PeerName, key: EndToEndKey): void {
     for (const overlay of this.#overlays) overlay.setPairKey?.(peer, key);
   }
 
@@ -320,7 +323,7 @@ export class OverlaySwitch {
    * Returns the overlay transport in use, or null if the connection is unknown or has no usable
    * transport.
    */
-  choice(connId: number): OverlayChoice | null {
+  choice(connId: number): SelectedTransport | null {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return null;
     const inUse = selectOverlay(connection.candidates);
@@ -333,7 +336,7 @@ export class OverlaySwitch {
     };
   }
 
-  #handleEvent(overlay: Overlay, event: OverlayEvent): void {
+  #handleEvent(overlay: OverlayTransport, event: OverlayEvent): void {
     if (!('connId' in event)) {
       this.#actions.push(event);
       return;
@@ -409,7 +412,7 @@ export class OverlaySwitch {
   }
 
   #fallbackReason({ candidates }: ConnectionOverlays, inUse: Candidate): string | null {
-    const best = this.#overlays[0] as Overlay;
+    const best = this.#overlays[0] as OverlayTransport;
     if (inUse.overlay === best) return null;
     const candidate = candidates.find(({ overlay }) => overlay === best);
     if (candidate === undefined) return 'the peer does not support it';

@@ -8,7 +8,7 @@ import type { Endpoint } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 
 /** The overlay transport assumed for peers that do not announce any. */
-export const OLD_STYLE_OVERLAY = 'sleeve';
+export const DEFAULT_TRANSPORT_NAME = 'sleeve';
 
 /**
  * The cipher for datagrams. Weave Net 2 only supports `nacl`. `none` means plaintext, which is used
@@ -17,7 +17,7 @@ export const OLD_STYLE_OVERLAY = 'sleeve';
 export type DataCipher = 'none' | 'nacl' | 'aes-256-gcm' | 'aegis-256';
 
 /** The immutable properties of an admitted connection that overlay transports need. */
-export interface OverlayPeering {
+export interface OverlayConnectionParams {
   /** A local connection ID that is unique within this process and never reused. */
   readonly connId: number;
   readonly localPeer: PeerName;
@@ -90,7 +90,7 @@ export interface ForwardingTables {
 }
 
 /** The end-to-end key with which two hosts encrypt frames that other peers relay. */
-export interface PairKey {
+export interface EndToEndKey {
   readonly cipher: Exclude<DataCipher, 'none' | 'nacl'>;
   /** The secret 32-byte key. The overlay transport copies it. */
   readonly key: Uint8Array;
@@ -149,7 +149,7 @@ export type OverlayEvent =
     }
   /**
    * Local workloads are exchanging frames with this peer, directly or through relays. The event
-   * repeats every ACTIVE_INTERVAL_MS while traffic continues.
+   * repeats every PEER_ACTIVITY_REPORT_INTERVAL_MS while traffic continues.
    */
   | { readonly type: 'active'; readonly peer: PeerName }
   /**
@@ -171,9 +171,9 @@ export type OverlayEvent =
       readonly mtu: number;
     };
 
-export const ACTIVE_INTERVAL_MS = 30_000;
+export const PEER_ACTIVITY_REPORT_INTERVAL_MS = 30_000;
 
-export interface Overlay {
+export interface OverlayTransport {
   /** The overlay transport's name in the `Overlays` feature, such as `sleeve`. */
   readonly name: string;
   /**
@@ -190,7 +190,7 @@ export interface Overlay {
    * Creates the transport's state for a connection. Datagrams from the peer are ignored until
    * `confirm` is called.
    */
-  prepare(peering: OverlayPeering): void;
+  prepare(peering: OverlayConnectionParams): void;
   /** Signals that the connection is in the topology, so heartbeats may start. */
   confirm(connId: number): void;
   /**
@@ -218,7 +218,7 @@ export interface Overlay {
   setPathMtu?(connId: number, pathMtu: number): void;
   setForwarding(tables: ForwardingTables): void;
   /** Installs the end-to-end key for relayed frames to and from the peer. */
-  setPairKey?(peer: PeerName, key: PairKey): void;
+  setPairKey?(peer: PeerName, key: EndToEndKey): void;
   /** Sets the MTU of the relayed path to the peer. It applies until the next key is installed. */
   setPairMtu?(peer: PeerName, mtu: number): void;
   /**

@@ -2,7 +2,7 @@
 import { DecodeError, errorText, ProtocolError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
-import { excerpt } from '../core/text.js';
+import { truncateForErrorMessage } from '../core/text.js';
 import {
   CONTROL_TAG,
   decodeGossip,
@@ -10,35 +10,35 @@ import {
   GOSSIP_TAGS,
   type GossipMessage,
 } from './control-message.js';
-import { DIGESTS_CHANNEL } from './gossip/digests.js';
+import { DIGEST_CHANNEL_NAME } from './gossip/digests.js';
 import type { Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel } from './gossip-channel.js';
 import type { MeshCounters } from './mesh-counters.js';
 import { closeReasonFromError } from './peer/close-reasons.js';
 import type { Session } from './peer/session-table.js';
-import type { Sessions } from './sessions.js';
+import type { SessionManager } from './sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 
 /**
  * Channels whose messages a neighbour always validates before relaying. An invalid message on these
  * channels closes the session.
  */
-const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGESTS_CHANNEL]);
+const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGEST_CHANNEL_NAME]);
 
-export interface SessionGossipDeps {
+export interface SessionGossipAdapterDeps {
   readonly self: PeerName;
   readonly gossip: Gossip;
-  readonly sessions: Sessions;
+  readonly sessions: SessionManager;
   readonly counters: MeshCounters;
   readonly log: RateLimitedLog;
   /** Called when there are messages to send. */
   readonly onPending: () => void;
 }
 
-export class SessionGossip {
-  readonly #deps: SessionGossipDeps;
+export class SessionGossipAdapter {
+  readonly #deps: SessionGossipAdapterDeps;
 
-  constructor(deps: SessionGossipDeps) {
+  constructor(deps: SessionGossipAdapterDeps) {
     this.#deps = deps;
   }
 
@@ -105,7 +105,11 @@ export class SessionGossip {
     // let any host disconnect this router from its neighbours.
     const neighbour = session.introduction?.name;
     const from = neighbour === undefined ? '' : formatPeerName(neighbour);
-    const fields = { from, channel: excerpt(message.channel), error: errorText(error) };
+    const fields = {
+      from,
+      channel: truncateForErrorMessage(message.channel),
+      error: errorText(error),
+    };
     const text = 'dropped invalid gossip from a neighbour, which may only have relayed it';
     log.warn(text, text, fields, nowMs);
   }

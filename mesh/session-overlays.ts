@@ -10,17 +10,21 @@
 import { parseEndpoint } from '../core/ip.js';
 import type { MeshOptions } from './mesh-types.js';
 import type { DataCipher } from './overlay.js';
-import type { OverlaySwitch, OverlaySwitchAction, PeerEvent } from './overlay-switch.js';
-import { alternativeEndpoints } from './pair/candidates.js';
-import { localCloseReason } from './peer/close-reasons.js';
-import { announceCiphers } from './peer/negotiate-cipher.js';
+import type {
+  OverlayPeerEvent,
+  TransportSelector,
+  TransportSelectorAction,
+} from './overlay-switch.js';
+import { listAlternativeEndpoints } from './pair/candidates.js';
+import { createLocalCloseReason } from './peer/close-reasons.js';
+import { formatCiphersFeature } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
-import type { Sessions } from './sessions.js';
+import type { SessionManager } from './sessions.js';
 import type { Topology } from './topology/topology.js';
 
-export interface SessionOverlaysDeps {
-  readonly overlays: OverlaySwitch;
-  readonly sessions: Sessions;
+export interface SessionTransportManagerDeps {
+  readonly overlays: TransportSelector;
+  readonly sessions: SessionManager;
   readonly topology: Topology;
   /**
    * Returns the reason why traffic must be blocked for now, or null if it may flow (see
@@ -31,9 +35,9 @@ export interface SessionOverlaysDeps {
   readonly onSeen: (nowMs: number) => void;
 }
 
-export class SessionOverlays {
+export class SessionTransportManager {
   readonly #options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>;
-  readonly #deps: SessionOverlaysDeps;
+  readonly #deps: SessionTransportManagerDeps;
   /**
    * The working transport of each connection that `dataHold` is blocking, by connection ID. BOUNDED
    * by the number of sessions.
@@ -42,7 +46,7 @@ export class SessionOverlays {
 
   constructor(
     options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>,
-    deps: SessionOverlaysDeps,
+    deps: SessionTransportManagerDeps,
   ) {
     this.#options = options;
     this.#deps = deps;
@@ -72,10 +76,10 @@ export class SessionOverlays {
         remotePort: outbound ? (remote?.port ?? null) : null,
         cipher,
         partialChecksums:
-          introduction.ciphers !== null && announceCiphers(this.#options.ciphers) !== null,
+          introduction.ciphers !== null && formatCiphersFeature(this.#options.ciphers) !== null,
         isPinned,
         alternativeEndpoints: hasOthers
-          ? alternativeEndpoints(remote.ip, introduction.addresses, isOverlayAddress)
+          ? listAlternativeEndpoints(remote.ip, introduction.addresses, isOverlayAddress)
           : [],
         sessionKey: cipher === 'none' ? null : introduction.sessionKey,
       },
@@ -89,7 +93,7 @@ export class SessionOverlays {
     this.#withheld.delete(connId);
   }
 
-  handle(action: Exclude<OverlaySwitchAction, PeerEvent>, nowMs: number): void {
+  handle(action: Exclude<TransportSelectorAction, OverlayPeerEvent>, nowMs: number): void {
     const { sessions, topology, dataHold } = this.#deps;
     const session = sessions.table.get(action.connId);
     if (session === undefined || !isAdmitted(session)) return;
@@ -117,7 +121,7 @@ export class SessionOverlays {
         sessions.handleKeyReady(session, action.epoch, nowMs);
         break;
       case 'exhausted':
-        sessions.close(session, localCloseReason(action.code, action.reason), nowMs);
+        sessions.close(session, createLocalCloseReason(action.code, action.reason), nowMs);
     }
   }
 

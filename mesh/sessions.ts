@@ -8,28 +8,28 @@
  *   handleDialed ──────────────────┴─> handshake ─> members ─> onAdmitted ─> onMessage* ─> onEnded
  *                                                └> refused ───────────────────────────> onEnded
  */
-import { toHex, wipe } from '../core/bytes.js';
-import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { toHex, wipeBytes } from '../core/bytes.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
-import { endpointIp } from '../core/ip.js';
+import { parseEndpointIp } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
-import { excerpt } from '../core/text.js';
-import { AdmissionControl, type SessionsView } from './admission-control.js';
+import { truncateForErrorMessage } from '../core/text.js';
+import { AdmissionControl, type SessionAdmissionMeshView } from './admission-control.js';
 import { CONTROL_TAG } from './control-message.js';
-import { MEMBERS_FEATURE } from './members/members-exchange.js';
+import { MEMBERSHIP_DIGEST_FEATURE_KEY } from './members/members-exchange.js';
 import type { MeshCounters } from './mesh-counters.js';
-import type { MeshAction, MeshOptions, NewSocket } from './mesh-types.js';
+import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import type { DataCipher } from './overlay.js';
-import { AcceptRateLimiter, rateLimitKey } from './peer/accept-gate.js';
-import type { Admission } from './peer/admission.js';
-import { type CloseReason, localCloseReason } from './peer/close-reasons.js';
+import { AcceptRateLimiter, computeRateLimitKey } from './peer/accept-gate.js';
+import type { AdmitPeerDecision } from './peer/admission.js';
+import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
-import type { NameClaims } from './peer/duplicate-peer-name.js';
-import { announceAddresses } from './peer/features.js';
-import { announceConnections } from './peer/open-connections.js';
-import { RecentRefusals, type RefusedConnection } from './peer/recent-refusals.js';
+import type { PeerNameConflictResolver } from './peer/duplicate-peer-name.js';
+import { buildAddressesFeature } from './peer/features.js';
+import { buildOpenConnectionsFeature } from './peer/open-connections.js';
+import { type RefusedConnection, RefusedConnectionLog } from './peer/recent-refusals.js';
 import type { RekeyAction } from './peer/rekeying.js';
 import {
   type AdmittedSession,
@@ -55,27 +55,27 @@ const BENIGN_CODES: ReadonlySet<string> = new Set([
   'guest',
 ]);
 
-const JOIN_CLIENT = localCloseReason(
+const JOIN_CLIENT = createLocalCloseReason(
   'guest',
   'the client is a new host that is joining the network',
 );
 
-const MACHINE_CLONED = localCloseReason(
+const MACHINE_CLONED = createLocalCloseReason(
   'machine-copied',
   'this machine was cloned, restored from a snapshot or suspended; reconnecting with new keys',
 );
 
-const INPUT_MEMORY = localCloseReason(
+const INPUT_MEMORY = createLocalCloseReason(
   'input-memory',
   'buffer limit for incomplete messages exceeded; closing the connection with the largest buffer',
 );
 
-export interface SessionsDeps {
+export interface SessionManagerDeps {
   readonly random: Random;
   readonly counters: MeshCounters;
   readonly log: RateLimitedLog;
-  readonly view: SessionsView;
-  readonly names: NameClaims;
+  readonly view: SessionAdmissionMeshView;
+  readonly names: PeerNameConflictResolver;
   /** Asks the owner of this object to call `admission.flush` soon. */
   readonly onPending: () => void;
   /** Asks the owner of this object to save the membership state to disk. */
@@ -104,20 +104,20 @@ export interface SessionsDeps {
   ) => void;
 }
 
-export class Sessions {
+export class SessionManager {
   /** The session table. Other classes may read it but must not modify it. */
   readonly table = new SessionTable();
   readonly #options: MeshOptions;
-  readonly #deps: SessionsDeps;
+  readonly #deps: SessionManagerDeps;
   readonly #gate = new AcceptRateLimiter();
-  readonly #refusals = new RecentRefusals();
+  readonly #refusals = new RefusedConnectionLog();
   readonly admission: AdmissionControl;
   /** The last close reason for each peer, oldest first. BOUNDED by MAX_REMEMBERED_ENDS. */
   readonly #lastEnds = new Map<PeerName, { readonly code: string; readonly text: string }>();
   #terminationCount = 0;
   #stopping = false;
 
-  constructor(options: MeshOptions, deps: SessionsDeps) {
+  constructor(options: MeshOptions, deps: SessionManagerDeps) {
     this.#options = options;
     this.#deps = deps;
     this.admission = new AdmissionControl(options, {
@@ -151,7 +151,7 @@ export class Sessions {
   }
 
   /** Queues an accepted connection. Its handshake starts when the rate limiter allows. */
-  handleAccepted(socket: NewSocket): void {
+  handleAccepted(socket: NewTcpConnection): void {
     this.#deps.counters.add('connections-accepted');
     const evicted = this.#stopping ? socket : this.#gate.add(socket);
     if (evicted !== null) this.#reject(evicted.connId, 'accept-rate');
@@ -161,7 +161,7 @@ export class Sessions {
    * Starts a session on a new outbound connection. `direct` is true if the user configured the
    * address.
    */
-  handleDialed(socket: NewSocket, direct: boolean, nowMs: number): void {
+  handleDialed(socket: NewTcpConnection, direct: boolean, nowMs: number): void {
     if (this.#stopping) this.#reject(socket.connId, 'shutting-down');
     else this.#open(socket, true, direct, nowMs);
   }
@@ -214,7 +214,7 @@ export class Sessions {
   }
 
   /** Returns the next timeout. `lastInputMs` is the time of the mesh's most recent input. */
-  nextTimeout(lastInputMs: number): Timeout | null {
+  nextTimeout(lastInputMs: number): TimerDeadline | null {
     const next = earliestTimeout(this.#gate.nextTimeout(lastInputMs), this.table.nextTimeout());
     return earliestTimeout(next, this.admission.nextTimeout());
   }
@@ -251,7 +251,7 @@ export class Sessions {
         : { code: 'data-path-lost', text: 'the data path has stopped working' };
     const { connId, remoteAddr, introduction } = session;
     const text = 'connection is not carrying data';
-    const peer = `${formatPeerName(introduction.name)}(${excerpt(introduction.nickname)})`;
+    const peer = `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`;
     this.#deps.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
     // Probe the TCP connection too. If it is dead, redialling may find another path to the host.
     this.#probe(session, nowMs);
@@ -282,10 +282,10 @@ export class Sessions {
    */
   closeLost(lost: ReadonlySet<string>, nowMs: number): void {
     for (const session of [...this.table.all()]) {
-      const ip = endpointIp(session.localAddr);
+      const ip = parseEndpointIp(session.localAddr);
       if (ip === null || !lost.has(ip)) continue;
       const text = `this host no longer has the address ${ip}`;
-      this.close(session, localCloseReason('local-address-gone', text), nowMs);
+      this.close(session, createLocalCloseReason('local-address-gone', text), nowMs);
     }
   }
 
@@ -308,11 +308,11 @@ export class Sessions {
   /** Ends all sessions. New inbound and outbound connections are rejected afterwards. */
   stop(nowMs: number): void {
     this.#stopping = true;
-    const reason = localCloseReason('shutting-down', 'this router is shutting down');
+    const reason = createLocalCloseReason('shutting-down', 'this router is shutting down');
     for (const session of [...this.table.all()]) this.close(session, reason, nowMs);
   }
 
-  #open(socket: NewSocket, outbound: boolean, mayBeUnknown: boolean, nowMs: number): void {
+  #open(socket: NewTcpConnection, outbound: boolean, mayBeUnknown: boolean, nowMs: number): void {
     const { random, view } = this.#deps;
     const { name, minVersion, maxVersion, members } = this.#options;
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
@@ -333,8 +333,8 @@ export class Sessions {
         extraFeatures: {
           ...extraFeatures,
           ...(maxVersion === 3 ? this.#deps.names.introduce(nowMs) : {}),
-          ...(membersDigest === '' ? {} : { [MEMBERS_FEATURE]: membersDigest }),
-          ...announceAddresses(socket.ownAddresses ?? [], this.#options.port),
+          ...(membersDigest === '' ? {} : { [MEMBERSHIP_DIGEST_FEATURE_KEY]: membersDigest }),
+          ...buildAddressesFeature(socket.ownAddresses ?? [], this.#options.port),
         },
         // Only announce open connections with protocol 3. Otherwise this router must behave like
         // Weave Net 2.
@@ -364,7 +364,7 @@ export class Sessions {
     if (excess !== null) {
       this.close(
         excess,
-        localCloseReason('too-many-callers', 'too many concurrent inbound handshakes'),
+        createLocalCloseReason('too-many-callers', 'too many concurrent inbound handshakes'),
         nowMs,
       );
     }
@@ -375,7 +375,9 @@ export class Sessions {
   /** Returns the feature map entry that lists this router's open connections. */
   #connections(): Record<string, string> {
     const admitted = [...this.table.admitted()];
-    return announceConnections(admitted.map(({ introduction }) => introduction.connectionUid));
+    return buildOpenConnectionsFeature(
+      admitted.map(({ introduction }) => introduction.connectionUid),
+    );
   }
 
   /** Performs a session's pending actions. Must be called after every input to the session. */
@@ -426,7 +428,7 @@ export class Sessions {
   #admit(
     session: Session,
     introduction: PeerHandshakeInfo,
-    { cipher, replaces }: Admission,
+    { cipher, replaces }: AdmitPeerDecision,
     nowMs: number,
   ): void {
     const { counters, onAdmitted } = this.#deps;
@@ -438,7 +440,7 @@ export class Sessions {
     // stays in the topology.
     if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
     session.lastFault = this.#lastEnds.get(introduction.name) ?? null;
-    this.#refusals.forget(rateLimitKey(session.remoteAddr));
+    this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
     this.admission.handleAdmitted(session, introduction, nowMs);
     onAdmitted(admitted, cipher, nowMs);
     session.connection.admit(nowMs);
@@ -465,7 +467,7 @@ export class Sessions {
     if (!this.table.remove(session)) return;
     this.admission.forget(session);
     const sessionKey = session.connection.introduction?.sessionKey ?? null;
-    if (sessionKey !== null) wipe(sessionKey);
+    if (sessionKey !== null) wipeBytes(sessionKey);
     onAction({
       type: 'close',
       connId: session.connId,
@@ -511,7 +513,7 @@ export class Sessions {
     if (session.outbound || !hasSentData || BENIGN_CODES.has(reason.code)) return;
     const { code, text } = reason;
     const refusal = { address: session.remoteAddr, code, text };
-    this.#refusals.note(rateLimitKey(session.remoteAddr), refusal, nowMs);
+    this.#refusals.note(computeRateLimitKey(session.remoteAddr), refusal, nowMs);
   }
 
   #log(
@@ -524,7 +526,9 @@ export class Sessions {
     const peer =
       introduction === null
         ? {}
-        : { peer: `${formatPeerName(introduction.name)}(${excerpt(introduction.nickname)})` };
+        : {
+            peer: `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`,
+          };
     const kind = introduction === null ? `${text}: stranger` : text;
     this.#deps.log.info(kind, text, { connId, remoteAddr, outbound, ...peer, ...fields }, nowMs);
   }

@@ -6,19 +6,19 @@
  *   peer UID u64 ‖ 0 ‖ IPv4 count u16 ‖ IPv4 groups, 4 bytes each ‖ IPv6 groups, 16 bytes each
  *   peer UID u64 ‖ 1 ‖ reason for needing every group, UTF-8
  */
-import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../core/bytes.js';
+import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
 import {
-  groupBytes,
-  groupFamily,
+  getMulticastGroupFamily,
   type IpFamily,
   type MulticastGroup,
-  readGroup,
+  multicastGroupToBytes,
+  readMulticastGroup,
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
 import { escapeUnprintable, truncateText } from '../core/text.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
-import { MAX_GROUPS } from './local-listeners.js';
+import { MAX_MULTICAST_GROUPS } from './local-listeners.js';
 
 /**
  * The set of multicast groups that a host needs, or a string that explains why the host needs every
@@ -33,7 +33,7 @@ export type GroupSubscription = ReadonlySet<MulticastGroup> | string;
 const MAX_PAIRS = 65_536;
 const MAX_REASON_CHARS = 100;
 
-export interface GroupSubscriptionsDeps {
+export interface GroupSubscriptionTableDeps {
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   /** Returns the UID of a host's current process, or null if the host is not in the topology. */
   readonly uidOf: (host: PeerName) => bigint | null;
@@ -44,20 +44,20 @@ interface GroupRecord {
   readonly needs: GroupSubscription;
 }
 
-export class GroupSubscriptions {
+export class GroupSubscriptionTable {
   /**
    * Called when a remote host's multicast groups change. `needs` is null if the host has no current
    * record. Such a host is sent every group.
    */
   onNeeds: (host: PeerName, needs: GroupSubscription | null) => void = () => {};
-  readonly #deps: GroupSubscriptionsDeps;
+  readonly #deps: GroupSubscriptionTableDeps;
   /** The latest record from each host. BOUNDED by the number of origins in the record store. */
   readonly #records = new Map<PeerName, GroupRecord>();
   /** The groups in effect for each host, excluding records from before the host's last restart. */
   readonly #known = new Map<PeerName, GroupSubscription>();
   #pairs = 0;
 
-  constructor(deps: GroupSubscriptionsDeps) {
+  constructor(deps: GroupSubscriptionTableDeps) {
     this.#deps = deps;
     deps.records.subscribe(HOST_RECORD_TYPE.groups, {
       decode: decodeGroupRecord,
@@ -111,12 +111,12 @@ const countOf = (needs: GroupSubscription | null): number =>
 
 export function encodeGroupRecord({ uid, needs }: GroupRecord): Uint8Array {
   const writer = new ByteWriter().u64be(uid);
-  if (typeof needs === 'string') return writer.u8(1).bytes(utf8(needs)).finish();
+  if (typeof needs === 'string') return writer.u8(1).bytes(encodeUtf8(needs)).finish();
   const groups = [...needs].sort();
   const ofFamily = (family: IpFamily): MulticastGroup[] =>
-    groups.filter((one) => groupFamily(one) === family);
+    groups.filter((one) => getMulticastGroupFamily(one) === family);
   writer.u8(0).u16be(ofFamily(4).length);
-  for (const group of [...ofFamily(4), ...ofFamily(6)]) writer.bytes(groupBytes(group));
+  for (const group of [...ofFamily(4), ...ofFamily(6)]) writer.bytes(multicastGroupToBytes(group));
   return writer.finish();
 }
 
@@ -135,11 +135,11 @@ export function decodeGroupRecord(content: Uint8Array): GroupRecord {
   }
   const groups = new Set<MulticastGroup>();
   const read = (family: IpFamily): void => {
-    groups.add(readGroup(reader.bytes(family === 4 ? 4 : 16), 0, family));
-    if (groups.size > MAX_GROUPS) {
+    groups.add(readMulticastGroup(reader.bytes(family === 4 ? 4 : 16), 0, family));
+    if (groups.size > MAX_MULTICAST_GROUPS) {
       throw new DecodeError(
         'multicast-invalid',
-        `the record lists more than ${MAX_GROUPS} multicast groups`,
+        `the record lists more than ${MAX_MULTICAST_GROUPS} multicast groups`,
       );
     }
   };

@@ -2,17 +2,17 @@
  * Entry point of the multicast feature, which sends each group only to the hosts that have
  * listeners for it.
  */
-import type { Feature } from '../api/feature.js';
-import type { ReportPortSecurity } from '../api/report.js';
+import type { RouterFeature } from '../api/feature.js';
+import type { PortSecurityReport } from '../api/report.js';
 import { cacheResult } from '../core/cache-result.js';
 import type { PeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
 import { multicastMetrics } from './metrics.js';
 import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
-import { reportMulticast } from './report.js';
+import { buildMulticastReport } from './report.js';
 
-export { multicastRows } from './report.js';
+export { buildMulticastStatusRows } from './report.js';
 
 /** How long the status report caches workload names. Listing the workloads is slow. */
 const NAMES_VALID_MS = 10_000;
@@ -33,10 +33,10 @@ export interface MulticastDeps extends MulticastServiceDeps {
   readonly dataPlaneStatus: () => Promise<Pick<DataPlaneStatus, 'streams'> | null>;
   readonly listWorkloads: () => Promise<readonly LocalWorkload[]>;
   /** Returns the drop counters of the bridge ports. */
-  readonly ports: () => ReportPortSecurity;
+  readonly ports: () => PortSecurityReport;
 }
 
-export interface Multicast extends Feature, Pick<MulticastService, 'needEverything'> {}
+export interface Multicast extends RouterFeature, Pick<MulticastService, 'needEverything'> {}
 
 /**
  * Creates the multicast feature. Call this before the mesh starts, so that no host's group
@@ -63,7 +63,7 @@ export function createMulticast(localPeer: PeerName, deps: MulticastDeps): Multi
       );
       const workloads = hasSenders || hasListeners ? await workloadNames() : [];
       const ports = hasSenders ? deps.ports() : null;
-      const section = reportMulticast({ status, workloads }, streams, ports, nicknameOf);
+      const section = buildMulticastReport({ status, workloads }, streams, ports, nicknameOf);
       return { extras: { Multicast: section } };
     },
     metrics: multicastMetrics,

@@ -9,19 +9,19 @@
  * The host must receive every group while the table may be incomplete: after startup, after an
  * overflow, or while a workload is a multicast router.
  */
-import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import {
-  type GroupMessage,
-  type GroupQuery,
-  type GroupReport,
-  groupFamily,
+  getMulticastGroupFamily,
   type IpFamily,
   type MulticastGroup,
+  type MulticastMembershipQuery,
+  type MulticastMembershipReport,
+  type MulticastSnoopingEvent,
 } from '../core/multicast-group.js';
 import { TokenBucket } from '../core/rate-limit.js';
 
-export const MAX_GROUPS = 1_024;
+export const MAX_MULTICAST_GROUPS = 1_024;
 /** Maximum number of (group, listener) pairs. */
 const MAX_LISTENERS = 16_384;
 const MAX_ROUTERS = 64;
@@ -70,8 +70,8 @@ interface Membership {
   search: { asked: number; nextMs: number } | null;
 }
 
-export class LocalListeners {
-  /** Membership by group. BOUNDED by MAX_GROUPS and MAX_LISTENERS. */
+export class LocalMulticastListenerTable {
+  /** Membership by group. BOUNDED by MAX_MULTICAST_GROUPS and MAX_LISTENERS. */
   readonly #groups = new Map<MulticastGroup, Membership>();
   #listenerCount = 0;
   /**
@@ -79,7 +79,7 @@ export class LocalListeners {
    */
   readonly #routers = new Map<Mac, number>();
   /** Queries to send, which the caller drains after each input. BOUNDED by QUERY_LIMIT. */
-  readonly #queries: GroupQuery[] = [];
+  readonly #queries: MulticastMembershipQuery[] = [];
   readonly #queryLimit: TokenBucket;
   #incompleteReason: string | null = null;
   /** Number of startup queries sent since the table was reset. */
@@ -116,7 +116,7 @@ export class LocalListeners {
     return this.#routers.size > 0;
   }
 
-  handle(message: GroupMessage, nowMs: number): void {
+  handle(message: MulticastSnoopingEvent, nowMs: number): void {
     switch (message.type) {
       case 'report':
         for (const report of message.reports) this.#handleReport(report, message.mac, nowMs);
@@ -148,7 +148,7 @@ export class LocalListeners {
       this.#queryAtMs = Math.min(this.#queryAtMs, nowMs + LAST_MEMBER_INTERVAL_MS);
   }
 
-  pollQuery(): GroupQuery | null {
+  pollQuery(): MulticastMembershipQuery | null {
     return this.#queries.shift() ?? null;
   }
 
@@ -162,11 +162,11 @@ export class LocalListeners {
     }
   }
 
-  nextTimeout(): Timeout {
+  nextTimeout(): TimerDeadline {
     let next = earliestTimeout(
       { atMs: this.#queryAtMs, reason: 'general-query' },
       { atMs: this.#sweepAtMs, reason: 'listener-expiry' },
-    ) as Timeout;
+    ) as TimerDeadline;
     for (const { search } of this.#groups.values()) {
       if (search !== null && search.nextMs < next.atMs) {
         next = { atMs: search.nextMs, reason: 'last-member-query' };
@@ -185,14 +185,14 @@ export class LocalListeners {
     this.#sweepAtMs = nowMs;
   }
 
-  #handleReport({ group, isLeaving }: GroupReport, mac: Mac, nowMs: number): void {
+  #handleReport({ group, isLeaving }: MulticastMembershipReport, mac: Mac, nowMs: number): void {
     const known = this.#groups.get(group);
     const hasListened = known?.listeners.has(mac) === true;
     if (isLeaving) {
       if (hasListened) this.#remove(known, mac, nowMs);
       return;
     }
-    const isFull = known === undefined && this.#groups.size >= MAX_GROUPS;
+    const isFull = known === undefined && this.#groups.size >= MAX_MULTICAST_GROUPS;
     if (isFull || (!hasListened && this.#listenerCount >= MAX_LISTENERS)) {
       this.#reset('its workloads listen to too many groups', nowMs, nowMs + OVERFLOW_MS);
       return;
@@ -217,7 +217,10 @@ export class LocalListeners {
   ): void {
     if (search.asked < LAST_MEMBER_QUERIES) {
       const query = { group, to: null, responseMs: LAST_MEMBER_RESPONSE_MS };
-      const wasQueued = this.#queueQuery({ ...query, family: groupFamily(group) }, nowMs);
+      const wasQueued = this.#queueQuery(
+        { ...query, family: getMulticastGroupFamily(group) },
+        nowMs,
+      );
       if (wasQueued) search.asked++;
       search.nextMs = wasQueued
         ? nowMs + LAST_MEMBER_INTERVAL_MS
@@ -227,7 +230,7 @@ export class LocalListeners {
   }
 
   /** Queues a query. Returns false if the rate limit is exceeded. */
-  #queueQuery(query: GroupQuery, nowMs: number): boolean {
+  #queueQuery(query: MulticastMembershipQuery, nowMs: number): boolean {
     const isAllowed = this.#queryLimit.tryTake(nowMs);
     if (isAllowed) this.#queries.push(query);
     return isAllowed;

@@ -1,8 +1,8 @@
 /** Prometheus metrics for multicast. */
-import type { Report, ReportMulticast } from '../api/report.js';
+import type { MulticastStatusReport, RouterStatusReport } from '../api/report.js';
 import { counter, gauge, type MetricFamily, type MetricSample } from '../core/metrics.js';
 
-export const multicastMetrics: readonly MetricFamily<Report>[] = [
+export const multicastMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   gauge(
     'weave_multicast_groups',
     'Number of multicast groups that have listeners.',
@@ -30,14 +30,14 @@ export const multicastMetrics: readonly MetricFamily<Report>[] = [
   ),
 ];
 
-type Sender = ReportMulticast['Groups'][number]['Senders'][number];
+type Sender = MulticastStatusReport['Groups'][number]['Senders'][number];
 
-function groupsOf(report: Report): ReportMulticast['Groups'] {
+function groupsOf(report: RouterStatusReport): MulticastStatusReport['Groups'] {
   return report.WeaveNet?.Multicast?.Groups ?? [];
 }
 
 function perStream(read: (sender: Sender) => number) {
-  return (report: Report): MetricSample[] =>
+  return (report: RouterStatusReport): MetricSample[] =>
     groupsOf(report).flatMap(({ Group: group, Senders }) =>
       Senders.map((sender) => [{ workload: sender.Workload, group }, read(sender)]),
     );

@@ -7,23 +7,23 @@
  *       <─────── queries ──────────┘                               │
  *   data plane <─────── groups needed by other hosts ──────────────┘
  */
-import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import {
-  formatGroup,
-  type GroupMessage,
-  type GroupQuery,
-  groupMac,
+  formatMulticastGroup,
   type MulticastGroup,
+  type MulticastMembershipQuery,
+  type MulticastSnoopingEvent,
+  multicastGroupToMac,
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import {
   type GroupSubscription,
-  GroupSubscriptions,
-  type GroupSubscriptionsDeps,
+  GroupSubscriptionTable,
+  type GroupSubscriptionTableDeps,
 } from './group-subscriptions.js';
-import { LocalListeners } from './local-listeners.js';
+import { LocalMulticastListenerTable } from './local-listeners.js';
 
 /**
  * Delay for batching changes before publishing, since an application often joins several groups at
@@ -39,7 +39,7 @@ const PUBLISH_LIMIT = { capacity: 20, refillMs: 1_000 };
 const BACKOFF_MS = 60_000;
 
 export type MulticastAction =
-  | { readonly type: 'ask'; readonly question: GroupQuery }
+  | { readonly type: 'ask'; readonly question: MulticastMembershipQuery }
   /**
    * Sets the MAC addresses of the groups that a remote host needs. `macs` is null for all groups.
    */
@@ -49,12 +49,12 @@ export type MulticastAction =
 
 export interface MulticastStatus {
   /** The groups that have listeners, sorted by address. */
-  readonly groups: readonly GroupStatus[];
+  readonly groups: readonly MulticastGroupStatus[];
   /** The hosts that receive every group, each with a user-facing reason. */
   readonly everything: readonly { readonly host: PeerName; readonly reason: string }[];
 }
 
-export interface GroupStatus {
+export interface MulticastGroupStatus {
   /** IP address of the group. */
   readonly group: string;
   readonly listeners: readonly {
@@ -64,7 +64,7 @@ export interface GroupStatus {
   }[];
 }
 
-export interface MulticastTableDeps extends GroupSubscriptionsDeps {
+export interface MulticastTableDeps extends GroupSubscriptionTableDeps {
   /** Returns all hosts in the topology, including this host. */
   readonly hosts: () => Iterable<PeerName>;
 }
@@ -74,8 +74,8 @@ export class MulticastTable {
   onAction: (action: MulticastAction) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #deps: MulticastTableDeps;
-  readonly #local: LocalListeners;
-  readonly #subscriptions: GroupSubscriptions;
+  readonly #local: LocalMulticastListenerTable;
+  readonly #subscriptions: GroupSubscriptionTable;
   /** Reasons for receiving every group, by component. BOUNDED by the number of components. */
   readonly #reasons = new Map<string, string>();
   readonly #budget: TokenBucket;
@@ -94,17 +94,18 @@ export class MulticastTable {
   constructor(localPeer: PeerName, deps: MulticastTableDeps, nowMs: number) {
     this.#localPeer = localPeer;
     this.#deps = deps;
-    this.#local = new LocalListeners(nowMs);
+    this.#local = new LocalMulticastListenerTable(nowMs);
     this.#budget = new TokenBucket(PUBLISH_LIMIT, nowMs);
-    this.#subscriptions = new GroupSubscriptions(deps);
+    this.#subscriptions = new GroupSubscriptionTable(deps);
     this.#subscriptions.onNeeds = (host, needs) => {
-      const macs = needs === null || typeof needs === 'string' ? null : [...needs].map(groupMac);
+      const macs =
+        needs === null || typeof needs === 'string' ? null : [...needs].map(multicastGroupToMac);
       this.onAction({ type: 'needs', host, macs });
     };
   }
 
   /** Handles an IGMP or MLD event from the local bridge. */
-  handleMessage(message: GroupMessage, nowMs: number): void {
+  handleMessage(message: MulticastSnoopingEvent, nowMs: number): void {
     this.#local.handle(message, nowMs);
     this.#handleLocal(nowMs);
   }
@@ -132,10 +133,10 @@ export class MulticastTable {
     if (this.#publishAtMs !== null && this.#publishAtMs <= nowMs) this.#publish(nowMs);
   }
 
-  nextTimeout(): Timeout {
+  nextTimeout(): TimerDeadline {
     const publish =
       this.#publishAtMs === null ? null : { atMs: this.#publishAtMs, reason: 'publish-groups' };
-    return earliestTimeout(this.#local.nextTimeout(), publish) as Timeout;
+    return earliestTimeout(this.#local.nextTimeout(), publish) as TimerDeadline;
   }
 
   status(): MulticastStatus {
@@ -155,7 +156,10 @@ export class MulticastTable {
     }
     const sorted = [...groups].sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1));
     return {
-      groups: sorted.map(([group, listeners]) => ({ group: formatGroup(group), listeners })),
+      groups: sorted.map(([group, listeners]) => ({
+        group: formatMulticastGroup(group),
+        listeners,
+      })),
       everything,
     };
   }

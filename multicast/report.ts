@@ -1,5 +1,5 @@
 /** Builds the multicast section of the status report. */
-import type { ReportMulticast, ReportPortSecurity } from '../api/report.js';
+import type { MulticastStatusReport, PortSecurityReport } from '../api/report.js';
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
@@ -18,14 +18,14 @@ export interface MulticastReportInput {
   }[];
 }
 
-type Group = ReportMulticast['Groups'][number];
+type Group = MulticastStatusReport['Groups'][number];
 
-export function reportMulticast(
+export function buildMulticastReport(
   { status, workloads }: MulticastReportInput,
   streams: readonly MulticastStreamStats[],
-  ports: ReportPortSecurity | null,
+  ports: PortSecurityReport | null,
   nicknameOf: (peer: PeerName) => string,
-): ReportMulticast {
+): MulticastStatusReport {
   const known = new Map(workloads.map((one) => [one.mac, one]));
   const nameOf = (mac: Mac): string =>
     escapeUnprintable(known.get(formatMac(mac))?.name ?? formatMac(mac));
@@ -79,7 +79,7 @@ export function reportMulticast(
  * Returns the table rows for status output, with the local senders and the receiving hosts of each
  * group.
  */
-export function multicastRows(multicast: ReportMulticast | undefined): {
+export function buildMulticastStatusRows(multicast: MulticastStatusReport | undefined): {
   readonly group: string;
   readonly from: readonly string[];
   readonly to: readonly string[];

@@ -5,7 +5,7 @@
 
 import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
-import { type LoggedPacket, PacketLog } from '../sys/netlink/packet-log.js';
+import { type LoggedPacket, NflogReader } from '../sys/netlink/packet-log.js';
 
 /**
  * Maximum number of netlink datagrams to read per poll, at about fifteen packets each. This limits
@@ -13,23 +13,23 @@ import { type LoggedPacket, PacketLog } from '../sys/netlink/packet-log.js';
  */
 const MAX_DATAGRAMS = 500;
 
-export interface DropWatchDeps {
+export interface DroppedPacketReaderDeps {
   readonly env: Env;
   readonly onPacket: (packet: LoggedPacket) => void;
   readonly onLost: (what: 'packets' | 'malformed') => void;
 }
 
-export class DropWatch {
+export class DroppedPacketReader {
   readonly #group: number;
   readonly #copyBytes: number;
-  readonly #deps: DropWatchDeps;
-  #packets: PacketLog | null = null;
+  readonly #deps: DroppedPacketReaderDeps;
+  #packets: NflogReader | null = null;
 
   /**
    * Creates a reader for an NFLOG group. `copyBytes` is the number of bytes to capture from each
    * packet.
    */
-  constructor(group: number, copyBytes: number, deps: DropWatchDeps) {
+  constructor(group: number, copyBytes: number, deps: DroppedPacketReaderDeps) {
     this.#group = group;
     this.#copyBytes = copyBytes;
     this.#deps = deps;
@@ -62,11 +62,11 @@ export class DropWatch {
    * Binds to the NFLOG group, or returns null on failure. Another process may hold the group, such
    * as a Weave Net 2 `weave-npc` that has not exited yet.
    */
-  #open(): PacketLog | null {
-    let packets: PacketLog | null = null;
+  #open(): NflogReader | null {
+    let packets: NflogReader | null = null;
     let problem: string | null = null;
     try {
-      packets = new PacketLog(this.#group, this.#copyBytes);
+      packets = new NflogReader(this.#group, this.#copyBytes);
     } catch (error) {
       problem = `cannot log the connections that network policies drop: ${errorText(error)}`;
     }

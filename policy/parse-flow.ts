@@ -9,7 +9,7 @@ import { type Ip, ipFromBytes } from '../core/ip.js';
  * The number of bytes to capture per packet. This covers an IPv4 header with options, or an IPv6
  * header with a few extension headers.
  */
-export const PACKET_COPY_BYTES = 160;
+export const NFLOG_CAPTURE_BYTES = 160;
 
 export type FlowProtocol = 'TCP' | 'UDP' | 'SCTP' | 'ICMP' | 'ICMPv6' | 'other';
 

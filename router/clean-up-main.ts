@@ -6,21 +6,28 @@
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
-import { Health } from '../core/health.js';
+import { HealthTracker } from '../core/health.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';
-import { createHostDeps, hostLeftovers, listLeftovers, removeLeftovers } from '../host/index.js';
+import {
+  createHostDeps,
+  describeLeftoverResources,
+  listRemovableHostResources,
+  removeLeftoverResources,
+} from '../host/index.js';
 import { systemRandom } from '../sys/random.js';
 import { createContainerEngines } from '../workloads/index.js';
 
-const health = new Health({ clock: systemClock, log });
+const health = new HealthTracker({ clock: systemClock, log });
 const scheduler = new Scheduler(health);
 const env = { clock: systemClock, random: systemRandom, log, health, scheduler };
 const deps = createHostDeps({ engines: createContainerEngines([]) }, env);
-const leftovers = hostLeftovers(DEFAULT_BRIDGE_NAME, deps);
+const leftovers = listRemovableHostResources(DEFAULT_BRIDGE_NAME, deps);
 const isRemoval = process.argv.includes('--remove');
 try {
-  const lines = isRemoval ? await removeLeftovers(leftovers) : listLeftovers(leftovers);
+  const lines = isRemoval
+    ? await removeLeftoverResources(leftovers)
+    : describeLeftoverResources(leftovers);
   process.stdout.write(lines.map((line) => `${line}\n`).join(''));
 } catch (error) {
   process.stderr.write(`${errorText(error)}\n`);

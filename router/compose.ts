@@ -17,25 +17,25 @@
  * whose parts start in different steps registers each part with `context.shutdown` itself.
  */
 import { resolve } from 'node:path';
-import type { Feature } from '../api/feature.js';
-import { type Cni, createCni } from '../cni/index.js';
-import { cniSection } from '../cni/state.js';
+import type { RouterFeature } from '../api/feature.js';
+import { type CniFeature, createCni } from '../cni/index.js';
+import { cniStoreSection } from '../cni/state.js';
 import { type Cidr, FAMILIES } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import {
   createDashboard,
   type Dashboard,
-  type RoundTripExchange,
-  subscribeToRoundTrips,
+  type RttMeasurementExchange,
+  subscribeToPeerRtts,
 } from '../dashboard/index.js';
 import {
-  createDocker,
+  createDockerFeature,
   type DockerFeature,
   type ManagedPluginSocket,
   openManagedPluginSocket,
-  preloadDocker,
+  preloadDockerModules,
 } from '../docker/index.js';
-import { dockerSection } from '../docker/state.js';
+import { dockerStateSection } from '../docker/state.js';
 import type { HostFeature } from '../host/index.js';
 import { createLanGateway, type LanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
@@ -43,15 +43,15 @@ import { createMulticast, type Multicast } from '../multicast/index.js';
 import { type AllowRules, createAllowRules } from '../policy/allow/index.js';
 import { createNetworkPolicies, type NetworkPolicies } from '../policy/network-policy/index.js';
 import {
-  preloadWorkloads,
-  resolveRange,
+  preloadWorkloadModules,
+  resolveAllocationRange,
   startWorkloads,
-  type Workloads,
+  type WorkloadsFeature,
 } from '../workloads/index.js';
-import { type DataPlane, startDataPlane } from './data-plane/index.js';
+import { type DataPlaneFeature, startDataPlane } from './data-plane/index.js';
 import { type Api, createApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
-import { openState } from './open-state.js';
+import { lockAndLoadState } from './open-state.js';
 import {
   createPeerApi,
   createPeers,
@@ -60,18 +60,18 @@ import {
   type Peers,
   startMembership,
 } from './peers/index.js';
-import { createTakeOver } from './process/create-take-over.js';
-import { lifecycleRoutes } from './process/routes.js';
+import { createRouterHandover } from './process/create-take-over.js';
+import { createLifecycleRoutes } from './process/routes.js';
 import { ServiceManager } from './process/service-manager.js';
-import type { TakeOver } from './process/take-over.js';
+import type { RouterHandover } from './process/take-over.js';
 import { type Reporting, startReporting } from './report/index.js';
-import type { RunContext, RunDeps } from './run-context.js';
+import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
 
 /** The parts of a started router that signals and configuration reloads act on. */
 export interface RunningComponents {
   readonly service: ServiceManager;
   readonly peering: Peers['peering'];
-  readonly flows: DataPlane['flows'];
+  readonly flows: DataPlaneFeature['flows'];
 }
 
 /**
@@ -81,7 +81,7 @@ export interface RunningComponents {
 interface ForwardingParts {
   readonly found: HostFeature;
   readonly rules: AllowRules;
-  readonly dataPlane: DataPlane;
+  readonly dataPlane: DataPlaneFeature;
   /**
    * Whether the previous run's nftables rules are still installed. If so, the new rules can be
    * applied after traffic has resumed.
@@ -92,15 +92,15 @@ interface ForwardingParts {
 interface MeshParts extends ForwardingParts {
   readonly peers: Peers;
   readonly multicast: Multicast;
-  readonly roundTrips: RoundTripExchange;
+  readonly roundTrips: RttMeasurementExchange;
   readonly lans: LanGateway;
-  readonly workloads: Workloads;
+  readonly workloads: WorkloadsFeature;
   readonly membership: Membership | null;
 }
 
 interface Parts extends MeshParts {
   readonly policies: NetworkPolicies | null;
-  readonly cni: Cni;
+  readonly cni: CniFeature;
   readonly docker: DockerFeature | null;
   readonly api: Api;
   readonly reporting: Reporting;
@@ -108,21 +108,21 @@ interface Parts extends MeshParts {
   readonly peerApi: PeerApi;
 }
 
-export class RouterRun {
+export class RouterInstance {
   /** The host network feature, or null until the host has been inspected at startup. */
   host: HostFeature | null = null;
   /**
    * The run context. It is replaced during startup, because the stored state can override the
    * allocation range.
    */
-  context: RunContext;
-  readonly #deps: RunDeps;
+  context: RouterInstanceContext;
+  readonly #deps: RouterInstanceDeps;
   /** The features created so far, in start order. */
-  readonly #features: Feature[] = [];
+  readonly #features: RouterFeature[] = [];
   #isReady = false;
   #isReset = false;
 
-  constructor(context: RunContext, deps: RunDeps) {
+  constructor(context: RouterInstanceContext, deps: RouterInstanceDeps) {
     this.context = context;
     this.#deps = deps;
   }
@@ -134,9 +134,9 @@ export class RouterRun {
   async start(): Promise<RunningComponents> {
     const pluginSocket = await openManagedPluginSocket(this.context.config);
     this.#use('Docker plugin socket', pluginSocket);
-    const takeOver = createTakeOver(this, this.#deps.processEnv);
-    await openState(this.context, takeOver, () => this.#isReset);
-    const { ipam, previousRange } = resolveRange(this.context.config, this.context);
+    const takeOver = createRouterHandover(this, this.#deps.processEnv);
+    await lockAndLoadState(this.context, takeOver, () => this.#isReset);
+    const { ipam, previousRange } = resolveAllocationRange(this.context.config, this.context);
     this.context = { ...this.context, config: { ...this.context.config, ipam } };
     this.host = this.#use('firewall', await inspectHost(this.context));
 
@@ -162,21 +162,21 @@ export class RouterRun {
   }
 
   /** Registers a feature, unless it is disabled (null), and returns it. */
-  #use<F extends Feature | null>(name: string, feature: F): F {
+  #use<F extends RouterFeature | null>(name: string, feature: F): F {
     if (feature === null) return feature;
     this.#features.push(feature);
     this.context.shutdown.add(name, () => feature.stop?.());
     return feature;
   }
 
-  async #startForwarding(found: HostFeature, takeOver: TakeOver): Promise<ForwardingParts> {
+  async #startForwarding(found: HostFeature, takeOver: RouterHandover): Promise<ForwardingParts> {
     const { config, env, store, members } = this.context;
     const { name, host, hostDeps } = found;
     const rules = createAllowRules(config, { env, store, host, hostDeps });
     this.#use('allow rules', rules);
     const preload = async (): Promise<void> => {
-      await preloadWorkloads(config);
-      await preloadDocker(config);
+      await preloadWorkloadModules(config);
+      await preloadDockerModules(config);
     };
     let hasOldRules = false;
     const prepareHost = async (): Promise<void> => {
@@ -223,11 +223,11 @@ export class RouterRun {
       ports: () => host.portSecurity.report(),
     });
     this.#use('multicast groups', multicast);
-    const roundTrips = subscribeToRoundTrips(mesh, env);
+    const roundTrips = subscribeToPeerRtts(mesh, env);
     const lans = createLanGateway(config, { ...shared, mesh, isSynced });
     this.#use('LAN gateway', lans);
 
-    const sections = [cniSection, dockerSection];
+    const sections = [cniStoreSection, dockerStateSection];
     const workloads = await startWorkloads(config, { ...shared, peering, members, sections });
     this.#use('workloads', workloads);
     const { ipam, names, machines } = workloads;
@@ -274,7 +274,7 @@ export class RouterRun {
     const cni = createCni(config, { ...shared, ...workloads, families });
     this.#use('CNI service', cni);
     const opened = pluginSocket?.socket ?? null;
-    const docker = await createDocker(config, { ...shared, ...workloads, opened });
+    const docker = await createDockerFeature(config, { ...shared, ...workloads, opened });
     this.#use('Docker', docker);
     this.#use('pod network report', kubernetes?.podNetwork(cni) ?? null);
     dataPlane.startSampling();
@@ -312,7 +312,7 @@ export class RouterRun {
       expose: (addresses, options) => workloads.attachments.expose(addresses, options),
       ready: () => this.#isReady,
     });
-    const lifecycle = lifecycleRoutes({
+    const lifecycle = createLifecycleRoutes({
       reset: () => this.#reset(parts),
       stop: () => this.#requestStop(parts),
       handOver: this.#deps.onHandOver,

@@ -2,22 +2,22 @@
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { createHost, type HostFeature } from '../host/index.js';
-import { podNames } from '../kubernetes/index.js';
+import { listPodNamesBySandboxId } from '../kubernetes/index.js';
 import { checkRangeOverlap, createContainerEngines } from '../workloads/index.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { readSystemIds } from './peers/system-ids.js';
-import type { RunContext } from './run-context.js';
+import type { RouterInstanceContext } from './run-context.js';
 
 /**
  * Inspects the host without changing it.
  * @throws {WeaveError} If the allocation range overlaps a network that the host already uses.
  */
-export async function inspectHost(context: RunContext): Promise<HostFeature> {
+export async function inspectHost(context: RouterInstanceContext): Promise<HostFeature> {
   const { config, store, env } = context;
   const { ipam, procPath, engineSockets } = config;
   const engines = createContainerEngines(
     engineSockets,
-    config.kubernetes === null ? undefined : () => podNames(procPath),
+    config.kubernetes === null ? undefined : () => listPodNamesBySandboxId(procPath),
   );
   const found = createHost(config, {
     env,
@@ -29,7 +29,10 @@ export async function inspectHost(context: RunContext): Promise<HostFeature> {
   return found;
 }
 
-function chooseName({ config, store, env }: RunContext, bridgeMac: Mac | null): PeerName {
+function chooseName(
+  { config, store, env }: RouterInstanceContext,
+  bridgeMac: Mac | null,
+): PeerName {
   const { name: option, hostRoot, nickname } = config;
   const { name, source } = choosePeerName(
     {

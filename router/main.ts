@@ -9,24 +9,24 @@ import { dirname } from 'node:path';
 import { DEFAULT_DB_PREFIX } from '../api/defaults.js';
 import { systemClock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
-import { Health } from '../core/health.js';
+import { HealthTracker } from '../core/health.js';
 import { editFile } from '../core/io/edit-file.js';
 import { createLogger } from '../core/io/log-lines.js';
-import { packageVersion } from '../core/io/package-file.js';
-import { unmetRouterRequirement } from '../core/io/router-requirements.js';
+import { readPackageVersion } from '../core/io/package-file.js';
+import { findUnmetRouterRequirement } from '../core/io/router-requirements.js';
 import { writeToStandardError } from '../core/io/standard-error.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
 import { LogFile } from '../sys/log-file.js';
-import { limitArenas } from '../sys/malloc.js';
+import { limitMallocArenas } from '../sys/malloc.js';
 import { systemRandom } from '../sys/random.js';
 import { readLocalFile } from './options/local-files.js';
 import {
   type LoadedConfig,
-  parseStartRequest,
+  parseStartupAction,
   type RouterConfig,
-  type StartRequest,
+  type StartupAction,
 } from './options/router-config.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/first-password.js';
@@ -36,7 +36,7 @@ import { ExitReasonRecorder } from './process/exit-reason.js';
 import { ConfigReloader } from './process/reload.js';
 import { handleSignals } from './process/signals.js';
 import { describeStartFailure } from './process/start-failure.js';
-import { SuccessorProcess } from './process/start-successor.js';
+import { ReplacementRouterProcess } from './process/start-successor.js';
 import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
@@ -57,7 +57,7 @@ async function run(first: LoadedConfig): Promise<void> {
   process.umask(0o077);
   const logFile = LogFile.ofThisProcess();
   const log = new SwitchableLogger(createLog(first.config));
-  const health = new Health({ clock: systemClock, log });
+  const health = new HealthTracker({ clock: systemClock, log });
   // Install the SIGHUP handler early. Startup takes a second or two, and an unhandled SIGHUP would
   // kill the process.
   let hasHungUp = false;
@@ -68,13 +68,13 @@ async function run(first: LoadedConfig): Promise<void> {
   log.info('starting', { version, options: first.given });
   // Check the requirements before writing anything, so that a failed start leaves no files
   // behind.
-  const unmet = unmetRouterRequirement();
+  const unmet = findUnmetRouterRequirement();
   if (unmet !== null) {
     log.error('failed to start the router', { code: 'requirement-unmet', error: unmet });
     process.exit(1);
   }
   const exitReason = new ExitReasonRecorder(first.config.dbPrefix);
-  limitArenas(MALLOC_ARENAS);
+  limitMallocArenas(MALLOC_ARENAS);
   raiseControlThreadPriority(log);
   let node: KubernetesNode | null = null;
   let router: Router | null = null;
@@ -97,12 +97,12 @@ async function run(first: LoadedConfig): Promise<void> {
     for (const warning of loaded.warnings) log.warn(warning);
     // Import the router lazily, so that --help and --check-config stay fast.
     const { Router } = await import('./router.js');
-    const successor = new SuccessorProcess({
+    const successor = new ReplacementRouterProcess({
       program: process.argv[1] ?? '',
       given,
       running: version,
       log,
-      installed: () => packageVersion(import.meta.url),
+      installed: () => readPackageVersion(import.meta.url),
     });
     const started = new Router(loaded, {
       log,
@@ -172,7 +172,7 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
 /** Implements `--print-peer-name`. It does not modify the host. */
 async function printPeerName(loaded: LoadedConfig): Promise<void> {
   const { config } = loaded;
-  const health = new Health({ clock: systemClock, log: silentLogger });
+  const health = new HealthTracker({ clock: systemClock, log: silentLogger });
   const { StateStore } = await import('./state/state-store.js');
   const { peerName } = new StateStore(config, { log: silentLogger, health }).peek();
   const { name } = choosePeerName(
@@ -206,12 +206,12 @@ function bridgeMac(bridge: string): string | null {
   return reading.ok ? reading.text.trim() : null;
 }
 
-const version = packageVersion(import.meta.url);
+const version = readPackageVersion(import.meta.url);
 const given = concealSecrets('weaver');
 /** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
 let clusterVariables: UnredactedInvocation['env'] = {};
-const readConfig = (): StartRequest =>
-  parseStartRequest({
+const readConfig = (): StartupAction =>
+  parseStartupAction({
     ...given,
     env: { ...given.env, ...clusterVariables },
     readFile: readLocalFile,

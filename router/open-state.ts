@@ -1,8 +1,8 @@
 /** Locks and loads the state that previous runs have stored. */
 import { removeStateFiles } from '../api/io/stored-files.js';
-import { assertNameNotLost } from './peers/name-taken.js';
-import type { TakeOver } from './process/take-over.js';
-import type { RunContext } from './run-context.js';
+import { assertNoPeerNameConflict } from './peers/name-taken.js';
+import type { RouterHandover } from './process/take-over.js';
+import type { RouterInstanceContext } from './run-context.js';
 import { importLegacyDatabase } from './state/legacy/import-database.js';
 
 /**
@@ -12,9 +12,9 @@ import { importLegacyDatabase } from './state/legacy/import-database.js';
  * @param isReset Returns whether `weave reset` has run. If so, the state files are deleted on
  *   shutdown.
  */
-export async function openState(
-  { config, env, store, members, shutdown }: RunContext,
-  takeOver: TakeOver,
+export async function lockAndLoadState(
+  { config, env, store, members, shutdown }: RouterInstanceContext,
+  takeOver: RouterHandover,
   isReset: () => boolean,
 ): Promise<void> {
   const { dbPrefix, name, ipam } = config;
@@ -32,5 +32,5 @@ export async function openState(
     { store, random: env.random, log: env.log },
   );
   store.load();
-  assertNameNotLost(name, store.state.nameConflict);
+  assertNoPeerNameConflict(name, store.state.nameConflict);
 }

@@ -5,22 +5,22 @@
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
-import { Shutdown } from '../core/shutdown.js';
+import { ShutdownCoordinator } from '../core/shutdown.js';
 import type { PeerNameOwner } from '../mesh/peer/duplicate-peer-name.js';
-import { RouterRun, type RunningComponents } from './compose.js';
+import { RouterInstance, type RunningComponents } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
 import { replacePeerIdentity } from './peers/change-identity.js';
 import { MembersStore } from './peers/members-store.js';
-import { peerNameConflictError } from './peers/name-taken.js';
-import { usableCiphers } from './process/usable-ciphers.js';
-import type { RouterDeps, RunContext } from './run-context.js';
+import { createPeerNameConflictError } from './peers/name-taken.js';
+import { filterSupportedCiphers } from './process/usable-ciphers.js';
+import type { RouterDeps, RouterInstanceContext } from './run-context.js';
 import { StateStore } from './state/state-store.js';
 
 export class Router {
   readonly #deps: RouterDeps;
   /** The context that is shared across restarts. */
-  readonly #context: Omit<RunContext, 'shutdown'>;
-  #run: RouterRun;
+  readonly #context: Omit<RouterInstanceContext, 'shutdown'>;
+  #run: RouterInstance;
   #isStopping = false;
   /**
    * The other host in a peer name conflict that this host lost, or null if there is no conflict. If
@@ -37,7 +37,7 @@ export class Router {
     const store = new StateStore({ dbPrefix }, deps);
     this.#deps = deps;
     this.#context = {
-      config: { ...config, ciphers: usableCiphers(config.ciphers) },
+      config: { ...config, ciphers: filterSupportedCiphers(config.ciphers) },
       args,
       hasPassword: password !== null,
       version,
@@ -104,10 +104,10 @@ export class Router {
     this.#running?.service.reloading(isFinished);
   }
 
-  #makeRun(): RouterRun {
+  #makeRun(): RouterInstance {
     const { log } = this.#deps;
-    return new RouterRun(
-      { ...this.#context, shutdown: new Shutdown(log) },
+    return new RouterInstance(
+      { ...this.#context, shutdown: new ShutdownCoordinator(log) },
       {
         ...this.#deps,
         onNameLost: (holder) => this.#handleNameLost(holder),
@@ -121,7 +121,7 @@ export class Router {
    * @throws {WeaveError} `name-taken`
    */
   #checkNameConflict(): void {
-    if (this.#nameOwner !== null) throw peerNameConflictError(this.#nameOwner);
+    if (this.#nameOwner !== null) throw createPeerNameConflictError(this.#nameOwner);
   }
 
   /**

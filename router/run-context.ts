@@ -3,10 +3,10 @@
  * compose.ts.
  */
 import type { Env } from '../core/env.js';
-import type { Health } from '../core/health.js';
+import type { HealthTracker } from '../core/health.js';
 import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
-import type { Shutdown } from '../core/shutdown.js';
+import type { ShutdownCoordinator } from '../core/shutdown.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
 import type { PeerNameOwner } from '../mesh/peer/duplicate-peer-name.js';
 import type { RouterConfig } from './options/router-config.js';
@@ -28,18 +28,18 @@ export interface RouterDeps {
   readonly onEnd: (fault: string | null) => void;
   /** Called when a new router process requests a handover. */
   readonly onHandOver: () => void;
-  readonly health: Health;
+  readonly health: HealthTracker;
 }
 
 /** The dependencies that `Router` provides to a single run. */
-export interface RunDeps extends RouterDeps {
+export interface RouterInstanceDeps extends RouterDeps {
   /** Called after the mesh has stopped because another host has the same peer name. */
   readonly onNameLost: (holder: PeerNameOwner) => void;
   /** Throws `name-taken` if `onNameLost` has been called. */
   readonly checkNameConflict: () => void;
 }
 
-export interface RunContext {
+export interface RouterInstanceContext {
   readonly config: RouterConfig;
   /** The user's options as command-line arguments, without the password and the peers. */
   readonly args: readonly string[];
@@ -51,5 +51,5 @@ export interface RunContext {
   readonly store: StateStore;
   readonly members: MembersStore;
   /** The list of shutdown steps. Each component registers its own step when it starts. */
-  readonly shutdown: Shutdown;
+  readonly shutdown: ShutdownCoordinator;
 }

@@ -7,7 +7,7 @@ import { systemClock } from '../core/clock.js';
 import { createLogger } from '../core/io/log-lines.js';
 import { writeToStandardError } from '../core/io/standard-error.js';
 import { uninstallNode } from '../kubernetes/index.js';
-import { parseStartRequest } from './options/router-config.js';
+import { parseStartupAction } from './options/router-config.js';
 
 const log = createLogger(
   { level: 'info', format: 'text' },
@@ -15,7 +15,7 @@ const log = createLogger(
 );
 const readFile = () => ({ ok: false, missing: true, text: '' }) as const;
 const { env } = process;
-const request = parseStartRequest({
+const request = parseStartupAction({
   argv: ['--kubernetes'],
   env,
   readFile,

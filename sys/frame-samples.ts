@@ -32,13 +32,13 @@ const PACKET_TYPE = 0xffff_f004 | 0;
 const RANDOM = 0xffff_f038 | 0;
 const PACKET_OUTGOING = 4;
 
-export interface FrameSamplesOptions {
+export interface FrameSamplingSocketOptions {
   readonly interfaceName: string;
   /** Whether to sample only the frames that the host transmits on the interface. */
   readonly sentOnly: boolean;
 }
 
-export class FrameSamples {
+export class FrameSamplingSocket {
   readonly #fd: number;
   readonly #sentOnly: boolean;
   readonly #head = new Memory(HEAD_BYTES);
@@ -47,7 +47,7 @@ export class FrameSamples {
    * Opens a sampling socket that initially captures every IP frame.
    * @throws {SysError} `ENODEV` if the interface does not exist.
    */
-  constructor({ interfaceName, sentOnly }: FrameSamplesOptions) {
+  constructor({ interfaceName, sentOnly }: FrameSamplingSocketOptions) {
     this.#sentOnly = sentOnly;
     this.#fd = openPacketSocket(interfaceName, ETH_P_ALL, (fd) => {
       trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES);

@@ -40,7 +40,7 @@ const ALL_PORTS = [0, 65535] as const;
 const DROP = -1;
 const ACCEPT = -2;
 
-export interface LegacyFilter {
+export interface IptablesLegacyFilterSummary {
   /** Whether the INPUT chain's policy is DROP. */
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
@@ -49,10 +49,10 @@ export interface LegacyFilter {
   /** Output interfaces for which a rule drops all packets. */
   readonly droppedTo: ReadonlySet<string>;
   /** Local UDP port ranges that ACCEPT rules allow. */
-  readonly openPorts: readonly OpenPorts[];
+  readonly openPorts: readonly AllowedUdpPortRange[];
 }
 
-export interface OpenPorts {
+export interface AllowedUdpPortRange {
   /** The input interface, or an empty string for any interface. */
   readonly from: string;
   readonly first: number;
@@ -63,7 +63,7 @@ export interface OpenPorts {
  * Reads and summarises the `filter` table. As a side effect, the kernel creates the table if it
  * does not exist.
  */
-export function readLegacyFilter(): LegacyFilter {
+export function readIptablesLegacyFilter(): IptablesLegacyFilterSummary {
   const fd = checkSyscall(libc.socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW), 'socket');
   try {
     const info = new Memory(INFO_BYTES);
@@ -87,7 +87,7 @@ function getOption(fd: number, option: number, value: Memory): void {
   checkSyscall(result, 'getsockopt', 'iptables-legacy filter table');
 }
 
-function parse(info: Memory, entries: Memory): LegacyFilter {
+function parse(info: Memory, entries: Memory): IptablesLegacyFilterSummary {
   const verdictAt = (entry: number): number | null => {
     const target = entry + entries.getShort(entry + ENTRY.targetOffset);
     return entries.getText(target + TARGET.name, 1) === ''
@@ -106,7 +106,7 @@ function parse(info: Memory, entries: Memory): LegacyFilter {
   const isIn = (hook: number, entry: number): boolean =>
     entry - ENTRIES_AT >= info.getInt(ENTRY_POINT_AT + 4 * hook) &&
     entry - ENTRIES_AT <= info.getInt(UNDERFLOW_AT + 4 * hook);
-  const openPorts: OpenPorts[] = [];
+  const openPorts: AllowedUdpPortRange[] = [];
   const noteOpen = (entry: number): void => {
     const protocol = entries.getShort(entry + ENTRY.protocol);
     const matchBytes = entries.getShort(entry + ENTRY.targetOffset) - ENTRY.bytes;

@@ -18,6 +18,6 @@ function find(): ((parameter: number, value: number) => number) | null {
  * Limits the number of malloc arenas. By default, each thread gets its own arena, which retains
  * freed memory. Call this before starting threads. It has no effect with musl.
  */
-export function limitArenas(count: number): void {
+export function limitMallocArenas(count: number): void {
   mallopt?.(M_ARENA_MAX, count);
 }

@@ -39,7 +39,7 @@ export const SOCKADDR_BYTES = SOCKADDR_IN6_BYTES;
  * Returns the native address of an array, which stays valid while the array is referenced. An array
  * stored on the JavaScript heap is moved off it permanently.
  */
-export function nativeAddress(bytes: Uint8Array): number {
+export function getNativeAddress(bytes: Uint8Array): number {
   return Number(koffi.address(bytes));
 }
 
@@ -86,14 +86,14 @@ export class Memory {
     if (backing instanceof ArrayBuffer) {
       this.bytes = new Uint8Array(backing);
       this.view = new DataView(backing);
-      this.address = nativeAddress(this.bytes);
+      this.address = getNativeAddress(this.bytes);
       return;
     }
     const buffer = backing?.bytes.buffer ?? new ArrayBuffer(byteLength);
     const from = backing === undefined ? 0 : backing.bytes.byteOffset + offset;
     this.bytes = new Uint8Array(buffer, from, byteLength);
     this.view = new DataView(buffer, from, byteLength);
-    this.address = backing === undefined ? nativeAddress(this.bytes) : backing.address + offset;
+    this.address = backing === undefined ? getNativeAddress(this.bytes) : backing.address + offset;
   }
 
   /**
@@ -198,7 +198,7 @@ export class Memory {
 }
 
 /** Caches the native addresses and DataViews of frequently reused buffers. */
-export class AddressCache {
+export class BufferAddressCache {
   readonly #addresses = new WeakMap<Uint8Array, number>();
   #last: Uint8Array | null = null;
   #lastAddress = 0;
@@ -217,7 +217,7 @@ export class AddressCache {
     if (bytes === this.#last) return this.#lastAddress;
     let address = this.#addresses.get(bytes);
     if (address === undefined) {
-      address = nativeAddress(bytes);
+      address = getNativeAddress(bytes);
       this.#addresses.set(bytes, address);
     }
     this.#last = bytes;

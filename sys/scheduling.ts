@@ -85,7 +85,7 @@ export function yieldCpu(): void {
 }
 
 /** Returns the calling thread's time slice in nanoseconds, or 0 if it is unknown. */
-export function timeSliceNanoseconds(): number {
+export function getTimeSliceNanoseconds(): number {
   const numbers = SYSCALLS[process.arch];
   const attr = new Memory(ATTR_BYTES);
   if (numbers === undefined) return 0;

@@ -16,7 +16,7 @@ const LAST_ACK_AT = 56;
 /**
  * Returns the number of bytes written to a socket but not yet acknowledged, or 0 if it is unknown.
  */
-export function unacknowledgedBytes(fd: number): number {
+export function getUnacknowledgedBytes(fd: number): number {
   const memory = new Memory(4);
   return libc.ioctl(fd, SIOCOUTQ, memory.address) < 0 ? 0 : memory.getInt(0);
 }

@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { test } from 'node:test';
-import { StateFile } from '../api/host-resources.js';
+import { StateFileName } from '../api/host-resources.js';
 import { COMMAND_GROUPS } from '../cli/command-list.js';
-import { documentPaths, withTables } from '../deploy/manual-tables.js';
+import { listDocumentPaths, regenerateDocumentTables } from '../deploy/manual-tables.js';
 import { optionGroups } from '../router/options/option-table.js';
 import { projectRoot } from './support/vectors.js';
 
@@ -86,7 +86,7 @@ test('ARCHITECTURE.md mentions every gossip channel, worker thread and state fil
     (path) =>
       path.endsWith('.worker.ts') || isChannel.test(readFileSync(join(projectRoot, path), 'utf8')),
   );
-  const wanted = [...owners, ...Object.values(StateFile)];
+  const wanted = [...owners, ...Object.values(StateFileName)];
   // The surrogate only relays channels that this router does not implement.
   const missing = wanted.filter(
     (name) => !text.includes(`\`${name}\``) && name !== 'mesh/gossip/surrogate-channel.ts',
@@ -100,14 +100,14 @@ test('ARCHITECTURE.md mentions every gossip channel, worker thread and state fil
 });
 
 test('the command and option tables in the documentation match --help (run npm run docs to update them)', () => {
-  for (const path of documentPaths(projectRoot)) {
+  for (const path of listDocumentPaths(projectRoot)) {
     const text = readFileSync(path, 'utf8');
-    assert.equal(text, withTables(text), path);
+    assert.equal(text, regenerateDocumentTables(text), path);
   }
 });
 
 test('the documentation has a table for every group of commands and options', () => {
-  const text = documentPaths(projectRoot)
+  const text = listDocumentPaths(projectRoot)
     .map((path) => readFileSync(path, 'utf8'))
     .join('');
   const groups = [

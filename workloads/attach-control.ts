@@ -3,9 +3,9 @@
  */
 import type {
   AddressesReply,
-  AttachmentView,
   EtcHostsSpec,
-  ExposureView,
+  ExposedAddressInfo,
+  WorkloadAttachmentInfo,
 } from '../api/workloads.js';
 
 export interface AttachOptions {
@@ -30,7 +30,7 @@ export interface ExposeOptions {
 }
 
 /** Cancels a pending call when the client disconnects. */
-export interface CallOptions {
+export interface CancellableCallOptions {
   readonly signal?: AbortSignal;
 }
 
@@ -43,16 +43,16 @@ export interface AttachControl {
   attach(
     target: string,
     addresses: readonly string[],
-    options: AttachOptions & CallOptions,
+    options: AttachOptions & CancellableCallOptions,
   ): Promise<readonly string[]>;
   /**
    * Makes this host the workload's default gateway and DNS server. Returns a warning if the
    * workload still cannot reach external networks, and null otherwise.
    */
-  configureGateway(target: string, options: CallOptions): Promise<string | null>;
+  configureGateway(target: string, options: CancellableCallOptions): Promise<string | null>;
   /** Removes addresses from a workload, and returns the ones that were removed. */
   detach(target: string, addresses: readonly string[]): Promise<readonly string[]>;
-  list(): Promise<readonly AttachmentView[]>;
+  list(): Promise<readonly WorkloadAttachmentInfo[]>;
 
   /**
    * Adds overlay addresses to the host, and returns them in CIDR notation. Idempotent.
@@ -60,12 +60,12 @@ export interface AttachControl {
    */
   expose(
     addresses: readonly string[],
-    options: ExposeOptions & CallOptions,
+    options: ExposeOptions & CancellableCallOptions,
   ): Promise<readonly string[]>;
   /**
    * Removes overlay addresses from the host, and returns the ones that are no longer exposed.
    * Idempotent.
    */
   hide(addresses: readonly string[]): Promise<AddressesReply>;
-  exposures(): Promise<readonly ExposureView[]>;
+  exposures(): Promise<readonly ExposedAddressInfo[]>;
 }

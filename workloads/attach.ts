@@ -6,31 +6,44 @@
  */
 
 import { parseCniAttachmentId } from '../api/cni.js';
-import type { AddressesReply, AttachmentView, ExposureView } from '../api/workloads.js';
+import type {
+  AddressesReply,
+  ExposedAddressInfo,
+  WorkloadAttachmentInfo,
+} from '../api/workloads.js';
 import { isContainerId } from '../core/containers.js';
 import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
-import { type ResolverConfig, setResolver, writableRoot } from '../core/io/netns-resolver.js';
+import {
+  findWritableHostRoot,
+  type ResolverConfig,
+  writeNetnsResolvConf,
+} from '../core/io/netns-resolver.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
-import type { HostDeps } from '../host/linux/host-modules.js';
-import type { ExposureRecord } from '../host/routes/exposures.js';
-import { EXPOSE_IDENT } from '../ipam/interfaces.js';
-import type { AddressProbes } from './addresses/address-probes.js';
+import type { HostDeps } from '../host/linux/host-deps.js';
+import type { ExposedAddressRecord } from '../host/routes/exposures.js';
+import { EXPOSED_HOST_OWNER_ID } from '../ipam/interfaces.js';
+import type { ArpAddressProber } from './addresses/address-probes.js';
 import type { AddressService } from './addresses/address-service.js';
 import { AddressAssigner } from './addresses/assign-addresses.js';
 import type { IpamConfig } from './addresses/options.js';
-import type { AttachControl, AttachOptions, CallOptions, ExposeOptions } from './attach-control.js';
+import type {
+  AttachControl,
+  AttachOptions,
+  CancellableCallOptions,
+  ExposeOptions,
+} from './attach-control.js';
 import type { NameService } from './names/name-service.js';
 import type { WorkloadConnector } from './registry/connect.js';
 import { DEFAULT_ROUTES } from './registry/desired-config.js';
-import { missingGatewayWarning, WorkloadReconciler } from './registry/reconciler.js';
+import { formatMissingGatewayWarning, WorkloadReconciler } from './registry/reconciler.js';
 import type { WorkloadRegistryRunner } from './registry/registry-runner.js';
-import { restoreHosts } from './registry/restore-hosts.js';
-import type { WeaveAttach } from './registry/weave-attach.js';
+import { restoreContainerEtcHosts } from './registry/restore-hosts.js';
+import type { WorkloadInterfaceManager } from './registry/weave-attach.js';
 import type { AttachSpec } from './registry/workload-registry.js';
 import type { WorkloadStore } from './registry/workload-store.js';
 import type { VmService } from './vms/vm-service.js';
@@ -50,8 +63,8 @@ export interface AttachServiceConfig {
 }
 
 /** The host's stored overlay addresses. `exposures` is null if the host has never had one. */
-export interface StoredExposures {
-  exposures: ExposureRecord[] | null;
+export interface StoredHostOverlayAddresses {
+  exposures: ExposedAddressRecord[] | null;
 }
 
 export interface AttachServiceDeps {
@@ -59,11 +72,11 @@ export interface AttachServiceDeps {
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly connector: WorkloadConnector;
-  readonly weaveAttach: WeaveAttach;
+  readonly weaveAttach: WorkloadInterfaceManager;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
-  readonly store: StoredState<StoredExposures>;
-  readonly probes: AddressProbes;
+  readonly store: StoredState<StoredHostOverlayAddresses>;
+  readonly probes: ArpAddressProber;
   /** The address service, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /** The VM service, or null if IPAM is disabled. */
@@ -85,13 +98,13 @@ export class AttachService implements AttachControl {
 
   constructor(config: AttachServiceConfig, deps: AttachServiceDeps) {
     const { hostDeps, names } = deps;
-    const { twins } = hostDeps;
+    const { ipv6Mapping } = hostDeps;
     this.#config = config;
     this.#deps = deps;
-    this.#addressing = new AddressAssigner({ ...deps, twins });
+    this.#addressing = new AddressAssigner({ ...deps, ipv6Mapping });
     this.reconciler = new WorkloadReconciler({
       ...deps,
-      twins,
+      ipv6Mapping,
       range: config.ipam?.universe ?? null,
       resolverForGateway: (gateway) => names?.resolverForGateway(gateway) ?? null,
       setResolver: (name, resolver) => this.#setResolver(name, resolver),
@@ -101,7 +114,7 @@ export class AttachService implements AttachControl {
   async attach(
     target: string,
     addresses: readonly string[],
-    options: AttachOptions & CallOptions,
+    options: AttachOptions & CancellableCallOptions,
   ): Promise<readonly string[]> {
     const { workloads, workloadStore, names: dns, hostDeps } = this.#deps;
     const { id, cidrs } = await this.#addressing.attach(target, addresses, options);
@@ -115,7 +128,7 @@ export class AttachService implements AttachControl {
       isExact: addresses.length > 0 && !addresses.some((address) => address.startsWith('net:')),
       nameless: names === null ? cidrs : [],
     });
-    await dns?.workloadAttached(id, hostDeps.twins.withDerivedStrings(cidrs), names ?? []);
+    await dns?.workloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), names ?? []);
     // Flush before returning, so that the attachment survives a router crash.
     await workloadStore.flush();
     return cidrs;
@@ -129,10 +142,11 @@ export class AttachService implements AttachControl {
   ): Promise<readonly string[]> {
     const { id, cidrs } = await this.#addressing.attach(container, addresses, spec);
     const { names, hostDeps } = this.#deps;
-    await names?.workloadAttached(id, hostDeps.twins.withDerivedStrings(cidrs), spec.names);
+    await names?.workloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), spec.names);
     const { engineSockets } = this.#config;
     const restoreDeps = { engineSockets, log: this.#deps.env.log };
-    if (spec.hosts !== null) await restoreHosts(container, cidrs, spec.hosts, restoreDeps);
+    if (spec.hosts !== null)
+      await restoreContainerEtcHosts(container, cidrs, spec.hosts, restoreDeps);
     return cidrs;
   }
 
@@ -140,13 +154,16 @@ export class AttachService implements AttachControl {
    * Makes this host the gateway of a network namespace. Containers are skipped, because their
    * engine manages their default route and resolver.
    */
-  async configureGateway(target: string, { signal }: CallOptions): Promise<string | null> {
+  async configureGateway(
+    target: string,
+    { signal }: CancellableCallOptions,
+  ): Promise<string | null> {
     const { workloads, host, hostDeps } = this.#deps;
     const { id, addresses } = await workloads.identify(target);
     if (isContainerId(id)) return null;
     const range = this.#config.ipam?.universe;
     const inRange = addresses
-      .flatMap((cidr) => hostDeps.twins.toIpv4Cidr(cidr) ?? [])
+      .flatMap((cidr) => hostDeps.ipv6Mapping.toIpv4Cidr(cidr) ?? [])
       .find((cidr) => range && cidrContains(range, cidr.address));
     try {
       if (this.reconciler.gatewayOf(id) === null && inRange !== undefined) {
@@ -169,7 +186,7 @@ export class AttachService implements AttachControl {
     await Promise.all([this.#deps.workloadStore.flush(), this.#deps.store.flush()]);
     const gateway = this.reconciler.gatewayOf(id);
     if (gateway !== null) return gateway.includes(':') ? host.ipv6Forwarding.warning : null;
-    return missingGatewayWarning(target, addresses.map(formatCidr));
+    return formatMissingGatewayWarning(target, addresses.map(formatCidr));
   }
 
   async detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
@@ -194,11 +211,16 @@ export class AttachService implements AttachControl {
     return cidrs;
   }
 
-  async #list(): Promise<readonly AttachmentView[]> {
+  async #list(): Promise<readonly WorkloadAttachmentInfo[]> {
     const { host } = this.#deps;
     const bridge = await host.bridgeState();
     const mac = formatMac(bridge.mac);
-    const hostAttachment = { target: EXPOSE_IDENT, container: null, mac, cidrs: bridge.cidrs };
+    const hostAttachment = {
+      target: EXPOSED_HOST_OWNER_ID,
+      container: null,
+      mac,
+      cidrs: bridge.cidrs,
+    };
     const machines = this.#deps.machines?.list() ?? [];
     // A container that another tool attached to the bridge is detected both as a workload and as a
     // VM. List it only once.
@@ -233,7 +255,7 @@ export class AttachService implements AttachControl {
 
   async expose(
     addresses: readonly string[],
-    options: ExposeOptions & CallOptions,
+    options: ExposeOptions & CancellableCallOptions,
   ): Promise<readonly string[]> {
     const exposed = await this.#addressing.expose(addresses, options);
     await this.#deps.names?.exposureChanged([]);
@@ -272,11 +294,11 @@ export class AttachService implements AttachControl {
     return { addresses: hidden, ...(fault === undefined ? {} : { fault }) };
   }
 
-  async exposures(): Promise<readonly ExposureView[]> {
+  async exposures(): Promise<readonly ExposedAddressInfo[]> {
     return this.#deps.host.exposures().map(({ cidr, masquerade }) => ({ cidr, masquerade }));
   }
 
   #setResolver(name: string, resolver: ResolverConfig | null): string | null {
-    return setResolver(name, resolver, this.#config.hostRoot || writableRoot());
+    return writeNetnsResolvConf(name, resolver, this.#config.hostRoot || findWritableHostRoot());
   }
 }

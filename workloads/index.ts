@@ -4,48 +4,52 @@
  *
  * The feature starts in phases, because the router runs other steps between them:
  *
- *   resolveRange      before anything reads the allocation range
- *   preloadWorkloads  before the pause of an upgrade begins
+ *   resolveAllocationRange      before anything reads the allocation range
+ *   preloadWorkloadModules  before the pause of an upgrade begins
  *   startWorkloads    before the mesh connects; restores the addresses and names of workloads
  *   watch             once the packet filter is complete
  *   serve             once the control API is listening
  *   finishStart       once container engines are served too
  */
-import type { Feature } from '../api/feature.js';
+import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import { type Cidr, parseCidr } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { Shutdown } from '../core/shutdown.js';
+import type { ShutdownCoordinator } from '../core/shutdown.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
-import type { HostDeps } from '../host/linux/host-modules.js';
+import type { HostDeps } from '../host/linux/host-deps.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
-import type { Members } from '../mesh/members/members.js';
+import type { NetworkMembership } from '../mesh/members/members.js';
 import type { Mesh } from '../mesh/mesh.js';
-import { AddressProbes } from './addresses/address-probes.js';
+import { ArpAddressProber } from './addresses/address-probes.js';
 import { AddressService, type AddressServiceDeps } from './addresses/address-service.js';
 import { HostAddressAssigner } from './addresses/host-address.js';
 import { ipamMetrics } from './addresses/metrics.js';
 import type { IpamConfig } from './addresses/options.js';
-import { activeRemoteAddresses } from './addresses/remote-addresses.js';
-import { type RenumberDeps, Renumbering } from './addresses/renumber.js';
-import { effectiveIpamConfig } from './addresses/stored-range.js';
+import { listActiveRemoteAddresses } from './addresses/remote-addresses.js';
+import { WorkloadRenumberer, type WorkloadRenumbererDeps } from './addresses/renumber.js';
+import { resolveEffectiveIpamConfig } from './addresses/stored-range.js';
 import { updateIpamWarnings } from './addresses/warnings.js';
-import { AttachService, type AttachServiceConfig, type StoredExposures } from './attach.js';
+import {
+  AttachService,
+  type AttachServiceConfig,
+  type StoredHostOverlayAddresses,
+} from './attach.js';
 import { dnsMetrics } from './names/metrics.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
 import { updateDnsWarnings } from './names/warnings.js';
-import { findHostsRoot } from './names/write-etc-hosts.js';
+import { findEtcHostsRoot } from './names/write-etc-hosts.js';
 import { WorkloadConnector } from './registry/connect.js';
 import { WorkloadRegistryRunner } from './registry/registry-runner.js';
-import { WeaveAttach } from './registry/weave-attach.js';
-import { type StoreSection, WorkloadStore } from './registry/workload-store.js';
-import { targetExists } from './registry/workload-target.js';
-import { describeHostAddress, workloadsReport } from './report.js';
+import { WorkloadInterfaceManager } from './registry/weave-attach.js';
+import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
+import { targetNetnsExists } from './registry/workload-target.js';
+import { buildWorkloadsReport, describeHostAddress } from './report.js';
 import { workloadRoutes } from './routes.js';
-import type { AddressesState } from './state.js';
-import { type LoopListener, watchLoops } from './vms/bridge-loop-watch.js';
+import type { StoredIpamRangeState } from './state.js';
+import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
 import { VmService } from './vms/vm-service.js';
 
@@ -53,7 +57,7 @@ import { VmService } from './vms/vm-service.js';
 export { IpamFileStore } from './addresses/ipam-store.js';
 export { checkRangeOverlap } from './addresses/range-overlap.js';
 export { createContainerEngines } from './registry/container-engines.js';
-export type { AddressProbes, AddressService };
+export type { AddressService, ArpAddressProber };
 
 export interface WorkloadsConfig extends AttachServiceConfig {
   readonly bridge: string;
@@ -80,16 +84,16 @@ export interface WorkloadsDeps {
     targetCount(): number;
   };
   /** The members of the network, or null if it has no password. */
-  readonly members: Members | null;
-  readonly store: StoredState<AddressesState & StoredExposures>;
+  readonly members: NetworkMembership | null;
+  readonly store: StoredState<StoredIpamRangeState & StoredHostOverlayAddresses>;
   /** The sections of `workloads.json` that belong to other features. */
-  readonly sections: readonly StoreSection[];
+  readonly sections: readonly WorkloadStoreSectionSpec[];
   /**
    * The router's shutdown sequence. Each component adds a step when it starts. A single `stop`
    * method would not work, because other features start between this feature's phases, and
    * everything must stop in reverse order.
    */
-  readonly shutdown: Pick<Shutdown, 'add'>;
+  readonly shutdown: Pick<ShutdownCoordinator, 'add'>;
 }
 
 /** The components that other features use. A disabled component is null. */
@@ -98,7 +102,7 @@ interface WorkloadParts {
   readonly workloadStore: WorkloadStore;
   readonly connector: WorkloadConnector;
   readonly attachments: AttachService;
-  readonly probes: AddressProbes;
+  readonly probes: ArpAddressProber;
   readonly ipam: AddressService | null;
   readonly machines: VmService | null;
   readonly names: NameService | null;
@@ -107,16 +111,16 @@ interface WorkloadParts {
 }
 
 /** The features that start after this feature and that `finishStart` depends on. */
-interface LaterFeatures extends Pick<RenumberDeps, 'docker' | 'cni'> {
+interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
   readonly rules: { admit(id: string): Promise<void> };
 }
 
-export interface Workloads extends Feature, WorkloadParts {
+export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
   /** Starts the periodic checks of gateways, bridge loops and warnings. */
-  watch(loops: LoopListener): void;
+  watch(loops: BridgeLoopListener): void;
   /**
    * Starts assigning the host's address and reattaching restarted containers.
-   * @param previousRange The previous range returned by `resolveRange`.
+   * @param previousRange The previous range returned by `resolveAllocationRange`.
    */
   serve(previousRange: Cidr | null): Promise<void>;
   /** Starts the DHCP server and the renumbering of workloads whose addresses conflict. */
@@ -137,14 +141,14 @@ export interface Workloads extends Feature, WorkloadParts {
  * Returns the effective IPAM configuration, and the allocation range of the previous run if there
  * was one. The configured range is ignored while workloads still use the previous range.
  */
-export function resolveRange(
+export function resolveAllocationRange(
   config: { readonly ipam: IpamConfig | null; readonly kubernetes: object | null },
-  { store, env }: { readonly store: StoredState<AddressesState>; readonly env: Env },
+  { store, env }: { readonly store: StoredState<StoredIpamRangeState>; readonly env: Env },
 ): { readonly ipam: IpamConfig | null; readonly previousRange: Cidr | null } {
   // On Kubernetes, always use the configured range, because a cluster changes the range on all
   // nodes together and restarts all pods.
   const range = config.kubernetes === null ? store.state.range : null;
-  const { ipam, fault } = effectiveIpamConfig(config.ipam, range);
+  const { ipam, fault } = resolveEffectiveIpamConfig(config.ipam, range);
   env.health.set('allocation range', fault);
   return { ipam, previousRange: range && parseCidr(range.universe) };
 }
@@ -153,14 +157,14 @@ export function resolveRange(
  * Loads the name service module in advance, so that loading it does not prolong the traffic
  * interruption during an upgrade.
  */
-export async function preloadWorkloads({ dns }: Pick<WorkloadsConfig, 'dns'>): Promise<void> {
+export async function preloadWorkloadModules({ dns }: Pick<WorkloadsConfig, 'dns'>): Promise<void> {
   if (dns !== null) await import('./names/name-service.js');
 }
 
 export async function startWorkloads(
   config: WorkloadsConfig,
   deps: WorkloadsDeps,
-): Promise<Workloads> {
+): Promise<WorkloadsFeature> {
   const { env, host, shutdown } = deps;
   const parts = await startParts(config, deps);
   const { workloads, attachments, ipam, names } = parts;
@@ -178,7 +182,7 @@ export async function startWorkloads(
     routes: workloadRoutes(parts),
     metrics: [...ipamMetrics, ...dnsMetrics],
     report: () =>
-      workloadsReport({
+      buildWorkloadsReport({
         ...review(),
         dhcp: dhcp?.state ?? null,
         hosts: names?.hosts ?? [],
@@ -186,7 +190,7 @@ export async function startWorkloads(
       }),
     watch: (loops) => {
       env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
-      watchLoops(config.bridge, { env, host, facts: loops });
+      watchForBridgeLoops(config.bridge, { env, host, facts: loops });
       // Update the warnings periodically, so that they are logged even if no client requests a
       // status report.
       env.scheduler.every(30_000, 'IPAM and DNS health check', () => void review());
@@ -215,10 +219,10 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   const { env, name: localPeer, host, hostDeps, peering, sections, shutdown } = deps;
   const { dbPrefix, bridge } = config;
   const connector = new WorkloadConnector(bridge, { ...hostDeps, portSecurity: host.portSecurity });
-  const weaveAttach = new WeaveAttach(connector, hostDeps);
+  const weaveAttach = new WorkloadInterfaceManager(connector, hostDeps);
   const workloadStore = new WorkloadStore({ dbPrefix, localPeer, sections }, env);
   shutdown.add('workload store', () => workloadStore.close());
-  const namespaceExists = (target: string): boolean => targetExists(target, hostDeps.netns);
+  const namespaceExists = (target: string): boolean => targetNetnsExists(target, hostDeps.netns);
   const workloads = new WorkloadRegistryRunner(config, {
     env,
     workloadStore,
@@ -226,7 +230,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
     weaveAttach,
     namespaceExists,
   });
-  const probes = new AddressProbes(bridge, { env, host });
+  const probes = new ArpAddressProber(bridge, { env, host });
   shutdown.add('address probes', () => probes.close());
 
   const targetCount = (): number => peering.targetCount();
@@ -283,7 +287,7 @@ async function startNames(
       range: ipam?.universe ?? null,
       engineSockets,
       namesHost: exposesItself,
-      hostsRoot: findHostsRoot(hostRoot),
+      hostsRoot: findEtcHostsRoot(hostRoot),
     },
     deps,
   );
@@ -315,7 +319,7 @@ function createHostAddress(
       };
     },
     expose: (addresses, call) => attachments.expose(addresses, call),
-    correspondents: activeRemoteAddresses,
+    correspondents: listActiveRemoteAddresses,
     disable: () => store.update({ exposures: [] }),
   });
 }
@@ -344,12 +348,12 @@ function startDhcp(
 }
 
 function startRenumbering(
-  { env, host, hostDeps: { engines, twins } }: WorkloadsDeps,
-  { ipam, names, workloads: { registry: book }, attachments: control }: WorkloadParts,
+  { env, host, hostDeps: { engines, ipv6Mapping } }: WorkloadsDeps,
+  { ipam, names, workloads: { registry }, attachments: control }: WorkloadParts,
   { docker, cni }: LaterFeatures,
 ): void {
   if (ipam === null) return;
   const { runner } = ipam;
-  const deps = { env, host, engines, twins, runner, names, book, control, docker, cni };
-  void ipam.renumberWith(new Renumbering(deps));
+  const deps = { env, host, engines, ipv6Mapping, runner, names, registry, control, docker, cni };
+  void ipam.renumberWith(new WorkloadRenumberer(deps));
 }

@@ -1,20 +1,24 @@
 /** Builds the section of the report that covers addresses, names and virtual machines. */
 import type { ReportSection } from '../api/feature.js';
-import type { ReportExtras } from '../api/report.js';
+import type { V3ReportSection } from '../api/report.js';
 import { parseCidr } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
-import type { ExposureRecord } from '../host/routes/exposures.js';
+import type { ExposedAddressRecord } from '../host/routes/exposures.js';
 import type { HostAddressAssigner } from './addresses/host-address.js';
-import { buildIpamExtras, buildIpamReport, type IpamReportInput } from './addresses/report.js';
 import {
-  buildDnsExtras,
+  buildIpamReport,
+  buildIpamReportExtras,
+  type IpamReportInput,
+} from './addresses/report.js';
+import {
   buildDnsReport,
+  buildDnsReportExtras,
   type DnsReportInput,
   type NamedHost,
 } from './names/report.js';
 
-type OwnAddress = NonNullable<ReportExtras['OwnAddress']>;
+type OwnAddress = NonNullable<V3ReportSection['OwnAddress']>;
 
 export interface WorkloadsStatus {
   /** The status of the allocator, or null if it is disabled. */
@@ -27,7 +31,7 @@ export interface WorkloadsStatus {
   readonly ownAddress: OwnAddress;
 }
 
-export function workloadsReport(status: WorkloadsStatus): ReportSection {
+export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
   const { ipam, dns, hosts } = status;
   return {
     legacy: {
@@ -36,8 +40,8 @@ export function workloadsReport(status: WorkloadsStatus): ReportSection {
     },
     extras: {
       Dhcp: status.dhcp,
-      Dns: dns && buildDnsExtras(dns),
-      Ipam: ipam && buildIpamExtras(ipam),
+      Dns: dns && buildDnsReportExtras(dns),
+      Ipam: ipam && buildIpamReportExtras(ipam),
       Hosts: hosts.map(({ peer, hostname, address }) => ({
         Peer: formatPeerName(peer),
         Hostname: escapeUnprintable(hostname),
@@ -50,7 +54,7 @@ export function workloadsReport(status: WorkloadsStatus): ReportSection {
 
 /** Describes this host's first overlay address, or the reason why the host has no address yet. */
 export function describeHostAddress(
-  [first]: readonly ExposureRecord[],
+  [first]: readonly ExposedAddressRecord[],
   automatic: Pick<HostAddressAssigner, 'isPending' | 'warning'> | null,
 ): OwnAddress {
   return {

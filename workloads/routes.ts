@@ -6,17 +6,17 @@ import { z } from 'zod';
 import { ApiPath } from '../api/http-paths.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
+  MAX_ATTACH_TARGET_LENGTH,
   MAX_NAMES_PER_REQUEST,
-  MAX_TARGET_CHARS,
 } from '../api/limits.js';
 import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../api/workloads.js';
 import { parseHostName } from '../core/domain-name.js';
 import { errorText, RequestError } from '../core/errors.js';
 import type { HttpRequest } from '../core/io/http-routes.js';
 import {
-  booleanParameter,
-  getRoute,
-  postRoute,
+  createGetRoute,
+  createPostRoute,
+  parseBooleanParameter,
   type Route,
   sendText,
 } from '../core/io/route-helpers.js';
@@ -24,7 +24,7 @@ import { formatCidr, parseCidr } from '../core/ip.js';
 import type { IpamControl } from './addresses/ipam-control.js';
 import { ipamRoutes } from './addresses/routes.js';
 import type { AttachControl } from './attach-control.js';
-import type { NamesControl } from './names/names-control.js';
+import type { DnsNameControl } from './names/names-control.js';
 import { nameRoutes } from './names/routes.js';
 
 const EXPECTED =
@@ -33,7 +33,7 @@ const addressText = z.string(EXPECTED).regex(ADDRESS_SPEC_PATTERN, EXPECTED);
 const targetText = z
   .string('expected the name or path of a network namespace, a process id or a container id')
   .min(1, 'expected the name or path of a network namespace, a process id or a container id')
-  .max(MAX_TARGET_CHARS, `expected at most ${MAX_TARGET_CHARS} characters`);
+  .max(MAX_ATTACH_TARGET_LENGTH, `expected at most ${MAX_ATTACH_TARGET_LENGTH} characters`);
 const addressList = z
   .array(addressText, 'expected a list of addresses')
   .max(MAX_ADDRESSES_PER_REQUEST, `expected at most ${MAX_ADDRESSES_PER_REQUEST} addresses`);
@@ -90,7 +90,7 @@ export function workloadRoutes({
 }: {
   readonly attachments: AttachControl;
   readonly ipam: IpamControl | null;
-  readonly names: NamesControl | null;
+  readonly names: DnsNameControl | null;
 }): Route[] {
   return [
     ...(ipam === null ? [] : ipamRoutes(ipam)),
@@ -103,7 +103,7 @@ export function workloadRoutes({
 
 function attachRoutes(attachments: AttachControl): Route[] {
   return [
-    postRoute(
+    createPostRoute(
       WorkloadEndpoints.attach,
       attachRequest,
       async ({ target, addresses, options }, signal) => {
@@ -116,10 +116,10 @@ function attachRoutes(attachments: AttachControl): Route[] {
       },
       { mayBlock: true },
     ),
-    postRoute(WorkloadEndpoints.detach, detachRequest, async ({ target, addresses }) => ({
+    createPostRoute(WorkloadEndpoints.detach, detachRequest, async ({ target, addresses }) => ({
       addresses: await attachments.detach(target, addresses),
     })),
-    getRoute(WorkloadEndpoints.attachments, async () => ({
+    createGetRoute(WorkloadEndpoints.attachments, async () => ({
       attachments: await attachments.list(),
     })),
   ];
@@ -127,7 +127,7 @@ function attachRoutes(attachments: AttachControl): Route[] {
 
 function exposeRoutes(attachments: AttachControl): Route[] {
   return [
-    postRoute(
+    createPostRoute(
       WorkloadEndpoints.expose,
       exposeRequest,
       async ({ addresses, ...options }, signal) => ({
@@ -135,8 +135,10 @@ function exposeRoutes(attachments: AttachControl): Route[] {
       }),
       { mayBlock: true },
     ),
-    postRoute(WorkloadEndpoints.hide, hideRequest, ({ addresses }) => attachments.hide(addresses)),
-    getRoute(WorkloadEndpoints.exposures, async () => ({
+    createPostRoute(WorkloadEndpoints.hide, hideRequest, ({ addresses }) =>
+      attachments.hide(addresses),
+    ),
+    createGetRoute(WorkloadEndpoints.exposures, async () => ({
       exposures: await attachments.exposures(),
     })),
   ];
@@ -154,7 +156,7 @@ function legacyExposeRoutes(attachments: AttachControl): Route[] {
       parameters: ['skipNAT'],
       handle: async (request, reply) => {
         const cidr = cidrParameter(request);
-        const masquerade = !booleanParameter(request, 'skipNAT');
+        const masquerade = !parseBooleanParameter(request, 'skipNAT');
         try {
           await attachments.expose([cidr], { masquerade });
         } catch (error) {

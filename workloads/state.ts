@@ -2,20 +2,20 @@
 import { z } from 'zod';
 import { parseCidr } from '../core/ip.js';
 
-export const addressesState = z.object({
-  /** The allocation range in effect. See `effectiveIpamConfig`. */
+export const storedIpamRangeSchema = z.object({
+  /** The allocation range in effect. See `resolveEffectiveIpamConfig`. */
   range: z
     .object({ universe: z.string(), defaultSubnet: z.string(), isUsed: z.boolean() })
     .nullable()
     .default(null),
 });
 
-export type AddressesState = z.infer<typeof addressesState>;
+export type StoredIpamRangeState = z.infer<typeof storedIpamRangeSchema>;
 
 /**
  * Validates the stored range.
  * @throws {DecodeError} If it is not in CIDR notation.
  */
-export function validateStoredRange(range: AddressesState['range']): void {
+export function validateStoredRange(range: StoredIpamRangeState['range']): void {
   if (range !== null) [range.universe, range.defaultSubnet].map(parseCidr);
 }

@@ -4,26 +4,31 @@
  */
 import { request as httpRequest } from 'node:http';
 import { errorCode } from '../../core/errors.js';
-import { API_RESPONSE_TIMEOUT_MS, CONNECT_TIMEOUT_MS, MAX_API_RESPONSE_BYTES } from '../limits.js';
+import {
+  API_CONNECT_TIMEOUT_MS,
+  API_RESPONSE_TIMEOUT_MS,
+  MAX_API_RESPONSE_BYTES,
+} from '../limits.js';
 import { type ApiAddress, formatApiAddress } from '../router-address.js';
 import {
   type ApiRequest,
   type ApiResponse,
-  type FailureReason,
-  failureReason,
+  classifyRequestFailure,
   type KeyValuePairs,
+  type RequestFailureReason,
+  type RouterApiTransport,
   RouterUnreachableError,
-  type Transport,
 } from '../transport.js';
-import { isPortTrusted } from './port-owner.js';
+import { isTcpListenerTrusted } from './port-owner.js';
 
 /** Creates a transport that tries each endpoint in order until one accepts the connection. */
-export function httpTransport(endpoints: readonly ApiAddress[]): Transport {
+export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApiTransport {
   return {
     send: async (request) => {
-      let worst: FailureReason = 'refused';
+      let worst: RequestFailureReason = 'refused';
       for (const endpoint of endpoints) {
-        if (endpoint.kind === 'tcp' && endpoint.isGuess && !isPortTrusted(endpoint.port)) continue;
+        if (endpoint.kind === 'tcp' && endpoint.isGuess && !isTcpListenerTrusted(endpoint.port))
+          continue;
         let isConnected = false;
         const onConnect = (): void => {
           isConnected = true;
@@ -31,7 +36,7 @@ export function httpTransport(endpoints: readonly ApiAddress[]): Transport {
         try {
           return await send(endpoint, request, onConnect);
         } catch (error) {
-          const reason = failureReason(errorCode(error));
+          const reason = classifyRequestFailure(errorCode(error));
           if (reason === null) throw error;
           // The request may already have been executed, so do not retry it at the next endpoint.
           if (isConnected) throw new RouterUnreachableError(reason, [formatApiAddress(endpoint)]);
@@ -88,7 +93,7 @@ function send(
       }, ms);
       timer = thisTimer;
     };
-    limit(CONNECT_TIMEOUT_MS);
+    limit(API_CONNECT_TIMEOUT_MS);
     sent.once('socket', (socket) => {
       socket.once('connect', () => {
         onConnect();

@@ -10,7 +10,7 @@ import { readFileSync } from 'node:fs';
  * Reports whether a TCP port has at least one listening socket, and all such sockets belong to root
  * or the current user.
  */
-export function isPortTrusted(port: number): boolean {
+export function isTcpListenerTrusted(port: number): boolean {
   const hex = port.toString(16).toUpperCase().padStart(4, '0');
   // Columns: slot, local address, remote address, state (0A is LISTEN), three skipped columns, UID.
   const line = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} \\S+ 0A(?: +\\S+){3} +(\\d+) `, 'gm');

@@ -1,6 +1,6 @@
 /** Lists and deletes the router's state files on this host. */
 import { existsSync, readdirSync, rmSync } from 'node:fs';
-import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFile } from '../host-resources.js';
+import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFileName } from '../host-resources.js';
 
 /**
  * Returns the paths of all state files and their backups. Weave Net 2 databases are included,
@@ -10,7 +10,7 @@ import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFile } from '../host-res
 export function listStateFiles(dbPrefix: string): string[] {
   const nameAt = dbPrefix.lastIndexOf('/') + 1;
   const directory = dbPrefix.slice(0, nameAt) || './';
-  const { lock, ...files } = StateFile;
+  const { lock, ...files } = StateFileName;
   const prefixes = [...Object.values(files), DRY_RUN_DIRECTORY, ...LEGACY_DATABASE_FILES].map(
     (name) => dbPrefix.slice(nameAt) + name,
   );

@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { systemClock } from '../../core/clock.js';
-import { parseCidr } from '../../core/ipv4.js';
+import { parseIpv4Cidr } from '../../core/ipv4.js';
 import { silentLogger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
@@ -15,7 +15,7 @@ import { readClocks } from '../../ipam/io/stall-detection.js';
 import { systemRandom } from '../../sys/random.js';
 import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
 
-const UNIVERSE = parseCidr('10.32.0.0/12');
+const UNIVERSE = parseIpv4Cidr('10.32.0.0/12');
 const SIZES = [500, 10_000, 100_000];
 const ROUNDS = 5;
 const TIMED = 200;
@@ -57,8 +57,8 @@ export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
     for (const { runner } of tables) await runner.stop();
     return tables.map(({ size, allocateMs, releaseMs }) => ({
       addresses: size,
-      allocateMs: median(allocateMs),
-      releaseMs: median(releaseMs),
+      allocateMs: medianOfSamples(allocateMs),
+      releaseMs: medianOfSamples(releaseMs),
     }));
   } finally {
     rmSync(directory, { recursive: true });
@@ -107,7 +107,7 @@ async function fill(runner: IpamRunner, addresses: number): Promise<void> {
   }
 }
 
-export function median(values: readonly number[]): number {
+export function medianOfSamples(values: readonly number[]): number {
   const sorted = [...values].sort((a, b) => a - b);
   return sorted[Math.floor(sorted.length / 2)] ?? Number.NaN;
 }

@@ -17,7 +17,7 @@ import { Lab } from '../../test/support/lab/lab.js';
 import { legacyRouter } from '../../test/support/lab/real-router.js';
 import { switchedHosts } from '../../test/support/lab/topologies.js';
 import { FINE_INTERVAL_MS, waitFor } from '../../test/support/wait.js';
-import { type AllocationLatency, measureAllocationLatency, median } from './full-table.js';
+import { type AllocationLatency, measureAllocationLatency, medianOfSamples } from './full-table.js';
 
 const HOSTS = 3;
 const CONCURRENCY = 32;
@@ -170,7 +170,7 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
   for (const { key, label } of ROWS) {
     const cells = labels.map((contender) => {
       const values = rounds.filter((round) => round.contender === contender);
-      return median(values.map((round) => round[key])).toFixed(0);
+      return medianOfSamples(values.map((round) => round[key])).toFixed(0);
     });
     console.log(`${label.padEnd(40)}${cells.map((cell) => cell.padStart(12)).join('')}`);
   }

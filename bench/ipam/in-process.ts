@@ -4,12 +4,12 @@
  * size of a full table and the gossip traffic. Run it with --expose-gc. The result is printed as
  * JSON.
  */
-import { parseCidr } from '../../core/ipv4.js';
+import { parseIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 
-const UNIVERSE = parseCidr('10.32.0.0/12');
+const UNIVERSE = parseIpv4Cidr('10.32.0.0/12');
 const ADDRESSES = 100_000;
 const TIMED = 2_000;
 /** In batched mode, the number of allocation requests between two calls to `pollAction`. */

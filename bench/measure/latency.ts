@@ -2,7 +2,7 @@
 import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import { median, percentile } from '../report/statistics.js';
-import type { RunningSystem } from '../system.js';
+import type { RunningBenchmarkedSystem } from '../system.js';
 import { parsePingMean, parsePingTimes } from './parse.js';
 
 const FIRST_ANSWER_MS = 20_000;
@@ -14,7 +14,10 @@ const PING_LIMIT_MS = 60_000;
 const FLOODS = 5;
 
 /** Waits for the first ping reply. Some tunnels only exchange keys once traffic starts. */
-export async function waitReachable(lab: Lab, { from, to }: RunningSystem): Promise<void> {
+export async function waitReachable(
+  lab: Lab,
+  { from, to }: RunningBenchmarkedSystem,
+): Promise<void> {
   const argv = ['ping', '-n', '-q', '-c', '1', '-W', '1', to.address];
   await waitFor(
     'a ping reply over the overlay',
@@ -32,7 +35,7 @@ export interface LatencyResult {
 
 export async function measureLatency(
   lab: Lab,
-  { from, to }: RunningSystem,
+  { from, to }: RunningBenchmarkedSystem,
   count: number,
 ): Promise<LatencyResult> {
   const ping = async (...flags: string[]): Promise<string> => {

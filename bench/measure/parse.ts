@@ -3,7 +3,7 @@
  */
 
 /** The result of one iperf3 run. */
-export interface TcpResult {
+export interface IperfTcpResult {
   /** The throughput at the server in Mbit/s, excluding the omitted warm-up period. */
   readonly megabits: number;
   /** The total bytes sent, including the warm-up period. Used to calculate CPU time per GB. */
@@ -24,7 +24,7 @@ interface IperfOutput {
  * Parses the output of `iperf3 -J -c`.
  * @throws {Error} With iperf3's error message if the run failed.
  */
-export function parseTcp(json: string): TcpResult {
+export function parseIperfTcpResult(json: string): IperfTcpResult {
   let output: IperfOutput;
   try {
     output = JSON.parse(json) as IperfOutput;
@@ -72,7 +72,7 @@ function parseTicks(stat: string): number[] {
 }
 
 /** Returns the total busy time of all CPUs since boot, given the contents of /proc/stat. */
-export function parseBusySeconds(stat: string): number {
+export function parseCpuBusySeconds(stat: string): number {
   const [user = 0, nice = 0, system = 0, , , irq = 0, softirq = 0] = parseTicks(stat);
   return (user + nice + system + irq + softirq) / TICKS_PER_SECOND;
 }
@@ -82,7 +82,7 @@ export const parseStealSeconds = (stat: string): number =>
   (parseTicks(stat)[7] ?? 0) / TICKS_PER_SECOND;
 
 /** Returns a process's user and system CPU time, given the contents of /proc/PID/stat. */
-export function parseProcessSeconds(stat: string): number {
+export function parseProcessCpuSeconds(stat: string): number {
   // Skip past the process name, which may contain spaces and parentheses.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   return (Number(fields[11]) + Number(fields[12])) / TICKS_PER_SECOND;

@@ -3,7 +3,7 @@
  * processes.
  */
 import { readFileSync } from 'node:fs';
-import { parseBusySeconds, parseProcessSeconds, parseResidentBytes } from './parse.js';
+import { parseCpuBusySeconds, parseProcessCpuSeconds, parseResidentBytes } from './parse.js';
 
 export interface CpuTimeSample {
   /** The CPU time of the whole machine, including iperf3 and unrelated processes. */
@@ -13,10 +13,10 @@ export interface CpuTimeSample {
 }
 
 export function readCpuTime(pids: readonly number[]): CpuTimeSample {
-  const machineSeconds = parseBusySeconds(readFileSync('/proc/stat', 'utf8'));
+  const machineSeconds = parseCpuBusySeconds(readFileSync('/proc/stat', 'utf8'));
   let overlaySeconds = 0;
   for (const pid of pids) {
-    overlaySeconds += parseProcessSeconds(readFileSync(`/proc/${pid}/stat`, 'utf8'));
+    overlaySeconds += parseProcessCpuSeconds(readFileSync(`/proc/${pid}/stat`, 'utf8'));
   }
   return { machineSeconds, overlaySeconds };
 }

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseBusySeconds, parseStealSeconds } from './parse.js';
+import { parseCpuBusySeconds, parseStealSeconds } from './parse.js';
 
 const WINDOW_MS = 400;
 /** The highest CPU utilisation at which the machine is considered idle. */
@@ -28,7 +28,7 @@ function startShare(parse: (stat: string) => number): () => number {
 export const trackStealTime = (): (() => number) => startShare(parseStealSeconds);
 
 async function busyShare(): Promise<number> {
-  const share = startShare(parseBusySeconds);
+  const share = startShare(parseCpuBusySeconds);
   await delay(WINDOW_MS);
   return share();
 }

@@ -3,8 +3,8 @@ import { readFileSync } from 'node:fs';
 import type { BackgroundProcess, Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import { WORKLOAD_MTU } from '../options.js';
-import type { RunningSystem } from '../system.js';
-import { hasListener, parseTcp } from './parse.js';
+import type { RunningBenchmarkedSystem } from '../system.js';
+import { hasListener, parseIperfTcpResult } from './parse.js';
 import { readCpuTime } from './processor.js';
 
 const PORT = 5201;
@@ -27,7 +27,10 @@ export interface TcpThroughputResult {
 }
 
 /** Starts the iperf3 server that all TCP tests of a measurement share. */
-export async function startTcpServer(lab: Lab, system: RunningSystem): Promise<BackgroundProcess> {
+export async function startTcpServer(
+  lab: Lab,
+  system: RunningBenchmarkedSystem,
+): Promise<BackgroundProcess> {
   const server = lab.start(system.to.netns, ['iperf3', '-s'], { label: 'iperf3-server' });
   await waitFor('iperf3 server', SERVER_DEADLINE_MS, () =>
     ['tcp', 'tcp6'].some((table) =>
@@ -43,7 +46,7 @@ export async function startTcpServer(lab: Lab, system: RunningSystem): Promise<B
  */
 export async function measureTcp(
   lab: Lab,
-  system: RunningSystem,
+  system: RunningBenchmarkedSystem,
   streams: number,
   seconds: number,
 ): Promise<TcpThroughputResult> {
@@ -54,7 +57,7 @@ export async function measureTcp(
   const result = await lab.exec(from.netns, argv, { timeoutMs: seconds * 1000 + GRACE_MS });
   const after = readCpuTime(pids);
   if (result.code === null) throw new Error('iperf3 timed out');
-  const { megabits, totalBytes, retransmits } = parseTcp(result.stdout);
+  const { megabits, totalBytes, retransmits } = parseIperfTcpResult(result.stdout);
   const gigabytes = totalBytes / 1e9;
   return {
     megabits,

@@ -18,7 +18,7 @@ import { Memory } from '../../sys/memory.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';
-import { UdpPair } from '../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../sys/udp/udp-pair.js';
 
 const BATCH = 64;
 /** The interval at which a rate-limited sender wakes up to send the datagrams that are due. */
@@ -27,12 +27,12 @@ const TICK_MS = 1;
 const SILENCE_MS = 400;
 const FIRST_DATAGRAM_MS = 10_000;
 
-export interface SendReport {
+export interface UdpSenderReport {
   readonly sent: number;
   readonly refused: number;
 }
 
-export interface CountReport {
+export interface UdpReceiverReport {
   readonly received: number;
   /** The time from the first received datagram to the last. */
   readonly seconds: number;
@@ -50,7 +50,7 @@ function send(
   ports: readonly number[],
   { bytes, seconds, rate, group }: Load,
 ): void {
-  const { plainFd, dfFd } = UdpPair.open({ port: 0, gro: false });
+  const { plainFd, dfFd } = UdpSocketPair.open({ port: 0, gro: false });
   const batch = new SendBatch(group > 1 ? dfFd : plainFd, BATCH, group > 1);
   const payload = new Memory(group * bytes);
   const paths = ports.map((port) => ({
@@ -77,7 +77,7 @@ function send(
     }
     batch.flush(() => {});
   }
-  const report: SendReport = {
+  const report: UdpSenderReport = {
     sent: counters.datagrams - counters.failures,
     refused: counters.failures,
   };
@@ -85,7 +85,7 @@ function send(
 }
 
 function count(port: number, group: number): void {
-  const { plainFd } = UdpPair.open({ port, gro: group > 1 });
+  const { plainFd } = UdpSocketPair.open({ port, gro: group > 1 });
   const batch = new ReceiveBatch(plainFd, BATCH);
   const poll = new PollSet([plainFd]);
   let received = 0;
@@ -101,7 +101,7 @@ function count(port: number, group: number): void {
     lastMs = performance.now();
     if (firstMs === 0) firstMs = lastMs;
   }
-  const report: CountReport = { received, seconds: (lastMs - firstMs) / 1000 };
+  const report: UdpReceiverReport = { received, seconds: (lastMs - firstMs) / 1000 };
   console.log(JSON.stringify(report));
 }
 

@@ -4,9 +4,9 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
-import type { RunningSystem } from '../system.js';
+import type { RunningBenchmarkedSystem } from '../system.js';
 import { readCpuTime } from './processor.js';
-import type { CountReport, SendReport } from './udp-agent.js';
+import type { UdpReceiverReport, UdpSenderReport } from './udp-agent.js';
 
 export const UDP_AGENT_PATH = join(dirname(fileURLToPath(import.meta.url)), 'udp-agent.js');
 const READY_DEADLINE_MS = 10_000;
@@ -35,12 +35,12 @@ export interface UdpThroughputResult {
   readonly machineSecondsPerGb: number;
 }
 
-export const smallPayloadBytes = SMALL_FRAME_BYTES - FRAME_HEADER_BYTES;
+export const SMALL_UDP_PAYLOAD_BYTES = SMALL_FRAME_BYTES - FRAME_HEADER_BYTES;
 
 /**
  * Returns the UDP payload size for a 1400-byte frame, or for the largest frame that fits the MTU.
  */
-export function largePayloadBytes(workloadMtu: number): number {
+export function computeLargePayloadBytes(workloadMtu: number): number {
   const frameBytes = Math.min(LARGE_FRAME_BYTES, workloadMtu + ETHERNET_HEADER_BYTES);
   return frameBytes - FRAME_HEADER_BYTES;
 }
@@ -50,7 +50,7 @@ let nextPort = 7000;
 /** Runs a UDP test at `rate` datagrams per second, or as fast as possible if `rate` is 0. */
 export async function measureUdp(
   lab: Lab,
-  { from, to, pids }: RunningSystem,
+  { from, to, pids }: RunningBenchmarkedSystem,
   { payloadBytes, group }: UdpTrafficProfile,
   seconds: number,
   rate: number,
@@ -77,9 +77,9 @@ export async function measureUdp(
   const code = await counter.ended;
   if (code !== 0) throw new Error(`UDP receiver failed: ${printed().slice(-200)}`);
   const after = readCpuTime(pids);
-  const { sent } = JSON.parse(result.stdout) as SendReport;
+  const { sent } = JSON.parse(result.stdout) as UdpSenderReport;
   const lines = printed().trim().split('\n');
-  const { received, seconds: counted } = JSON.parse(lines.at(-1) ?? '') as CountReport;
+  const { received, seconds: counted } = JSON.parse(lines.at(-1) ?? '') as UdpReceiverReport;
   if (received === 0 || counted === 0) throw new Error('no UDP datagrams were received');
   const gigabytes = (received * payloadBytes) / 1e9;
   return {

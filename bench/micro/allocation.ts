@@ -14,16 +14,16 @@ import { parseIp } from '../../core/ip.js';
 import { SocketAddress } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import type { DataCipher } from '../../mesh/overlay.js';
-import { InMemoryDatagramPort, SinkTap } from './ports.js';
+import { DiscardingTapPort, InMemoryDatagramPort } from './ports.js';
 import {
   aead,
-  CIPHERS,
+  BENCH_CIPHERS,
+  BENCH_LOCAL_PEER,
+  BENCH_REMOTE_PEER,
   FRAME_BYTES,
-  LOCAL,
   LOCAL_MAC,
   makeBenchPeering,
   makeFrame,
-  REMOTE,
   secretbox,
 } from './rig.js';
 
@@ -46,7 +46,7 @@ type Handler = (buffer: Uint8Array, offset: number, bytes: number) => void;
 
 class Pair {
   readonly #ports = InMemoryDatagramPort.pair();
-  readonly #taps = [new SinkTap(), new SinkTap()] as const;
+  readonly #taps = [new DiscardingTapPort(), new DiscardingTapPort()] as const;
   readonly #planes: readonly [DataPlane, DataPlane];
   readonly #handlers: readonly Handler[];
   readonly #frame = this.#ports[0].capture;
@@ -56,12 +56,16 @@ class Pair {
     this.#frame.set(makeFrame());
     const make = (index: 0 | 1): DataPlane => {
       const [datagrams, tap] = [this.#ports[index], this.#taps[index]];
-      const localPeer = index === 0 ? LOCAL : REMOTE;
+      const localPeer = index === 0 ? BENCH_LOCAL_PEER : BENCH_REMOTE_PEER;
       const plane = new DataPlane({ localPeer }, { datagrams, tap, secretbox, aead });
       plane.setForwarding({
-        peers: new Set([LOCAL, REMOTE]),
-        unicast: new Map([index === 0 ? [REMOTE, REMOTE] : [LOCAL, LOCAL]]),
-        broadcast: new Map([[localPeer, [index === 0 ? REMOTE : LOCAL]]]),
+        peers: new Set([BENCH_LOCAL_PEER, BENCH_REMOTE_PEER]),
+        unicast: new Map([
+          index === 0
+            ? [BENCH_REMOTE_PEER, BENCH_REMOTE_PEER]
+            : [BENCH_LOCAL_PEER, BENCH_LOCAL_PEER],
+        ]),
+        broadcast: new Map([[localPeer, [index === 0 ? BENCH_REMOTE_PEER : BENCH_LOCAL_PEER]]]),
       });
       plane.prepare(makeBenchPeering(cipher, index === 0));
       return plane;
@@ -151,7 +155,7 @@ if (globalThis.gc === undefined || !process.execArgv.includes(SEMI_SPACE_FLAGS[1
   process.exitCode = spawnSync(process.execPath, argv, { stdio: 'inherit' }).status ?? 1;
 } else {
   const perCipher: Record<string, number> = {};
-  for (const cipher of CIPHERS) perCipher[cipher] = await measure(cipher);
+  for (const cipher of BENCH_CIPHERS) perCipher[cipher] = await measure(cipher);
   const mbPerMillionFrames = Math.max(...Object.values(perCipher));
   console.log(JSON.stringify({ mbPerMillionFrames, perCipher }));
 }

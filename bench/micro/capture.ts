@@ -7,7 +7,7 @@ import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 1000;
 
-export function captureStages(): BenchmarkStage[] {
+export function createCaptureBenchmarks(): BenchmarkStage[] {
   const { macs } = makeDataPathFixture('none');
   const info = new Frame();
   const frame = makeFrame();

@@ -12,11 +12,11 @@ import { DataPlane } from '../../fastdp/data-plane.js';
 import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
 import type {
   ForwardingTables,
-  Overlay,
+  OverlayConnectionParams,
   OverlayEvent,
-  OverlayPeering,
+  OverlayTransport,
 } from '../../mesh/overlay.js';
-import { SinkTap } from './ports.js';
+import { DiscardingTapPort } from './ports.js';
 
 /** The size of the send buffer, which only needs to hold one maximum-size datagram at a time. */
 const ARENA_BYTES = 65_536;
@@ -50,7 +50,7 @@ class DgramPort implements DatagramPort {
   flush(): void {}
 }
 
-export class DgramOverlay implements Overlay {
+export class DgramOverlay implements OverlayTransport {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
   readonly #socket = createSocket('udp4');
@@ -63,7 +63,10 @@ export class DgramOverlay implements Overlay {
   ) {
     const { localPeer, host, port } = options;
     const datagrams = new DgramPort(this.#socket);
-    this.#plane = new DataPlane({ localPeer }, { datagrams, tap: new SinkTap(), ...deps });
+    this.#plane = new DataPlane(
+      { localPeer },
+      { datagrams, tap: new DiscardingTapPort(), ...deps },
+    );
     this.#socket.on('error', () => {});
     this.#socket.on('message', (message, { address, port }) => {
       const from = SocketAddress.of({ ip: parseIp(address), port });
@@ -73,7 +76,7 @@ export class DgramOverlay implements Overlay {
     this.#socket.bind(port, host);
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     this.#plane.prepare(peering);
     this.#flushAndSchedule();
   }

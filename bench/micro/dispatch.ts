@@ -6,7 +6,13 @@ import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
 import { RecordDispatcher } from '../../fastdp/inbound/dispatch.js';
 import type { Link } from '../../fastdp/link/link.js';
 import { RECORD_HEADER_BYTES, writeRecordHeader } from '../../fastdp/packet/datagram-layout.js';
-import { type DataPathFixture, LOCAL, makeDataPathFixture, makeFrame, REMOTE } from './rig.js';
+import {
+  BENCH_LOCAL_PEER,
+  BENCH_REMOTE_PEER,
+  type DataPathFixture,
+  makeDataPathFixture,
+  makeFrame,
+} from './rig.js';
 import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 64;
@@ -33,21 +39,21 @@ function makeDatagram(link: Link): ReceivedDatagram {
   });
 }
 
-export function dispatchStages(): BenchmarkStage[] {
+export function createDispatchBenchmarks(): BenchmarkStage[] {
   const frame = makeFrame();
-  const onwards = makeRecord(frame, FAR, REMOTE);
-  const inwards = makeRecord(frame, LOCAL, REMOTE);
+  const onwards = makeRecord(frame, FAR, BENCH_REMOTE_PEER);
+  const inwards = makeRecord(frame, BENCH_LOCAL_PEER, BENCH_REMOTE_PEER);
   // The local peer receives frames from FAR on one link and relays them to REMOTE on another.
   const onward = makeDataPathFixture('none');
   onward.routes.setTables({
-    peers: new Set([LOCAL, REMOTE, FAR]),
+    peers: new Set([BENCH_LOCAL_PEER, BENCH_REMOTE_PEER, FAR]),
     unicast: new Map([
-      [REMOTE, REMOTE],
+      [BENCH_REMOTE_PEER, BENCH_REMOTE_PEER],
       [FAR, FAR],
     ]),
     broadcast: new Map(),
   });
-  const passing = createDispatcher(onward, LOCAL);
+  const passing = createDispatcher(onward, BENCH_LOCAL_PEER);
   const other = makeDataPathFixture('none', false).link;
   const fromOther = makeDatagram(other);
   const relay = (): void => {
@@ -58,7 +64,7 @@ export function dispatchStages(): BenchmarkStage[] {
     onward.datagrams.flush();
   };
   const arriving = makeDataPathFixture('none', false);
-  const ending = createDispatcher(arriving, REMOTE);
+  const ending = createDispatcher(arriving, BENCH_REMOTE_PEER);
   const fromHere = makeDatagram(arriving.link);
   const deliver = (): void => {
     ending.begin(fromHere);

@@ -4,17 +4,17 @@
  */
 import { SendTarget } from '../../fastdp/outbound/send-target.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { LOCAL, makeDataPathFixture, makeFrame } from './rig.js';
+import { BENCH_LOCAL_PEER, makeDataPathFixture, makeFrame } from './rig.js';
 import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 64;
 
-export function forwardStages(): BenchmarkStage[] {
+export function createForwardingBenchmarks(): BenchmarkStage[] {
   const { forwarding, sealer, datagrams } = makeDataPathFixture('none');
   const bytes = makeFrame();
   const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
   const target = new SendTarget();
-  target.source = LOCAL;
+  target.source = BENCH_LOCAL_PEER;
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
       if (forwarding.forward(target, frame, 0) !== 0)

@@ -9,7 +9,7 @@ const PACKET_BYTES = 8900;
 const MTU = 1410;
 const ROUNDS = 50;
 
-export function fragmentStages(): BenchmarkStage[] {
+export function createFragmentationBenchmarks(): BenchmarkStage[] {
   const frame = makeFrame(PACKET_BYTES + 14, false);
   const info = parseFrame(new Frame(), frame, 0, frame.length);
   const fragment = { buffer: new Uint8Array(MTU + 14), offset: 0, bytes: 0 };

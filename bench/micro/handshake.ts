@@ -3,8 +3,8 @@
  * Measures the CPU time of a protocol 3 handshake, of its ML-KEM operations, and of rejecting a
  * wrong password. Prints the results in milliseconds as a JSON object.
  */
-import { concatBytes, utf8 } from '../../core/bytes.js';
-import { kemDecapsulate, kemEncapsulate, kemKeyPair } from '../../core/crypto/ml-kem.js';
+import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
+import { generateKemKeyPair, kemDecapsulate, kemEncapsulate } from '../../core/crypto/ml-kem.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { systemRandom } from '../../sys/random.js';
 import { ConnectionRig, exchange } from '../../test/sim/world/connection-rig.js';
@@ -12,9 +12,9 @@ import { membersOf } from '../../test/support/members.js';
 import type { HandshakeCost } from '../micro.js';
 import { measureStageCost } from './timing.js';
 
-const HEADER = concatBytes(utf8('weave'), Uint8Array.of(2, 3));
+const HEADER = concatBytes(encodeUtf8('weave'), Uint8Array.of(2, 3));
 const TAG_BYTES = 64;
-const credentials = membersOf(1 as PeerName, utf8('open sesame'));
+const credentials = membersOf(1 as PeerName, encodeUtf8('open sesame'));
 
 const start = (outbound: boolean): ConnectionRig =>
   new ConnectionRig({ outbound, credentials, maxVersion: 3, random: systemRandom }).start();
@@ -30,7 +30,7 @@ const cost: HandshakeCost = {
       throw new Error('the handshake did not negotiate protocol 3');
   }),
   kemMs: measureMs(() => {
-    const { publicKey, secretKey } = kemKeyPair(systemRandom);
+    const { publicKey, secretKey } = generateKemKeyPair(systemRandom);
     kemDecapsulate(kemEncapsulate(publicKey, systemRandom).ciphertext, secretKey);
   }),
   wrongPasswordMs: measureMs(() => {

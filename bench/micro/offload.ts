@@ -4,10 +4,10 @@ import { type CoalescerSink, SegmentCoalescer } from '../../fastdp/io/offload/jo
 import { FrameSplitter } from '../../fastdp/io/offload/split-segments.js';
 import {
   GSO_TCPV4,
-  NEEDS_CHECKSUM,
   TCP_ACK,
+  VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
-  VnetField,
+  VnetHeaderOffset,
 } from '../../fastdp/io/offload/vnet-header.js';
 import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.js';
 import { writeU16 } from '../../fastdp/packet/datagram-layout.js';
@@ -32,17 +32,17 @@ function makeGsoFrame(): Uint8Array {
   writeU16(frame, TCP_AT + CHECKSUM_AT, ~checksumFinish(pseudo) & 0xffff);
   const buffer = new Uint8Array(VNET_HEADER_BYTES + frame.length);
   const view = new DataView(buffer.buffer);
-  view.setUint8(VnetField.flags, NEEDS_CHECKSUM);
-  view.setUint8(VnetField.gsoType, GSO_TCPV4);
-  view.setUint16(VnetField.headerBytes, HEADER_BYTES, true);
-  view.setUint16(VnetField.gsoSize, SEGMENT_BYTES, true);
-  view.setUint16(VnetField.checksumStart, TCP_AT, true);
-  view.setUint16(VnetField.checksumOffset, CHECKSUM_AT, true);
+  view.setUint8(VnetHeaderOffset.flags, VNET_FLAG_NEEDS_CHECKSUM);
+  view.setUint8(VnetHeaderOffset.gsoType, GSO_TCPV4);
+  view.setUint16(VnetHeaderOffset.headerBytes, HEADER_BYTES, true);
+  view.setUint16(VnetHeaderOffset.gsoSize, SEGMENT_BYTES, true);
+  view.setUint16(VnetHeaderOffset.checksumStart, TCP_AT, true);
+  view.setUint16(VnetHeaderOffset.checksumOffset, CHECKSUM_AT, true);
   buffer.set(frame, VNET_HEADER_BYTES);
   return buffer;
 }
 
-export function offloadStages(): BenchmarkStage[] {
+export function createOffloadBenchmarks(): BenchmarkStage[] {
   const original = makeGsoFrame();
   const large = original.slice();
   const view = new DataView(large.buffer);

@@ -4,12 +4,12 @@ import { findSenderLink } from '../../fastdp/inbound/ingest.js';
 import { openDatagram } from '../../fastdp/inbound/open.js';
 import type { DataCipher } from '../../mesh/overlay.js';
 import {
-  CIPHERS,
+  BENCH_CIPHERS,
+  BENCH_LOCAL_PEER,
+  BENCH_REMOTE_PEER,
   FRAME_BYTES,
-  LOCAL,
   makeDataPathFixture,
   makeFrame,
-  REMOTE,
   secretbox,
 } from './rig.js';
 import type { BenchmarkStage } from './timing.js';
@@ -21,7 +21,7 @@ function openStage(cipher: DataCipher): BenchmarkStage {
   const sender = makeDataPathFixture(cipher);
   const receiver = makeDataPathFixture(cipher, false);
   const frame = { buffer: makeFrame(), offset: 0, bytes: FRAME_BYTES };
-  const route = { link: sender.link, source: LOCAL, destination: REMOTE };
+  const route = { link: sender.link, source: BENCH_LOCAL_PEER, destination: BENCH_REMOTE_PEER };
   const datagram = new ReceivedDatagram();
   const received = new Uint8Array(PACKETS * SLOT_BYTES);
   const sizes = new Int32Array(PACKETS);
@@ -51,6 +51,6 @@ function openStage(cipher: DataCipher): BenchmarkStage {
   return { name: `open ${cipher}, ${FRAME_BYTES} bytes`, packets: PACKETS, prepare, run };
 }
 
-export function openStages(): BenchmarkStage[] {
-  return CIPHERS.map(openStage);
+export function createDecryptionBenchmarks(): BenchmarkStage[] {
+  return BENCH_CIPHERS.map(openStage);
 }

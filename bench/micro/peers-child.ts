@@ -14,7 +14,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
-import { Members } from '../../mesh/members/members.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
 import { Mesh } from '../../mesh/mesh.js';
 import { loadAead } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
@@ -44,7 +44,10 @@ async function startPeer(index: number): Promise<void> {
       uid: systemRandom.uint64() | 1n,
       shortId: index,
       port: PORT,
-      members: new Members({ name, hostKey, password }, { random: systemRandom, wallMs: () => 0 }),
+      members: new NetworkMembership(
+        { name, hostKey, password },
+        { random: systemRandom, wallMs: () => 0 },
+      ),
       minVersion: 1,
       maxVersion: 3,
       // Disable discovery so that each peer connects only to the router.

@@ -4,7 +4,7 @@
  */
 import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
-import { BUILDER_BYTES } from '../../fastdp/outbound/seal.js';
+import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/seal.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/port-interfaces.js';
 import { Memory } from '../../sys/memory.js';
 
@@ -12,7 +12,7 @@ const ARENA_BYTES = 512 * 1024;
 const FRAME_BYTES = 1376 + 14;
 
 /** A port that discards datagrams, but records the offset and size of the most recent one. */
-export class SinkDatagrams implements DatagramPort {
+export class DiscardingDatagramPort implements DatagramPort {
   readonly families: readonly Family[] = [4];
   readonly arena = new Uint8Array(ARENA_BYTES);
   onSendFailure: (failure: SendFailure) => void = () => {};
@@ -38,7 +38,7 @@ export class SinkDatagrams implements DatagramPort {
   }
 }
 
-export class SinkTap implements TapPort {
+export class DiscardingTapPort implements TapPort {
   frames = 0;
 
   write(): boolean {
@@ -54,7 +54,7 @@ const PATH_MTU_BYTES = 1500;
 const OUTER_HEADER_BYTES = 28;
 const EMSGSIZE = 90;
 const INBOX_BYTES = 4 * ARENA_BYTES;
-const PORT_BYTES = ARENA_BYTES + BUILDER_BYTES + FRAME_BYTES + INBOX_BYTES;
+const PORT_BYTES = ARENA_BYTES + DATAGRAM_BUILDER_POOL_BYTES + FRAME_BYTES + INBOX_BYTES;
 
 /**
  * A datagram port that delivers to another port in memory, without allocating an object per
@@ -92,7 +92,7 @@ export class InMemoryDatagramPort implements DatagramPort {
     };
     this.#memory = memory;
     this.arena = take(ARENA_BYTES);
-    this.scratch = take(BUILDER_BYTES);
+    this.scratch = take(DATAGRAM_BUILDER_POOL_BYTES);
     this.capture = take(FRAME_BYTES);
     this.#inbox = take(INBOX_BYTES);
   }

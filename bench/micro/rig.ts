@@ -5,26 +5,26 @@
 
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { ActivePeers } from '../../fastdp/active-peers.js';
+import { ActivePeerTracker } from '../../fastdp/active-peers.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { LoopGuard } from '../../fastdp/inbound/loop-guard.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
-import { DirectedArp } from '../../fastdp/outbound/directed-arp.js';
-import { FrameForwarding } from '../../fastdp/outbound/forward.js';
-import { MulticastLinks } from '../../fastdp/outbound/multicast-links.js';
+import { ArpUnicastConverter } from '../../fastdp/outbound/directed-arp.js';
+import { FrameForwarder } from '../../fastdp/outbound/forward.js';
+import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-links.js';
 import { DatagramSealer } from '../../fastdp/outbound/seal.js';
-import { PeerSealer } from '../../fastdp/outbound/seal-for-peer.js';
+import { EndToEndFrameEncryptor } from '../../fastdp/outbound/seal-for-peer.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import { RelayedPeers } from '../../fastdp/relayed-pairs.js';
-import { Routes } from '../../fastdp/routes.js';
-import type { DataCipher, OverlayPeering } from '../../mesh/overlay.js';
+import { RelayedPeerKeyStore } from '../../fastdp/relayed-pairs.js';
+import { ForwardingTable } from '../../fastdp/routes.js';
+import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
 import { loadAead } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
-import { SinkDatagrams, SinkTap } from './ports.js';
+import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';
 
-export const LOCAL = 0x8200_0000_0001 as PeerName;
-export const REMOTE = 0x8200_0000_0002 as PeerName;
+export const BENCH_LOCAL_PEER = 0x8200_0000_0001 as PeerName;
+export const BENCH_REMOTE_PEER = 0x8200_0000_0002 as PeerName;
 export const LOCAL_MAC = 0x0200_0000_0001;
 export const REMOTE_MAC = 0x0200_0000_0002;
 /** The size of a full Ethernet frame at the default workload MTU. */
@@ -35,16 +35,16 @@ const KEY = new Uint8Array(32).fill(9);
 const ACK = 1;
 const MTU_VERIFIED = 3;
 
-export const CIPHERS: readonly DataCipher[] = ['aes-256-gcm', 'nacl', 'none'];
+export const BENCH_CIPHERS: readonly DataCipher[] = ['aes-256-gcm', 'nacl', 'none'];
 export const secretbox: Secretbox = await loadSecretbox();
 export const aead = loadAead();
 
 /** Returns the connection parameters for one end of the link. `outbound` selects which end. */
-export function makeBenchPeering(cipher: DataCipher, outbound: boolean): OverlayPeering {
+export function makeBenchPeering(cipher: DataCipher, outbound: boolean): OverlayConnectionParams {
   return {
     connId: 1,
-    localPeer: outbound ? LOCAL : REMOTE,
-    remotePeer: outbound ? REMOTE : LOCAL,
+    localPeer: outbound ? BENCH_LOCAL_PEER : BENCH_REMOTE_PEER,
+    remotePeer: outbound ? BENCH_REMOTE_PEER : BENCH_LOCAL_PEER,
     connectionUid: UID,
     outbound,
     localIp: outbound ? '192.0.2.1' : '192.0.2.2',
@@ -58,48 +58,48 @@ export function makeBenchPeering(cipher: DataCipher, outbound: boolean): Overlay
 export interface DataPathFixture {
   readonly link: Link;
   readonly counters: DataPlaneCounters;
-  readonly datagrams: SinkDatagrams;
-  readonly tap: SinkTap;
+  readonly datagrams: DiscardingDatagramPort;
+  readonly tap: DiscardingTapPort;
   readonly sealer: DatagramSealer;
-  readonly routes: Routes;
+  readonly routes: ForwardingTable;
   readonly macs: MacTable;
-  readonly forwarding: FrameForwarding;
-  readonly active: ActivePeers;
-  readonly arp: DirectedArp;
-  readonly groups: MulticastLinks;
+  readonly forwarding: FrameForwarder;
+  readonly active: ActivePeerTracker;
+  readonly arp: ArpUnicastConverter;
+  readonly groups: MulticastLinkSelector;
   readonly loops: LoopGuard;
-  readonly pairs: RelayedPeers;
+  readonly pairs: RelayedPeerKeyStore;
 }
 
 /** Creates one end of an established link whose path MTU is already known. */
 export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPathFixture {
   const counters = new DataPlaneCounters();
-  const datagrams = new SinkDatagrams();
+  const datagrams = new DiscardingDatagramPort();
   const peering = makeBenchPeering(cipher, outbound);
   const { localPeer, remotePeer } = peering;
   const link = new Link(peering, { traffic: counters.trafficOf(remotePeer), aead });
   link.confirm(0);
   settleMtu(link);
   const sealer = new DatagramSealer({ localPeer }, { datagrams, secretbox, counters });
-  const routes = new Routes(localPeer);
+  const routes = new ForwardingTable(localPeer);
   routes.addLink(link);
   routes.setTables({
-    peers: new Set([LOCAL, REMOTE]),
+    peers: new Set([BENCH_LOCAL_PEER, BENCH_REMOTE_PEER]),
     unicast: new Map([[remotePeer, remotePeer]]),
     broadcast: new Map([[localPeer, [remotePeer]]]),
   });
   const macs = new MacTable({ localPeer });
   macs.learnLocal(LOCAL_MAC, 0);
   macs.learnRemote(REMOTE_MAC, remotePeer, 0);
-  const active = new ActivePeers(() => {});
-  const pairs = new RelayedPeers({ localPeer }, { aead, counters, onWanted: () => {} });
-  const peerSealer = new PeerSealer({ pairs, sealer, counters });
-  const arp = new DirectedArp();
-  const groups = new MulticastLinks({ localPeer }, { routes, active });
+  const active = new ActivePeerTracker(() => {});
+  const pairs = new RelayedPeerKeyStore({ localPeer }, { aead, counters, onWanted: () => {} });
+  const peerSealer = new EndToEndFrameEncryptor({ pairs, sealer, counters });
+  const arp = new ArpUnicastConverter();
+  const groups = new MulticastLinkSelector({ localPeer }, { routes, active });
   const deps = { routes, macs, sealer, counters, active, arp, peerSealer, groups };
-  const forwarding = new FrameForwarding({ localPeer }, deps);
+  const forwarding = new FrameForwarder({ localPeer }, deps);
   const loops = new LoopGuard();
-  return { link, datagrams, tap: new SinkTap(), forwarding, loops, pairs, ...deps };
+  return { link, datagrams, tap: new DiscardingTapPort(), forwarding, loops, pairs, ...deps };
 }
 
 /**

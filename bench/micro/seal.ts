@@ -1,6 +1,13 @@
 /** Benchmarks encapsulation and encryption with each cipher, for full-size and 64-byte frames. */
 import type { DataCipher } from '../../mesh/overlay.js';
-import { CIPHERS, FRAME_BYTES, LOCAL, makeDataPathFixture, makeFrame, REMOTE } from './rig.js';
+import {
+  BENCH_CIPHERS,
+  BENCH_LOCAL_PEER,
+  BENCH_REMOTE_PEER,
+  FRAME_BYTES,
+  makeDataPathFixture,
+  makeFrame,
+} from './rig.js';
 import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 64;
@@ -8,7 +15,7 @@ const PACKETS = 64;
 function sealStage(cipher: DataCipher, frameBytes: number): BenchmarkStage {
   const { link, sealer, datagrams } = makeDataPathFixture(cipher);
   const frame = { buffer: makeFrame(frameBytes), offset: 0, bytes: frameBytes };
-  const route = { link, source: LOCAL, destination: REMOTE };
+  const route = { link, source: BENCH_LOCAL_PEER, destination: BENCH_REMOTE_PEER };
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
       sealer.append(route, true, frame);
@@ -19,6 +26,6 @@ function sealStage(cipher: DataCipher, frameBytes: number): BenchmarkStage {
   return { name: `seal ${cipher}, ${frameBytes} bytes`, packets: PACKETS, run };
 }
 
-export function sealStages(): BenchmarkStage[] {
-  return CIPHERS.flatMap((cipher) => [sealStage(cipher, FRAME_BYTES), sealStage(cipher, 64)]);
+export function createEncryptionBenchmarks(): BenchmarkStage[] {
+  return BENCH_CIPHERS.flatMap((cipher) => [sealStage(cipher, FRAME_BYTES), sealStage(cipher, 64)]);
 }

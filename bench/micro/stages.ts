@@ -1,20 +1,27 @@
 #!/usr/bin/env node
 /** Prints the cost of each data path stage as a JSON array, in pipeline order. */
-import { captureStages } from './capture.js';
-import { dispatchStages } from './dispatch.js';
-import { forwardStages } from './forward.js';
-import { fragmentStages } from './fragment.js';
-import { offloadStages } from './offload.js';
-import { openStages } from './open.js';
-import { sealStages } from './seal.js';
+import { createCaptureBenchmarks } from './capture.js';
+import { createDispatchBenchmarks } from './dispatch.js';
+import { createForwardingBenchmarks } from './forward.js';
+import { createFragmentationBenchmarks } from './fragment.js';
+import { createOffloadBenchmarks } from './offload.js';
+import { createDecryptionBenchmarks } from './open.js';
+import { createEncryptionBenchmarks } from './seal.js';
 import { measureStageCost } from './timing.js';
-import { writeStages } from './write.js';
+import { createTapWriteBenchmarks } from './write.js';
 
-const [split, join] = offloadStages();
+const [split, join] = createOffloadBenchmarks();
 const stages = [
   ...(split === undefined ? [] : [split]),
-  ...[captureStages, forwardStages, fragmentStages, sealStages].flatMap((make) => make()),
-  ...[openStages, dispatchStages, writeStages].flatMap((make) => make()),
+  ...[
+    createCaptureBenchmarks,
+    createForwardingBenchmarks,
+    createFragmentationBenchmarks,
+    createEncryptionBenchmarks,
+  ].flatMap((make) => make()),
+  ...[createDecryptionBenchmarks, createDispatchBenchmarks, createTapWriteBenchmarks].flatMap(
+    (make) => make(),
+  ),
   ...(join === undefined ? [] : [join]),
 ];
 console.log(JSON.stringify(stages.map(measureStageCost)));

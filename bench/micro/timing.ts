@@ -1,5 +1,5 @@
 /** Measures the per-packet cost of a function in nanoseconds, as the median of many short runs. */
-import type { StageCost } from '../micro.js';
+import type { DataPathStageCost } from '../micro.js';
 import { median } from '../report/statistics.js';
 
 export interface BenchmarkStage {
@@ -32,7 +32,7 @@ function sample(stage: BenchmarkStage): number {
   return Number(spent) / packets;
 }
 
-export function measureStageCost(stage: BenchmarkStage): StageCost {
+export function measureStageCost(stage: BenchmarkStage): DataPathStageCost {
   const endMs = performance.now() + WARM_UP_MS;
   while (performance.now() < endMs) {
     stage.prepare?.();

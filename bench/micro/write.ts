@@ -1,13 +1,13 @@
 /** Benchmarks learning a frame's source MAC address and writing the frame to a fake TAP device. */
 
-import { writeFrame } from '../../fastdp/inbound/write.js';
+import { deliverInboundFrame } from '../../fastdp/inbound/write.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { LOCAL, makeDataPathFixture, makeFrame } from './rig.js';
+import { BENCH_LOCAL_PEER, makeDataPathFixture, makeFrame } from './rig.js';
 import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 1000;
 
-export function writeStages(): BenchmarkStage[] {
+export function createTapWriteBenchmarks(): BenchmarkStage[] {
   const rig = makeDataPathFixture('none', false);
   const frame = makeFrame();
   const info = parseFrame(new Frame(), frame, 0, frame.length);
@@ -15,7 +15,7 @@ export function writeStages(): BenchmarkStage[] {
   rig.macs.learnLocal(info.destinationMac, 0);
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
-      writeFrame(rig, info, LOCAL, rig.link, 1);
+      deliverInboundFrame(rig, info, BENCH_LOCAL_PEER, rig.link, 1);
     }
   };
   return [{ name: 'write', packets: PACKETS, run }];

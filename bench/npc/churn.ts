@@ -19,20 +19,20 @@ import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';
 import type { Lab } from '../../test/support/lab/lab.js';
 import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { SeededNumbers } from '../../test/support/traffic/garbage.js';
-import { RunningController } from './controller.js';
+import { PolicyControllerHarness } from './controller.js';
 import {
+  BENCH_NAMESPACE_COUNT,
+  BENCH_NODE_NAME,
   benchPodAddress,
-  NAMESPACES,
-  NODE,
-  namespaceObject,
+  buildBenchNamespace,
+  buildBenchPod,
+  generatePodLabels,
+  generateRandomNetworkPolicy,
   POD_PORTS,
-  podLabels,
-  podObject,
-  policyObject,
-  type RawObject,
+  type RawKubernetesObject,
 } from './world.js';
 
-export interface ChurnOptions {
+export interface PolicyChurnOptions {
   readonly netnsCount: number;
   readonly podsPerNetns: number;
   readonly policies: number;
@@ -48,7 +48,7 @@ export interface ChurnOptions {
   readonly seed: number;
 }
 
-export interface ChurnResult {
+export interface PolicyChurnResult {
   readonly changes: number;
   readonly tries: number;
   readonly succeeded: number;
@@ -90,13 +90,13 @@ interface RulesetSnapshot {
 }
 
 export class PolicyChurnTest {
-  readonly #options: ChurnOptions;
+  readonly #options: PolicyChurnOptions;
   readonly #bridges: PolicyBridges;
-  readonly #controller: RunningController;
+  readonly #controller: PolicyControllerHarness;
   readonly #random: SeededNumbers;
   /** A reference model of the cluster, kept independently of the controller under test. */
   readonly #cluster = new ClusterState();
-  readonly #compiler = new PolicyCompiler(this.#cluster, NODE, OPTIONS);
+  readonly #compiler = new PolicyCompiler(this.#cluster, BENCH_NODE_NAME, OPTIONS);
   /**
    * The recent history of expected rulesets. BOUNDED by age: a ruleset is dropped once it can no
    * longer apply to any running probe.
@@ -110,14 +110,14 @@ export class PolicyChurnTest {
   readonly #late: string[] = [];
   #ended = false;
 
-  private constructor(options: ChurnOptions, bridges: PolicyBridges) {
+  private constructor(options: PolicyChurnOptions, bridges: PolicyBridges) {
     this.#options = options;
     this.#bridges = bridges;
-    this.#controller = new RunningController(bridges);
+    this.#controller = new PolicyControllerHarness(bridges);
     this.#random = new SeededNumbers(options.seed);
   }
 
-  static async start(lab: Lab, options: ChurnOptions): Promise<PolicyChurnTest> {
+  static async start(lab: Lab, options: PolicyChurnOptions): Promise<PolicyChurnTest> {
     const bridges = new PolicyBridges(lab, 1, POD_PORTS);
     for (let netnsIndex = 0; netnsIndex < options.netnsCount; netnsIndex++) {
       const pods = Array.from({ length: options.podsPerNetns }, (_, pod) =>
@@ -127,8 +127,8 @@ export class PolicyChurnTest {
     }
     await bridges.ready();
     const churn = new PolicyChurnTest(options, bridges);
-    for (let index = 0; index < NAMESPACES; index++) {
-      churn.#put('namespaces', namespaceObject(index));
+    for (let index = 0; index < BENCH_NAMESPACE_COUNT; index++) {
+      churn.#put('namespaces', buildBenchNamespace(index));
     }
     for (let index = 0; index < options.netnsCount * options.podsPerNetns; index++)
       churn.#putPod(index);
@@ -137,7 +137,7 @@ export class PolicyChurnTest {
   }
 
   /** Runs the test, and calls `onProgress` with a status line after each comparison. */
-  async run(onProgress: (line: string) => void): Promise<ChurnResult> {
+  async run(onProgress: (line: string) => void): Promise<PolicyChurnResult> {
     const { seconds, compareIntervalSeconds, policies } = this.#options;
     const holdsOpened = await this.#openLongLivedConnections();
     for (let index = 0; index < policies; index++) this.#putPolicy(index);
@@ -217,25 +217,33 @@ export class PolicyChurnTest {
     const pod = this.#random.below(namespaceCount * podsPerNetns);
     const policy = this.#random.below(policies);
     if (kind < 45) this.#putPolicy(policy);
-    else if (kind < 60) this.#remove('networkpolicies', policyObject(policy, this.#random));
+    else if (kind < 60)
+      this.#remove('networkpolicies', generateRandomNetworkPolicy(policy, this.#random));
     else if (kind < 90) this.#putPod(pod);
     else if (kind < 95) this.#remove('pods', this.#pod(pod));
     else {
       const labels = { team: `team-${this.#random.below(3)}` };
-      this.#put('namespaces', namespaceObject(this.#random.below(NAMESPACES), labels));
+      this.#put(
+        'namespaces',
+        buildBenchNamespace(this.#random.below(BENCH_NAMESPACE_COUNT), labels),
+      );
     }
   }
 
   #putPolicy(index: number): void {
-    this.#put('networkpolicies', policyObject(index, this.#random));
+    this.#put('networkpolicies', generateRandomNetworkPolicy(index, this.#random));
   }
 
   #putPod(index: number): void {
     this.#put('pods', this.#pod(index));
   }
 
-  #pod(index: number): RawObject {
-    return podObject({ index, address: this.#address(index), labels: podLabels(this.#random) });
+  #pod(index: number): RawKubernetesObject {
+    return buildBenchPod({
+      index,
+      address: this.#address(index),
+      labels: generatePodLabels(this.#random),
+    });
   }
 
   #address(index: number): string {
@@ -243,13 +251,13 @@ export class PolicyChurnTest {
     return benchPodAddress(Math.floor(index / podsPerNetns), index % podsPerNetns);
   }
 
-  #put(kind: PolicyKind, object: RawObject): void {
+  #put(kind: PolicyKind, object: RawKubernetesObject): void {
     this.#controller.api.put(kind, object);
     putInto(this.#cluster, kind, object);
     this.#recordRuleset();
   }
 
-  #remove(kind: PolicyKind, object: RawObject): void {
+  #remove(kind: PolicyKind, object: RawKubernetesObject): void {
     this.#controller.api.remove(kind, object);
     this.#cluster.delete(kind === 'networkpolicies' ? 'policies' : kind, object.metadata);
     this.#recordRuleset();
@@ -327,7 +335,7 @@ export class PolicyChurnTest {
     for (const kind of ['namespaces', 'pods', 'networkpolicies'] as const) {
       for (const object of this.#controller.api.list(kind)) putInto(fresh, kind, object);
     }
-    const wanted = compileNodeRuleset(fresh, NODE, OPTIONS);
+    const wanted = compileNodeRuleset(fresh, BENCH_NODE_NAME, OPTIONS);
     let found: string[] = [];
     for (let round = 0; round < 20; round++) {
       found = this.#bridges.differences(0, wanted);

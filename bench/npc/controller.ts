@@ -2,16 +2,16 @@
  * Runs a router that enforces network policies on the first bridge, backed by a fake API server.
  */
 import { PolicyEndpoints } from '../../api/policies.js';
-import type { NpcReport } from '../../policy/network-policy/report.js';
+import type { NetworkPolicyReport } from '../../policy/network-policy/report.js';
 import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
 import { Host } from '../../test/support/lab/host.js';
 import type { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { waitFor } from '../../test/support/wait.js';
-import { NODE } from './world.js';
+import { BENCH_NODE_NAME } from './world.js';
 
 const START_LIMIT_MS = 120_000;
 
-export class RunningController {
+export class PolicyControllerHarness {
   readonly api: KubernetesApi;
   readonly #host: Host;
 
@@ -23,7 +23,7 @@ export class RunningController {
 
   /** Starts the router and waits until it enforces all policies in the API server. */
   async start(): Promise<void> {
-    const env = { KUBE_API: this.api.url, HOSTNAME: NODE };
+    const env = { KUBE_API: this.api.url, HOSTNAME: BENCH_NODE_NAME };
     await this.#host.startRouter({ args: ['--expect-npc', '--npc-metrics-addr', ''], env });
     await this.settle(START_LIMIT_MS);
   }
@@ -36,8 +36,10 @@ export class RunningController {
     });
   }
 
-  async report(): Promise<NpcReport> {
-    return JSON.parse((await this.#host.api('GET', PolicyEndpoints.report.path)).body) as NpcReport;
+  async report(): Promise<NetworkPolicyReport> {
+    return JSON.parse(
+      (await this.#host.api('GET', PolicyEndpoints.report.path)).body,
+    ) as NetworkPolicyReport;
   }
 
   residentMb(): number {

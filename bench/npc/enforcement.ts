@@ -17,16 +17,16 @@ import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { SeededNumbers } from '../../test/support/traffic/garbage.js';
 import { describeMachine, formatMachineSummary } from '../machine.js';
 import { percentile } from '../report/statistics.js';
-import { RunningController } from './controller.js';
+import { PolicyControllerHarness } from './controller.js';
 import {
+  BENCH_NAMESPACE_COUNT,
   benchPodAddress,
-  NAMESPACES,
-  namespaceObject,
+  buildBenchNamespace,
+  buildBenchPod,
+  generatePodLabels,
+  generateRandomNetworkPolicy,
   POD_PORTS,
-  podLabels,
-  podObject,
-  policyObject,
-  type RawObject,
+  type RawKubernetesObject,
 } from './world.js';
 
 interface Row {
@@ -71,16 +71,24 @@ function podAddress(index: number): string {
   return `10.32.${3 + (index >> 7)}.${1 + (index & 127)}`;
 }
 
-function pod(index: number, random: SeededNumbers, extra: Record<string, string> = {}): RawObject {
-  const labels = { ...podLabels(random), ...(index < 2 ? { traffic: 'yes' } : {}), ...extra };
-  return podObject({ index, address: podAddress(index), labels });
+function pod(
+  index: number,
+  random: SeededNumbers,
+  extra: Record<string, string> = {},
+): RawKubernetesObject {
+  const labels = {
+    ...generatePodLabels(random),
+    ...(index < 2 ? { traffic: 'yes' } : {}),
+    ...extra,
+  };
+  return buildBenchPod({ index, address: podAddress(index), labels });
 }
 
 /**
  * Returns a policy that selects the two pods that carry traffic and allows all their connections.
  * This makes their packets traverse the policy chains.
  */
-function trafficPolicy(index: number): RawObject {
+function trafficPolicy(index: number): RawKubernetesObject {
   return {
     apiVersion: 'networking.k8s.io/v1',
     kind: 'NetworkPolicy',
@@ -95,7 +103,7 @@ function trafficPolicy(index: number): RawObject {
 }
 
 /** Returns a policy whose port depends on `count`, so that each update changes the rules. */
-function changingPolicy(count: number): RawObject {
+function changingPolicy(count: number): RawKubernetesObject {
   return {
     apiVersion: 'networking.k8s.io/v1',
     kind: 'NetworkPolicy',
@@ -145,13 +153,14 @@ async function measure(policies: number, changes: number): Promise<Row> {
     const bridges = new PolicyBridges(lab, 1, POD_PORTS);
     for (const index of [0, 1]) bridges.addPod(podAddress(index), 0);
     await bridges.ready();
-    const controller = new RunningController(bridges);
+    const controller = new PolicyControllerHarness(bridges);
     const random = new SeededNumbers(policies + 1);
     const { api } = controller;
-    for (let index = 0; index < NAMESPACES; index++) api.put('namespaces', namespaceObject(index));
+    for (let index = 0; index < BENCH_NAMESPACE_COUNT; index++)
+      api.put('namespaces', buildBenchNamespace(index));
     for (let index = 0; index < PODS; index++) api.put('pods', pod(index, random));
     for (let index = 0; index < policies; index++) {
-      api.put('networkpolicies', policyObject(index, random));
+      api.put('networkpolicies', generateRandomNetworkPolicy(index, random));
     }
     if (policies > 0) {
       for (const index of [0, 1]) api.put('networkpolicies', trafficPolicy(index));
@@ -178,7 +187,7 @@ async function measure(policies: number, changes: number): Promise<Row> {
  * Returns the enforcement latency of each change, alternating between policy and pod label updates.
  */
 async function changeTimes(
-  controller: RunningController,
+  controller: PolicyControllerHarness,
   netns: string,
   changes: number,
 ): Promise<number[]> {
@@ -190,7 +199,7 @@ async function changeTimes(
     ...selecting,
     metadata: { ...selecting.metadata, name: 'selecting', uid: 'selecting' },
     spec: { podSelector: { matchLabels: { turn: 'on' } }, policyTypes: ['Egress'] },
-  } as RawObject);
+  } as RawKubernetesObject);
   await controller.settle(SETTLE_MS);
   const commits = new Commits(netns);
   const times: number[] = [];

@@ -4,7 +4,7 @@
  */
 import type { SeededNumbers } from '../../test/support/traffic/garbage.js';
 
-export const NODE = 'node-a';
+export const BENCH_NODE_NAME = 'node-a';
 /** The TCP ports that every pod listens on. */
 export const POD_PORTS = [8080, 9090] as const;
 
@@ -15,22 +15,22 @@ export const POD_PORTS = [8080, 9090] as const;
 export const benchPodAddress = (netnsIndex: number, pod: number): string =>
   `10.32.${netnsIndex + 1}.${pod + 1}`;
 
-export const NAMESPACES = 10;
+export const BENCH_NAMESPACE_COUNT = 10;
 const APPS = ['web', 'api', 'db', 'cache', 'queue'];
 const TIERS = ['front', 'back'];
 
-export type RawObject = Readonly<Record<string, unknown>> & {
+export type RawKubernetesObject = Readonly<Record<string, unknown>> & {
   readonly metadata: {
     readonly name: string;
     readonly namespace?: string;
     readonly uid: string;
-    readonly labels?: Labels;
+    readonly labels?: BenchLabels;
   };
 };
 
-export type Labels = Readonly<Record<string, string>>;
+export type BenchLabels = Readonly<Record<string, string>>;
 
-export function namespaceObject(index: number, labels: Labels = {}): RawObject {
+export function buildBenchNamespace(index: number, labels: BenchLabels = {}): RawKubernetesObject {
   const name = `ns-${index}`;
   return {
     apiVersion: 'v1',
@@ -44,19 +44,19 @@ export function namespaceObject(index: number, labels: Labels = {}): RawObject {
 }
 
 /** Builds a Pod object. If `address` is null, the pod is pending and has no IP address. */
-export function podObject(pod: {
+export function buildBenchPod(pod: {
   readonly index: number;
   readonly address: string | null;
-  readonly labels: Labels;
+  readonly labels: BenchLabels;
   readonly node?: string;
-}): RawObject {
-  const { index, address, labels, node = NODE } = pod;
+}): RawKubernetesObject {
+  const { index, address, labels, node = BENCH_NODE_NAME } = pod;
   return {
     apiVersion: 'v1',
     kind: 'Pod',
     metadata: {
       name: `pod-${index}`,
-      namespace: `ns-${index % NAMESPACES}`,
+      namespace: `ns-${index % BENCH_NAMESPACE_COUNT}`,
       uid: `pod-uid-${index}`,
       labels,
     },
@@ -71,7 +71,7 @@ export function podObject(pod: {
   };
 }
 
-export function podLabels(random: SeededNumbers): Labels {
+export function generatePodLabels(random: SeededNumbers): BenchLabels {
   return {
     app: APPS[random.below(APPS.length)] as string,
     tier: TIERS[random.below(TIERS.length)] as string,
@@ -80,7 +80,10 @@ export function podLabels(random: SeededNumbers): Labels {
 }
 
 /** Builds a random NetworkPolicy from commonly used selectors and ports. */
-export function policyObject(index: number, random: SeededNumbers): RawObject {
+export function generateRandomNetworkPolicy(
+  index: number,
+  random: SeededNumbers,
+): RawKubernetesObject {
   const pick = <T>(list: readonly T[]): T => list[random.below(list.length)] as T;
   const selector = (): object =>
     pick([
@@ -115,7 +118,7 @@ export function policyObject(index: number, random: SeededNumbers): RawObject {
     kind: 'NetworkPolicy',
     metadata: {
       name: `policy-${index}`,
-      namespace: `ns-${index % NAMESPACES}`,
+      namespace: `ns-${index % BENCH_NAMESPACE_COUNT}`,
       uid: `policy-uid-${index}`,
     },
     spec: {

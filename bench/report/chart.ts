@@ -1,6 +1,6 @@
 /** Renders the median results as bar charts in a single SVG file. */
 import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.js';
-import type { BenchmarkedSystem, SystemGroup } from '../system.js';
+import type { BenchmarkedSystem, BenchmarkedSystemGroup } from '../system.js';
 
 const CHARTED: readonly BenchMetricKey[] = ['tcp1Mbps', 'smallFps', 'floodMeanMs', 'cpuPerGb'];
 const WIDTH = 760;
@@ -9,7 +9,7 @@ const BAR_SPACE = WIDTH - LABEL_WIDTH - 110;
 const ROW_HEIGHT = 20;
 const TITLE_HEIGHT = 36;
 const CAPTION_HEIGHT = 34;
-const COLOURS: Readonly<Record<SystemGroup, string>> = {
+const COLOURS: Readonly<Record<BenchmarkedSystemGroup, string>> = {
   baseline: '#8a9099',
   field: '#4c78a8',
   ours: '#d9662c',

@@ -113,7 +113,7 @@ export function formatRelease(
  * Appends the version to a competing overlay's label in tables and charts. Also appends
  * "(fallback)" if that version may not be the newest release.
  */
-export function labelWithRelease(
+export function appendVersionToLabel(
   label: string,
   { version, fallbackReason }: CompetitorRelease,
 ): string {

@@ -53,7 +53,7 @@ const bestCompetitor =
  * Divides a system's result by `denominator` in each benchmark round, and returns the median ratio.
  * Returns null if no round has both values.
  */
-export function medianRatio(
+export function computeMedianRatio(
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
@@ -68,23 +68,23 @@ export function medianRatio(
   return median(finiteValues(ratios));
 }
 
-export const ratioTo = (
+export const computeRatioToSystem = (
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
   other: string,
-) => medianRatio(samples, system, key, of(other));
+) => computeMedianRatio(samples, system, key, of(other));
 export const ratioToVxlan = (
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
-) => ratioTo(samples, system, key, 'vxlan');
+) => computeRatioToSystem(samples, system, key, 'vxlan');
 export const ratioToBestCompetitor = (
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
   better: 'more' | 'less',
-) => medianRatio(samples, system, key, bestCompetitor(better));
+) => computeMedianRatio(samples, system, key, bestCompetitor(better));
 
 const atLeast = (what: string, limit: number, value: number | null): PerformanceTarget => ({
   what,
@@ -148,13 +148,13 @@ export function evaluatePerformanceTargets(
     atLeast(
       'NaCl, TCP 1 stream / tinc',
       2.5,
-      medianRatio(samples, 'ours-nacl', 'tcp1Mbps', of('tinc')),
+      computeMedianRatio(samples, 'ours-nacl', 'tcp1Mbps', of('tinc')),
     ),
     ...['ours-aes', 'ours-kernel'].map((id) =>
       atLeast(
         `${id}, TCP 1 stream, over IPv6 / IPv4`,
         0.95,
-        medianRatio(samples, `${id}-ipv6`, 'tcp1Mbps', of(id)),
+        computeMedianRatio(samples, `${id}-ipv6`, 'tcp1Mbps', of(id)),
       ),
     ),
     atLeast('AES, 64-byte frames/s / best competitor', 2, toBestCompetitor('ours-aes', 'smallFps')),

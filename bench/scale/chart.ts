@@ -1,9 +1,9 @@
 /** Plots each metric against the number of hosts, as log-log charts in a single SVG file. */
 import { escapeXml } from '../report/chart.js';
 import { SCALE_METRICS, type ScaleMetric } from './figures.js';
-import type { ScaleResult } from './grow.js';
+import type { ScaleSimulationResult } from './grow.js';
 
-const CHARTED: readonly (keyof ScaleResult)[] = [
+const CHARTED: readonly (keyof ScaleSimulationResult)[] = [
   ...(['idleBytes', 'nameBytes', 'newcomerBytes'] as const),
   ...(['oneMeshMs', 'heapBytes', 'idleCpuMs'] as const),
 ];
@@ -15,7 +15,7 @@ const text = (x: number, y: number, content: string, extra = ''): string =>
   `<text x="${x.toFixed(1)}" y="${y.toFixed(1)}"${extra}>${escapeXml(content)}</text>`;
 
 function panel(
-  rows: readonly ScaleResult[],
+  rows: readonly ScaleSimulationResult[],
   metric: ScaleMetric,
   left: number,
   top: number,
@@ -54,7 +54,7 @@ function panel(
 }
 
 /** Returns the charts as an SVG document, with `caption` printed below them. */
-export function drawScaleChart(rows: readonly ScaleResult[], caption: string): string {
+export function drawScaleChart(rows: readonly ScaleSimulationResult[], caption: string): string {
   const metrics = SCALE_METRICS.filter(({ key }) => CHARTED.includes(key));
   const [width, height] = [
     COLUMNS * PANEL.width,

@@ -3,10 +3,10 @@
  * table.
  */
 import { alignColumns } from '../report/table.js';
-import type { ScaleResult } from './grow.js';
+import type { ScaleSimulationResult } from './grow.js';
 
 export interface ScaleMetric {
-  readonly key: keyof ScaleResult;
+  readonly key: keyof ScaleSimulationResult;
   readonly label: string;
   readonly unit: string;
   /** The divisor that converts the measured value to the displayed unit. */
@@ -37,7 +37,7 @@ export const SCALE_METRICS: readonly ScaleMetric[] = [
   { key: 'startCpuMs', label: 'startup CPU', ...milliseconds },
 ];
 
-export function formatScaleTable(rows: readonly ScaleResult[]): string {
+export function formatScaleTable(rows: readonly ScaleSimulationResult[]): string {
   const cells = rows.map((row) =>
     SCALE_METRICS.map(({ key, divisor, digits }) => (row[key] / divisor).toFixed(digits)),
   );

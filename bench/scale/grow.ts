@@ -3,9 +3,9 @@
  * joins, failures and a partition. The routers run the real state machines; the clock and the
  * network are simulated.
  */
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { NameRegistry } from '../../dns/names.js';
+import type { DnsNameRegistry } from '../../dns/names.js';
 import { addNames, SimAllocator } from '../../test/sim/world/machines.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../../test/sim/world/sim-network.js';
@@ -34,9 +34,9 @@ const WORKLOADS = 30;
 /** The duration of the partition, which is long enough for connections to time out. */
 const PARTITION_MS = 2 * MINUTE_MS;
 const LOSS = 0.05;
-const PASSWORD = utf8('wfvAwt7sj');
+const PASSWORD = encodeUtf8('wfvAwt7sj');
 
-export interface ScaleResult {
+export interface ScaleSimulationResult {
   readonly hosts: number;
   /** The largest number of connections on any host. */
   readonly links: number;
@@ -69,7 +69,7 @@ export interface ScaleResult {
   readonly startCpuMs: number;
 }
 
-export interface GrowthDeps {
+export interface ScaleSimulationDeps {
   /** Runs the garbage collector and returns the heap usage in bytes. */
   readonly heapUsed: () => number;
   /** Returns the CPU time of this process in milliseconds. */
@@ -81,7 +81,7 @@ export interface GrowthDeps {
   readonly onProgress: (done: string) => void;
 }
 
-export interface ScaleOptions {
+export interface ScaleSimulationOptions {
   readonly hosts: number;
   readonly seed: number;
   /**
@@ -93,7 +93,7 @@ export interface ScaleOptions {
 
 interface Host {
   readonly node: SimNode;
-  readonly names: NameRegistry;
+  readonly names: DnsNameRegistry;
   /** The host's IP allocator, or null if the host only relays IPAM gossip. */
   readonly allocator: SimAllocator | null;
 }
@@ -104,7 +104,7 @@ class ScaleSimulation {
   idleBytesPerMs = 0;
   readonly #allocates: boolean;
 
-  constructor({ seed, allocates }: ScaleOptions) {
+  constructor({ seed, allocates }: ScaleSimulationOptions) {
     this.#allocates = allocates;
     const random = new SeededRandom(seed);
     const latency = { minLatencyMs: 0.2, maxLatencyMs: 0.8 };
@@ -172,7 +172,10 @@ class ScaleSimulation {
 const seconds = (ms: number): string => `${(ms / 1000).toFixed(1)} s`;
 const kilobytes = (bytes: number): string => `${(bytes / 1000).toFixed(1)} KB`;
 
-export function runScaleSimulation(options: ScaleOptions, deps: GrowthDeps): ScaleResult {
+export function runScaleSimulation(
+  options: ScaleSimulationOptions,
+  deps: ScaleSimulationDeps,
+): ScaleSimulationResult {
   const { hosts: count } = options;
   const { cpuMs, heapUsed, onProgress } = deps;
   const heapBefore = heapUsed();

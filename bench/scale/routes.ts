@@ -1,6 +1,6 @@
 /** Measures the CPU time to recompute routes after one link changes in a large mesh. */
 import type { PeerName } from '../../core/peer-name.js';
-import { LinkReader, type RoutedPeer } from '../../mesh/topology/link-graph.js';
+import { LinkGraphBuilder, type PeerRoutingInput } from '../../mesh/topology/link-graph.js';
 import { Routes } from '../../mesh/topology/routes.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 
@@ -26,14 +26,14 @@ export function measureRouteChange(hosts: number): number {
   for (const name of names) {
     for (let i = 0; i < OPENED_LINKS; i++) join(name, random.pick(names), true);
   }
-  const peers = new Map<PeerName, RoutedPeer>();
+  const peers = new Map<PeerName, PeerRoutingInput>();
   const publish = (name: PeerName): void => {
     peers.set(name, { connections: new Map(links.get(name)) });
   };
   for (const name of names) publish(name);
   let changed: Set<PeerName> | null = null;
   const view = { peers, takeChangedLinks: () => changed };
-  const reader = new LinkReader();
+  const reader = new LinkGraphBuilder();
   const self = names[0] as PeerName;
   const times: number[] = [];
   let routes: Routes | null = null;

@@ -27,7 +27,7 @@ const RELEASE_MS = 60_000;
 const MARGIN_MS = 1500;
 const MAX_LINES = 24;
 
-export interface EventResult {
+export interface LifecycleEventResult {
   readonly event: string;
   readonly node: string;
   /** The longest gap between replies in either of the two ping streams. */
@@ -121,7 +121,7 @@ export class ClusterSoakTest {
     await this.cluster.apply(pods);
   }
 
-  async run(event: string, node: ClusterNode, random: () => number): Promise<EventResult> {
+  async run(event: string, node: ClusterNode, random: () => number): Promise<LifecycleEventResult> {
     const startedAtMs = Date.now();
     await CLUSTER_LIFECYCLE_EVENTS[event]?.(this, node, random);
     if (POWER_OFF_EVENTS.has(event)) await this.#startStreams();

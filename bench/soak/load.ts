@@ -24,13 +24,13 @@ const STREAMS: readonly { readonly reverse: boolean; readonly args: readonly str
   { reverse: true, args: ['-u', '-l', '1200', '-b', '50M'] },
 ];
 
-export interface MixedLoadOptions {
+export interface MixedTrafficOptions {
   readonly tcpOnly: boolean;
   /** The rate limit for each TCP stream in Mbit/s, or null for no limit. */
   readonly megabits: number | null;
 }
 
-export class MixedLoad {
+export class MixedTrafficGenerator {
   /** Error messages for lost or corrupted UDP payloads and for failed iperf3 streams. */
   readonly faults: string[] = [];
   /** The iperf3 summary line of each stream. */
@@ -43,7 +43,7 @@ export class MixedLoad {
   readonly #tcpOnly: boolean;
   readonly #megabits: number | null;
 
-  constructor(w1: Workload, w2: Workload, options: MixedLoadOptions) {
+  constructor(w1: Workload, w2: Workload, options: MixedTrafficOptions) {
     this.#w1 = w1;
     this.#w2 = w2;
     this.#tcpOnly = options.tcpOnly;

@@ -1,5 +1,5 @@
 /** Evaluates the results of the network policy churn test. */
-import type { ChurnResult } from '../npc/churn.js';
+import type { PolicyChurnResult } from '../npc/churn.js';
 import type { SoakCheckResult } from './verdict.js';
 
 /**
@@ -9,7 +9,7 @@ import type { SoakCheckResult } from './verdict.js';
 const REFUSED_SHARE = 0.01;
 const MIN_TRIES = 20;
 
-export function evaluateChurnResult(result: ChurnResult): SoakCheckResult[] {
+export function evaluateChurnResult(result: PolicyChurnResult): SoakCheckResult[] {
   const { late, allowed, refused, differences, comparisons, holdsOpened, holdsOpen } = result;
   const forbidden = result.tries - result.succeeded;
   return [

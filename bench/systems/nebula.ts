@@ -6,7 +6,7 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
-import type { Endpoint } from '../endpoint.js';
+import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost, BenchNetwork } from '../setting.js';
 import type { BenchmarkedSystem } from '../system.js';
 
@@ -106,7 +106,7 @@ export const nebula: BenchmarkedSystem = {
   },
   start: async (network) => {
     makeCertificates(network);
-    const ends: Endpoint[] = [];
+    const ends: BenchEndpoint[] = [];
     const pids: number[] = [];
     const logs: string[] = [];
     for (const host of network.hosts) {
@@ -122,7 +122,7 @@ export const nebula: BenchmarkedSystem = {
       };
       logs.push(await waitFor('startup message from Nebula', START_DEADLINE_MS, startupLog));
     }
-    const [from, to] = ends as [Endpoint, Endpoint];
+    const [from, to] = ends as [BenchEndpoint, BenchEndpoint];
     return { from, to, pids, note: describeOffloads(logs) };
   },
 };

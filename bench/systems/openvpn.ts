@@ -6,7 +6,7 @@
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
-import type { Endpoint } from '../endpoint.js';
+import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost, BenchNetwork } from '../setting.js';
 import type { BenchmarkedSystem } from '../system.js';
 
@@ -61,7 +61,7 @@ export const openvpn: BenchmarkedSystem = {
   needs: { openvpn: 'openvpn', openssl: 'openssl' },
   start: async (network) => {
     makeCertificates(network);
-    const ends: Endpoint[] = [];
+    const ends: BenchEndpoint[] = [];
     const pids: number[] = [];
     for (const host of network.hosts) {
       const program = network.start(host, buildArgv(network, host));
@@ -69,7 +69,7 @@ export const openvpn: BenchmarkedSystem = {
       ends.push(network.bridged(host, DEVICE));
       pids.push(program.pid);
     }
-    const [from, to] = ends as [Endpoint, Endpoint];
+    const [from, to] = ends as [BenchEndpoint, BenchEndpoint];
     return { from, to, pids };
   },
 };

@@ -5,7 +5,7 @@
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
-import type { Endpoint } from '../endpoint.js';
+import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost, BenchNetwork } from '../setting.js';
 import type { BenchmarkedSystem } from '../system.js';
 
@@ -45,7 +45,7 @@ export const tinc: BenchmarkedSystem = {
   needs: { tincd: 'tinc' },
   start: async (network) => {
     createConfigDirs(network);
-    const ends: Endpoint[] = [];
+    const ends: BenchEndpoint[] = [];
     const pids: number[] = [];
     for (const host of network.hosts) {
       const pidFile = join(network.lab.folder, `tinc${host.index}.pid`);
@@ -55,7 +55,7 @@ export const tinc: BenchmarkedSystem = {
       ends.push(network.bridged(host, DEVICE));
       pids.push(program.pid);
     }
-    const [from, to] = ends as [Endpoint, Endpoint];
+    const [from, to] = ends as [BenchEndpoint, BenchEndpoint];
     return { from, to, pids };
   },
 };

@@ -1,5 +1,5 @@
 /** Benchmarks VpnCloud in switch mode with its default cipher. Source: vpncloud(1). */
-import type { Endpoint } from '../endpoint.js';
+import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'vpncloud0';
@@ -12,7 +12,7 @@ export const vpncloud: BenchmarkedSystem = {
   needs: { vpncloud: 'none, needs Rust' },
   source: { tool: 'cargo', module: 'vpncloud' },
   start: async (network) => {
-    const ends: Endpoint[] = [];
+    const ends: BenchEndpoint[] = [];
     const pids: number[] = [];
     for (const host of network.hosts) {
       // VpnCloud needs a default route to determine its own IP address.
@@ -26,7 +26,7 @@ export const vpncloud: BenchmarkedSystem = {
       ends.push(network.bridged(host, DEVICE));
       pids.push(program.pid);
     }
-    const [from, to] = ends as [Endpoint, Endpoint];
+    const [from, to] = ends as [BenchEndpoint, BenchEndpoint];
     return { from, to, pids };
   },
 };

@@ -2,7 +2,7 @@
  * A baseline that uses unencrypted in-kernel VXLAN, attached to the same bridges as the other
  * overlays.
  */
-import type { Endpoint } from '../endpoint.js';
+import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchmarkedSystem } from '../system.js';
 
 export const vxlan: BenchmarkedSystem = {
@@ -17,7 +17,7 @@ export const vxlan: BenchmarkedSystem = {
       network.lab.ip(host.netns, [device]);
       return network.bridged(host, 'vx0');
     });
-    const [from, to] = ends as [Endpoint, Endpoint];
+    const [from, to] = ends as [BenchEndpoint, BenchEndpoint];
     return { from, to, pids: [] };
   },
 };

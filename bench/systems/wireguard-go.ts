@@ -7,7 +7,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
-import type { Endpoint } from '../endpoint.js';
+import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost } from '../setting.js';
 import type { BenchmarkedSystem } from '../system.js';
 
@@ -34,7 +34,7 @@ export const wireguardGo: BenchmarkedSystem = {
   start: async (network) => {
     const privateKeys = network.hosts.map(() => runSync(['wg', 'genkey']).trim());
     const publicKeys = privateKeys.map((key) => runSync(['wg', 'pubkey'], `${key}\n`).trim());
-    const ends: Endpoint[] = [];
+    const ends: BenchEndpoint[] = [];
     const pids: number[] = [];
     for (const [index, host] of network.hosts.entries()) {
       const device = deviceName(host);
@@ -62,7 +62,7 @@ export const wireguardGo: BenchmarkedSystem = {
       ]);
       pids.push(program.pid);
     }
-    const [from, to] = ends as [Endpoint, Endpoint];
+    const [from, to] = ends as [BenchEndpoint, BenchEndpoint];
     return { from, to, pids };
   },
 };

@@ -1,10 +1,14 @@
 /** `weave allow` adds, removes and lists access rules. */
 
 import { assessHostHealth } from '../../api/host-health.js';
-import type { Report } from '../../api/report.js';
-import { formatDeniedTraffic, RuleEndpoints, type RuleReply } from '../../api/rules.js';
+import type { RouterStatusReport } from '../../api/report.js';
+import {
+  type AllowRuleChangeReply,
+  AllowRuleEndpoints,
+  formatDeniedTraffic,
+} from '../../api/rules.js';
 import { type Command, type CommandContext, joinLines, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 /** How long to wait for other hosts to receive a change and report their status. */
@@ -40,11 +44,11 @@ export const allow: Command = {
     const request = { from, to, action: isNew ? 'add' : 'remove' } as const;
     if (!switches.has('yes')) {
       await confirmRestriction(
-        await router.call(RuleEndpoints.change, { ...request, isDryRun: true }),
+        await router.call(AllowRuleEndpoints.change, { ...request, isDryRun: true }),
         context,
       );
     }
-    const reply = await router.call(RuleEndpoints.change, request);
+    const reply = await router.call(AllowRuleEndpoints.change, request);
     const { target, rules, unknown, cutOff } = reply;
     const report = await fetchReportAfterPropagation(context);
     const lines = [
@@ -56,21 +60,21 @@ export const allow: Command = {
     ];
     const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
     printResult(context, joinLines(lines), { ...reply, unenforced });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
 export async function fetchReportAfterPropagation({
   router,
   host,
-}: CommandContext): Promise<Report> {
+}: CommandContext): Promise<RouterStatusReport> {
   const report = await router.report();
   if ((report.Router.Peers ?? []).length < 2) return report;
   await host.sleep(PROPAGATION_DELAY_MS);
   return await router.report();
 }
 
-function enforcementGaps(report: Report): string[] {
+function enforcementGaps(report: RouterStatusReport): string[] {
   const absent = assessHostHealth(report).filter(({ state }) =>
     ['stopped', 'unreachable'].includes(state),
   );
@@ -88,7 +92,7 @@ function enforcementGaps(report: Report): string[] {
  * administrator who is logged in to that host over the overlay.
  */
 async function confirmRestriction(
-  { restrictedHosts, cutOff }: RuleReply,
+  { restrictedHosts, cutOff }: AllowRuleChangeReply,
   context: CommandContext,
 ): Promise<void> {
   const risky = restrictedHosts.filter(({ isThisHost }) => !isThisHost || cutOff.length > 0);
@@ -101,7 +105,7 @@ async function confirmRestriction(
   const answer = await context.host.confirm(`Restrict access to ${names}?`);
   if (answer === true) return;
   const how = answer === null ? ': add --yes to confirm without a terminal' : '';
-  throw new CommandFailure(EXIT.failed, `nothing was changed${how}`);
+  throw new CommandFailure(EXIT_CODES.failed, `nothing was changed${how}`);
 }
 
 async function listRules(context: CommandContext): Promise<number> {
@@ -115,5 +119,5 @@ async function listRules(context: CommandContext): Promise<number> {
     ...indented(refused.map(formatDeniedTraffic)),
   ];
   printResult(context, joinLines(lines), { rules, unenforced, refused });
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }

@@ -6,9 +6,9 @@
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { errorText } from '../../core/errors.js';
 import {
-  addToHosts,
-  type ContainerHosts,
-  removeFromHosts,
+  addHostsFileEntries,
+  type ContainerHostsFile,
+  removeHostsFileEntries,
 } from '../../core/etc-hosts-of-container.js';
 import { toUnicastIp } from '../../core/host-cidr.js';
 import {
@@ -19,7 +19,7 @@ import {
   splitAddressArguments,
 } from '../address-arguments.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
@@ -77,8 +77,10 @@ export const attach: Command = {
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     if (fault !== undefined) context.note(`Note: ${fault}`);
     const own = rewrites ? addresses.map(addressFromCidr) : [];
-    hosts?.change((text) => addToHosts(text, { names: hosts.names, addresses: own, others }));
-    return EXIT.ok;
+    hosts?.change((text) =>
+      addHostsFileEntries(text, { names: hosts.names, addresses: own, others }),
+    );
+    return EXIT_CODES.ok;
   },
 };
 
@@ -97,11 +99,14 @@ function parseAddedHost(text: string): string {
  * failure leaves nothing changed.
  * @throws {CommandFailure} If the target is not a local container.
  */
-async function findHosts(target: string, { host, env }: CommandContext): Promise<ContainerHosts> {
+async function findHosts(
+  target: string,
+  { host, env }: CommandContext,
+): Promise<ContainerHostsFile> {
   const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
   if (hosts !== null) return hosts;
   throw new CommandFailure(
-    EXIT.badInput,
+    EXIT_CODES.badInput,
     `${target}: not a container on this host. ` +
       '--rewrite-hosts and --add-host need the id or name of a Docker or Podman container.',
   );
@@ -116,7 +121,7 @@ async function cleanHosts(
   try {
     const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
     const addresses = cidrs.map(addressFromCidr);
-    hosts?.change((text) => removeFromHosts(text, { names: hosts.names, addresses }));
+    hosts?.change((text) => removeHostsFileEntries(text, { names: hosts.names, addresses }));
   } catch (error) {
     note(
       `Warning: failed to remove the addresses from /etc/hosts in ${target}: ${errorText(error)}`,
@@ -138,6 +143,6 @@ export const detach: Command = {
     });
     await cleanHosts(target, addresses, context);
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

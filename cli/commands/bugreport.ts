@@ -3,11 +3,11 @@
 import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { EXIT, toCommandFailure } from '../exit.js';
+import { EXIT_CODES, toCommandFailure } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { redactMessage } from '../redact-bugreport.js';
 import { doctor } from './doctor.js';
-import { STATUS_PAGES } from './status.js';
+import { STATUS_VIEW_REPORT_FIELDS } from './status.js';
 
 export const bugreport: Command = {
   name: 'bugreport',
@@ -39,7 +39,7 @@ export const bugreport: Command = {
         'Review it before you share it.\n';
       printResult(context, note, { path });
     }
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -78,7 +78,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
     }),
     await part('weave status', () => router.statusPage(null)),
   ];
-  for (const view of STATUS_PAGES.keys()) {
+  for (const view of STATUS_VIEW_REPORT_FIELDS.keys()) {
     sections.push(await part(`weave status ${view}`, () => router.statusPage(view)));
   }
   return [

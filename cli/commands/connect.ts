@@ -1,6 +1,6 @@
 /** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 import { type Command, printResult } from '../command-interface.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 const PEER_HELP = ['PEER', 'HOST[:PORT]'] as const;
@@ -19,7 +19,7 @@ export const connect: Command = {
     if (peers.length === 0 && !replace) throw new UsageFailure('expected a peer');
     await context.router.connect(peers, { replace });
     printResult(context, '', { connect: peers, replace });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -41,6 +41,6 @@ export const forget: Command = {
       context.note(`Note: ${unknown.trimEnd()}; 'weave status targets' lists the names to use`);
     }
     printResult(context, '', { forget: peers });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

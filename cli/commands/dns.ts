@@ -8,7 +8,7 @@ import { isFeatureDisabledError, type NameRecord } from '../../api/router-client
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { expectNoArgs, expectOneArg, parseCommandArgs } from '../parse-args.js';
 
 /** The pseudo-container that owns records that are not tied to a container. */
@@ -68,7 +68,10 @@ async function resolveAddresses(
   const found = findAttachments(attachments, container);
   const cidrs = found.flatMap((one) => one.cidrs);
   if (cidrs.length === 0) {
-    throw new CommandFailure(EXIT.failed, `${container} has no address on this host's bridge`);
+    throw new CommandFailure(
+      EXIT_CODES.failed,
+      `${container} has no address on this host's bridge`,
+    );
   }
   return cidrs.map((cidr) => cidr.split('/')[0] as string);
 }
@@ -112,7 +115,7 @@ export const dnsAdd: Command = {
     const checkAlive = recordArgs.container !== null && recordArgs.record === null;
     for (const record of records) await context.router.addName(record, { checkAlive });
     printResult(context, '', { ...recordArgs, changed: records.length });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -130,7 +133,7 @@ export const dnsRemove: Command = {
     const records = await buildRecords(recordArgs, context);
     for (const record of records) await context.router.removeName(record);
     printResult(context, '', { ...recordArgs, changed: records.length });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -144,7 +147,7 @@ export const dnsLookup: Command = {
     const server = await context.router.dnsAddressAndPort();
     const addresses = await context.host.lookUp(name, server);
     printResult(context, addresses.map((address) => `${address}\n`).join(''), { name, addresses });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -165,6 +168,6 @@ export const dnsArgs: Command = {
     } catch (error) {
       if (!isFeatureDisabledError(error)) throw error;
     }
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

@@ -5,7 +5,7 @@
  */
 import { RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 
 const NO_PROXY =
@@ -36,20 +36,20 @@ export const env: Command = {
     expectNoArgs(positionals);
     const { DOCKER_HOST: now = '', ORIG_DOCKER_HOST: before } = context.env;
     if (switches.has('restore')) {
-      if (before === undefined) throw new CommandFailure(EXIT.failed, 'Nothing to restore.');
+      if (before === undefined) throw new CommandFailure(EXIT_CODES.failed, 'Nothing to restore.');
       printResult(context, `DOCKER_HOST=${shellQuote(before)}\n`, { DOCKER_HOST: before });
-      return EXIT.ok;
+      return EXIT_CODES.ok;
     }
     const address = await proxyAddress(context);
     if (address === null) {
       context.note(NO_PROXY);
-      return EXIT.ok;
+      return EXIT_CODES.ok;
     }
     const original = now === address && before !== undefined ? before : now;
     const variables = { DOCKER_HOST: address, ORIG_DOCKER_HOST: original };
     const text = `export DOCKER_HOST=${shellQuote(address)} ORIG_DOCKER_HOST=${shellQuote(original)}\n`;
     printResult(context, text, variables);
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -60,9 +60,9 @@ export const config: Command = {
   async run(args, context) {
     expectNoArgs(args);
     const address = await proxyAddress(context);
-    if (address === null) throw new CommandFailure(EXIT.failed, NO_PROXY);
+    if (address === null) throw new CommandFailure(EXIT_CODES.failed, NO_PROXY);
     printResult(context, `-H=${address}\n`, { address });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -75,11 +75,14 @@ export const dockerBridgeIp: Command = {
     const name = context.env['DOCKER_BRIDGE']?.split(',', 1)[0] || 'docker0';
     const address = context.host.addressOn(name);
     if (address === null) {
-      throw new CommandFailure(EXIT.failed, `This host has no bridge "${name}" with an address.`);
+      throw new CommandFailure(
+        EXIT_CODES.failed,
+        `This host has no bridge "${name}" with an address.`,
+      );
     }
     // Weave Net 2 prints no trailing newline here.
     printResult(context, address, { address });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -90,6 +93,6 @@ export const bridgeType: Command = {
   async run(args, context) {
     expectNoArgs(args);
     printResult(context, 'bridge\n', { type: 'bridge' });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

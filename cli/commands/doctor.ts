@@ -1,11 +1,11 @@
 /** `weave doctor` checks this host and its connections, and suggests a fix for each problem. */
-import type { Finding } from '../../api/findings.js';
-import { BASE_PORT } from '../../core/ports.js';
-import { parseTargetAddress, portNumber } from '../../core/target-address.js';
+import type { DiagnosticFinding } from '../../api/findings.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { getTargetPortOrDefault, parseTargetAddress } from '../../core/target-address.js';
 import { type Command, printResult } from '../command-interface.js';
-import { diagnose } from '../doctor/checks.js';
-import { createDoctorSources } from '../doctor/sources.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import { runDoctorChecks } from '../doctor/checks.js';
+import { createDoctorDataSources } from '../doctor/sources.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
@@ -20,18 +20,22 @@ export const doctor: Command = {
     const [name = null, ...others] = positionals;
     if (others.length > 0)
       throw new UsageFailure(`expected one host, got ${positionals.join(' ')}`);
-    if (name !== null) portNumber(parseTargetAddress(name), BASE_PORT);
-    const findings = await diagnose(createDoctorSources(context), name, context.host.isRoot);
+    if (name !== null) getTargetPortOrDefault(parseTargetAddress(name), DEFAULT_MESH_PORT);
+    const findings = await runDoctorChecks(
+      createDoctorDataSources(context),
+      name,
+      context.host.isRoot,
+    );
     const verdict = summarise(findings);
     printResult(context, `${findings.map(line).join('')}\n${verdict ?? 'No faults found.'}\n`, {
       findings,
     });
-    return verdict === null ? EXIT.ok : EXIT.failed;
+    return verdict === null ? EXIT_CODES.ok : EXIT_CODES.failed;
   },
 };
 
 /** Counts the faults and skipped checks for the last line. Returns null if there are none. */
-function summarise(findings: readonly Finding[]): string | null {
+function summarise(findings: readonly DiagnosticFinding[]): string | null {
   const parts = [
     ['fault', 'fault', 'faults'],
     ['unknown', 'check could not be run', 'checks could not be run'],
@@ -42,7 +46,7 @@ function summarise(findings: readonly Finding[]): string | null {
   return parts.length === 0 ? null : `${parts.join(', ')}.`;
 }
 
-function line({ about, state, text, fix }: Finding): string {
+function line({ about, state, text, fix }: DiagnosticFinding): string {
   const first = `${LABELS[state]}  ${about}: ${text}\n`;
   return fix === null ? first : `${first}         -> ${fix}\n`;
 }

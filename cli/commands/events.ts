@@ -2,7 +2,7 @@
 import { OverviewEndpoints } from '../../api/overview.js';
 import { formatEventSuffix } from '../../api/overview-format.js';
 import { type Command, printResult } from '../command-interface.js';
-import { EXIT } from '../exit.js';
+import { EXIT_CODES } from '../exit.js';
 import { expectNoArgs } from '../parse-args.js';
 
 /** Formats a Unix timestamp in local time, such as `2026-12-23 06:41`. */
@@ -21,6 +21,6 @@ export const events: Command = {
       (event) => `${formatTime(event.atSeconds)}  ${event.host}${formatEventSuffix(event)}\n`,
     );
     printResult(context, text.join('') || 'No events yet.\n', list);
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

@@ -13,7 +13,7 @@ import {
   splitAddressArguments,
 } from '../address-arguments.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
@@ -47,7 +47,7 @@ export const expose: Command = {
     const { addresses } = await awaitAddressAllocation(context, request);
     if (name !== undefined) for (const cidr of addresses) await addName(name, cidr, context);
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -76,6 +76,6 @@ export const hide: Command = {
     });
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     if (fault !== undefined) context.note(`Note: ${fault}`);
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

@@ -3,7 +3,7 @@
 import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT, toCommandFailure, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT_CODES, toCommandFailure, UsageFailure } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
@@ -20,7 +20,7 @@ export const ipam: Command = {
     const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     const sentences = findings.length === 0 ? [NO_PROBLEMS] : findings.map(formatFinding);
     printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { findings });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -32,7 +32,7 @@ export const prime: Command = {
     expectNoArgs(args);
     await awaitAddressAllocation(context, context.router.waitForAllocator());
     printResult(context, '', { ready: true });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -62,7 +62,7 @@ export const rmpeer: Command = {
         failures.add(failure.message.trimEnd());
       }
     }
-    if (failures.size === 0) return EXIT.ok;
-    throw new CommandFailure(EXIT.failed, [...failures].join('\n'));
+    if (failures.size === 0) return EXIT_CODES.ok;
+    throw new CommandFailure(EXIT_CODES.failed, [...failures].join('\n'));
   },
 };

@@ -5,20 +5,27 @@
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
-import { MAX_TOKEN_SECONDS, SHARED_OPTIONS } from '../../api/join-token-request.js';
+import {
+  MAX_JOIN_TOKEN_TTL_SECONDS,
+  NETWORK_WIDE_OPTION_NAMES,
+} from '../../api/join-token-request.js';
 import { parseDuration } from '../../core/duration.js';
-import { BASE_PORT } from '../../core/ports.js';
-import { parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
-import { escapeUnprintable, excerpt } from '../../core/text.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import {
+  getTargetPortOrDefault,
+  parseTargetAddress,
+  replaceTargetPort,
+} from '../../core/target-address.js';
+import { escapeUnprintable, truncateForErrorMessage } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { describeThisHost } from '../describe-this-host.js';
-import { CommandFailure, EXIT, toCommandFailure, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT_CODES, toCommandFailure, UsageFailure } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
 import { formatJoinCommand, issueToken } from '../issue-token.js';
-import { optionValue, parseCommandArgs, withoutOption } from '../parse-args.js';
+import { findOptionValue, parseCommandArgs, removeOptionFromArgs } from '../parse-args.js';
 import {
+  assertRouterNotRunning,
   checkHostRequirements,
-  expectNoRouter,
   launchRouter,
   parseLaunchRequest,
 } from './launch.js';
@@ -41,7 +48,7 @@ export const joinToken: Command = {
     if (positionals.length > 0) throw new UsageFailure(`unexpected argument ${positionals[0]}`);
     const ttl = values.get('ttl')?.at(-1) ?? DEFAULT_TTL;
     const milliseconds = parseDuration(ttl);
-    if (!(milliseconds >= 1000 && milliseconds <= 1000 * MAX_TOKEN_SECONDS)) {
+    if (!(milliseconds >= 1000 && milliseconds <= 1000 * MAX_JOIN_TOKEN_TTL_SECONDS)) {
       throw new UsageFailure(
         `--ttl: expected a duration of up to 365d, such as 30m or 24h, got ${ttl}`,
       );
@@ -59,7 +66,7 @@ export const joinToken: Command = {
         `Run this command as root on the other host. It is valid for ${ttl} and ${hosts}; anyone who has it can join the network.`,
       );
     }
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -84,11 +91,11 @@ export const join: Command = {
     if (peer === undefined || peer.startsWith('-')) {
       throw new UsageFailure("expected PEER, as printed by 'weave join-token'");
     }
-    portNumber(parseTargetAddress(peer), BASE_PORT);
+    getTargetPortOrDefault(parseTargetAddress(peer), DEFAULT_MESH_PORT);
     if (!context.host.isRoot) {
-      throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
+      throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
     }
-    await expectNoRouter(
+    await assertRouterNotRunning(
       context,
       "Weave Net is already running on this host; run 'weave stop' first to join another network",
     );
@@ -96,22 +103,23 @@ export const join: Command = {
     // on a host that cannot run a router.
     checkHostRequirements(context);
     const hasToken = args[0]?.startsWith('-') === false;
-    const given = withoutOption('token-file', hasToken ? args.slice(1) : args);
+    const given = removeOptionFromArgs('token-file', hasToken ? args.slice(1) : args);
     const token = hasToken
       ? (args[0] as string)
-      : await context.host.readToken(optionValue('token-file', args));
+      : await context.host.readToken(findOptionValue('token-file', args));
     const exitCode = await launchJoined(await redeemToken(peer, token, given, context), context);
-    const fault = exitCode === EXIT.ok ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
+    const fault =
+      exitCode === EXIT_CODES.ok ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) {
       const isInteractive = context.host.isTerminal && !context.json;
       const thisHost =
-        exitCode === EXIT.ok && isInteractive ? await describeThisHost(context) : null;
+        exitCode === EXIT_CODES.ok && isInteractive ? await describeThisHost(context) : null;
       if (thisHost !== null) context.note(thisHost);
       return exitCode;
     }
     // The join has not succeeded until the router is connected to a peer.
     const text = `the router is running, but not connected to ${peer} yet`;
-    throw new CommandFailure(EXIT.timeout, `${text}\n${fault}`);
+    throw new CommandFailure(EXIT_CODES.timeout, `${text}\n${fault}`);
   },
 };
 
@@ -125,7 +133,7 @@ async function launchJoined(args: readonly string[], context: CommandContext): P
     `    weave launch ${args.join(' ')}\n`;
   try {
     const exitCode = await launchRouter(args, context);
-    if (exitCode !== EXIT.ok) context.note(hint);
+    if (exitCode !== EXIT_CODES.ok) context.note(hint);
     return exitCode;
   } catch (error) {
     const failure = toCommandFailure(error);
@@ -143,29 +151,35 @@ async function redeemToken(
 ): Promise<string[]> {
   const { host, note } = context;
   // Leave out --password-file because that file does not exist yet.
-  const known = [...withoutOption('password-file', given), peer];
+  const known = [...removeOptionFromArgs('password-file', given), peer];
   const request = parseLaunchRequest(known, { ...context, note: () => {} });
   const { password, options } = await host.askToJoin(peer, token, request);
   // Accept only allowlisted options. Otherwise a malicious router could send an option that exposes
   // this host.
-  const foreign = Object.keys(options).find((name) => !SHARED_OPTIONS.some((one) => one === name));
+  const foreign = Object.keys(options).find(
+    (name) => !NETWORK_WIDE_OPTION_NAMES.some((one) => one === name),
+  );
   if (foreign !== undefined) {
     throw new CommandFailure(
-      EXIT.failed,
-      `${peer} tried to set --${excerpt(escapeUnprintable(foreign))} on this host, which this version does not accept from other hosts; nothing was changed`,
+      EXIT_CODES.failed,
+      `${peer} tried to set --${truncateForErrorMessage(escapeUnprintable(foreign))} on this host, which this version does not accept from other hosts; nothing was changed`,
     );
   }
   const args = Object.entries(options)
-    .filter(([name]) => optionValue(name, given) === null)
+    .filter(([name]) => findOptionValue(name, given) === null)
     .map(([name, value]) => `--${name}=${value}`);
   // By default, a router dials peers on the port that it listens on itself. If --port was given,
   // the peer's port must therefore be specified explicitly.
-  const needsPort = optionValue('port', given) !== null && parseTargetAddress(peer).port === null;
-  args.push(...given, needsPort ? withPort(peer, Number(options.port ?? BASE_PORT)) : peer);
+  const needsPort =
+    findOptionValue('port', given) !== null && parseTargetAddress(peer).port === null;
+  args.push(
+    ...given,
+    needsPort ? replaceTargetPort(peer, Number(options.port ?? DEFAULT_MESH_PORT)) : peer,
+  );
   // The network is unencrypted. Clear any existing password, because the other hosts would
   // otherwise reject this host.
   if (password === null) return ['--password=', ...args];
-  const givenPath = optionValue('password-file', given);
+  const givenPath = findOptionValue('password-file', given);
   const path = givenPath ?? DEFAULT_PASSWORD_PATH;
   host.savePassword(password, path);
   note(`Stored the network password in ${path}, which only root can read.`);

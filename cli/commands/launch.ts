@@ -7,9 +7,9 @@ import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { describeThisHost } from '../describe-this-host.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
-import { commandHelp } from '../help.js';
+import { formatCommandHelp } from '../help.js';
 import type { LaunchRequest } from '../host-actions.js';
 import { formatJoinCommand, issueToken } from '../issue-token.js';
 
@@ -48,17 +48,17 @@ export async function findRunningRouter(context: CommandContext): Promise<Runnin
   const version = await context.router.renderReport('{{.Version}}').catch(() => null);
   if (version === null || Number.parseInt(version, 10) >= 3) return null;
   throw new CommandFailure(
-    EXIT.failed,
+    EXIT_CODES.failed,
     `Weave Net ${version} is running on this host; stop it with 'docker stop weave'`,
   );
 }
 
 /** Throws a `CommandFailure` with the given message if a router is already running. */
-export async function expectNoRouter(
+export async function assertRouterNotRunning(
   { router }: Pick<CommandContext, 'router'>,
   running: string,
 ): Promise<void> {
-  if (await router.isRunning()) throw new CommandFailure(EXIT.alreadyRunning, running);
+  if (await router.isRunning()) throw new CommandFailure(EXIT_CODES.alreadyRunning, running);
 }
 
 /**
@@ -66,7 +66,7 @@ export async function expectNoRouter(
  */
 export function checkHostRequirements({ host }: Pick<CommandContext, 'host'>): void {
   const unmet = host.unmetRequirement();
-  if (unmet !== null) throw new CommandFailure(EXIT.failed, unmet);
+  if (unmet !== null) throw new CommandFailure(EXIT_CODES.failed, unmet);
 }
 
 export const launch: Command = {
@@ -84,7 +84,7 @@ export const launch: Command = {
   async run(args, context) {
     const exitCode = await launchRouter(args, context);
     const isInteractive = context.host.isTerminal && !context.json && !args.includes('--help');
-    if (exitCode !== EXIT.ok || !isInteractive) return exitCode;
+    if (exitCode !== EXIT_CODES.ok || !isInteractive) return exitCode;
     const { Targets: targets } = (await context.router.report()).Router;
     const hasPeers = targets !== null && targets.length > 0;
     const fault = hasPeers ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
@@ -119,15 +119,15 @@ export async function launchRouter(
   const request = parseLaunchRequest(args, context);
   if (args.includes('--help')) {
     // Append the router's own option list to the help.
-    context.stdout(`${commandHelp(launch)}\n${host.checkOptions(request).stdout}`);
-    return EXIT.ok;
+    context.stdout(`${formatCommandHelp(launch)}\n${host.checkOptions(request).stdout}`);
+    return EXIT_CODES.ok;
   }
   // Check for root first, because other users cannot tell whether a router is running.
   if (!host.isRoot) {
-    throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
+    throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
   }
   if (!args.includes('--take-over')) {
-    await expectNoRouter(context, 'Weave Net is already running');
+    await assertRouterNotRunning(context, 'Weave Net is already running');
   }
   if (!args.includes('--check-config')) checkHostRequirements(context);
   for (const text of legacyEnvWarnings(context)) context.note(text);
@@ -137,7 +137,7 @@ export async function launchRouter(
   const router = await launchAndWait(request, context);
   const text = `${router.name}(${router.nickname}) pid ${router.pid}\n`;
   printResult(context, text, router);
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 /**
@@ -167,7 +167,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
     if (exited !== null) {
       const log = exited.log === '' ? '' : `\n${exited.log.trimEnd()}`;
       throw new CommandFailure(
-        EXIT.failed,
+        EXIT_CODES.failed,
         `the router exited during startup; its log is ${request.logFile}${log}`,
       );
     }
@@ -176,7 +176,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
     if (router !== null && (launched.pid === null || launched.pid === router.pid)) return router;
     if (host.nowMs() > deadlineMs) {
       throw new CommandFailure(
-        EXIT.timeout,
+        EXIT_CODES.timeout,
         `the router did not respond within ${START_TIMEOUT_MS / 1000} s; see ${request.logFile}`,
       );
     }
@@ -207,7 +207,7 @@ export function parseLaunchRequest(
     } else {
       const value = match[2] ?? args[++i];
       if (value === undefined) {
-        throw new CommandFailure(EXIT.badInput, `${arg} needs a value`);
+        throw new CommandFailure(EXIT_CODES.badInput, `${arg} needs a value`);
       }
       if (match[1] === 'log-file') logFile = value;
       else if (match[1] === 'password') password = value;

@@ -2,10 +2,10 @@
  * `weave remove` and `weave password rotate` can be run on any host and affect the whole network.
  * Both generate a new network password, which removed hosts cannot obtain.
  */
-import { CHANGE_MEMBERS } from '../../api/members.js';
-import type { Report } from '../../api/report.js';
+import { CHANGE_MEMBERS_ENDPOINT } from '../../api/members.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 /** Maximum number of host names to list in one message. */
@@ -22,7 +22,7 @@ interface KnownHost {
   /** Peer name of the host that issued this host's join token. */
   readonly admittedBy: string | null;
   /**
-   * The time at which the host joined, or null if it did not join recently. See `ReportMembers`.
+   * The time at which the host joined, or null if it did not join recently. See `MembershipReport`.
    */
   readonly newSince: string | null;
   readonly hasLeft: boolean;
@@ -52,7 +52,7 @@ export const remove: Command = {
     if (removed.some(({ peer }) => peer === report.Router.Name)) {
       const text =
         "a host cannot remove itself; run this command on another host, or run 'weave reset' here";
-      throw new CommandFailure(EXIT.failed, text);
+      throw new CommandFailure(EXIT_CODES.failed, text);
     }
     const back = gone.filter(
       (host) => !removed.includes(host) && removed.some(({ peer }) => peer === host.removedBy),
@@ -60,7 +60,7 @@ export const remove: Command = {
     let names = list(removed);
     if (switches.has('undo') && back.length === 0) {
       throw new CommandFailure(
-        EXIT.failed,
+        EXIT_CODES.failed,
         `${names} has not removed any hosts. To readmit a removed host, run 'weave join-token'`,
       );
     }
@@ -82,7 +82,7 @@ export const remove: Command = {
       if (stay === null) {
         const text =
           'nothing was changed: add --keep-new to keep these hosts, or name them as arguments to remove them too';
-        throw new CommandFailure(EXIT.failed, text);
+        throw new CommandFailure(EXIT_CODES.failed, text);
       }
       if (!stay) removed.push(...recentHosts.splice(0));
       names = list(removed);
@@ -93,7 +93,7 @@ export const remove: Command = {
     const rest = `kept ${list(recentHosts)}, which may have joined using credentials from the removed ${removed.length === 1 ? 'host' : 'hosts'}`;
     const done = `Removed ${names}${recentHosts.length === 0 ? '' : `; ${rest}`}`;
     await change({ removed, back }, done, context);
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -115,16 +115,16 @@ export const password: Command = {
     const hasLegacyPeers = warnAboutLegacyPeers(listHosts(report), [], report, context);
     if (hasLegacyPeers && !switches.has('yes')) await confirm('Change the password?', context);
     await change({ removed: [], back: [] }, 'Done', context);
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
 /** Returns all members, followed by the peers that have no host key. */
-function listHosts({ Router, WeaveNet }: Report): readonly KnownHost[] {
+function listHosts({ Router, WeaveNet }: RouterStatusReport): readonly KnownHost[] {
   const members = WeaveNet?.Members ?? null;
   if (members === null) {
     throw new CommandFailure(
-      EXIT.failed,
+      EXIT_CODES.failed,
       'hosts cannot be removed from this network because it has no password; to set a password, restart all hosts together',
     );
   }
@@ -153,14 +153,16 @@ function listHosts({ Router, WeaveNet }: Report): readonly KnownHost[] {
   return [...withKey, ...withoutKey];
 }
 
-function findOverlayName(peer: string, extras: Report['WeaveNet']) {
+function findOverlayName(peer: string, extras: RouterStatusReport['WeaveNet']) {
   const { Address = '', Hostname = '' } =
     (extras?.Hosts ?? []).find((host) => host.Peer === peer) ?? {};
   return { address: Address, hostname: Hostname.replace(/\.$/, '') };
 }
 
 /** Returns the removed hosts, each with the peer that removed it. */
-const removedHosts = ({ WeaveNet }: Report): readonly (KnownHost & { removedBy: string })[] =>
+const removedHosts = ({
+  WeaveNet,
+}: RouterStatusReport): readonly (KnownHost & { removedBy: string })[] =>
   (WeaveNet?.Members?.Removed ?? []).map(({ Peer, NickName, Fingerprint, RemovedBy }) => ({
     peer: Peer,
     nickname: NickName,
@@ -186,7 +188,7 @@ function findHost(query: string, hosts: readonly KnownHost[]): KnownHost {
     host === undefined
       ? `no host "${query}" in this network; 'weave status members' lists them`
       : `several hosts are named ${query}; choose one: ${choice.join(', ')}`;
-  throw new CommandFailure(EXIT.failed, text);
+  throw new CommandFailure(EXIT_CODES.failed, text);
 }
 
 /**
@@ -196,7 +198,7 @@ function findHost(query: string, hosts: readonly KnownHost[]): KnownHost {
 function warnAboutLegacyPeers(
   hosts: readonly KnownHost[],
   removed: readonly KnownHost[],
-  { WeaveNet }: Report,
+  { WeaveNet }: RouterStatusReport,
   { note }: CommandContext,
 ): boolean {
   const left = hosts.filter((host) => host.fingerprint === null && !removed.includes(host));
@@ -214,7 +216,7 @@ async function confirm(question: string, { host }: CommandContext): Promise<void
   if (answer === true) return;
   const reason =
     answer === null ? 'add --yes to confirm without a terminal' : 'nothing was changed';
-  throw new CommandFailure(EXIT.failed, reason);
+  throw new CommandFailure(EXIT_CODES.failed, reason);
 }
 
 /**
@@ -228,7 +230,7 @@ async function change(
 ): Promise<void> {
   const peerNames = (hosts: readonly KnownHost[]): string[] => hosts.map(({ peer }) => peer);
   const request = { remove: peerNames(removed), back: peerNames(back) };
-  const reply = await context.router.call(CHANGE_MEMBERS, request);
+  const reply = await context.router.call(CHANGE_MEMBERS_ENDPOINT, request);
   const { members, awaited, addresses, faults } = reply;
   const updated = members - awaited.length;
   const isOne = awaited.length === 1;

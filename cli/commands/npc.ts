@@ -1,7 +1,7 @@
 /** `weave npc explain` and `weave status npc` show the Kubernetes network policies on this host. */
 import { PolicyEndpoints } from '../../api/policies.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 export const npc: Command = {
@@ -16,7 +16,7 @@ export const npc: Command = {
     }
     const reply = await context.router.call(PolicyEndpoints.explain, { from, to, port });
     printResult(context, reply.lines.map((line) => `${line}\n`).join(''), reply);
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -24,5 +24,5 @@ export const npc: Command = {
 export async function printPolicyStatus({ router, json, stdout }: CommandContext): Promise<number> {
   if (json) stdout(`${JSON.stringify(await router.call(PolicyEndpoints.report, {}))}\n`);
   else stdout(await router.policyStatus());
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }

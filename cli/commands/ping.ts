@@ -1,15 +1,19 @@
 /** `weave ping` measures latency and packet loss to a host or workload over the overlay. */
-import { ENDPOINT_LOOKUP, hostLabel, type ResolvedEndpoint } from '../../api/find-endpoint.js';
 import {
+  formatHostLabel,
+  RESOLVE_NAME_ENDPOINT,
+  type ResolvedEndpoint,
+} from '../../api/find-endpoint.js';
+import {
+  buildPingQuery,
   MAX_PING_BYTES,
   MIN_PING_BYTES,
-  PING,
+  PING_ENDPOINT,
   type PingTarget,
-  pingQuery,
 } from '../../api/ping.js';
-import type { Report } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import type { Command, CommandContext } from '../command-interface.js';
-import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
@@ -49,7 +53,7 @@ export const ping: Command = {
     const { router } = context;
     const [report, target] = await Promise.all([
       router.report(),
-      router.call(ENDPOINT_LOOKUP, { name: targetName }),
+      router.call(RESOLVE_NAME_ENDPOINT, { name: targetName }),
     ]);
     const run = new PingSession(context, report, target);
     if (switches.has('sweep')) return await run.sweep();
@@ -81,10 +85,10 @@ interface SweepResult {
 
 class PingSession {
   readonly #context: CommandContext;
-  readonly #report: Report;
+  readonly #report: RouterStatusReport;
   readonly #target: ResolvedEndpoint;
 
-  constructor(context: CommandContext, report: Report, target: ResolvedEndpoint) {
+  constructor(context: CommandContext, report: RouterStatusReport, target: ResolvedEndpoint) {
     this.#context = context;
     this.#report = report;
     this.#target = target;
@@ -100,7 +104,7 @@ class PingSession {
     if (!json && peer !== null) stdout(`${this.#describeLocation(peer)}\n`);
     for (let index = 0; index < count; index++) {
       if (index > 0) await host.sleep(intervalMs);
-      const reply = await router.call(PING, pingQuery(probe));
+      const reply = await router.call(PING_ENDPOINT, buildPingQuery(probe));
       times.push(reply.milliseconds);
       if (!json && peer === null && reply.peer !== null)
         stdout(`${this.#describeLocation(reply.peer)}\n`);
@@ -129,7 +133,7 @@ class PingSession {
       stdout(`${count} ${count === 1 ? 'probe' : 'probes'}, ${lossPercent} % loss${statistics}\n`);
       if (advice !== null) stdout(`${advice}\n`);
     }
-    return answered.length > 0 ? EXIT.ok : EXIT.failed;
+    return answered.length > 0 ? EXIT_CODES.ok : EXIT_CODES.failed;
   }
 
   /** Sends probes of increasing size to the next hop, to detect path MTU problems. */
@@ -137,10 +141,11 @@ class PingSession {
     const { host, router, json, stdout } = this.#context;
     const { address } = this.#target;
     let { peer } = this.#target;
-    if (peer === null && address !== null) ({ peer } = await router.call(PING, { address }));
+    if (peer === null && address !== null)
+      ({ peer } = await router.call(PING_ENDPOINT, { address }));
     if (peer === null) {
       const text = `no reply from ${this.#target.label}, so its host is unknown`;
-      throw new CommandFailure(EXIT.failed, text);
+      throw new CommandFailure(EXIT_CODES.failed, text);
     }
     const neighbour = this.#nextHop(peer);
     const mtu = getLinkDetails(neighbour, this.#report)?.mtu ?? 0;
@@ -151,8 +156,8 @@ class PingSession {
       let answers = 0;
       for (let index = 0; index < SWEEP_COUNT; index++) {
         const { milliseconds } = await router.call(
-          PING,
-          pingQuery({ peer: neighbour, packetBytes: bytes }),
+          PING_ENDPOINT,
+          buildPingQuery({ peer: neighbour, packetBytes: bytes }),
         );
         if (milliseconds !== null) answers += 1;
         // Skip the remaining probes of this size if the first two were lost.
@@ -165,7 +170,7 @@ class PingSession {
     const verdict = summariseSweep(results, mtu);
     if (json) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
     else stdout(`${verdict}\n`);
-    return results.some(({ answers }) => answers > 0) ? EXIT.ok : EXIT.failed;
+    return results.some(({ answers }) => answers > 0) ? EXIT_CODES.ok : EXIT_CODES.failed;
   }
 
   /**
@@ -175,13 +180,13 @@ class PingSession {
   #nextHop(peer: string | null): string {
     const { Name: localPeer } = this.#report.Router;
     if (peer === localPeer) {
-      throw new CommandFailure(EXIT.badInput, `${this.#target.label} is this host`);
+      throw new CommandFailure(EXIT_CODES.badInput, `${this.#target.label} is this host`);
     }
     const hops = peer === null ? null : findMeshRoute(localPeer, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
     throw new CommandFailure(
-      EXIT.failed,
+      EXIT_CODES.failed,
       `no route to ${this.#target.label}: ${this.#unreachableReason(peer)}`,
     );
   }
@@ -197,7 +202,7 @@ class PingSession {
   #describeLocation(peer: string): string {
     const { Name: localPeer } = this.#report.Router;
     const { address, label } = this.#target;
-    const name = hostLabel(peer, this.#report);
+    const name = formatHostLabel(peer, this.#report);
     const what = address === null ? name : `${label} is on ${name}`;
     if (peer === localPeer) return `${address === null ? name : label} is on this host`;
     const hops = findMeshRoute(localPeer, peer, this.#report) ?? [];
@@ -205,7 +210,7 @@ class PingSession {
     if (next === undefined) return what;
     const way = describeLink(getLinkDetails(next, this.#report));
     if (next === peer) return `${what}: ${way}`;
-    const between = hops.slice(1, -1).map((hop) => hostLabel(hop, this.#report));
+    const between = hops.slice(1, -1).map((hop) => formatHostLabel(hop, this.#report));
     const limit = address === null ? `; measured only as far as ${between[0]}` : '';
     return `${what}, through ${between.join(', ')}: ${way}${limit}`;
   }
@@ -220,7 +225,7 @@ class PingSession {
     const ownerPeer = peer ?? registered?.Origin ?? null;
     if (ownerPeer === null)
       return "the address is not in use, or its host is unreachable; see 'weave status'";
-    const name = hostLabel(ownerPeer, this.#report);
+    const name = formatHostLabel(ownerPeer, this.#report);
     if (ownerPeer === this.#report.Router.Name) {
       return "the address belongs to this host; check with 'weave ps' that the workload is still running";
     }
@@ -228,8 +233,8 @@ class PingSession {
     if (next === undefined)
       return `the address belongs to ${name}, which is unreachable: ${this.#unreachableReason(ownerPeer)}`;
     const { milliseconds } = await this.#context.router.call(
-      PING,
-      pingQuery({ peer: next, packetBytes: 64 }),
+      PING_ENDPOINT,
+      buildPingQuery({ peer: next, packetBytes: 64 }),
     );
     return milliseconds === null
       ? `the address belongs to ${name}, which is not responding either; run 'weave doctor'`

@@ -6,13 +6,13 @@
 import {
   findAttachments,
   isPod,
-  SHORT_ID_CHARS,
+  SHORT_CONTAINER_ID_LENGTH,
   workloadDisplayName,
 } from '../../api/find-endpoint.js';
-import type { AttachmentView } from '../../api/workloads.js';
+import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
-import { EXIT } from '../exit.js';
+import { EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 export const ps: Command = {
@@ -22,7 +22,10 @@ export const ps: Command = {
   async run(args, context) {
     const { positionals: names } = await parseCommandArgs(args);
     const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
-    const line = (attachment: AttachmentView, name = workloadDisplayName(attachment)): string =>
+    const line = (
+      attachment: WorkloadAttachmentInfo,
+      name = workloadDisplayName(attachment),
+    ): string =>
       [name, attachment.mac, ...attachment.cidrs, ...(attachment.isOff ? ['(off)'] : [])].join(' ');
     if (names.length === 0) {
       printResult(
@@ -30,14 +33,14 @@ export const ps: Command = {
         attachments.map((attachment) => `${line(attachment)}\n`).join(''),
         attachments,
       );
-      return EXIT.ok;
+      return EXIT_CODES.ok;
     }
     const chosen = names.map((name) => findAttachments(attachments, name));
     // Like Weave Net 2, print an empty line for a workload that is not attached.
     const text = chosen.map((found, i) => {
       // Show a container under the name or ID that the user gave.
-      const given = (names[i] as string).slice(0, SHORT_ID_CHARS);
-      const isShort = (attachment: AttachmentView): boolean =>
+      const given = (names[i] as string).slice(0, SHORT_CONTAINER_ID_LENGTH);
+      const isShort = (attachment: WorkloadAttachmentInfo): boolean =>
         attachment.container !== null && !isPod(attachment);
       const lines = found.map((attachment) =>
         line(attachment, isShort(attachment) ? given : undefined),
@@ -45,6 +48,6 @@ export const ps: Command = {
       return `${lines.join('\n')}\n`;
     });
     printResult(context, text.join(''), chosen.flat());
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

@@ -3,7 +3,7 @@
  * Source: docs/reference/cli.md 5, docs/reference/http-api.md 8.
  */
 import type { Command } from '../command-interface.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 
 export const report: Command = {
@@ -20,6 +20,6 @@ export const report: Command = {
     context.stdout(
       template === undefined ? await router.reportText() : await router.renderReport(template),
     );
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

@@ -1,9 +1,9 @@
 /** `weave route` advertises and lists external networks that are reachable through a host. */
 
-import type { RouteView } from '../../api/rules.js';
+import type { AdvertisedRouteInfo } from '../../api/rules.js';
 import { LanRouteEndpoints } from '../../api/rules.js';
 import { type Command, joinLines, printResult } from '../command-interface.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 import { fetchReportAfterPropagation } from './allow.js';
 
@@ -25,11 +25,11 @@ export const route: Command = {
     const routes = await router.call(LanRouteEndpoints.list, {});
     const lines = routes.length === 0 ? ['No routes are advertised.'] : routes.flatMap(routeLines);
     printResult(context, joinLines(lines), { routes });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
-const routeLines = ({ network, gateways, exceptions }: RouteView): string[] => [
+const routeLines = ({ network, gateways, exceptions }: AdvertisedRouteInfo): string[] => [
   `All hosts and their workloads reach ${network} through ${gateways.join(', falling back to ')}.`,
   ...exceptions.map((text) => `${text}.`),
 ];

@@ -1,6 +1,6 @@
 /** `weave setup` installs the CNI plugin on this host. Source: docs/reference/cli.md 4. */
 import { type Command, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import { expectNoArgs } from '../parse-args.js';
 
 export const setup: Command = {
@@ -11,13 +11,13 @@ export const setup: Command = {
     expectNoArgs(args);
     const { host, env, note } = context;
     if (!host.isRoot) {
-      throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
+      throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
     }
     const hairpin = (env['HAIRPIN_MODE'] || 'true') === 'true';
     const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;
     const notes = host.installCniPlugin(pluginDir, { hairpin });
     for (const text of notes) note(text);
     printResult(context, '', { notes });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

@@ -1,18 +1,18 @@
 /** `weave status [VIEW]` prints the state of the network. Source: docs/reference/cli.md 5. */
 import { OverviewEndpoints } from '../../api/overview.js';
 import type { RouterClient } from '../../api/router-client.js';
-import { closestWord } from '../../core/did-you-mean.js';
+import { findClosestWord } from '../../core/did-you-mean.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { diagnoseServices } from '../doctor/checks.js';
-import { createDoctorSources } from '../doctor/sources.js';
-import { CommandFailure, EXIT, failIfRouterUnreachable, toCommandFailure } from '../exit.js';
+import { createDoctorDataSources } from '../doctor/sources.js';
+import { CommandFailure, EXIT_CODES, failIfRouterUnreachable, toCommandFailure } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
-import { statusSummary } from '../status-summary.js';
+import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
 
 /** Maps each status view to the part of the report that holds the same data. */
-export const STATUS_PAGES: ReadonlyMap<string, string> = new Map([
+export const STATUS_VIEW_REPORT_FIELDS: ReadonlyMap<string, string> = new Map([
   ['targets', '.Router.Targets'],
   ['connections', '.Router.Connections'],
   ['peers', '.Router.Peers'],
@@ -51,16 +51,19 @@ export const status: Command = {
     const [view = null, ...others] = positionals;
     expectNoArgs(others);
     if (view === 'npc') return await printPolicyStatus(context);
-    if (view !== null && !STATUS_PAGES.has(view)) {
+    if (view !== null && !STATUS_VIEW_REPORT_FIELDS.has(view)) {
       // The error message must start with the same text as in Weave Net 2.
-      const near = closestWord(view, [...STATUS_PAGES.keys(), 'npc']);
+      const near = findClosestWord(view, [...STATUS_VIEW_REPORT_FIELDS.keys(), 'npc']);
       const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
-      throw new CommandFailure(EXIT.failed, `Invalid 'weave status' sub-command: ${view}${hint}`);
+      throw new CommandFailure(
+        EXIT_CODES.failed,
+        `Invalid 'weave status' sub-command: ${view}${hint}`,
+      );
     }
     const { router, host, json, stdout } = context;
     if (json) {
       stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
-      return EXIT.ok;
+      return EXIT_CODES.ok;
     }
     // Always request the plain status, because its result determines the exit code. The exit code
     // must be the same with and without a terminal.
@@ -68,13 +71,13 @@ export const status: Command = {
     const text = view === null ? `\n${body}\n` : body;
     if (host.terminalRows() === null) {
       stdout(text);
-      return EXIT.ok;
+      return EXIT_CODES.ok;
     }
     const summary = view === null && !switches.has('full') ? await fetchSummary(context) : null;
     // Escape control characters, because a Weave Net 2 router does not escape them in peer
     // nicknames.
     stdout(summary ?? text.split('\n').map(escapeUnprintable).join('\n'));
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -89,10 +92,10 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
       router.call(OverviewEndpoints.overview, {}),
       router.report(),
     ]);
-    return statusSummary(
+    return formatStatusSummary(
       overview,
       report,
-      await diagnoseServices(createDoctorSources(context), report),
+      await diagnoseServices(createDoctorDataSources(context), report),
     );
   } catch (error) {
     const failure = toCommandFailure(error);
@@ -112,7 +115,7 @@ async function fetchViewAsJson(view: string | null, router: RouterClient): Promi
   // Request the text view first, so that the command fails if the feature is disabled. The template
   // output is the same for a disabled feature and an empty list.
   await router.statusPage(view);
-  const text = await part(STATUS_PAGES.get(view) as string);
+  const text = await part(STATUS_VIEW_REPORT_FIELDS.get(view) as string);
   if (text === 'null') return '[]';
   if (view !== 'connections') return text;
   const connections = JSON.parse(text) as { readonly Address: string }[];

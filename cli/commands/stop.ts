@@ -2,7 +2,7 @@
 import { getMembershipState } from '../../api/host-health.js';
 import { errorText } from '../../core/errors.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
@@ -28,7 +28,7 @@ export const stop: Command = {
       await stopRouter(router, context);
     }
     printResult(context, '', { stopped: router !== null });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
@@ -61,13 +61,13 @@ export const reset: Command = {
       }
     } else {
       if (!context.host.isRoot) {
-        throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
+        throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
       }
       // Succeed without --force if the host is already clean, because scripts often start with a
       // reset.
       if (!switches.has('force') && context.host.findLeftovers().length > 0) {
         throw new CommandFailure(
-          EXIT.failed,
+          EXIT_CODES.failed,
           'ERROR: weave is not running; unable to remove from cluster.\n' +
             "Use 'weave reset --force' to clean up this host anyway.",
         );
@@ -86,10 +86,10 @@ export const reset: Command = {
     }
     if (problems.length > 0) {
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
-      throw new CommandFailure(EXIT.failed, text);
+      throw new CommandFailure(EXIT_CODES.failed, text);
     }
     printResult(context, '', { reset: true });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 

@@ -3,10 +3,10 @@
  */
 import { HEALTH_LEVELS } from '../../api/host-health.js';
 import {
-  type Overview,
+  type HostStatusSummary,
+  type NetworkOverview,
   OverviewEndpoints,
-  type OverviewFlow,
-  type OverviewHost,
+  type TrafficFlowSummary,
 } from '../../api/overview.js';
 import {
   computeThroughput,
@@ -16,7 +16,7 @@ import {
   type ThroughputRates,
 } from '../../api/overview-format.js';
 import type { Command } from '../command-interface.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { formatTable } from '../table.js';
 
@@ -64,13 +64,13 @@ export const top: Command = {
       else stdout(`${isLive ? CLEAR : ''}${render(now, view, rows ?? Number.POSITIVE_INFINITY)}`);
       [before, beforeMs] = [now, nowMs];
     }
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };
 
-type TopHost = OverviewHost & { readonly rates: ThroughputRates };
+type TopHost = HostStatusSummary & { readonly rates: ThroughputRates };
 
-interface TopView extends Pick<Overview, 'summary' | 'problems' | 'flows'> {
+interface TopView extends Pick<NetworkOverview, 'summary' | 'problems' | 'flows'> {
   /** All hosts except the local one. */
   readonly hosts: readonly TopHost[];
   /** Counts of the frames dropped since the previous update, by reason. */
@@ -80,7 +80,7 @@ interface TopView extends Pick<Overview, 'summary' | 'problems' | 'flows'> {
 const IDLE: ThroughputRates = { sent: 0, received: 0 };
 
 /** Computes the view from two snapshots. Hosts are sorted by severity, then by throughput. */
-function compare(before: Overview, now: Overview, seconds: number): TopView {
+function compare(before: NetworkOverview, now: NetworkOverview, seconds: number): TopView {
   const rates = computeThroughput(before, now, seconds);
   const weight = ({ level }: TopHost): number => -HEALTH_LEVELS.indexOf(level);
   const load = ({ rates: { sent, received } }: TopHost): number => sent + received;
@@ -100,7 +100,7 @@ function compare(before: Overview, now: Overview, seconds: number): TopView {
   };
 }
 
-function render({ hosts: [self], problems }: Overview, view: TopView, rows: number): string {
+function render({ hosts: [self], problems }: NetworkOverview, view: TopView, rows: number): string {
   const { summary, hosts, drops } = view;
   const names = [self?.address, self?.dnsName].filter((name) => name != null);
   // Only list local problems here. Problems with other hosts appear in their table rows.
@@ -131,7 +131,7 @@ function hostCells({ nickname, address, state, fault, path, rates }: TopHost): s
   ];
 }
 
-const flowCells = ({ from, to, service, bytesPerSecond }: OverviewFlow): string[] => [
+const flowCells = ({ from, to, service, bytesPerSecond }: TrafficFlowSummary): string[] => [
   ...[from, to, service, formatBitRate(8 * bytesPerSecond)],
 ];
 

@@ -1,19 +1,27 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
-import { ENDPOINT_LOOKUP, hostLabel, type ResolvedEndpoint } from '../../api/find-endpoint.js';
-import { type Finding, skippedFinding } from '../../api/findings.js';
+import {
+  formatHostLabel,
+  RESOLVE_NAME_ENDPOINT,
+  type ResolvedEndpoint,
+} from '../../api/find-endpoint.js';
+import { createSkippedFinding, type DiagnosticFinding } from '../../api/findings.js';
 import { PacketFilterEndpoints } from '../../api/packet-filter.js';
-import { PING } from '../../api/ping.js';
+import { PING_ENDPOINT } from '../../api/ping.js';
 import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/policies.js';
-import type { Report } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import { isFeatureDisabledError } from '../../api/router-client.js';
-import { RuleEndpoints } from '../../api/rules.js';
+import { AllowRuleEndpoints } from '../../api/rules.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
-import type { AttachmentView } from '../../api/workloads.js';
+import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { buildTraceProbe, firewallFindings, type TracedFlow } from '../doctor/firewall-checks.js';
-import { EXIT, UsageFailure } from '../exit.js';
+import {
+  buildTraceProbe,
+  diagnoseFirewallDrops,
+  type TracedFlow,
+} from '../doctor/firewall-checks.js';
+import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
 import { parseCommandArgs } from '../parse-args.js';
 
@@ -55,7 +63,7 @@ export const trace: Command = {
       context,
     );
     const name = (peer: string | null): string =>
-      peer === null ? 'an unknown host' : hostLabel(peer, report);
+      peer === null ? 'an unknown host' : formatHostLabel(peer, report);
     const missing = [source, destination].filter(({ peer }) => peer === null);
     const fault =
       missing.length > 0
@@ -84,7 +92,7 @@ export const trace: Command = {
     printResult(context, text.join(''), result);
     const isAllowed = fault === null && policies.allowed !== false;
     const isRefused = refusals.some(({ state }) => state !== 'unknown');
-    return isAllowed && !isRefused ? EXIT.ok : EXIT.failed;
+    return isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed;
   },
 };
 
@@ -96,9 +104,9 @@ async function locate(
   nameOrAddress: string,
   { router }: CommandContext,
 ): Promise<ResolvedEndpoint> {
-  const found = await router.call(ENDPOINT_LOOKUP, { name: nameOrAddress });
+  const found = await router.call(RESOLVE_NAME_ENDPOINT, { name: nameOrAddress });
   if (found.peer !== null || found.address === null) return found;
-  const { peer } = await router.call(PING, { address: found.address });
+  const { peer } = await router.call(PING_ENDPOINT, { address: found.address });
   return { ...found, peer };
 }
 
@@ -114,11 +122,11 @@ async function probeFirewall(
     ...ends
   }: Pick<TracedFlow, 'source' | 'destination'> & {
     readonly port: PortSpec;
-    readonly report: Report;
-    readonly attachments: readonly AttachmentView[];
+    readonly report: RouterStatusReport;
+    readonly attachments: readonly WorkloadAttachmentInfo[];
   },
   { router, host }: CommandContext,
-): Promise<readonly Finding[]> {
+): Promise<readonly DiagnosticFinding[]> {
   const protocol = ({ TCP: 'tcp', UDP: 'udp', SCTP: null } as const)[port.protocol];
   if (protocol === null || port.number === null) return [];
   const packet = { ...ends, protocol, port: port.number };
@@ -128,11 +136,11 @@ async function probeFirewall(
     const { verdicts } = await router.call(PacketFilterEndpoints.probe, {
       packets: [trial.packet],
     });
-    return firewallFindings([trial], verdicts, host.inspector);
+    return diagnoseFirewallDrops([trial], verdicts, host.inspector);
   } catch (error) {
     // Probing the firewall requires root, and some kernels do not support it.
     if (error instanceof ApiResponseError)
-      return [skippedFinding('packet filter', `not checked: ${error.message}`)];
+      return [createSkippedFinding('packet filter', `not checked: ${error.message}`)];
     throw error;
   }
 }
@@ -158,7 +166,7 @@ async function explainPolicies(
   try {
     const byRules =
       hasRules &&
-      (await router.call(RuleEndpoints.explain, {
+      (await router.call(AllowRuleEndpoints.explain, {
         from: from ?? '',
         to: to ?? '',
         port: port || `${DEFAULT_PORT}`,

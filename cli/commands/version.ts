@@ -4,7 +4,7 @@
  */
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { type Command, printResult } from '../command-interface.js';
-import { EXIT } from '../exit.js';
+import { EXIT_CODES } from '../exit.js';
 import { expectNoArgs } from '../parse-args.js';
 
 export const version: Command = {
@@ -20,6 +20,6 @@ export const version: Command = {
       throw error;
     });
     printResult(context, `weave ${text}\n`, { version: text });
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   },
 };

@@ -1,25 +1,30 @@
 /** Implements the `weave doctor` checks. A check that throws is reported as `UNKNOWN`. */
 import {
-  CONNECTION_SUBJECT_PREFIX,
-  connectionFindings,
-  type Finding,
-  faultFinding,
-  findingFromFaultCode,
+  CONNECTION_FINDING_PREFIX,
+  createFaultFinding,
+  createFindingFromFaultCode,
+  createOkFinding,
+  createSkippedFinding,
+  createWarningFinding,
+  type DiagnosticFinding,
+  diagnoseConnections,
+  diagnoseMulticastDrops,
   formatFinding,
   isHostIsolated,
-  multicastFindings,
-  okFinding,
-  skippedFinding,
-  warningFinding,
 } from '../../api/findings.js';
-import type { Report } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import { formatDeniedTraffic } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
-import { BASE_PORT } from '../../core/ports.js';
-import { parseTargetAddress, portNumber, targetHost, withPort } from '../../core/target-address.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import {
+  getTargetPortOrDefault,
+  parseTargetAddress,
+  parseTargetHost,
+  replaceTargetPort,
+} from '../../core/target-address.js';
 import { CommandFailure } from '../exit.js';
-import { buildFirewallProbes, firewallFindings } from './firewall-checks.js';
-import type { DoctorSources } from './sources.js';
+import { buildFirewallProbes, diagnoseFirewallDrops } from './firewall-checks.js';
+import type { DoctorDataSources } from './sources.js';
 
 /** Maximum number of denied connections to show. `weave allow` prints the full list. */
 const MAX_DENIED_SHOWN = 5;
@@ -29,27 +34,27 @@ const MAX_DENIED_SHOWN = 5;
  * @param refused Findings about packets that the local firewall drops.
  */
 type Check = (
-  sources: DoctorSources,
-  report: Report,
-  refused: Promise<readonly Finding[]>,
-) => Promise<readonly Finding[]>;
+  sources: DoctorDataSources,
+  report: RouterStatusReport,
+  refused: Promise<readonly DiagnosticFinding[]>,
+) => Promise<readonly DiagnosticFinding[]>;
 
 /** Explains why no router is running. */
-function explainMissingRouter(sources: DoctorSources): Finding {
-  if (sources.isMeshPortInUse()) return findingFromFaultCode('fault', 'router', 'port-taken');
+function explainMissingRouter(sources: DoctorDataSources): DiagnosticFinding {
+  if (sources.isMeshPortInUse()) return createFindingFromFaultCode('fault', 'router', 'port-taken');
   const last = sources.lastFault();
   const after = last === null ? '' : `; the last router exited because: ${last}`;
-  return findingFromFaultCode('fault', 'router', 'no-router', { after });
+  return createFindingFromFaultCode('fault', 'router', 'no-router', { after });
 }
 
 /** Reports the resources that a previous router left on this host. */
-function checkLeftovers(sources: DoctorSources): Finding[] {
+function checkLeftovers(sources: DoctorDataSources): DiagnosticFinding[] {
   const kinds = [...new Set(sources.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
   // Do not suggest a reset, because it would remove every workload's interface.
   return kinds === ''
     ? []
     : [
-        okFinding(
+        createOkFinding(
           'leftovers',
           `the next router will reuse these resources from the previous run: ${kinds}`,
         ),
@@ -57,29 +62,37 @@ function checkLeftovers(sources: DoctorSources): Finding[] {
 }
 
 async function checkRules(
-  _sources: DoctorSources,
-  { WeaveNet: extras }: Report,
-): Promise<Finding[]> {
+  _sources: DoctorDataSources,
+  { WeaveNet: extras }: RouterStatusReport,
+): Promise<DiagnosticFinding[]> {
   const { Unenforced: gaps = [], Denied: refused = [] } = extras?.Rules ?? {};
   return [
-    ...gaps.map((host) => warningFinding('rules', `not enforced on ${host}`)),
+    ...gaps.map((host) => createWarningFinding('rules', `not enforced on ${host}`)),
     ...refused
       .slice(0, MAX_DENIED_SHOWN)
-      .map((one) => okFinding('rules', `denied ${formatDeniedTraffic(one)}`)),
+      .map((one) => createOkFinding('rules', `denied ${formatDeniedTraffic(one)}`)),
   ];
 }
 
-async function checkIpam(sources: DoctorSources, report: Report): Promise<readonly Finding[]> {
+async function checkIpam(
+  sources: DoctorDataSources,
+  report: RouterStatusReport,
+): Promise<readonly DiagnosticFinding[]> {
   if (report.IPAM == null || isHostIsolated(report)) return [];
   const faults = await sources.allocator();
-  return faults.length > 0 ? faults : [okFinding('addresses', 'no pending requests, no conflicts')];
+  return faults.length > 0
+    ? faults
+    : [createOkFinding('addresses', 'no pending requests, no conflicts')];
 }
 
 /**
  * Checks the access rules and IPAM. These checks only read the router's state, and their results
  * are not part of the overview. `weave status` includes them in its health summary.
  */
-export async function diagnoseServices(sources: DoctorSources, report: Report): Promise<Finding[]> {
+export async function diagnoseServices(
+  sources: DoctorDataSources,
+  report: RouterStatusReport,
+): Promise<DiagnosticFinding[]> {
   return [...(await checkRules(sources, report)), ...(await checkIpam(sources, report))];
 }
 
@@ -87,34 +100,34 @@ export async function diagnoseServices(sources: DoctorSources, report: Report): 
 const CHECKS: Readonly<Record<string, Check>> = {
   async bridge(sources) {
     const { exists, isUp } = sources.bridge();
-    if (exists && isUp) return [okFinding('bridge', 'the bridge is up')];
+    if (exists && isUp) return [createOkFinding('bridge', 'the bridge is up')];
     return [
-      faultFinding(
+      createFaultFinding(
         'bridge',
         `the bridge is ${exists ? 'down' : 'missing'}; the router will repair it automatically`,
       ),
     ];
   },
   async 'packet filter'(_sources, _report, refused) {
-    return (await refused).filter(({ about }) => !about.startsWith(CONNECTION_SUBJECT_PREFIX));
+    return (await refused).filter(({ about }) => !about.startsWith(CONNECTION_FINDING_PREFIX));
   },
   async router(sources, report) {
     const { Name: name, NickName: nickname } = report.Router;
     const warnings = (report.WeaveNet?.Warnings ?? []).map((text) =>
-      warningFinding('router', text),
+      createWarningFinding('router', text),
     );
     const notReadyReason = await sources.notReadyReason();
     if (notReadyReason === null)
-      return [okFinding('router', `${name}(${nickname}) is ready`), ...warnings];
+      return [createOkFinding('router', `${name}(${nickname}) is ready`), ...warnings];
     // Skip IPAM conflicts here, because `checkIpam` reports them together with a suggested fix.
     const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReadyReason.trim()) ?? false;
     return isHostIsolated(report) || isConflict
       ? warnings
-      : [faultFinding('router', `not ready: ${notReadyReason.trim()}`), ...warnings];
+      : [createFaultFinding('router', `not ready: ${notReadyReason.trim()}`), ...warnings];
   },
   async hosts(_sources, report, refused) {
     // If the firewall probe failed, the packet filter check has already reported that.
-    return connectionFindings(report, await refused.catch(() => []));
+    return diagnoseConnections(report, await refused.catch(() => []));
   },
   async 'packet sizes'(sources, { Router: router }) {
     const { mtu: size } = sources.bridge();
@@ -122,20 +135,25 @@ const CHECKS: Readonly<Record<string, Check>> = {
       const mtu = Number(Attrs?.['mtu'] ?? 0);
       if (State !== 'established' || mtu === 0 || mtu >= size) return [];
       const after = ` of ${mtu}. Newly attached workloads use the bridge MTU, which is currently ${size}`;
-      return findingFromFaultCode('warning', `${CONNECTION_SUBJECT_PREFIX}${Address}`, 'path-mtu', {
-        after,
-        number: mtu,
-      });
+      return createFindingFromFaultCode(
+        'warning',
+        `${CONNECTION_FINDING_PREFIX}${Address}`,
+        'path-mtu',
+        {
+          after,
+          number: mtu,
+        },
+      );
     });
   },
   async forwarding(sources) {
     const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;
     return off === null
       ? []
-      : [findingFromFaultCode('ok', 'forwarding', 'forwarding-off', { host: off })];
+      : [createFindingFromFaultCode('ok', 'forwarding', 'forwarding-off', { host: off })];
   },
   async multicast(_sources, report) {
-    return multicastFindings(report);
+    return diagnoseMulticastDrops(report);
   },
   rules: checkRules,
   addresses: checkIpam,
@@ -143,11 +161,13 @@ const CHECKS: Readonly<Record<string, Check>> = {
     if (dns == null) return [];
     try {
       await sources.askName(`doctor.${dns.Domain}`);
-      return [okFinding('names', `the DNS server at ${dns.Address} responds`)];
+      return [createOkFinding('names', `the DNS server at ${dns.Address} responds`)];
     } catch (error) {
       if (!(error instanceof CommandFailure)) throw error;
       return [
-        findingFromFaultCode('fault', 'names', 'names-silent', { after: `: ${error.message}` }),
+        createFindingFromFaultCode('fault', 'names', 'names-silent', {
+          after: `: ${error.message}`,
+        }),
       ];
     }
   },
@@ -157,7 +177,10 @@ const CHECKS: Readonly<Record<string, Check>> = {
  * Asks the router to send probe packets through the local firewall, and returns findings for the
  * dropped packets.
  */
-async function probeFirewall(sources: DoctorSources, report: Report): Promise<readonly Finding[]> {
+async function probeFirewall(
+  sources: DoctorDataSources,
+  report: RouterStatusReport,
+): Promise<readonly DiagnosticFinding[]> {
   const isGateway = sources.disabledForwardingSysctl() === null && sources.hasDefaultRoute();
   const attachments = await sources.attachments();
   const probes = buildFirewallProbes({
@@ -167,36 +190,38 @@ async function probeFirewall(sources: DoctorSources, report: Report): Promise<re
     isGateway,
   });
   const verdicts = await sources.probeFirewall(probes.map(({ packet }) => packet));
-  return firewallFindings(probes, verdicts, sources);
+  return diagnoseFirewallDrops(probes, verdicts, sources);
 }
 
 /** Checks the remote host given on the command line. */
 async function checkPeer(
-  sources: DoctorSources,
+  sources: DoctorDataSources,
   name: string,
-  report: Report | null,
-): Promise<Finding[]> {
+  report: RouterStatusReport | null,
+): Promise<DiagnosticFinding[]> {
   const about = `host ${name}`;
   const target = parseTargetAddress(name);
   const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
   // Host names in the Weave domain resolve to overlay addresses, where routers do not accept peers.
   if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
-    return [okFinding(about, 'the host is a member of this network')];
+    return [createOkFinding(about, 'the host is a member of this network')];
   }
-  const number = portNumber(target, report?.Router.Port ?? BASE_PORT);
-  const code = await sources.probePeer(withPort(name, number));
+  const number = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
+  const code = await sources.probePeer(replaceTargetPort(name, number));
   if (code !== null) {
     // `ip route get` needs an IP address rather than a hostname.
     const host = code === 'tcp-ehostunreach' ? address : target.host;
-    return [findingFromFaultCode('fault', about, code, { host, number, membership: 'connected' })];
+    return [
+      createFindingFromFaultCode('fault', about, code, { host, number, membership: 'connected' }),
+    ];
   }
   const isConnected = (report?.Router.Connections ?? []).some(
-    ({ Address, State }) => targetHost(Address) === address && State === 'established',
+    ({ Address, State }) => parseTargetHost(Address) === address && State === 'established',
   );
   return [
     isConnected || report === null
-      ? okFinding(about, 'a Weave router responds')
-      : findingFromFaultCode('ok', about, 'not-connected', { host: name }),
+      ? createOkFinding(about, 'a Weave router responds')
+      : createFindingFromFaultCode('ok', about, 'not-connected', { host: name }),
   ];
 }
 
@@ -204,10 +229,17 @@ async function checkPeer(
  * Runs all checks and returns their findings.
  * @param peer An additional remote host to check, as `HOST[:PORT]`.
  */
-export async function diagnose(sources: DoctorSources, peer: string | null, isRoot: boolean) {
-  const findings: Finding[] = [];
+export async function runDoctorChecks(
+  sources: DoctorDataSources,
+  peer: string | null,
+  isRoot: boolean,
+) {
+  const findings: DiagnosticFinding[] = [];
   const skipped = new Map<string, string[]>();
-  const run = async (about: string, check: () => Promise<readonly Finding[]>): Promise<void> => {
+  const run = async (
+    about: string,
+    check: () => Promise<readonly DiagnosticFinding[]>,
+  ): Promise<void> => {
     try {
       findings.push(...(await check()));
     } catch (error) {
@@ -215,9 +247,9 @@ export async function diagnose(sources: DoctorSources, peer: string | null, isRo
       skipped.set(reason, [...(skipped.get(reason) ?? []), about]);
     }
   };
-  let report: Report | null = null;
+  let report: RouterStatusReport | null = null;
   await run('kernel', async () =>
-    sources.hasTun() ? [] : [findingFromFaultCode('fault', 'kernel', 'no-tun')],
+    sources.hasTun() ? [] : [createFindingFromFaultCode('fault', 'kernel', 'no-tun')],
   );
   await run('router', async () => {
     report = await sources.report();
@@ -229,19 +261,19 @@ export async function diagnose(sources: DoctorSources, peer: string | null, isRo
     const refused = probeFirewall(sources, report);
     refused.catch(() => {});
     for (const [about, check] of Object.entries(CHECKS)) {
-      await run(about, () => check(sources, report as unknown as Report, refused));
+      await run(about, () => check(sources, report as unknown as RouterStatusReport, refused));
     }
   }
   if (peer !== null) await run(`host ${peer}`, () => checkPeer(sources, peer, report));
-  const skippedFindings = [...skipped].map(([reason, about]): Finding => {
+  const skippedFindings = [...skipped].map(([reason, about]): DiagnosticFinding => {
     const [what, why] = [about.join(', '), `: ${reason}`];
     return isRoot
-      ? skippedFinding(what, `not checked${why}`)
-      : findingFromFaultCode('unknown', what, 'not-root', { after: why });
+      ? createSkippedFinding(what, `not checked${why}`)
+      : createFindingFromFaultCode('unknown', what, 'not-root', { after: why });
   });
   // Drop router warnings that duplicate a fault found by the checks.
   const lines = findings.flatMap((one) => (one.state === 'fault' ? [formatFinding(one)] : []));
-  const isNew = ({ state, text }: Finding): boolean =>
+  const isNew = ({ state, text }: DiagnosticFinding): boolean =>
     state !== 'warning' || !lines.some((line) => line.includes(text));
   return [...findings.filter(isNew), ...skippedFindings];
 }

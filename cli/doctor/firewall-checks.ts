@@ -6,23 +6,23 @@
 
 import { isFastdpHeartbeatMissing, isPeerUnresponsive } from '../../api/faults.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
-import type { Finding } from '../../api/findings.js';
-import { NFT_TABLE, NPC_NFT_TABLE, RULE_TABLE } from '../../api/host-resources.js';
+import type { DiagnosticFinding } from '../../api/findings.js';
+import { ALLOW_RULES_NFT_TABLE, NFT_TABLE, NPC_NFT_TABLE } from '../../api/host-resources.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
-import type { Report, ReportConnection } from '../../api/report.js';
-import { type AttachmentView, EXPOSED_TARGET } from '../../api/workloads.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../../api/workloads.js';
 import {
   addressBits,
-  cidrBounds,
   FAMILIES,
   type Family,
+  getCidrBounds,
   ipFromBytes,
   networkOf,
   parseCidr,
   parseEndpoint,
 } from '../../core/ip.js';
-import { MAX_LANES } from '../../core/limits.js';
-import { lanePort } from '../../core/ports.js';
+import { MAX_DATA_PLANE_LANES } from '../../core/limits.js';
+import { getLaneUdpPort } from '../../core/ports.js';
 import type { HostInspector } from '../host-actions.js';
 
 /** A class of traffic, with the rule that allows it in the syntax of each firewall tool. */
@@ -46,8 +46,8 @@ export interface FirewallProbe {
 }
 
 export interface FirewallProbeInputs {
-  readonly report: Report;
-  readonly attachments: readonly AttachmentView[];
+  readonly report: RouterStatusReport;
+  readonly attachments: readonly WorkloadAttachmentInfo[];
   readonly listeningPorts: HostInspector['listeningPorts'];
   /** Whether this host forwards packets and has a default route. */
   readonly isGateway: boolean;
@@ -82,7 +82,7 @@ function overlayProbes(
 ): FirewallProbe[] {
   const exposed = findHostCidr(attachments, family);
   const workload = attachments
-    .filter(({ target }) => target !== EXPOSED_TARGET)
+    .filter(({ target }) => target !== EXPOSE_PSEUDO_CONTAINER_ID)
     .flatMap(({ cidrs }) => cidrs.find(hasFamily(family)) ?? [])[0];
   const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
   const probes: FirewallProbe[] = [];
@@ -106,15 +106,20 @@ const detectFamily = (text: string | null): Family => (text?.includes(':') ? 6 :
 const hasFamily = (family: Family) => (cidr: string) => detectFamily(cidr) === family;
 
 /** Returns this host's overlay address in CIDR notation. */
-const findHostCidr = (attachments: readonly AttachmentView[], family: Family): string | undefined =>
-  attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs.find(hasFamily(family));
+const findHostCidr = (
+  attachments: readonly WorkloadAttachmentInfo[],
+  family: Family,
+): string | undefined =>
+  attachments
+    .find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)
+    ?.cidrs.find(hasFamily(family));
 
 const stripPrefixLength = (cidr: string): string => cidr.replace(/\/.*$/, '');
 
 /** Returns the highest address in a subnet that no local workload uses. */
 function findUnusedAddress(cidr: string, inUse: readonly string[]): string | null {
   const network = networkOf(parseCidr(cidr));
-  const [first, last] = cidrBounds(network);
+  const [first, last] = getCidrBounds(network);
   for (let address = last - 1n; address > first; address--) {
     const digits = address.toString(16).padStart(addressBits(network.address) / 4, '0');
     const text = ipFromBytes(Buffer.from(digits, 'hex'));
@@ -126,7 +131,7 @@ function findUnusedAddress(cidr: string, inUse: readonly string[]): string | nul
 function underlayProbes({
   Router: { Connections, Port },
   WeaveNet: local,
-}: Report): FirewallProbe[] {
+}: RouterStatusReport): FirewallProbe[] {
   const hostsWhere = (isAffected: typeof isPeerUnresponsive) => {
     const ends = (Connections ?? [])
       .filter((connection, index) => isAffected(connection, local?.Connections[index]))
@@ -161,15 +166,18 @@ function underlayProbes({
  * suggested fix opens the ports of all lanes.
  */
 function blockedLanes(
-  { State, Address, Attrs }: ReportConnection,
+  { State, Address, Attrs }: ConnectionStatusReport,
   meshPort: number,
 ): FirewallProbe[] {
   const [, lane] = /^lane(\d)/.exec(`${Attrs?.['blocked']}`) ?? [];
   const from = parseEndpoint(Address)?.ip;
   if (State !== 'established' || lane === undefined || from === undefined) return [];
-  const toPort = lanePort(meshPort, Number(lane));
+  const toPort = getLaneUdpPort(meshPort, Number(lane));
   const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
-  const probe = inboundProbe(packet, [lanePort(meshPort, 1), lanePort(meshPort, MAX_LANES)]);
+  const probe = inboundProbe(packet, [
+    getLaneUdpPort(meshPort, 1),
+    getLaneUdpPort(meshPort, MAX_DATA_PLANE_LANES),
+  ]);
   const what = `${probe.traffic.what}, which limits encrypted throughput`;
   return [{ ...probe, traffic: { ...probe.traffic, about: 'lanes', what, mayBeIntended: true } }];
 }
@@ -257,7 +265,7 @@ export interface TracedFlow {
 export function buildTraceProbe(
   { source, destination, protocol, port }: TracedFlow,
   localPeer: string,
-  attachments: readonly AttachmentView[],
+  attachments: readonly WorkloadAttachmentInfo[],
 ): FirewallProbe | null {
   const exposed =
     findHostCidr(attachments, detectFamily(destination.address ?? source.address)) ?? null;
@@ -300,17 +308,17 @@ const forwardingProbe = (workload: string): FirewallProbe => {
  * Matches the nftables chains that belong to Weave Net. Drops in these chains are intentional and
  * are not reported.
  */
-const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${RULE_TABLE}) `);
+const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${ALLOW_RULES_NFT_TABLE}) `);
 
 const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security'];
 
 type Firewall = Pick<HostInspector, 'hasUfw' | 'hasStrictRpFilter'>;
 
-export function firewallFindings(
+export function diagnoseFirewallDrops(
   probes: readonly FirewallProbe[],
   verdicts: readonly PacketVerdict[],
   host: Firewall,
-): Finding[] {
+): DiagnosticFinding[] {
   const reported = new Set<string>();
   return probes.flatMap(({ packet, traffic: trafficClass, replyTraffic: replyClass }, index) => {
     const refusal = verdicts[index]?.refusal ?? null;

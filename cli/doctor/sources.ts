@@ -15,7 +15,7 @@ function once<T>(load: () => Promise<T>): () => Promise<T> {
   };
 }
 
-export function createDoctorSources({ host, router }: CommandContext) {
+export function createDoctorDataSources({ host, router }: CommandContext) {
   return {
     ...host.inspector,
     /** Returns the router's report, or null if no router is running. */
@@ -36,4 +36,4 @@ export function createDoctorSources({ host, router }: CommandContext) {
   };
 }
 
-export type DoctorSources = ReturnType<typeof createDoctorSources>;
+export type DoctorDataSources = ReturnType<typeof createDoctorDataSources>;

@@ -8,9 +8,9 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import {
   buildConflist,
+  CNI_PLUGIN_NAMES,
   CONFLIST_FILE,
   LEGACY_CNI_CONFIG_FILE,
-  PLUGIN_NAMES,
 } from '../../api/cni-conflist.js';
 
 /** Path of the compiled plugin, dist/cni/plugin/weave-net.js. */
@@ -41,7 +41,7 @@ export function installCniPlugin(
   options: { readonly hairpin: boolean },
 ): readonly string[] {
   mkdirSync(plugins, { recursive: true });
-  for (const name of PLUGIN_NAMES) replace(join(plugins, name), SCRIPT, 0o755);
+  for (const name of CNI_PLUGIN_NAMES) replace(join(plugins, name), SCRIPT, 0o755);
   const installed = `Installed the weave-net CNI plugin in ${plugins}`;
   if (!existsSync(configurations)) {
     return [`${installed}. ${configurations} does not exist, so no configuration was written.`];

@@ -4,7 +4,7 @@ import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { resolve } from 'node:path';
 import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../api/defaults.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import {
   redactCommandOutput,
   redactConfigFile,
@@ -81,7 +81,7 @@ export function collectHostDiagnostics(
     redact: Redactor,
   ): [string, string] => {
     try {
-      return [title, redact(lastLines(take(title), MAX_CHARS), interfaces)];
+      return [title, redact(truncateToLastLines(take(title), MAX_CHARS), interfaces)];
     } catch (error) {
       return [title, `(none: ${(error as NodeJS.ErrnoException).code})`];
     }
@@ -96,7 +96,7 @@ export function collectHostDiagnostics(
  * Returns at most the last `maxChars` characters of a text, starting at a line boundary. Partial
  * lines are dropped because they cannot be redacted reliably.
  */
-export function lastLines(text: string, maxChars: number): string {
+export function truncateToLastLines(text: string, maxChars: number): string {
   if (text.length <= maxChars) return text;
   return text.slice(text.indexOf('\n', text.length - maxChars - 1) + 1);
 }
@@ -113,7 +113,7 @@ export function saveReport(text: string, file: string | null): string {
     writeFileSync(path, text, { mode: 0o600, flag: 'wx' });
   } catch (error) {
     const reason = error instanceof Error ? error.message : String(error);
-    throw new CommandFailure(EXIT.failed, `cannot write the report: ${reason}`);
+    throw new CommandFailure(EXIT_CODES.failed, `cannot write the report: ${reason}`);
   }
   return path;
 }

@@ -6,7 +6,7 @@ import type { LaunchRequest } from '../host-actions.js';
  * environment, which only root and the process itself can read. The router clears the variable on
  * startup.
  */
-export function daemonEnvironment(request: LaunchRequest): NodeJS.ProcessEnv {
+export function buildDaemonEnvironment(request: LaunchRequest): NodeJS.ProcessEnv {
   const { WEAVE_PASSWORD: _given, ...env } = process.env;
   return request.password === null ? env : { ...env, WEAVE_PASSWORD: request.password };
 }

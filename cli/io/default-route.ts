@@ -4,7 +4,7 @@
  * Returns the interface of the IPv4 default route, or null if there is none.
  * @param routes The contents of /proc/net/route. Source: proc_net(5).
  */
-export function defaultRouteDevice(routes: string): string | null {
+export function findIpv4DefaultRouteDevice(routes: string): string | null {
   const [best] = routes
     .split('\n')
     .map((line) => line.split('\t').map((field) => field.trim()))
@@ -20,7 +20,7 @@ const RTF_REJECT = 0x200;
  * Returns the interface of the IPv6 default route, or null if there is none.
  * @param routes The contents of /proc/net/ipv6_route. Source: net/ipv6/route.c, `rt6_info_route`.
  */
-export function defaultRouteDevice6(routes: string): string | null {
+export function findIpv6DefaultRouteDevice(routes: string): string | null {
   const [best] = routes
     .split('\n')
     .map((line) => line.trim().split(/\s+/))

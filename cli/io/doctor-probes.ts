@@ -6,15 +6,15 @@ import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import type { FaultCode } from '../../api/faults.js';
 import {
   DEFAULT_BRIDGE_NAME as BRIDGE,
-  type FaultRecord,
-  StateFile,
+  type RouterExitRecord,
+  StateFileName,
 } from '../../api/host-resources.js';
 import { errorCode } from '../../core/errors.js';
-import { BASE_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { HostInspector } from '../host-actions.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
-import { defaultRouteDevice } from './default-route.js';
+import { findIpv4DefaultRouteDevice } from './default-route.js';
 
 const MAX_FAULT_CHARS = 300;
 const PEER_TIMEOUT_MS = 5000;
@@ -45,9 +45,9 @@ export const hostInspector: HostInspector = {
   hasTun: () => existsSync('/dev/net/tun'),
 
   lastFault() {
-    const text = readIfExists(`${DEFAULT_DB_PREFIX}${StateFile.fault}`);
+    const text = readIfExists(`${DEFAULT_DB_PREFIX}${StateFileName.fault}`);
     if (text === null) return null;
-    const { fault } = JSON.parse(text) as FaultRecord;
+    const { fault } = JSON.parse(text) as RouterExitRecord;
     return fault.replace(/\s+/g, ' ').slice(0, MAX_FAULT_CHARS);
   },
 
@@ -65,7 +65,7 @@ export const hostInspector: HostInspector = {
 
   /** Looks for state 0A (a listening TCP socket) or 07 (an unconnected UDP socket). */
   isMeshPortInUse() {
-    const hex = BASE_PORT.toString(16).toUpperCase().padStart(4, '0');
+    const hex = DEFAULT_MESH_PORT.toString(16).toUpperCase().padStart(4, '0');
     const local = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} [0-9A-F]+:[0-9A-F]{4} (?:0A|07) `, 'm');
     return local.test(readSocketTables('tcp', 'udp'));
   },
@@ -79,7 +79,7 @@ export const hostInspector: HostInspector = {
       (key) => readIfExists(`/proc/sys/${key.replaceAll('.', '/')}`) === '0',
     ) ?? null,
 
-  hasDefaultRoute: () => defaultRouteDevice(read('/proc/net/route')) !== null,
+  hasDefaultRoute: () => findIpv4DefaultRouteDevice(read('/proc/net/route')) !== null,
 
   /**
    * The kernel applies the higher of the `all` and per-interface `rp_filter` values. A value of 1
@@ -89,7 +89,7 @@ export const hostInspector: HostInspector = {
   hasStrictRpFilter() {
     const readRpFilter = (name: string): number =>
       Number(readIfExists(`/proc/sys/net/ipv4/conf/${name}/rp_filter`));
-    const uplink = defaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
+    const uplink = findIpv4DefaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
     const all = readRpFilter('all');
     return [BRIDGE, uplink].some((name) => Math.max(all, readRpFilter(name)) === 1);
   },
@@ -102,7 +102,7 @@ export const hostInspector: HostInspector = {
     const ports = [...readSocketTables('tcp').matchAll(listening)].map(([, port = '']) =>
       Number.parseInt(port, 16),
     );
-    return [...new Set(ports)].filter((port) => port !== BASE_PORT).sort((a, b) => a - b);
+    return [...new Set(ports)].filter((port) => port !== DEFAULT_MESH_PORT).sort((a, b) => a - b);
   },
 
   hasUfw: (family) =>
@@ -118,7 +118,11 @@ export const hostInspector: HostInspector = {
 export function probePeer(peer: string): Promise<FaultCode | null> {
   const { host, port } = parseTargetAddress(peer);
   return new Promise((resolve) => {
-    const socket = connect({ host, port: Number(port ?? BASE_PORT), ...SLOW_LINK_CONNECT_OPTIONS });
+    const socket = connect({
+      host,
+      port: Number(port ?? DEFAULT_MESH_PORT),
+      ...SLOW_LINK_CONNECT_OPTIONS,
+    });
     const timer = setTimeout(
       () => end(socket.connecting ? 'tcp-etimedout' : 'other-program'),
       PEER_TIMEOUT_MS,

@@ -16,7 +16,7 @@ const SECRET = /weave\d?-[\w-]{32,}/g;
  */
 const WRAPPERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
 
-export function hideArguments(): void {
+export function hideSecretsInProcessArguments(): void {
   // Assume that `weave join` always involves a secret. The packaged wrapper removes the token from
   // `argv`, but parent processes may still have it in theirs.
   const mayHaveSecret = process.argv.some((arg) => arg === 'join' || arg.search(SECRET) >= 0);

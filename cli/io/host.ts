@@ -8,27 +8,27 @@ import { createInterface } from 'node:readline/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
-import { httpTransport } from '../../api/io/http-transport.js';
+import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/stored-files.js';
 import { ApiErrorStatus } from '../../api/transport.js';
 import { DEFAULT_ENGINE_SOCKETS } from '../../core/containers.js';
-import { containerHosts } from '../../core/io/edit-container-hosts.js';
-import { packageVersion } from '../../core/io/package-file.js';
-import { unmetRouterRequirement } from '../../core/io/router-requirements.js';
+import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
+import { readPackageVersion } from '../../core/io/package-file.js';
+import { findUnmetRouterRequirement } from '../../core/io/router-requirements.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { withAbsolutePaths } from '../absolute-paths.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { makePathOptionsAbsolute } from '../absolute-paths.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
-import { optionValue } from '../parse-args.js';
+import { findOptionValue } from '../parse-args.js';
 import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './cni-plugin.js';
 import { collectHostDiagnostics, saveReport } from './collect-bugreport.js';
-import { daemonEnvironment } from './daemon-environment.js';
+import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
 import { readToken, redeemJoinToken } from './join.js';
-import { launch, removeLaunchSettings, usesHostConfigFile } from './launch.js';
+import { removeLaunchSettings, saveSettingsAndStartRouter, usesHostConfigFile } from './launch.js';
 import { detectUnderlayAddress } from './own-address.js';
 import { savePassword } from './password-file.js';
-import { cleanUpHost, findLeftovers } from './run-clean-up.js';
+import { cleanUpHost, findLeftoverResources } from './run-clean-up.js';
 
 const DNS_TIMEOUT_MS = 2000;
 const DNS_TRIES = 2;
@@ -45,17 +45,20 @@ export function createHostActions(): HostActions {
     isInstalled: (process.env['PATH'] ?? '')
       .split(':')
       .some((dir) => !dir.includes('node_modules') && existsSync(join(dir, 'weave'))),
-    version: packageVersion(import.meta.url),
+    version: readPackageVersion(import.meta.url),
     installCniPlugin: (dir, options) =>
       installCniPlugin(
         { ...CNI_INSTALL_DIRECTORIES, ...(dir === null ? {} : { plugins: dir }) },
         options,
       ),
-    findLeftovers,
-    unmetRequirement: unmetRouterRequirement,
+    findLeftovers: findLeftoverResources,
+    unmetRequirement: findUnmetRouterRequirement,
     checkOptions,
     launch: (given) =>
-      launch({ ...given, options: withAbsolutePaths(given.options, process.cwd()) }, WEAVER),
+      saveSettingsAndStartRouter(
+        { ...given, options: makePathOptionsAbsolute(given.options, process.cwd()) },
+        WEAVER,
+      ),
     removeLaunchSettings,
     isAlive,
     isRouter,
@@ -74,9 +77,9 @@ export function createHostActions(): HostActions {
     ownAddress: detectUnderlayAddress,
     readToken,
     askToJoin: (peer, token, given) => {
-      const options = withAbsolutePaths(given.options, process.cwd());
+      const options = makePathOptionsAbsolute(given.options, process.cwd());
       const request = { ...given, options };
-      const dbPrefix = optionValue('db-prefix', options) ?? DEFAULT_DB_PREFIX;
+      const dbPrefix = findOptionValue('db-prefix', options) ?? DEFAULT_DB_PREFIX;
       return redeemJoinToken(peer, token, { name: futurePeerName(request), dbPrefix });
     },
     savePassword,
@@ -88,10 +91,10 @@ export function createHostActions(): HostActions {
       // containers.
       const [, given] = /^unix:\/\/(.+)$/.exec(dockerHost) ?? [];
       const sockets = [...(given === undefined ? [] : [given]), ...DEFAULT_ENGINE_SOCKETS];
-      return containerHosts(container, new Set(sockets), (socket, path) =>
+      return findContainerHostsFile(container, new Set(sockets), (socket, path) =>
         // A stopped engine may leave its socket behind, so treat connection errors as
         // "unavailable".
-        httpTransport([{ kind: 'unix', path: socket }])
+        createHttpTransport([{ kind: 'unix', path: socket }])
           .send({ method: 'GET', path })
           .catch(() => ({ status: ApiErrorStatus.unavailable, body: '' })),
       );
@@ -137,7 +140,7 @@ function runWeaver(
 ): ReturnType<HostActions['checkOptions']> {
   const result = spawnSync(process.execPath, [WEAVER, ...modeOptions, ...request.options], {
     encoding: 'utf8',
-    env: daemonEnvironment(request),
+    env: buildDaemonEnvironment(request),
   });
   if (result.error !== undefined) return { exitCode: 1, stdout: '', stderr: result.error.message };
   return { exitCode: result.status ?? 1, stdout: result.stdout, stderr: result.stderr };
@@ -199,7 +202,7 @@ async function lookUp(name: string, server: string): Promise<readonly string[]> 
       if (DNS_NO_RESULT.has(code)) return [];
       const isSilent = code === 'ETIMEOUT' || code === 'ECONNREFUSED';
       throw new CommandFailure(
-        isSilent ? EXIT.refused : EXIT.failed,
+        isSilent ? EXIT_CODES.refused : EXIT_CODES.failed,
         `the query to the DNS server at ${server} failed: ${message}`,
       );
     }

@@ -4,14 +4,14 @@ import { randomBytes } from 'node:crypto';
 import { readFileSync, rmSync } from 'node:fs';
 import { connect } from 'node:net';
 import { createInterface } from 'node:readline';
-import { StateFile } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resources.js';
 import type { JoinIdentity, NetworkSecrets } from '../../api/join-exchange.js';
 import { type JoinToken, parseJoinToken, TOKEN_BASE64_LENGTH } from '../../api/join-token.js';
 import { errorText, ProtocolError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { BASE_PORT } from '../../core/ports.js';
-import { parseTargetAddress, withPort } from '../../core/target-address.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import { parseTargetAddress, replaceTargetPort } from '../../core/target-address.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
 
 const TIMEOUT_MS = 10_000;
@@ -23,7 +23,7 @@ export async function readToken(file: string | null): Promise<string> {
   try {
     if (file !== null) return readFileSync(file, 'utf8').trim();
   } catch (error) {
-    throw new CommandFailure(EXIT.badInput, `--token-file: ${errorText(error)}`);
+    throw new CommandFailure(EXIT_CODES.badInput, `--token-file: ${errorText(error)}`);
   }
   if (process.stdin.isTTY) process.stderr.write('Join token: ');
   for await (const line of createInterface({ input: process.stdin })) return line.trim();
@@ -43,7 +43,7 @@ export async function redeemJoinToken(
   const token = parseJoinToken(text);
   if (token === null) {
     throw new CommandFailure(
-      EXIT.badInput,
+      EXIT_CODES.badInput,
       `invalid join token: expected 'weave-' and ${TOKEN_BASE64_LENGTH} characters, as printed by 'weave join-token'`,
     );
   }
@@ -54,12 +54,12 @@ export async function redeemJoinToken(
   const secrets = await runJoinExchange(peer, token, { name, hostKey: new HostKey(seed) });
   try {
     // Delete the member list of any previous network.
-    rmSync(`${dbPrefix}${StateFile.members}`, { force: true });
+    rmSync(`${dbPrefix}${StateFileName.members}`, { force: true });
     storeHostKey(dbPrefix, seed);
   } catch (error) {
     const text = `cannot store the host key: ${errorText(error)}`;
     throw new CommandFailure(
-      EXIT.failed,
+      EXIT_CODES.failed,
       `${text}\nThe token has been used; you need a new token to try again`,
     );
   }
@@ -79,11 +79,11 @@ async function runJoinExchange(
   };
   const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
   const target = parseTargetAddress(peer);
-  const port = Number(target.port ?? BASE_PORT);
-  const where = withPort(peer, port);
+  const port = Number(target.port ?? DEFAULT_MESH_PORT);
+  const where = replaceTargetPort(peer, port);
   return await new Promise((resolve, reject) => {
     const socket = connect({ host: target.host, port, ...SLOW_LINK_CONNECT_OPTIONS });
-    const fail = (message: string, exitCode: number = EXIT.failed): void => {
+    const fail = (message: string, exitCode: number = EXIT_CODES.failed): void => {
       socket.destroy();
       reject(new CommandFailure(exitCode, message));
     };
@@ -91,7 +91,7 @@ async function runJoinExchange(
       () =>
         fail(
           `no response from ${where}; check that TCP port ${port} is open on that host`,
-          EXIT.timeout,
+          EXIT_CODES.timeout,
         ),
       TIMEOUT_MS,
     );
@@ -108,7 +108,9 @@ async function runJoinExchange(
     };
     socket.on('connect', () => advance());
     socket.on('data', advance);
-    socket.on('error', (error) => fail(`cannot reach ${where}: ${errorText(error)}`, EXIT.refused));
+    socket.on('error', (error) =>
+      fail(`cannot reach ${where}: ${errorText(error)}`, EXIT_CODES.refused),
+    );
     socket.on('close', () => {
       clearTimeout(timer);
       fail(`${where} closed the connection; check the router's log on that host`);

@@ -19,15 +19,15 @@ import {
 } from 'node:fs';
 import { DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { isWeaveRouterUnit } from '../../api/host-resources.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
   checkPathsAccessibleToService,
   listInheritedSettings,
   stripLaunchSettings,
 } from '../launch-settings.js';
-import { daemonEnvironment } from './daemon-environment.js';
-import { checkPasswordLine, savePassword } from './password-file.js';
+import { buildDaemonEnvironment } from './daemon-environment.js';
+import { assertPasswordIsSingleLine, savePassword } from './password-file.js';
 
 const UNIT = 'weave.service';
 /** Unit directories, in systemd's order of precedence. */
@@ -44,7 +44,7 @@ function serviceIsInstalled(): boolean {
   if (path === null) return false;
   if (isWeaveRouterUnit(readFileSync(path, 'utf8'))) return true;
   throw new CommandFailure(
-    EXIT.failed,
+    EXIT_CODES.failed,
     `${path} belongs to another version, such as Weave Net 2. ` +
       "Remove it, run 'systemctl daemon-reload', and try again",
   );
@@ -83,13 +83,13 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
     fchmodSync(log, 0o600);
   } catch (error) {
     const text = error instanceof Error ? error.message : String(error);
-    throw new CommandFailure(EXIT.badInput, `--log-file: cannot write: ${text}`);
+    throw new CommandFailure(EXIT_CODES.badInput, `--log-file: cannot write: ${text}`);
   }
   const logStart = fstatSync(log).size;
   const child = spawn(process.execPath, [program, ...request.options], {
     detached: true,
     stdio: ['ignore', log, log],
-    env: daemonEnvironment(request),
+    env: buildDaemonEnvironment(request),
     cwd: '/',
   });
   let ended = false;
@@ -126,15 +126,18 @@ function readLogTail(fd: number, start: number): string {
  * @param program The path of `weaver`.
  * @throws {CommandFailure} If the router cannot be started.
  */
-export function launch(request: LaunchRequest, program: string): LaunchedRouter {
+export function saveSettingsAndStartRouter(
+  request: LaunchRequest,
+  program: string,
+): LaunchedRouter {
   const isService = serviceIsInstalled();
   if (!usesHostConfigFile(request)) {
     if (!isService) return launchDaemon(request, program);
     const text = `the systemd service always reads ${DEFAULT_CONFIG_PATH}; put the settings in that file`;
-    throw new CommandFailure(EXIT.badInput, `--config: ${text}`);
+    throw new CommandFailure(EXIT_CODES.badInput, `--config: ${text}`);
   }
   if (isService) checkPathsAccessibleToService(request.options);
-  if (request.password !== null) checkPasswordLine(request.password);
+  if (request.password !== null) assertPasswordIsSingleLine(request.password);
   // Snapshot the config file and the password file, so that they can be restored if the launch
   // fails.
   const restore = snapshotFiles([DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH]);
@@ -206,7 +209,7 @@ function save({ options, password }: LaunchRequest, program: string): void {
   const result = spawnSync(process.execPath, [program, ...args], { encoding: 'utf8', env });
   if (result.status === 0) return;
   const text = (result.error?.message ?? result.stderr).trim();
-  throw new CommandFailure(EXIT.failed, text);
+  throw new CommandFailure(EXIT_CODES.failed, text);
 }
 
 function startService(request: LaunchRequest, restore: () => void): LaunchedRouter {
@@ -221,7 +224,7 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
     const args = ['--unit', UNIT, '--identifier=weave', '--lines=5', '--output=cat', '--no-pager'];
     const log = spawnSync('journalctl', args, { encoding: 'utf8' }).stdout ?? '';
     const text = `${(result.stderr ?? '').trim()}\n${log}`.trimEnd();
-    throw new CommandFailure(EXIT.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
+    throw new CommandFailure(EXIT_CODES.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
   }
   const notes: string[] = [];
   const verb = request.isPermanent ? 'enable' : 'disable';

@@ -2,21 +2,21 @@
 import { readFileSync } from 'node:fs';
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
 import { type Ip, isLinkLocal, toIp } from '../../core/ip.js';
-import { stableIpv6Addresses } from '../../core/stable-ipv6.js';
-import { defaultRouteDevice, defaultRouteDevice6 } from './default-route.js';
+import { parseStableIpv6Addresses } from '../../core/stable-ipv6.js';
+import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.js';
 
 /** Interfaces whose addresses are not reachable from other hosts. */
 const LOCAL_INTERFACES = /^(weave|docker|veth|br-|cni|virbr|podman|lxc)/;
 
 /** The contents of /proc/net/route, /proc/net/ipv6_route and /proc/net/if_inet6. */
-export interface NetworkTables {
+export interface ProcNetFileContents {
   readonly route: string;
   readonly ipv6_route: string;
   readonly if_inet6: string;
 }
 
 export function detectUnderlayAddress(): Ip | null {
-  const read = (name: keyof NetworkTables): string => {
+  const read = (name: keyof ProcNetFileContents): string => {
     try {
       return readFileSync(`/proc/net/${name}`, 'utf8');
     } catch {
@@ -35,7 +35,7 @@ export function detectUnderlayAddress(): Ip | null {
  */
 export function chooseUnderlayAddress(
   interfaces: NodeJS.Dict<NetworkInterfaceInfo[]>,
-  tables: NetworkTables,
+  tables: ProcNetFileContents,
 ): Ip | null {
   const ipv4 = Object.entries(interfaces).flatMap(([device, list = []]) =>
     list.flatMap(({ family, internal, address }) => {
@@ -43,11 +43,11 @@ export function chooseUnderlayAddress(
       return ip === null || LOCAL_INTERFACES.test(device) ? [] : [{ ip, device }];
     }),
   );
-  const ipv6 = stableIpv6Addresses(tables.if_inet6).filter(
+  const ipv6 = parseStableIpv6Addresses(tables.if_inet6).filter(
     ({ device }) => !LOCAL_INTERFACES.test(device),
   );
-  const defaultDevice = defaultRouteDevice(tables.route);
-  const defaultDevice6 = defaultRouteDevice6(tables.ipv6_route);
+  const defaultDevice = findIpv4DefaultRouteDevice(tables.route);
+  const defaultDevice6 = findIpv6DefaultRouteDevice(tables.ipv6_route);
   const chosen =
     ipv4.find(({ device }) => device === defaultDevice) ??
     ipv6.find(({ device }) => device === defaultDevice6) ??

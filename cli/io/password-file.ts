@@ -3,20 +3,20 @@ import { mkdirSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { errorText } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
-import { CommandFailure, EXIT } from '../exit.js';
+import { CommandFailure, EXIT_CODES } from '../exit.js';
 
 /**
  * Atomically writes the password file, creating its directory if necessary.
  * @throws {CommandFailure} If the password is invalid or cannot be written.
  */
 export function savePassword(password: string, path: string): void {
-  checkPasswordLine(password);
+  assertPasswordIsSingleLine(password);
   try {
     // The directory is world-readable because it also holds the config file.
     mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
     replaceFileSync(path, `${password}\n`);
   } catch (error) {
-    throw new CommandFailure(EXIT.failed, `cannot store the password: ${errorText(error)}`);
+    throw new CommandFailure(EXIT_CODES.failed, `cannot store the password: ${errorText(error)}`);
   }
 }
 
@@ -26,10 +26,10 @@ export function savePassword(password: string, path: string): void {
  * file often end with a line break.
  * @throws {CommandFailure} If the password contains a line break.
  */
-export function checkPasswordLine(password: string): void {
+export function assertPasswordIsSingleLine(password: string): void {
   if (!/[\r\n]/.test(password)) return;
   throw new CommandFailure(
-    EXIT.badInput,
+    EXIT_CODES.badInput,
     'the network password contains a line break (possibly at the end), which cannot be stored in a password file; use a password without line breaks on all hosts',
   );
 }

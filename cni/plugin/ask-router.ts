@@ -2,17 +2,27 @@
  * Forwards a CNI request to the router and converts failures into CNI errors. It uses the transport
  * directly, because the full API client would double the size of the plugin.
  */
-import { CniCode, CniEndpoints, CniError, type CniReply, type CniRequest } from '../../api/cni.js';
+import {
+  CniEndpoints,
+  CniError,
+  CniErrorCode,
+  type CniReply,
+  type CniRequest,
+} from '../../api/cni.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
-import { type ApiResponse, RouterUnreachableError, type Transport } from '../../api/transport.js';
+import {
+  type ApiResponse,
+  type RouterApiTransport,
+  RouterUnreachableError,
+} from '../../api/transport.js';
 
 /**
  * Sends a request to the router. Returns null if the router is not running or exits before
  * replying.
  * @throws {CniError} On a timeout, a permission error or an HTTP error.
  */
-export async function sendToRouter(
-  transport: Transport,
+export async function sendCniRequestToRouter(
+  transport: RouterApiTransport,
   request: CniRequest,
 ): Promise<CniReply | null> {
   const { method, path } = CniEndpoints.run;
@@ -25,7 +35,7 @@ export async function sendToRouter(
     if (error.reason === 'refused') return null;
     const isLate = error.reason === 'timeout';
     throw new CniError(
-      CniCode.io,
+      CniErrorCode.io,
       isLate
         ? 'timed out waiting for the Weave router'
         : 'permission denied on the Weave router socket',
@@ -34,5 +44,5 @@ export async function sendToRouter(
   }
   if (answer.status === 200) return JSON.parse(answer.body) as CniReply;
   const text = `the router refused the request: ${answer.body.trim()} (status ${answer.status})`;
-  throw new CniError(CniCode.io, text);
+  throw new CniError(CniErrorCode.io, text);
 }

@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process';
 import { accessSync, constants } from 'node:fs';
 import { join } from 'node:path';
-import { CniCode, CniError } from '../../api/cni.js';
+import { CniError, CniErrorCode } from '../../api/cni.js';
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
@@ -27,7 +27,7 @@ export function runDelegatedPlugin(
       stdout += chunk;
     });
     child.once('error', (error) => {
-      reject(new CniError(CniCode.io, `cannot run the plugin ${type}: ${error.message}`));
+      reject(new CniError(CniErrorCode.io, `cannot run the plugin ${type}: ${error.message}`));
     });
     child.once('close', (code) => {
       if (code === 0) resolve(stdout);
@@ -48,7 +48,7 @@ function findPlugin(type: string, path: string): string {
   if (found !== undefined) return found;
   const text = `ipam.type: plugin "${type}" not found in CNI_PATH (${path})`;
   throw new CniError(
-    CniCode.invalidConfig,
+    CniErrorCode.invalidConfig,
     text,
     'install the plugin in one of the CNI_PATH directories',
   );
@@ -66,11 +66,11 @@ function isExecutable(file: string): boolean {
 function parsePluginError(type: string, stdout: string): CniError {
   try {
     const { code, msg, details } = JSON.parse(stdout) as Record<string, unknown>;
-    const number = typeof code === 'number' ? code : CniCode.failed;
+    const number = typeof code === 'number' ? code : CniErrorCode.failed;
     return new CniError(number, `${type}: ${String(msg)}`, details ? String(details) : '');
   } catch {
     return new CniError(
-      CniCode.failed,
+      CniErrorCode.failed,
       `the plugin ${type} failed without returning a valid error message`,
     );
   }

@@ -5,25 +5,25 @@
  * Source: CNI specification 1.1.0 sections 2 and 4.
  */
 import {
-  CniCode,
+  CNI_CONTAINER_ID_PATTERN,
+  CNI_INTERFACE_NAME_PATTERN,
   type CniCommand,
   CniError,
-  type CniPlugin,
+  CniErrorCode,
+  type CniPluginName,
   type CniReply,
   type CniRequest,
-  CONTAINER_ID,
-  cniAttachmentId,
   DEFAULT_CNI_VERSION,
-  INTERFACE_NAME,
+  formatCniAttachmentId,
   isThirdPartyIpam,
-  podIdFromCniArgs,
-  requestedAddressesFromCniArgs,
+  parseAddressesFromCniArgs,
+  parsePodIdFromCniArgs,
   SUPPORTED_CNI_VERSIONS,
 } from '../../api/cni.js';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
 
-export interface PluginDeps {
+export interface CniPluginDeps {
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly stdin: () => Promise<string>;
   /**
@@ -42,16 +42,19 @@ export interface PluginDeps {
   readonly delegate: (type: string, command: CniCommand, stdin: string) => Promise<string>;
 }
 
-export interface PluginOutput {
+export interface CniPluginOutput {
   readonly stdout: string;
   readonly exitCode: number;
 }
 
 /** Returns the plugin to run (`weave-net` or `weave-ipam`), based on the name of the executable. */
-export const pluginFromBinaryName = (path: string): CniPlugin =>
+export const pluginFromBinaryName = (path: string): CniPluginName =>
   path.endsWith('weave-ipam') ? 'weave-ipam' : 'weave-net';
 
-export async function runPlugin(plugin: CniPlugin, deps: PluginDeps): Promise<PluginOutput> {
+export async function runCniPlugin(
+  plugin: CniPluginName,
+  deps: CniPluginDeps,
+): Promise<CniPluginOutput> {
   let version = DEFAULT_CNI_VERSION;
   try {
     const command = deps.env['CNI_COMMAND'] ?? '';
@@ -63,7 +66,7 @@ export async function runPlugin(plugin: CniPlugin, deps: PluginDeps): Promise<Pl
     return print(await perform(request, stdin, deps));
   } catch (error) {
     const isCniError = error instanceof CniError;
-    const code = isCniError ? error.code : CniCode.failed;
+    const code = isCniError ? error.code : CniErrorCode.failed;
     const msg = error instanceof Error ? error.message : String(error);
     const details = isCniError && error.details !== '' ? { details: error.details } : {};
     return { ...print({ cniVersion: version, code, msg, ...details }), exitCode: 1 };
@@ -77,7 +80,7 @@ const versions = (version: string): object => ({
   supportedVersions: SUPPORTED_CNI_VERSIONS,
 });
 
-const print = (value: object | null): PluginOutput => ({
+const print = (value: object | null): CniPluginOutput => ({
   stdout: value === null ? '' : `${JSON.stringify(value)}\n`,
   exitCode: 0,
 });
@@ -90,7 +93,7 @@ function parseInput(stdin: string, command: string): Record<string, unknown> {
     value = JSON.parse(stdin);
   } catch (error) {
     throw new CniError(
-      CniCode.decode,
+      CniErrorCode.decode,
       'the network configuration is not valid JSON',
       String(error),
     );
@@ -98,19 +101,19 @@ function parseInput(stdin: string, command: string): Record<string, unknown> {
   if (typeof value === 'object' && value !== null && !Array.isArray(value)) {
     return value as Record<string, unknown>;
   }
-  throw new CniError(CniCode.decode, 'the network configuration is not a JSON object');
+  throw new CniError(CniErrorCode.decode, 'the network configuration is not a JSON object');
 }
 
 function makeRequest(
-  plugin: CniPlugin,
+  plugin: CniPluginName,
   command: string,
   config: Record<string, unknown>,
-  env: PluginDeps['env'],
+  env: CniPluginDeps['env'],
 ): CniRequest {
   if (!COMMANDS.has(command)) {
     const text = `CNI_COMMAND: "${command}" is unknown`;
     throw new CniError(
-      CniCode.invalidEnvironment,
+      CniErrorCode.invalidEnvironment,
       text,
       'this program is meant to be run by a CNI runtime',
     );
@@ -120,11 +123,11 @@ function makeRequest(
   const ifName = env['CNI_IFNAME'] ?? '';
   const netns = env['CNI_NETNS'] ?? '';
   const missing = (name: string, what: string): CniError =>
-    new CniError(CniCode.invalidEnvironment, `${name}: expected ${what}`);
-  if (hasAttachment && !CONTAINER_ID.test(containerId)) {
+    new CniError(CniErrorCode.invalidEnvironment, `${name}: expected ${what}`);
+  if (hasAttachment && !CNI_CONTAINER_ID_PATTERN.test(containerId)) {
     throw missing('CNI_CONTAINERID', 'letters, digits, dots, dashes, underscores');
   }
-  if (hasAttachment && !INTERFACE_NAME.test(ifName)) {
+  if (hasAttachment && !CNI_INTERFACE_NAME_PATTERN.test(ifName)) {
     throw missing('CNI_IFNAME', 'an interface name');
   }
   if ((command === 'ADD' || command === 'CHECK') && !netns.startsWith('/')) {
@@ -137,7 +140,7 @@ function makeRequest(
   const request = { plugin, command: command as CniCommand, ...attachment, config };
   if (command !== 'ADD') return request;
   const args = env['CNI_ARGS'] ?? '';
-  const [pod, requested] = [podIdFromCniArgs(args), requestedAddressesFromCniArgs(args)];
+  const [pod, requested] = [parsePodIdFromCniArgs(args), parseAddressesFromCniArgs(args)];
   return {
     ...request,
     ...(pod === undefined ? {} : { pod }),
@@ -148,7 +151,7 @@ function makeRequest(
 async function perform(
   request: CniRequest,
   stdin: string,
-  { ask, spool, delegate }: PluginDeps,
+  { ask, spool, delegate }: CniPluginDeps,
 ): Promise<object | null> {
   const { command, config, containerId, ifName, plugin } = request;
   const type = (config['ipam'] as { readonly type?: unknown } | undefined)?.type;
@@ -156,7 +159,7 @@ async function perform(
   if (foreign === null || command === 'DEL') {
     const reply = await ask(request);
     if (reply === null && command === 'DEL') {
-      await spool(cniAttachmentId(String(config['name']), containerId, ifName), request);
+      await spool(formatCniAttachmentId(String(config['name']), containerId, ifName), request);
     }
     const result = reply === null && command === 'DEL' ? null : unwrap(reply, command);
     // Release the address only after the interface is gone, because it may be reassigned
@@ -181,7 +184,7 @@ async function perform(
  */
 function unwrap(reply: CniReply | null, command: CniCommand): object | null {
   if (reply === null) {
-    const code = command === 'STATUS' ? CniCode.notAvailable : CniCode.tryAgainLater;
+    const code = command === 'STATUS' ? CniErrorCode.notAvailable : CniErrorCode.tryAgainLater;
     const text = 'the Weave router is not responding on this host';
     throw new CniError(
       code,

@@ -3,12 +3,16 @@
  * modules would dominate the start-up time, so this file uses Bun's native I/O and imports rarely
  * used code lazily. Plugin names and settings are the same as in weave-net.ts.
  */
-import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import { DEFAULT_CNI_SPOOL_DIR, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
-import { failureReason, RouterUnreachableError, type Transport } from '../../api/transport.js';
+import {
+  classifyRequestFailure,
+  type RouterApiTransport,
+  RouterUnreachableError,
+} from '../../api/transport.js';
 import { errorCode } from '../../core/errors.js';
-import { sendToRouter } from './ask-router.js';
-import { pluginFromBinaryName, runPlugin } from './plugin.js';
+import { sendCniRequestToRouter } from './ask-router.js';
+import { pluginFromBinaryName, runCniPlugin } from './plugin.js';
 
 /**
  * The subset of Bun's API that this file uses. Source: Bun's documentation of `fetch` and file I/O.
@@ -22,9 +26,9 @@ declare const Bun: BunRuntime;
 
 const { env } = process;
 const socketPath = env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH;
-const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
+const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL_DIR;
 
-const router: Transport = {
+const router: RouterApiTransport = {
   send: async ({ method, path, json, timeoutMs }) => {
     const options: RequestInit & { readonly unix: string } = {
       method,
@@ -38,17 +42,17 @@ const router: Transport = {
       return { status: response.status, body: await response.text() };
     } catch (error) {
       const isLate = (error as Error).name === 'TimeoutError';
-      const reason = isLate ? 'timeout' : failureReason(errorCode(error));
+      const reason = isLate ? 'timeout' : classifyRequestFailure(errorCode(error));
       if (reason === null) throw error;
       throw new RouterUnreachableError(reason, [socketPath]);
     }
   },
 };
 
-const { stdout, exitCode } = await runPlugin(pluginFromBinaryName(process.argv0), {
+const { stdout, exitCode } = await runCniPlugin(pluginFromBinaryName(process.argv0), {
   env,
   stdin: () => Bun.stdin.text(),
-  ask: (request) => sendToRouter(router, request),
+  ask: (request) => sendCniRequestToRouter(router, request),
   spool: async (key, request) => {
     const { spoolRequest } = await import('../../api/io/cni-spool.js');
     spoolRequest(spoolDirectory, key, request);

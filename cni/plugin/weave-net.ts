@@ -4,16 +4,18 @@
  * argument, or else by the name of the binary. WEAVE_SOCKET overrides the router's socket path, and
  * WEAVE_CNI_STATE overrides the spool directory.
  */
-import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import { DEFAULT_CNI_SPOOL_DIR, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { spoolRequest } from '../../api/io/cni-spool.js';
-import { httpTransport } from '../../api/io/http-transport.js';
-import { sendToRouter } from './ask-router.js';
+import { createHttpTransport } from '../../api/io/http-transport.js';
+import { sendCniRequestToRouter } from './ask-router.js';
 import { runDelegatedPlugin } from './delegate.js';
-import { pluginFromBinaryName, runPlugin } from './plugin.js';
+import { pluginFromBinaryName, runCniPlugin } from './plugin.js';
 
 const { env } = process;
-const router = httpTransport([{ kind: 'unix', path: env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH }]);
-const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
+const router = createHttpTransport([
+  { kind: 'unix', path: env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH },
+]);
+const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL_DIR;
 
 async function readInput(): Promise<string> {
   let text = '';
@@ -21,12 +23,12 @@ async function readInput(): Promise<string> {
   return text;
 }
 
-const { stdout, exitCode } = await runPlugin(
+const { stdout, exitCode } = await runCniPlugin(
   pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? ''),
   {
     env,
     stdin: readInput,
-    ask: (request) => sendToRouter(router, request),
+    ask: (request) => sendCniRequestToRouter(router, request),
     spool: async (key, request) => spoolRequest(spoolDirectory, key, request),
     delegate: (type, command, stdin) => runDelegatedPlugin(type, command, stdin, env),
   },

@@ -1,8 +1,8 @@
 /** An X25519 key pair for Diffie-Hellman key agreement in handshakes (RFC 7748). */
-import { wipe } from '../bytes.js';
+import { wipeBytes } from '../bytes.js';
 import { keyPairFromPrivate, scalarMult } from './nacl.js';
 
-export class AgreementKey {
+export class X25519KeyPair {
   /** The 32-byte X25519 public key. */
   readonly publicKey: Uint8Array;
   readonly #privateKey: Uint8Array;
@@ -24,6 +24,6 @@ export class AgreementKey {
 
   /** Wipes the private key. The key must not be used afterwards. */
   dispose(): void {
-    wipe(this.#privateKey);
+    wipeBytes(this.#privateKey);
   }
 }

@@ -17,7 +17,7 @@ export interface KemKeyPair {
   readonly secretKey: Uint8Array;
 }
 
-export function kemKeyPair(random: Random): KemKeyPair {
+export function generateKemKeyPair(random: Random): KemKeyPair {
   return ml_kem768.keygen(random.bytes(64));
 }
 

@@ -6,7 +6,7 @@
  */
 import { createHash } from 'node:crypto';
 import sodium from 'libsodium-wrappers';
-import { concatBytes, wipe } from '../bytes.js';
+import { concatBytes, wipeBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import { SEAL_OVERHEAD_BYTES } from './nacl-sizes.js';
 import './nacl-ready.js';
@@ -40,8 +40,8 @@ export function deriveSessionKey(
   }
   const input = concatBytes(shared, password);
   const key = new Uint8Array(createHash('sha256').update(input).digest());
-  wipe(shared);
-  wipe(input);
+  wipeBytes(shared);
+  wipeBytes(input);
   return key;
 }
 

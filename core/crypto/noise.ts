@@ -9,17 +9,17 @@
  * Sources: noiseprotocol.org/noise.html; github.com/noiseprotocol/noise_hfs_spec.
  */
 import { createCipheriv, createDecipheriv, createHash, createHmac } from 'node:crypto';
-import { concatBytes, utf8, wipe } from '../bytes.js';
+import { concatBytes, encodeUtf8, wipeBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import type { Random } from '../random.js';
-import { AgreementKey } from './agreement-key.js';
+import { X25519KeyPair } from './agreement-key.js';
 import {
+  generateKemKeyPair,
   KEM_CIPHERTEXT_BYTES,
   KEM_PUBLIC_KEY_BYTES,
   type KemKeyPair,
   kemDecapsulate,
   kemEncapsulate,
-  kemKeyPair,
 } from './ml-kem.js';
 
 export interface NoisePattern {
@@ -67,7 +67,7 @@ const KEY_BYTES = 32;
 const TAG = { authTagLength: 16 } as const;
 const EMPTY: Uint8Array = new Uint8Array(0);
 /** Size of the first message of the XX handshake, excluding its payload. */
-export const HELLO_BYTES = KEY_BYTES + KEM_PUBLIC_KEY_BYTES + 2 * TAG.authTagLength;
+export const XX_FIRST_MESSAGE_BYTES = KEY_BYTES + KEM_PUBLIC_KEY_BYTES + 2 * TAG.authTagLength;
 
 export interface NoiseOptions {
   readonly initiator: boolean;
@@ -77,7 +77,7 @@ export interface NoiseOptions {
    */
   readonly prologue: Uint8Array;
   /** The local static key. */
-  readonly localStatic?: AgreementKey;
+  readonly localStatic?: X25519KeyPair;
   /** The remote static public key, for patterns in which it is known in advance. */
   readonly remoteStatic?: Uint8Array;
   /** The 32-byte pre-shared keys, in the order of the `psk` tokens. */
@@ -101,7 +101,7 @@ interface State {
   /** The index of the next handshake message in the Noise pattern. */
   turn: number;
   psks: number;
-  own?: AgreementKey;
+  own?: X25519KeyPair;
   theirs?: Uint8Array;
   ownKem?: KemKeyPair;
   theirKem?: Uint8Array;
@@ -131,7 +131,7 @@ export class MessageCipher {
   }
 
   dispose(): void {
-    wipe(this.#key);
+    wipeBytes(this.#key);
   }
 }
 
@@ -148,7 +148,7 @@ export class NoiseHandshake {
     const { initiator, prologue, localStatic: own, remoteStatic: theirs } = options;
     this.#pattern = pattern;
     this.#options = options;
-    const name = utf8(`Noise_${pattern.name}_${SUITE}`);
+    const name = encodeUtf8(`Noise_${pattern.name}_${SUITE}`);
     const isShort = name.length <= HASH_BYTES;
     const hash = isShort
       ? concatBytes(name, new Uint8Array(HASH_BYTES - name.length))
@@ -207,14 +207,14 @@ export class NoiseHandshake {
 
   /** Derives a 32-byte secret key that both sides share. */
   export(purpose: KeyPurpose): Uint8Array {
-    return this.#expand(utf8(purpose), 1)[0] as Uint8Array;
+    return this.#expand(encodeUtf8(purpose), 1)[0] as Uint8Array;
   }
 
   /** Wipes the handshake's secrets. Keys that were already exported remain valid. */
   dispose(): void {
     const { chain, key, own, ownKem } = this.#state;
     own?.dispose();
-    for (const secret of [chain, key, ownKem?.secretKey]) if (secret) wipe(secret);
+    for (const secret of [chain, key, ownKem?.secretKey]) if (secret) wipeBytes(secret);
   }
 
   /** Writes or reads the next handshake message and returns its payload. */
@@ -231,7 +231,7 @@ export class NoiseHandshake {
     const [state, { localStatic: own, random }] = [this.#state, this.#options];
     const writes = this.#written !== null;
     if (token === 'e') {
-      if (writes) state.own = new AgreementKey(random.bytes(KEY_BYTES));
+      if (writes) state.own = new X25519KeyPair(random.bytes(KEY_BYTES));
       const key = this.#processRawField(state.own?.publicKey, KEY_BYTES);
       if (!writes) state.theirs = key;
       if (this.#options.psks !== undefined) this.#mixKey(key.slice());
@@ -239,7 +239,7 @@ export class NoiseHandshake {
       const key = this.#processField(own?.publicKey, KEY_BYTES);
       if (!writes) state.theirStatic = key;
     } else if (token === 'e1') {
-      if (writes) state.ownKem = kemKeyPair(random);
+      if (writes) state.ownKem = generateKemKeyPair(random);
       const key = this.#processField(state.ownKem?.publicKey, KEM_PUBLIC_KEY_BYTES);
       if (!writes) state.theirKem = key;
     } else if (token === 'ekem1') {
@@ -264,7 +264,7 @@ export class NoiseHandshake {
     const { localStatic: ownStatic, initiator } = this.#options;
     const { own, theirs, theirStatic } = this.#state;
     const [localKind, remoteKind] = initiator ? [initiators, responders] : [responders, initiators];
-    const localKey = (localKind === 'e' ? own : ownStatic) as AgreementKey;
+    const localKey = (localKind === 'e' ? own : ownStatic) as X25519KeyPair;
     return localKey.agreeWith((remoteKind === 'e' ? theirs : theirStatic) as Uint8Array);
   }
 
@@ -315,7 +315,7 @@ export class NoiseHandshake {
   /** Mixes a secret into the chaining key, and then wipes the secret. */
   #mixKey(secret: Uint8Array): void {
     const [chain, key] = this.#expand(secret, 2) as [Uint8Array, Uint8Array];
-    wipe(secret);
+    wipeBytes(secret);
     Object.assign(this.#state, { chain, key, sealed: 0 });
   }
 
@@ -335,7 +335,7 @@ export class NoiseHandshake {
     for (let i = 1; i <= count; i++) {
       outputs.push(hmac(key, outputs.at(-1) ?? EMPTY, Uint8Array.of(i)));
     }
-    wipe(key);
+    wipeBytes(key);
     return outputs;
   }
 }

@@ -6,17 +6,17 @@
  */
 import { fromUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { BUILTIN_TYPE_IDS, GobReader, integerRangeError } from './primitives.js';
+import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './primitives.js';
 import {
+  createZeroValueStruct,
   type IntegerNode,
   type ListNode,
   type MapNode,
   type Schema,
   type SchemaNode,
   type StructNode,
-  zeroStruct,
 } from './schema.js';
-import { MAX_ELEMENTS, readStruct, WireTypes } from './wire-types.js';
+import { MAX_GOB_ELEMENTS_PER_MESSAGE, readStruct, WireTypeRegistry } from './wire-types.js';
 
 type Read = (reader: GobReader) => unknown;
 
@@ -25,7 +25,7 @@ type Read = (reader: GobReader) => unknown;
  * are kept for the life of the stream. The decoder cannot be used after an error.
  */
 export class GobMessageDecoder {
-  readonly #types = new WireTypes();
+  readonly #types = new WireTypeRegistry();
   /**
    * Compiled readers, keyed by schema and wire type ID. BOUNDED by the number of schemas times the
    * number of types.
@@ -109,7 +109,7 @@ export class GobMessageDecoder {
       );
     }
     return (reader) => {
-      const value = zeroStruct(node);
+      const value = createZeroValueStruct(node);
       readStruct(reader, fields.length, (number) => {
         const field = fields[number] as (typeof fields)[number];
         if (field.read === null) this.#types.skip(field.typeId, reader);
@@ -127,7 +127,7 @@ export class GobMessageDecoder {
     if (node.asPairs) {
       return (reader) => {
         const list: (readonly [unknown, unknown])[] = [];
-        for (let left = reader.count(MAX_ELEMENTS, node.most); left > 0; left--) {
+        for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.most); left > 0; left--) {
           const key = readKey(reader);
           list.push([key, readValue(reader)]);
         }
@@ -136,7 +136,7 @@ export class GobMessageDecoder {
     }
     return (reader) => {
       const map = new Map<unknown, unknown>();
-      for (let left = reader.count(MAX_ELEMENTS, node.most); left > 0; left--) {
+      for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.most); left > 0; left--) {
         const key = readKey(reader);
         map.set(key, readValue(reader));
       }
@@ -155,7 +155,7 @@ export class GobMessageDecoder {
     }
     const readElement = this.#readerFor(node.element, (type as { element: number }).element);
     return (reader) => {
-      const count = reader.count(MAX_ELEMENTS, node.most);
+      const count = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE, node.most);
       if (node.kind === 'array' && count !== node.length) {
         throw new DecodeError(
           'gob-count',
@@ -223,7 +223,7 @@ function uintReader(node: IntegerNode): Read {
   const limit = Number(max);
   return (reader) => {
     const value = reader.uint();
-    if (value > limit) throw integerRangeError();
+    if (value > limit) throw createIntegerRangeError();
     return value;
   };
 }
@@ -236,7 +236,7 @@ function intReader(node: IntegerNode): Read {
 }
 
 function checkRange(value: bigint, node: IntegerNode): bigint {
-  if (value < node.min || value > node.max) throw integerRangeError();
+  if (value < node.min || value > node.max) throw createIntegerRangeError();
   return value;
 }
 

@@ -3,11 +3,11 @@
  * The output, including type IDs, is identical to that of a newly started Go process.
  * Source: docs/reference/wire-protocol.md 2.1 to 2.3.
  */
-import { ByteWriter, utf8 } from '../bytes.js';
+import { ByteWriter, encodeUtf8 } from '../bytes.js';
 import { unreachable } from '../errors.js';
 import {
   BUILTIN_TYPE_IDS,
-  FIRST_USER_ID,
+  FIRST_USER_TYPE_ID,
   writeFloat,
   writeInt,
   writeSmallInt,
@@ -41,7 +41,7 @@ export class GobEncoder {
   /** Type IDs assigned so far. BOUNDED by the number of schemas in the program. */
   #ids = new Map<SchemaNode, number>();
   #defined = new Set<SchemaNode>();
-  #nextId = FIRST_USER_ID;
+  #nextId = FIRST_USER_TYPE_ID;
   #hasBegun = false;
   #out = new ByteWriter();
 
@@ -149,7 +149,7 @@ export class GobEncoder {
       body.u8(2);
     } else {
       body.u8(1);
-      writeBytes(body, utf8(node.name));
+      writeBytes(body, encodeUtf8(node.name));
       body.u8(1);
     }
     writeSmallInt(body, id);
@@ -173,7 +173,7 @@ export class GobEncoder {
     if (node.fields.length === 0) return;
     writeUint(body.u8(1), node.fields.length);
     for (const [name, child] of node.fields) {
-      writeBytes(body.u8(1), utf8(name));
+      writeBytes(body.u8(1), encodeUtf8(name));
       writeSmallInt(body.u8(1), this.#idOf(child));
       body.u8(0);
     }
@@ -203,7 +203,7 @@ function writeValue(body: ByteWriter, node: SchemaNode, value: unknown): void {
       writeFloat(body, value as number);
       break;
     case 'string':
-      writeBytes(body, utf8(value as string));
+      writeBytes(body, encodeUtf8(value as string));
       break;
     case 'bytes':
       writeBytes(body, value as Uint8Array);

@@ -16,9 +16,9 @@ export const BUILTIN_TYPE_IDS = {
   complex: 7,
 };
 /** The lowest type ID that a definition may use. */
-export const FIRST_DEFINABLE_ID = 64;
+export const MIN_DEFINABLE_TYPE_ID = 64;
 /** The lowest type ID that a Go process assigns. */
-export const FIRST_USER_ID = 65;
+export const FIRST_USER_TYPE_ID = 65;
 
 /**
  * The smallest average element size, in bytes, that is accepted in a long list. For comparison, an
@@ -104,7 +104,7 @@ export class GobReader {
    */
   uint(): number {
     this.#readUint();
-    if (this.#high >= 2 ** 21) throw integerRangeError();
+    if (this.#high >= 2 ** 21) throw createIntegerRangeError();
     return this.#high * TWO_32 + this.#low;
   }
 
@@ -127,7 +127,7 @@ export class GobReader {
   /** Reads a signed 32-bit integer, such as a type ID. */
   smallInt(): number {
     const raw = this.uint();
-    if (raw >= TWO_32) throw integerRangeError();
+    if (raw >= TWO_32) throw createIntegerRangeError();
     return raw % 2 === 0 ? raw / 2 : -(raw - 1) / 2 - 1;
   }
 
@@ -178,7 +178,7 @@ export class GobReader {
     this.#low = first;
     if (first < 128) return;
     const count = 256 - first;
-    if (count > 8) throw integerRangeError();
+    if (count > 8) throw createIntegerRangeError();
     this.#low = 0;
     for (let i = 0; i < count; i++) {
       this.#high = ((this.#high << 8) | (this.#low >>> 24)) >>> 0;
@@ -195,6 +195,6 @@ export class GobReader {
   }
 }
 
-export function integerRangeError(): DecodeError {
+export function createIntegerRangeError(): DecodeError {
   return new DecodeError('gob-integer-range', 'gob integer is out of range');
 }

@@ -189,11 +189,11 @@ function zeroValue(node: SchemaNode): unknown {
     case 'optional':
       return null;
     case 'struct':
-      return zeroStruct(node);
+      return createZeroValueStruct(node);
   }
 }
 
-export function zeroStruct(node: StructNode): Record<string, unknown> {
+export function createZeroValueStruct(node: StructNode): Record<string, unknown> {
   const value: Record<string, unknown> = {};
   for (const [name, child] of node.fields) value[name] = zeroValue(child);
   return value;

@@ -5,7 +5,7 @@
 import { ByteWriter, concatBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import { GobReader, writeSmallInt, writeUint } from './primitives.js';
-import { WireTypes } from './wire-types.js';
+import { WireTypeRegistry } from './wire-types.js';
 
 interface Message {
   /** The encoded message, including its length prefix. */
@@ -51,7 +51,7 @@ export function* splitGobValues(
  */
 export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<Uint8Array> {
   const definitions: Uint8Array[] = [];
-  const types = new WireTypes();
+  const types = new WireTypeRegistry();
   for (const { bytes, content, typeId } of messagesOf(stream)) {
     const reader = new GobReader(content);
     reader.smallInt();

@@ -5,7 +5,7 @@
  */
 import { fromUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { BUILTIN_TYPE_IDS, FIRST_DEFINABLE_ID, type GobReader } from './primitives.js';
+import { BUILTIN_TYPE_IDS, type GobReader, MIN_DEFINABLE_TYPE_ID } from './primitives.js';
 
 export interface WireField {
   readonly name: string;
@@ -29,7 +29,7 @@ const MAX_TYPES = 1024;
 const MAX_SKIP_DEPTH = 64;
 
 /** Maximum number of elements per message. This exceeds what a legitimate 10 MiB frame contains. */
-export const MAX_ELEMENTS = 2 ** 20;
+export const MAX_GOB_ELEMENTS_PER_MESSAGE = 2 ** 20;
 
 /**
  * Calls `onField` with the number of each field that is present. Like Go's decoder, it accepts a
@@ -55,7 +55,7 @@ export function readStruct(
   }
 }
 
-export class WireTypes {
+export class WireTypeRegistry {
   /** Type definitions by ID. BOUNDED by MAX_TYPES. */
   readonly #types = new Map<number, WireType>();
   /**
@@ -74,7 +74,7 @@ export class WireTypes {
    * @throws {DecodeError} `gob-definition` or another code if the definition is malformed.
    */
   define(id: number, reader: GobReader): void {
-    if (id < FIRST_DEFINABLE_ID || this.#types.has(id)) {
+    if (id < MIN_DEFINABLE_TYPE_ID || this.#types.has(id)) {
       throw new DecodeError('gob-definition', `gob type ID ${id} is already defined`);
     }
     if (this.#types.size >= MAX_TYPES) {
@@ -128,13 +128,13 @@ export class WireTypes {
         reader.bytes();
         break;
       case 'map':
-        for (let left = reader.count(MAX_ELEMENTS); left > 0; left--) {
+        for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
           this.skip(type.key, reader, depth + 1);
           this.skip(type.value, reader, depth + 1);
         }
         break;
       default:
-        for (let left = reader.count(MAX_ELEMENTS); left > 0; left--) {
+        for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
           this.skip(type.element, reader, depth + 1);
         }
     }
@@ -228,7 +228,8 @@ function readStructType(reader: GobReader): WireType {
       skipCommon(reader);
       return;
     }
-    for (let left = reader.count(MAX_ELEMENTS); left > 0; left--) fields.push(readField(reader));
+    for (let left = reader.count(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--)
+      fields.push(readField(reader));
   });
   return { kind: 'struct', fields };
 }

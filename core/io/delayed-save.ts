@@ -5,7 +5,7 @@
  */
 
 import { errorText } from '../errors.js';
-import type { Health } from '../health.js';
+import type { HealthTracker } from '../health.js';
 
 /**
  * Minimum delay between a change and the write that saves it. The actual delay grows with the
@@ -21,17 +21,17 @@ const MAX_SAVE_DELAY_MS = 1_000;
 /** Delay before retrying a failed write. */
 const RETRY_MS = 10_000;
 
-export interface DelayedSaveDeps {
+export interface DebouncedSaverDeps {
   /**
    * Writes the current state. Calls never overlap. If the promise rejects, the write is retried.
    */
   readonly save: () => Promise<void>;
-  readonly health: Health;
+  readonly health: HealthTracker;
 }
 
-export class DelayedSave {
+export class DebouncedSaver {
   readonly #what: string;
-  readonly #deps: DelayedSaveDeps;
+  readonly #deps: DebouncedSaverDeps;
   /** Whether the state has changed since the last write started. */
   #isChanged = false;
   /** Timer for the next write. */
@@ -50,7 +50,7 @@ export class DelayedSave {
    * Creates a saver.
    * @param what A plural noun that describes the state in warnings, such as `names`.
    */
-  constructor(what: string, deps: DelayedSaveDeps) {
+  constructor(what: string, deps: DebouncedSaverDeps) {
     this.#what = what;
     this.#deps = deps;
   }

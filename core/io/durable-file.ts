@@ -8,7 +8,7 @@ import { readFileSync } from 'node:fs';
 import { z } from 'zod';
 import { errorText, WeaveError } from '../errors.js';
 import type { Logger } from '../log.js';
-import { moveAside } from './move-aside.js';
+import { renameToBackup } from './move-aside.js';
 import { replaceFile, replaceFileSync } from './replace-file.js';
 
 /**
@@ -114,7 +114,7 @@ export class DurableFile<T> {
    * new path, or null on a read-only file system.
    */
   moveAside(suffix: string): string | null {
-    return moveAside(this.path, suffix);
+    return renameToBackup(this.path, suffix);
   }
 
   #format(content: T): string {

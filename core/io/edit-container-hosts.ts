@@ -6,7 +6,7 @@
  */
 import { existsSync, statSync } from 'node:fs';
 import { errorText } from '../errors.js';
-import { type ContainerHosts, HostsFileError } from '../etc-hosts-of-container.js';
+import { type ContainerHostsFile, HostsFileError } from '../etc-hosts-of-container.js';
 import { editFile } from './edit-file.js';
 
 interface Inspection {
@@ -16,7 +16,7 @@ interface Inspection {
 }
 
 /** Sends an HTTP GET request to a container engine's Unix socket. */
-export type EngineGet = (
+export type ContainerEngineHttpGet = (
   socket: string,
   path: string,
 ) => Promise<{ readonly status: number; readonly body: string }>;
@@ -26,11 +26,11 @@ export type EngineGet = (
  * @param sockets Unix sockets that serve the Docker API.
  * @throws {HostsFileError} If the container mounts a user-supplied file as /etc/hosts.
  */
-export async function containerHosts(
+export async function findContainerHostsFile(
   container: string,
   sockets: Iterable<string>,
-  get: EngineGet,
-): Promise<ContainerHosts | null> {
+  get: ContainerEngineHttpGet,
+): Promise<ContainerHostsFile | null> {
   const path = `/containers/${encodeURIComponent(container)}/json`;
   for (const socket of sockets) {
     // Trust only engines that run as root. Another user's engine could return the path of any file.

@@ -22,7 +22,7 @@ const MAX_BYTES = 128 * 1024 * 1024;
  * Reads a regular file. Returns null if it is missing, is not a regular file, or exceeds
  * `maxBytes`. Other errors, such as EACCES, are thrown.
  */
-export function readIfFile(path: string, maxBytes = MAX_BYTES): string | null {
+export function readRegularFileOrNull(path: string, maxBytes = MAX_BYTES): string | null {
   const stat = existsSync(path) ? statSync(path) : null;
   return stat?.isFile() && stat.size <= maxBytes ? readFileSync(path, 'latin1') : null;
 }

@@ -8,7 +8,7 @@ import { errorCode } from '../errors.js';
  * Renames a file to `PATH.SUFFIX-N`, using the first free number. Returns the new path, or null on
  * a read-only file system.
  */
-export function moveAside(path: string, suffix: string): string | null {
+export function renameToBackup(path: string, suffix: string): string | null {
   const aside = freePath(path, suffix);
   try {
     renameSync(path, aside);
@@ -23,7 +23,7 @@ export function moveAside(path: string, suffix: string): string | null {
  * Creates a hard link `PATH.SUFFIX-N` to preserve a file that is about to be replaced. Returns the
  * new path, or null if the link cannot be created.
  */
-export function copyAside(path: string, suffix: string): string | null {
+export function hardLinkToBackup(path: string, suffix: string): string | null {
   const aside = freePath(path, suffix);
   try {
     linkSync(path, aside);

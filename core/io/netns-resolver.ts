@@ -15,7 +15,7 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
-import { readIfFile } from './edit-file.js';
+import { readRegularFileOrNull } from './edit-file.js';
 
 /** The DNS server address and search domain for a namespace. */
 export interface ResolverConfig {
@@ -31,7 +31,7 @@ const SETTINGS = '/etc/netns';
  */
 const MARKER = 'options kept-by-weave-net';
 const isManagedFile = (file: string): boolean =>
-  readIfFile(file)?.split('\n').includes(MARKER) ?? false;
+  readRegularFileOrNull(file)?.split('\n').includes(MARKER) ?? false;
 /** Maximum number of symlinks to follow, the same limit as in Linux. */
 const MAX_LINKS = 40;
 
@@ -46,15 +46,16 @@ export function listManagedResolvConfs(root: string): string[] {
  * Returns a path prefix under which /etc is writable. The systemd unit mounts /etc read-only, so
  * writes go through the root directory of PID 1.
  */
-export const writableRoot = (): string => (existsSync('/proc/1/root/etc') ? '/proc/1/root' : '');
+export const findWritableHostRoot = (): string =>
+  existsSync('/proc/1/root/etc') ? '/proc/1/root' : '';
 
 /**
  * Returns the path prefix for writing the host's files if `netnsInode` is the inode of PID 1's
  * network namespace. Returns null for any other namespace.
  */
-export function hostRootForNetns(netnsInode: number): string | null {
+export function findHostRootForNetns(netnsInode: number): string | null {
   try {
-    return statSync('/proc/1/ns/net').ino === netnsInode ? writableRoot() : null;
+    return statSync('/proc/1/ns/net').ino === netnsInode ? findWritableHostRoot() : null;
   } catch {
     return null;
   }
@@ -78,7 +79,7 @@ export function resolveHostPath(root: string, path: string): string {
  * did not write are left unchanged. Returns an error message, or null on success.
  * @param root The path prefix of the host's file system.
  */
-export function setResolver(
+export function writeNetnsResolvConf(
   target: string,
   resolver: ResolverConfig | null,
   root = '',
@@ -88,7 +89,7 @@ export function setResolver(
   const file = join(`${root}${SETTINGS}`, name, 'resolv.conf');
   try {
     if (existsSync(file) && !isManagedFile(file)) return null;
-    if (resolver === null) removeResolver(file);
+    if (resolver === null) removeNetnsResolvConf(file);
     else {
       // Make the file readable by all users, regardless of this process's umask.
       const made = mkdirSync(dirname(file), { recursive: true });
@@ -118,7 +119,7 @@ function netnsName(target: string, root: string): string | null {
 }
 
 /** Removes a resolv.conf file, and its two parent directories if they are empty. */
-export function removeResolver(file: string): void {
+export function removeNetnsResolvConf(file: string): void {
   if (!existsSync(file)) return;
   rmSync(file);
   try {

@@ -5,7 +5,7 @@
  */
 
 import { errorText } from '../errors.js';
-import type { Health } from '../health.js';
+import type { HealthTracker } from '../health.js';
 import type { Scheduler } from './scheduler.js';
 
 /**
@@ -36,7 +36,7 @@ const RETRY_MS = 5_000;
 export async function openOptionalListener(
   option: OptionalListenerName,
   open: () => Promise<unknown>,
-  { scheduler, health }: { readonly scheduler: Scheduler; readonly health: Health },
+  { scheduler, health }: { readonly scheduler: Scheduler; readonly health: HealthTracker },
 ): Promise<void> {
   const what = OPTIONAL_LISTENERS[option];
   let end = (): void => {};

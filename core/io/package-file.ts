@@ -8,7 +8,7 @@ import { fileURLToPath } from 'node:url';
  *   package.json.
  * @param name The file's path relative to package.json.
  */
-export function packageFile(moduleUrl: string, name: string): string {
+export function resolvePackageFile(moduleUrl: string, name: string): string {
   for (let directory = new URL('./', moduleUrl); ; directory = new URL('../', directory)) {
     if (existsSync(new URL('package.json', directory)))
       return fileURLToPath(new URL(name, directory));
@@ -18,7 +18,7 @@ export function packageFile(moduleUrl: string, name: string): string {
 }
 
 /** Returns the version of the package that contains the given module. */
-export function packageVersion(moduleUrl: string): string {
-  const text = readFileSync(packageFile(moduleUrl, 'package.json'), 'utf8');
+export function readPackageVersion(moduleUrl: string): string {
+  const text = readFileSync(resolvePackageFile(moduleUrl, 'package.json'), 'utf8');
   return (JSON.parse(text) as { version: string }).version;
 }

@@ -12,7 +12,7 @@ import {
 
 /** Returns whether a parameter is exactly `true`. Weave Net 2 accepts no other spelling. */
 export const isParameterTrue = (request: HttpRequest, name: string): boolean =>
-  parameterValues(request, name)[0] === 'true';
+  getParameterValues(request, name)[0] === 'true';
 
 /** The kinds of listener that the daemon has. Each serves its own subset of the routes. */
 export type ListenerKind = 'control' | 'status' | 'metrics' | 'policy-metrics';
@@ -36,7 +36,7 @@ export interface Route extends HttpRoute, RouteOptions {
 /**
  * Route options that expose a read-only route on the status listener as well as on the control API.
  */
-export const ON_STATUS_LISTENER: RouteOptions = { listeners: ['control', 'status'] };
+export const STATUS_LISTENER_ROUTE_OPTIONS: RouteOptions = { listeners: ['control', 'status'] };
 
 /** Handles a call of a JSON endpoint. The signal is aborted if the client disconnects first. */
 type JsonHandler<Request, Reply> = (
@@ -45,7 +45,7 @@ type JsonHandler<Request, Reply> = (
 ) => Reply | Promise<Reply>;
 
 /** Creates the route that serves a GET endpoint. */
-export function getRoute<Query, Reply>(
+export function createGetRoute<Query, Reply>(
   { method, path, query }: GetEndpoint<Query, Reply>,
   handle: JsonHandler<Query, NoInfer<Reply>>,
   options: RouteOptions = {},
@@ -57,9 +57,9 @@ export function getRoute<Query, Reply>(
     ...(query.length > 0 && { parameters: query }),
     handle: async (request, reply) => {
       const values = Object.fromEntries(
-        query.map((name) => [name, parameterValues(request, name)[0]]),
+        query.map((name) => [name, getParameterValues(request, name)[0]]),
       );
-      return sendJson(reply, await handle(values as Query, clientSignal(reply)));
+      return sendJson(reply, await handle(values as Query, createClientDisconnectSignal(reply)));
     },
   };
 }
@@ -68,7 +68,7 @@ export function getRoute<Query, Reply>(
  * Creates the route that serves a POST endpoint.
  * @param schema Validates the body and fills in defaults. An invalid body gets status 400.
  */
-export function postRoute<Body, Reply, Schema extends z.ZodType>(
+export function createPostRoute<Body, Reply, Schema extends z.ZodType>(
   { method, path }: PostEndpoint<Body, Reply>,
   schema: Schema & AcceptsBody<Schema, Body>,
   handle: JsonHandler<z.output<Schema>, NoInfer<Reply>>,
@@ -79,7 +79,13 @@ export function postRoute<Body, Reply, Schema extends z.ZodType>(
     path,
     ...options,
     handle: async (request, reply) =>
-      sendJson(reply, await handle(jsonBody<Schema>(schema, request), clientSignal(reply))),
+      sendJson(
+        reply,
+        await handle(
+          parseJsonRequestBody<Schema>(schema, request),
+          createClientDisconnectSignal(reply),
+        ),
+      ),
   };
 }
 
@@ -98,7 +104,7 @@ export const sendJson = (reply: HttpResponse, value: unknown, status = 200): voi
   sendJsonText(reply, `${JSON.stringify(value)}\n`, status);
 
 /** Returns all values of a parameter, first from the form body and then from the query string. */
-export function parameterValues(request: HttpRequest, name: string): readonly string[] {
+export function getParameterValues(request: HttpRequest, name: string): readonly string[] {
   const form = request.body instanceof URLSearchParams ? request.body.getAll(name) : [];
   return [...form, ...request.query.getAll(name)];
 }
@@ -107,7 +113,7 @@ export function parameterValues(request: HttpRequest, name: string): readonly st
  * Rejects a request that has parameters other than the known ones.
  * @throws {RequestError} `unknown-parameter`, naming the first unknown parameter.
  */
-export function refuseUnknownParameters(request: HttpRequest, known: readonly string[]): void {
+export function rejectUnknownParameters(request: HttpRequest, known: readonly string[]): void {
   const form = request.body instanceof URLSearchParams ? [...request.body.keys()] : [];
   const given = [...form, ...request.query.keys()];
   const unknown = given.find((name) => !known.includes(name));
@@ -116,14 +122,17 @@ export function refuseUnknownParameters(request: HttpRequest, known: readonly st
   throw new RequestError('unknown-parameter', `unknown parameter "${unknown}": ${expected}`);
 }
 
-export function booleanParameter(request: HttpRequest, name: string): boolean {
-  const value = parameterValues(request, name)[0] ?? 'false';
+export function parseBooleanParameter(request: HttpRequest, name: string): boolean {
+  const value = getParameterValues(request, name)[0] ?? 'false';
   if (/^(1|t|true)$/i.test(value)) return true;
   if (/^(0|f|false|)$/i.test(value)) return false;
   throw new RequestError('bad-switch', `${name}: expected true or false`);
 }
 
-export function jsonBody<T extends z.ZodType>(schema: T, request: HttpRequest): z.output<T> {
+export function parseJsonRequestBody<T extends z.ZodType>(
+  schema: T,
+  request: HttpRequest,
+): z.output<T> {
   const type = request.headers['content-type'] ?? '';
   if (!type.startsWith('application/json')) {
     throw new RequestError('not-json', 'expected a body of type application/json');
@@ -138,7 +147,7 @@ export function jsonBody<T extends z.ZodType>(schema: T, request: HttpRequest): 
 }
 
 /** Returns a signal that is aborted if the client disconnects before the response is sent. */
-export function clientSignal(reply: HttpResponse): AbortSignal {
+export function createClientDisconnectSignal(reply: HttpResponse): AbortSignal {
   const gone = new AbortController();
   reply.once('close', () => {
     if (!reply.writableFinished) gone.abort();

@@ -16,7 +16,7 @@ function hasNetAdmin(): boolean {
 }
 
 /** Returns why a router cannot run in this process and how to fix that, or null if it can. */
-export function unmetRouterRequirement(): string | null {
+export function findUnmetRouterRequirement(): string | null {
   if (!hasNetAdmin()) {
     const fix =
       process.getuid?.() === 0 ? `in a container, ${CONTAINER_ADVICE}` : 'run weaver as root';

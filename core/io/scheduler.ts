@@ -1,14 +1,14 @@
 /** Runs the periodic checks of the daemon. All of them share one timer. */
 
 import { errorText } from '../errors.js';
-import type { Health } from '../health.js';
+import type { HealthTracker } from '../health.js';
 import { PeriodicTask } from './shared-ticks.js';
 
 export class Scheduler {
-  readonly #health: Health;
+  readonly #health: HealthTracker;
   readonly #tasks = new Set<PeriodicTask>();
 
-  constructor(health: Health) {
+  constructor(health: HealthTracker) {
     this.#health = health;
   }
 

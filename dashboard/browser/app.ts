@@ -4,10 +4,10 @@
  */
 import { HEALTH_LEVELS } from '../../api/host-health.js';
 import {
+  type HostStatusSummary,
   type NetworkHistory,
-  type Overview,
+  type NetworkOverview,
   OverviewEndpoints,
-  type OverviewHost,
 } from '../../api/overview.js';
 import {
   computeThroughput,
@@ -18,23 +18,29 @@ import {
 } from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
 import type { GetEndpoint } from '../../core/json-endpoint.js';
-import { copyButton, elementById, htmlElement, svgElement, updateChildren } from './elements.js';
-import { historyCharts } from './history-charts.js';
+import {
+  createCopyButton,
+  createHtmlElement,
+  createSvgElement,
+  requireElementById,
+  updateChildren,
+} from './elements.js';
+import { renderHistoryCharts } from './history-charts.js';
 import { MAX_MAP_HOSTS } from './layout.js';
-import { drawMap } from './map.js';
+import { drawNetworkMap } from './map.js';
 import { RttMatrix } from './matrix.js';
 import { RttTable } from './rtt-table.js';
 import {
-  dropRow,
-  eventRow,
+  createHostButton,
   expandTable,
-  fillTable,
-  flowRow,
-  groupRow,
-  hostButton,
-  hostRow,
-  problemItem,
-  workloadRow,
+  renderDropCounterRow,
+  renderEventRow,
+  renderFlowRow,
+  renderHostRow,
+  renderMulticastGroupRow,
+  renderProblemItem,
+  renderTableRows,
+  renderWorkloadRow,
 } from './tables.js';
 
 const INTERVAL_MS = 3_000;
@@ -46,16 +52,16 @@ const MAX_OWN_WORKLOADS = 25;
 const MAX_EVENTS = 8;
 const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e' };
 
-const search = elementById('search') as HTMLInputElement;
-const mapContainer = elementById('map-place');
-const map = svgElement('svg', {
+const search = requireElementById('search') as HTMLInputElement;
+const mapContainer = requireElementById('map-place');
+const map = createSvgElement('svg', {
   id: 'map',
   role: 'listbox',
   'aria-label': 'Hosts; use the arrow keys to navigate',
 });
 const matrix = new RttMatrix(showPair);
 mapContainer.append(map, matrix.canvas);
-let overview: Overview | null = null;
+let overview: NetworkOverview | null = null;
 /** The selected host's peer name, or its address if the name is unknown. */
 let chosen: string | null = null;
 let rates: ReadonlyMap<string | null, ThroughputRates> = new Map();
@@ -65,7 +71,7 @@ let historyMs = 0;
 const distances = new RttTable();
 
 const hostsText = (count: number): string => `${count} ${count === 1 ? 'host' : 'hosts'}`;
-const idOf = ({ name, nickname }: OverviewHost): string => name ?? nickname;
+const idOf = ({ name, nickname }: HostStatusSummary): string => name ?? nickname;
 
 function render(): void {
   if (overview === null) return;
@@ -92,52 +98,58 @@ function render(): void {
   };
   document.body.classList.toggle('large', isLarge);
   map.toggleAttribute('hidden', isLarge);
-  for (const part of [matrix.canvas, elementById('legend'), elementById('pair')])
+  for (const part of [matrix.canvas, requireElementById('legend'), requireElementById('pair')])
     part.hidden = !isLarge;
-  elementById('map-title').textContent = isLarge ? 'Round-trip times' : 'Map';
+  requireElementById('map-title').textContent = isLarge ? 'Round-trip times' : 'Map';
   if (isLarge) matrix.draw(overview, state);
-  else drawMap(map, overview, state);
+  else drawNetworkMap(map, overview, state);
   const ranks = hosts.map(rankOf);
   const order = [...found].sort((a, b) => (ranks[b] ?? 0) - (ranks[a] ?? 0) || a - b);
   const [[usualVersion = null] = []] = countVersions(hosts);
   const toHostRow = (at: number): HTMLElement => {
-    const host = hosts[at] as OverviewHost;
-    return hostRow(host, at, rates.get(host.name), history.hosts[host.name ?? ''], usualVersion);
+    const host = hosts[at] as HostStatusSummary;
+    return renderHostRow(
+      host,
+      at,
+      rates.get(host.name),
+      history.hosts[host.name ?? ''],
+      usualVersion,
+    );
   };
-  fillTable('hosts', order, toHostRow, 'No matching hosts');
+  renderTableRows('hosts', order, toHostRow, 'No matching hosts');
   const shown = workloads.filter(({ name, address, host }) =>
     matches(name, address, hosts[host ?? -1]?.nickname ?? null),
   );
   const none = wanted === '' ? 'No workloads on this host or in DNS' : 'No matching workloads';
-  fillTable('workloads', shown, (one) => workloadRow(one, hosts), none);
-  elementById('flows-section').hidden = flows === null;
+  renderTableRows('workloads', shown, (one) => renderWorkloadRow(one, hosts), none);
+  requireElementById('flows-section').hidden = flows === null;
   const busy = (flows ?? []).filter(({ from, to, service }) => matches(from, to, service));
-  fillTable('flows', busy, flowRow, 'No active flows');
-  elementById('groups-section').hidden = groups.length === 0;
+  renderTableRows('flows', busy, renderFlowRow, 'No active flows');
+  requireElementById('groups-section').hidden = groups.length === 0;
   const listed = groups.filter(({ group, from, to }) => matches(group, ...from, ...to));
-  fillTable('groups', listed, groupRow, 'No matching groups');
-  fillTable('drops', drops, dropRow, 'None');
+  renderTableRows('groups', listed, renderMulticastGroupRow, 'No matching groups');
+  renderTableRows('drops', drops, renderDropCounterRow, 'None');
   const matchingEvents = events.filter(({ host, text }) => matches(host, text));
-  fillTable('events', matchingEvents, eventRow, 'No events yet', MAX_EVENTS);
-  elementById('removed').hidden = removed.length === 0;
-  elementById('removed').textContent = `Removed from the network: ${removed.join(', ')}`;
+  renderTableRows('events', matchingEvents, renderEventRow, 'No events yet', MAX_EVENTS);
+  requireElementById('removed').hidden = removed.length === 0;
+  requireElementById('removed').textContent = `Removed from the network: ${removed.join(', ')}`;
   showDetails(index);
 }
 
 /** Returns whether a host is healthy now but had a problem in the last hour. */
-const hasRecovered = ({ name, level }: OverviewHost): boolean =>
+const hasRecovered = ({ name, level }: HostStatusSummary): boolean =>
   level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((one) => one && one !== 'ok');
 
 /**
  * Returns a host's sort priority. Unhealthy hosts come first, because long tables are truncated.
  */
-const rankOf = (host: OverviewHost, index: number): number =>
+const rankOf = (host: HostStatusSummary, index: number): number =>
   4 * HEALTH_LEVELS.indexOf(host.level) +
   2 * Number(distances.slow.has(index)) +
   Number(hasRecovered(host));
 
 /** Returns each router version with the number of hosts that run it, most common first. */
-function countVersions(hosts: readonly OverviewHost[]): (readonly [string, number])[] {
+function countVersions(hosts: readonly HostStatusSummary[]): (readonly [string, number])[] {
   const counts = new Map<string, number>();
   for (const { version } of hosts) {
     if (version !== null) counts.set(version, (counts.get(version) ?? 0) + 1);
@@ -150,49 +162,59 @@ function showPair(from: number, to: number): void {
   // Nicknames are untrusted, and the user will paste this command into a shell.
   const isPlain = from !== to && names.every((name) => /^\w[\w.-]*$/.test(name));
   const trace = isPlain
-    ? [htmlElement('p', {}, copyButton(`weave trace ${names.join(' ')}`, 'code'))]
+    ? [createHtmlElement('p', {}, createCopyButton(`weave trace ${names.join(' ')}`, 'code'))]
     : [];
-  updateChildren(elementById('pair'), [htmlElement('p', {}, matrix.describe(from, to)), ...trace]);
+  updateChildren(requireElementById('pair'), [
+    createHtmlElement('p', {}, matrix.describe(from, to)),
+    ...trace,
+  ]);
 }
 
-function showSummary(now: Overview): void {
+function showSummary(now: NetworkOverview): void {
   const { summary, problems, hosts } = now;
   const [self] = hosts;
-  const title = elementById('summary');
+  const title = requireElementById('summary');
   // Only update the summary when it changes, because screen readers announce every update.
   if (title.textContent !== summary.text) title.textContent = summary.text;
   title.className = summary.level;
   document.title = `${summary.text} · Weave Net`;
   const dot = `<circle cx='4' cy='4' r='4' fill='${ICON_COLOURS[summary.level]}'/>`;
   const icon = `<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'>${dot}</svg>`;
-  elementById('icon').setAttribute('href', `data:image/svg+xml,${icon}`);
+  requireElementById('icon').setAttribute('href', `data:image/svg+xml,${icon}`);
   const ownItems = [self?.address, self?.dnsName].flatMap((text) =>
-    text == null ? [] : copyButton(text),
+    text == null ? [] : createCopyButton(text),
   );
-  updateChildren(elementById('own'), [htmlElement('span', {}, self?.nickname ?? ''), ...ownItems]);
+  updateChildren(requireElementById('own'), [
+    createHtmlElement('span', {}, self?.nickname ?? ''),
+    ...ownItems,
+  ]);
   const lines = [summaryStatistics(hosts), summaryNotes(now)].filter((line) => line.length > 0);
   updateChildren(
-    elementById('facts'),
-    lines.map((line) => htmlElement('p', {}, ...line.map((one) => htmlElement('span', {}, one)))),
+    requireElementById('facts'),
+    lines.map((line) =>
+      createHtmlElement('p', {}, ...line.map((one) => createHtmlElement('span', {}, one))),
+    ),
   );
   const isAlone = hosts.length === 1;
   document.body.classList.toggle('alone', isAlone);
-  if (isAlone) (elementById('add') as HTMLDetailsElement).open = true;
+  if (isAlone) (requireElementById('add') as HTMLDetailsElement).open = true;
   const items = problems.slice(0, MAX_PROBLEMS).map((problem, at) => {
     const names = problem.hosts.length > 1 ? formatHostList(now, problem.hosts) : null;
     const [first = 0] = problem.hosts;
-    return problemItem(problem, [names ?? hostButton(hosts[first], first, `problem-${at}`)]);
+    return renderProblemItem(problem, [
+      names ?? createHostButton(hosts[first], first, `problem-${at}`),
+    ]);
   });
   const isTruncated = problems.length > items.length;
   const rest =
     'Some problems are not shown. The affected hosts are listed at the top of the host table.';
-  updateChildren(elementById('problems'), [
+  updateChildren(requireElementById('problems'), [
     ...items,
-    ...(isTruncated ? [htmlElement('li', { class: 'note' }, rest)] : []),
+    ...(isTruncated ? [createHtmlElement('li', { class: 'note' }, rest)] : []),
   ]);
 }
 
-function summaryStatistics(hosts: readonly OverviewHost[]): string[] {
+function summaryStatistics(hosts: readonly HostStatusSummary[]): string[] {
   const paths = hosts.flatMap(({ path }) => (path === null ? [] : [path]));
   const plain = paths.filter(({ encrypted }) => !encrypted).length;
   const times = paths.flatMap(({ milliseconds: ms }) => (ms === null ? [] : [ms]));
@@ -213,7 +235,7 @@ function summaryStatistics(hosts: readonly OverviewHost[]): string[] {
  * Returns informational notes that need no action: slow hosts, recent recoveries and mixed
  * versions.
  */
-function summaryNotes(now: Overview): string[] {
+function summaryNotes(now: NetworkOverview): string[] {
   const slow = [...distances.slow];
   const recovered = now.hosts.flatMap((host, index) => (hasRecovered(host) ? index : []));
   const versions = countVersions(now.hosts).map(
@@ -232,7 +254,7 @@ function summaryNotes(now: Overview): string[] {
 }
 
 function showDetails(index: number): void {
-  const details = elementById('details');
+  const details = requireElementById('details');
   const host = overview?.hosts[index];
   details.hidden = host === undefined;
   if (host === undefined) return;
@@ -245,13 +267,13 @@ function showDetails(index: number): void {
   const size = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
   const properties: readonly (readonly [string, Node | string | null])[] = [
     ['Problem', fault || null],
-    ['Address', address && copyButton(address)],
-    ['DNS name', dnsName && copyButton(dnsName)],
-    ['Peer name', name && copyButton(name)],
+    ['Address', address && createCopyButton(address)],
+    ['DNS name', dnsName && createCopyButton(dnsName)],
+    ['Peer name', name && createCopyButton(name)],
     ['Key', fingerprint],
     ['Version', version],
     ['Uptime', uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds)],
-    ['Underlay', path && copyButton(path.underlay)],
+    ['Underlay', path && createCopyButton(path.underlay)],
     [
       'Traffic',
       rate && `${formatBitRate(rate.sent)} sent, ${formatBitRate(rate.received)} received`,
@@ -262,15 +284,15 @@ function showDetails(index: number): void {
     ['Workloads', names.join(', ') || 'no named workloads'],
   ];
   updateChildren(details, [
-    htmlElement('h2', {}, host.nickname),
-    htmlElement(
+    createHtmlElement('h2', {}, host.nickname),
+    createHtmlElement(
       'dl',
       {},
       ...properties.flatMap(([term, text]) =>
-        text === null ? [] : [htmlElement('dt', {}, term), htmlElement('dd', {}, text)],
+        text === null ? [] : [createHtmlElement('dt', {}, term), createHtmlElement('dd', {}, text)],
       ),
     ),
-    ...(hour === undefined ? [] : historyCharts(hour)),
+    ...(hour === undefined ? [] : renderHistoryCharts(hour)),
   ]);
 }
 
@@ -300,9 +322,9 @@ async function refresh(): Promise<void> {
     distances.update(next.hosts, history.roundTrips);
     render();
   } catch {
-    elementById('summary').textContent =
+    requireElementById('summary').textContent =
       'The router is not responding; the data below is out of date';
-    elementById('summary').className = 'fault';
+    requireElementById('summary').className = 'fault';
   }
   setTimeout(refresh, INTERVAL_MS);
 }
@@ -313,7 +335,7 @@ function choose(element: Element | null): void {
   if (host === undefined) return;
   chosen = idOf(host) === chosen ? null : idOf(host);
   render();
-  elementById('details').scrollIntoView({ block: 'nearest' });
+  requireElementById('details').scrollIntoView({ block: 'nearest' });
 }
 
 /**

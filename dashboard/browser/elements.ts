@@ -17,7 +17,7 @@ function fill(
   element.append(...children);
 }
 
-export function htmlElement(
+export function createHtmlElement(
   tag: string,
   attributes: Attributes = {},
   ...children: readonly (Node | string)[]
@@ -27,7 +27,7 @@ export function htmlElement(
   return element;
 }
 
-export function svgElement(
+export function createSvgElement(
   tag: string,
   attributes: Attributes = {},
   ...children: readonly (Node | string)[]
@@ -41,18 +41,18 @@ export function svgElement(
  * Creates a button that copies an address or a command when clicked. The click handler is in
  * app.ts.
  */
-export const copyButton = (text: string, tag = 'span'): HTMLElement =>
-  htmlElement(
+export const createCopyButton = (text: string, tag = 'span'): HTMLElement =>
+  createHtmlElement(
     'button',
     { type: 'button', class: 'copy', title: 'Copy', 'data-key': `copy-${text}` },
-    htmlElement(tag, {}, text),
+    createHtmlElement(tag, {}, text),
   );
 
 /**
  * Returns the element with this ID.
  * @throws {Error} If the element does not exist.
  */
-export function elementById(id: string): HTMLElement {
+export function requireElementById(id: string): HTMLElement {
   const element = document.getElementById(id);
   if (element === null) throw new Error(`element ${id} not found`);
   return element;

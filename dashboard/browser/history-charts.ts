@@ -2,9 +2,9 @@
  * Draws the last hour of a connection's history as a sparkline in the host table, and as full
  * charts for the selected host.
  */
-import type { HostHistory } from '../../api/overview.js';
+import type { HostConnectionHistory } from '../../api/overview.js';
 import { formatBitRate, formatLatency } from '../../api/overview-format.js';
-import { htmlElement, svgElement } from './elements.js';
+import { createHtmlElement, createSvgElement } from './elements.js';
 
 type Series = readonly (number | null)[];
 
@@ -20,12 +20,12 @@ const bitsPerSecond = (bytes: number): number => (8 * bytes) / 60;
 const most = (values: Series): number => Math.max(0, ...values.map((value) => value ?? 0));
 
 /** Draws a sparkline that shows problems as bars, traffic as an area and RTT as a line. */
-export function sparkline(hour: HostHistory): Element {
+export function renderSparkline(hour: HostConnectionHistory): Element {
   const { levels, milliseconds, bytes } = hour;
   const { least, most: top } = BYTES_LOG;
   const traffic = bytes.map((one) => one && (Math.log10(one + 1) - least) / (top - least));
   const highest = Math.max(1, 1.2 * most(milliseconds));
-  return svgElement(
+  return createSvgElement(
     'svg',
     {
       class: 'spark',
@@ -34,14 +34,14 @@ export function sparkline(hour: HostHistory): Element {
       preserveAspectRatio: 'none',
       'aria-label': describe(hour),
     },
-    svgElement('title', {}, describe(hour)),
-    svgElement('path', { class: 'traffic', d: areaOf(traffic, SPARK_PX) }),
+    createSvgElement('title', {}, describe(hour)),
+    createSvgElement('path', { class: 'traffic', d: areaOf(traffic, SPARK_PX) }),
     ...barsOf(levels, SPARK_PX),
-    svgElement('path', { class: 'round-trip', d: lineOf(milliseconds, highest, SPARK_PX) }),
+    createSvgElement('path', { class: 'round-trip', d: lineOf(milliseconds, highest, SPARK_PX) }),
   );
 }
 
-function describe({ levels, milliseconds, lossPercent, bytes }: HostHistory): string {
+function describe({ levels, milliseconds, lossPercent, bytes }: HostConnectionHistory): string {
   const bad = levels.filter((level) => level !== null && level !== 'ok').length;
   return [
     bad === 0 ? 'No problems in the last hour' : `Problems in ${bad} of the last 60 minutes`,
@@ -51,12 +51,12 @@ function describe({ levels, milliseconds, lossPercent, bytes }: HostHistory): st
   ].join(', ');
 }
 
-export function historyCharts({
+export function renderHistoryCharts({
   levels,
   milliseconds,
   lossPercent,
   bytes,
-}: HostHistory): Element[] {
+}: HostConnectionHistory): Element[] {
   const charts = [
     ['Round trip', milliseconds, formatLatency],
     ['Loss', lossPercent, (percent: number) => `${percent} %`],
@@ -69,11 +69,11 @@ export function historyCharts({
       const highest = most(values);
       const text = `${title}, up to ${textOf(highest)}`;
       const heights = values.map((value) => value && value / highest);
-      return htmlElement(
+      return createHtmlElement(
         'figure',
         {},
-        htmlElement('figcaption', {}, text),
-        svgElement(
+        createHtmlElement('figcaption', {}, text),
+        createSvgElement(
           'svg',
           {
             class: 'chart',
@@ -82,16 +82,16 @@ export function historyCharts({
             preserveAspectRatio: 'none',
             'aria-label': text,
           },
-          svgElement('path', { class: 'traffic', d: areaOf(heights, CHART_PX) }),
+          createSvgElement('path', { class: 'traffic', d: areaOf(heights, CHART_PX) }),
           ...barsOf(levels, FAULT_PX),
         ),
       );
     }),
-    htmlElement(
+    createHtmlElement(
       'p',
       { class: 'axis note' },
-      htmlElement('span', {}, '60 min ago'),
-      htmlElement('span', {}, 'now'),
+      createHtmlElement('span', {}, '60 min ago'),
+      createHtmlElement('span', {}, 'now'),
     ),
   ];
 }
@@ -100,7 +100,7 @@ export function historyCharts({
  * Returns bars that mark the unhealthy minutes. Consecutive minutes with the same level form one
  * bar.
  */
-function barsOf(levels: HostHistory['levels'], height: number): Element[] {
+function barsOf(levels: HostConnectionHistory['levels'], height: number): Element[] {
   const ends = levels.flatMap((level, at) => (level === levels[at + 1] ? [] : [at + 1]));
   return ends.flatMap((end, index) => {
     const level = levels[end - 1] ?? 'ok';
@@ -108,7 +108,7 @@ function barsOf(levels: HostHistory['levels'], height: number): Element[] {
     const width = (end - start) * MINUTE_PX;
     return level === 'ok'
       ? []
-      : [svgElement('rect', { class: level, x: start * MINUTE_PX, y: 0, width, height })];
+      : [createSvgElement('rect', { class: level, x: start * MINUTE_PX, y: 0, width, height })];
   });
 }
 

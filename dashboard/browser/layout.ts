@@ -9,7 +9,7 @@ interface Point {
   readonly y: number;
 }
 
-export interface HostPosition extends Point {
+export interface MapHostPosition extends Point {
   /** The position of the host's label, relative to the host. */
   readonly label: Point & { readonly anchor: 'start' | 'middle' | 'end' };
 }
@@ -18,7 +18,7 @@ export interface MapLayout {
   /** The y coordinate of the map's top edge. */
   readonly top: number;
   readonly height: number;
-  readonly places: readonly HostPosition[];
+  readonly places: readonly MapHostPosition[];
 }
 
 /** Maximum number of hosts on the map. Larger networks are shown as a matrix. */
@@ -31,11 +31,11 @@ const MARGIN_PX = 50;
  * Places `count` hosts on a circle that fits into a map of the given width, leaving room for
  * labels.
  */
-export function layOutMap(count: number, widthPx: number, labelWidthPx: number): MapLayout {
+export function computeMapLayout(count: number, widthPx: number, labelWidthPx: number): MapLayout {
   const radius = Math.min(Math.max(widthPx / 2 - labelWidthPx, 40), 190);
   // If there are exactly two hosts, place them side by side.
   const start = count === 2 ? -Math.PI : -Math.PI / 2;
-  const places = Array.from({ length: count }, (_, index): HostPosition => {
+  const places = Array.from({ length: count }, (_, index): MapHostPosition => {
     const angle = start + (2 * Math.PI * index) / count;
     const [x, y] = [round(radius * Math.cos(angle)), round(radius * Math.sin(angle))];
     if (Math.abs(x) < 1) return { x, y, label: { x: 0, y: y < 0 ? -32 : 24, anchor: 'middle' } };

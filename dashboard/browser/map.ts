@@ -1,14 +1,18 @@
 /**
  * Draws the network map: hosts on a circle, and connections as lines whose width shows the traffic.
  */
-import { LinkState, type Overview, type OverviewHost } from '../../api/overview.js';
+import {
+  type HostStatusSummary,
+  type NetworkOverview,
+  OverviewLinkState,
+} from '../../api/overview.js';
 import {
   formatLatency,
   HOST_STATE_LABELS,
   type ThroughputRates,
 } from '../../api/overview-format.js';
-import { svgElement, updateChildren } from './elements.js';
-import { type HostPosition, LABEL_GAP_PX, layOutMap } from './layout.js';
+import { createSvgElement, updateChildren } from './elements.js';
+import { computeMapLayout, LABEL_GAP_PX, type MapHostPosition } from './layout.js';
 
 /**
  * Controls the curvature of connection lines. Smaller values bend the lines further towards the
@@ -39,7 +43,7 @@ export function truncateToWidth(text: string, pixels: number, font = FONT): stri
   return short;
 }
 
-export interface MapState {
+export interface NetworkMapViewState {
   readonly width: number;
   /** The index of the selected host, or null. */
   readonly chosen: number | null;
@@ -48,7 +52,11 @@ export interface MapState {
   readonly rates: ReadonlyMap<string | null, ThroughputRates>;
 }
 
-export function drawMap(map: Element, overview: Overview, state: MapState): void {
+export function drawNetworkMap(
+  map: Element,
+  overview: NetworkOverview,
+  state: NetworkMapViewState,
+): void {
   const { width, chosen, found } = state;
   const { hosts } = overview;
   const texts = hosts.flatMap((host) => [host.nickname, secondLineOf(host)]);
@@ -57,11 +65,11 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
   const names = Math.min(wanted, 0.3 * width);
   // With a single host, reserve a position for the "next host" placeholder.
   const count = Math.max(2, hosts.length);
-  const { top, height, places } = layOutMap(count, width, names);
+  const { top, height, places } = computeMapLayout(count, width, names);
   map.setAttribute('viewBox', `${-width / 2} ${top} ${width} ${height}`);
   map.setAttribute('height', String(Math.ceil(height)));
   const nodes = hosts.map((host, index) =>
-    svgElement(
+    createSvgElement(
       'g',
       {
         class: `${host.level} ${host.state}${found?.has(index) === false ? ' faded' : ''}`,
@@ -74,9 +82,9 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
         'aria-selected': `${index === chosen}`,
         'aria-label': `${host.nickname}, ${shortStatus(host)}`,
       },
-      svgElement('title', {}, `${host.nickname}: ${shortStatus(host)}`),
-      ...statusMarker(host.level, host.state),
-      ...labelOf(host, places[index] as HostPosition, names),
+      createSvgElement('title', {}, `${host.nickname}: ${shortStatus(host)}`),
+      ...renderStatusMarker(host.level, host.state),
+      ...labelOf(host, places[index] as MapHostPosition, names),
     ),
   );
   map.classList.toggle('choosing', chosen !== null);
@@ -85,21 +93,21 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
 }
 
 /** Returns a short status for a host: its packet loss, RTT or state. */
-function shortStatus({ state, path }: OverviewHost): string {
+function shortStatus({ state, path }: HostStatusSummary): string {
   if (state === 'lossy') return `${path?.lossPercent} % loss`;
   if (path === null || path.milliseconds === null) return HOST_STATE_LABELS[state];
   return formatLatency(path.milliseconds);
 }
 
-const secondLineOf = (host: OverviewHost): string =>
+const secondLineOf = (host: HostStatusSummary): string =>
   host.state === 'self' ? (host.address ?? 'this host') : shortStatus(host);
 
-function nextHost([from, to]: readonly HostPosition[]): Element[] {
+function nextHost([from, to]: readonly MapHostPosition[]): Element[] {
   const { x = 0, y = 0 } = to ?? {};
   return [
-    svgElement('path', { class: 'next', d: `M${(from?.x ?? 0) + 12} ${y}H${x - 7}` }),
-    svgElement('circle', { class: 'next', cx: x, cy: y, r: 6 }),
-    svgElement('text', { class: 'measure', x: x + LABEL_GAP_PX, y: y + 4 }, 'next host'),
+    createSvgElement('path', { class: 'next', d: `M${(from?.x ?? 0) + 12} ${y}H${x - 7}` }),
+    createSvgElement('circle', { class: 'next', cx: x, cy: y, r: 6 }),
+    createSvgElement('text', { class: 'measure', x: x + LABEL_GAP_PX, y: y + 4 }, 'next host'),
   ];
 }
 
@@ -107,37 +115,39 @@ function nextHost([from, to]: readonly HostPosition[]): Element[] {
  * Returns the SVG marker for a host. Each health level has its own shape, for users who cannot
  * distinguish the colours.
  */
-export function statusMarker(level: string, state: string): Element[] {
-  if (level === 'fault') return [svgElement('path', { class: 'mark', d: 'M-5 -5L5 5M5 -5L-5 5' })];
-  if (level === 'warning') return [svgElement('path', { class: 'mark', d: 'M0 -7L7.5 6H-7.5Z' })];
-  if (state !== 'self') return [svgElement('circle', { class: 'mark', r: 5.5 })];
+export function renderStatusMarker(level: string, state: string): Element[] {
+  if (level === 'fault')
+    return [createSvgElement('path', { class: 'mark', d: 'M-5 -5L5 5M5 -5L-5 5' })];
+  if (level === 'warning')
+    return [createSvgElement('path', { class: 'mark', d: 'M0 -7L7.5 6H-7.5Z' })];
+  if (state !== 'self') return [createSvgElement('circle', { class: 'mark', r: 5.5 })];
   return [
-    svgElement('circle', { class: 'halo', r: 10 }),
-    svgElement('circle', { class: 'mark', r: 5.5 }),
+    createSvgElement('circle', { class: 'halo', r: 10 }),
+    createSvgElement('circle', { class: 'mark', r: 5.5 }),
   ];
 }
 
-function labelOf(host: OverviewHost, { label }: HostPosition, room: number): Element[] {
+function labelOf(host: HostStatusSummary, { label }: MapHostPosition, room: number): Element[] {
   const { x, y, anchor } = label;
   const [name, second] = [host.nickname, secondLineOf(host)].map((text) =>
     truncateToWidth(text, room - LABEL_GAP_PX),
   ) as [string, string];
   return [
-    svgElement('text', { x, y, 'text-anchor': anchor }, name),
-    svgElement('text', { x, y: y + 15, 'text-anchor': anchor, class: 'measure' }, second),
+    createSvgElement('text', { x, y, 'text-anchor': anchor }, name),
+    createSvgElement('text', { x, y: y + 15, 'text-anchor': anchor, class: 'measure' }, second),
   ];
 }
 
 function linesOf(
-  { hosts, links }: Overview,
-  places: readonly HostPosition[],
-  { chosen, rates }: MapState,
+  { hosts, links }: NetworkOverview,
+  places: readonly MapHostPosition[],
+  { chosen, rates }: NetworkMapViewState,
 ): Element[] {
   const working: Element[] = [];
   const failing: Element[] = [];
   const direct = new Set<number>();
   const draw = (from: number, to: number, kind: string): void => {
-    const [a, b] = [places[from], places[to]] as [HostPosition, HostPosition];
+    const [a, b] = [places[from], places[to]] as [MapHostPosition, MapHostPosition];
     if (from === 0 || to === 0) direct.add(from + to);
     const { sent = 0, received = 0 } = rates.get(hosts[from + to]?.name ?? null) ?? {};
     const load = from === 0 || to === 0 ? sent + received : 0;
@@ -145,7 +155,7 @@ function linesOf(
     const width = 1 + Math.max(0, Math.floor(Math.log10(load + 1) - 3));
     const isChosen = from === chosen || to === chosen;
     (kind === 'works' ? working : failing).push(
-      svgElement('path', {
+      createSvgElement('path', {
         class: `link ${kind}${isChosen ? ' chosen' : ''}`,
         'stroke-width': kind === 'works' ? width : 2.5,
         d: `M${a.x} ${a.y}Q${BEND * (a.x + b.x)} ${BEND * (a.y + b.y)} ${b.x} ${b.y}`,
@@ -157,7 +167,7 @@ function linesOf(
     const other = hosts[from + to];
     const isLocal = from === 0 || to === 0;
     if (isLocal && other?.level === 'warning') draw(from, to, 'warning');
-    else draw(from, to, state === LinkState.works ? 'works' : 'warning');
+    else draw(from, to, state === OverviewLinkState.works ? 'works' : 'warning');
   }
   for (const [index, { level, path }] of hosts.entries()) {
     if (index === 0 || direct.has(index)) continue;

@@ -3,7 +3,7 @@
  * host has a row and a column. Stronger shades mean higher latency, and problems are highlighted in
  * colour.
  */
-import { LinkState, type Overview } from '../../api/overview.js';
+import { type NetworkOverview, OverviewLinkState } from '../../api/overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../../api/overview-format.js';
 import { truncateToWidth } from './map.js';
 import type { RttTable } from './rtt-table.js';
@@ -34,7 +34,7 @@ export interface RttMatrixState {
 export class RttMatrix {
   readonly canvas = document.createElement('canvas');
   readonly #onPair: (from: number, to: number) => void;
-  #overview: Overview | null = null;
+  #overview: NetworkOverview | null = null;
   #state: RttMatrixState = { width: 0, chosen: null, found: null, distances: null };
   /** Host indexes in display order. */
   #order: readonly number[] = [];
@@ -72,7 +72,7 @@ export class RttMatrix {
     });
   }
 
-  draw(overview: Overview, state: RttMatrixState): void {
+  draw(overview: NetworkOverview, state: RttMatrixState): void {
     const { length: count } = overview.hosts;
     this.#overview = overview;
     this.#state = state;
@@ -234,11 +234,11 @@ const keyOf = (from: number, to: number, count: number): number =>
   Math.min(from, to) * count + Math.max(from, to);
 
 /** Returns the matrix keys (see `keyOf`) of all degraded connections. */
-function degradedLinks({ hosts, links }: Overview): ReadonlySet<number> {
+function degradedLinks({ hosts, links }: NetworkOverview): ReadonlySet<number> {
   const states = new Set<number>();
   for (let at = 0; at < links.length; at += 3) {
     const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
-    if (state !== LinkState.works) states.add(keyOf(from, to, hosts.length));
+    if (state !== OverviewLinkState.works) states.add(keyOf(from, to, hosts.length));
   }
   for (const [index, { level }] of hosts.entries()) {
     if (level === 'warning') states.add(keyOf(0, index, hosts.length));

@@ -4,8 +4,8 @@
  */
 import {
   decodeRoundTripTimes,
+  type HostStatusSummary,
   type NetworkHistory,
-  type OverviewHost,
 } from '../../api/overview.js';
 
 /**
@@ -21,9 +21,9 @@ export class RttTable {
   /** The median RTT of each slow host, by host index, slowest first. */
   slow: ReadonlyMap<number, number> = new Map();
   #published = new Map<string, ReadonlyMap<string, number>>();
-  #hosts: readonly OverviewHost[] = [];
+  #hosts: readonly HostStatusSummary[] = [];
 
-  update(hosts: readonly OverviewHost[], encodedRecords: NetworkHistory['roundTrips']): void {
+  update(hosts: readonly HostStatusSummary[], encodedRecords: NetworkHistory['roundTrips']): void {
     if (encodedRecords !== this.records) {
       this.#published = new Map(
         Object.entries(encodedRecords).map(([from, one]) => [from, decodeRoundTripTimes(one)]),

@@ -3,14 +3,14 @@
  */
 import type { HealthLevel } from '../../api/host-health.js';
 import type {
-  HostHistory,
+  FrameDropSummary,
+  HostConnectionHistory,
+  HostStatusSummary,
+  MulticastGroupSummary,
   NetworkEvent,
-  OverviewDrop,
-  OverviewFlow,
-  OverviewGroup,
-  OverviewHost,
-  OverviewProblem,
-  OverviewWorkload,
+  NetworkProblemSummary,
+  TrafficFlowSummary,
+  WorkloadSummary,
 } from '../../api/overview.js';
 import {
   formatBitRate,
@@ -20,9 +20,15 @@ import {
   type ThroughputRates,
 } from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
-import { copyButton, elementById, htmlElement, svgElement, updateChildren } from './elements.js';
-import { sparkline } from './history-charts.js';
-import { statusMarker } from './map.js';
+import {
+  createCopyButton,
+  createHtmlElement,
+  createSvgElement,
+  requireElementById,
+  updateChildren,
+} from './elements.js';
+import { renderSparkline } from './history-charts.js';
+import { renderStatusMarker } from './map.js';
 
 /** Tables with more rows than this are truncated until the user clicks "Show all". */
 const MAX_ROWS = 40;
@@ -34,16 +40,21 @@ const expandedTables = new Set<string>();
  * heading.
  */
 const cell = (text: string | Node, kind = '', label = ''): HTMLElement =>
-  htmlElement('td', { ...(kind && { class: kind }), ...(label && { 'data-label': label }) }, text);
+  createHtmlElement(
+    'td',
+    { ...(kind && { class: kind }), ...(label && { 'data-label': label }) },
+    text,
+  );
 
-const row = (...cells: readonly HTMLElement[]): HTMLElement => htmlElement('tr', {}, ...cells);
+const row = (...cells: readonly HTMLElement[]): HTMLElement =>
+  createHtmlElement('tr', {}, ...cells);
 
 /**
  * Renders the rows of a table, truncating long tables.
  * @param name The ID of the table body, which is also passed to `expandTable`.
  * @param emptyText The text to show if there are no rows.
  */
-export function fillTable<Item>(
+export function renderTableRows<Item>(
   name: string,
   all: readonly Item[],
   toRow: (item: Item) => HTMLElement,
@@ -51,15 +62,15 @@ export function fillTable<Item>(
   maxRows = MAX_ROWS,
 ): void {
   const isTruncated = all.length > maxRows && !expandedTables.has(name);
-  const more = htmlElement(
+  const more = createHtmlElement(
     'button',
     { type: 'button', 'data-key': `all-${name}`, 'data-all': name },
     `Show all ${all.length}`,
   );
   const last = all.length === 0 ? emptyText : isTruncated ? more : null;
-  updateChildren(elementById(name), [
+  updateChildren(requireElementById(name), [
     ...(isTruncated ? all.slice(0, Math.min(maxRows, FIRST_ROWS)) : all).map(toRow),
-    ...(last === null ? [] : [row(htmlElement('td', { class: 'note', colspan: 9 }, last))]),
+    ...(last === null ? [] : [row(createHtmlElement('td', { class: 'note', colspan: 9 }, last))]),
   ]);
 }
 
@@ -70,34 +81,39 @@ export const expandTable = (name: string): unknown => expandedTables.add(name);
  * colours.
  */
 const statusIcon = (level: HealthLevel, state = ''): Node =>
-  svgElement(
+  createSvgElement(
     'svg',
     { class: `icon ${level} ${state}`, viewBox: '-9 -9 18 18', 'aria-hidden': 'true' },
-    ...statusMarker(level, state === 'self' ? '' : state),
+    ...renderStatusMarker(level, state === 'self' ? '' : state),
   );
 
 /**
  * Creates a button that selects a host. `keyPrefix` distinguishes several buttons for the same
  * host, so that keyboard focus can be restored.
  */
-export function hostButton(host: OverviewHost | undefined, index: number, keyPrefix: string): Node {
+export function createHostButton(
+  host: HostStatusSummary | undefined,
+  index: number,
+  keyPrefix: string,
+): Node {
   if (host === undefined) return document.createTextNode('unknown');
   const key = `${keyPrefix}-${host.name ?? host.nickname}`;
   const attributes = { type: 'button', 'data-key': key, 'data-host': index };
-  return htmlElement('button', attributes, host.nickname);
+  return createHtmlElement('button', attributes, host.nickname);
 }
 
 /** Creates a row of the host table. The version is shown only if it differs from `usualVersion`. */
-export function hostRow(
-  host: OverviewHost,
+export function renderHostRow(
+  host: HostStatusSummary,
   index: number,
   rates: ThroughputRates | undefined,
-  hour: HostHistory | undefined,
+  hour: HostConnectionHistory | undefined,
   usualVersion: string | null,
 ): HTMLElement {
   const { level, state, path, address, version, uptimeSeconds: up } = host;
-  const name = cell(hostButton(host, index, 'host'));
-  if (version !== null && version !== usualVersion) name.append(htmlElement('small', {}, version));
+  const name = cell(createHostButton(host, index, 'host'));
+  if (version !== null && version !== usualVersion)
+    name.append(createHtmlElement('small', {}, version));
   const stateCell = cell(statusIcon(level, state), `state ${level}`);
   stateCell.append(HOST_STATE_LABELS[state]);
   const { milliseconds: ms = null, lossPercent: loss = null } = path ?? {};
@@ -107,8 +123,8 @@ export function hostRow(
   return row(
     name,
     stateCell,
-    cell(hour === undefined ? '' : sparkline(hour), hour === undefined ? 'none' : 'hour'),
-    cell(address === null ? '–' : copyButton(address), address === null ? 'none' : 'address'),
+    cell(hour === undefined ? '' : renderSparkline(hour), hour === undefined ? 'none' : 'hour'),
+    cell(address === null ? '–' : createCopyButton(address), address === null ? 'none' : 'address'),
     number(ms === null ? null : formatLatency(ms), 'RTT', state === 'slow' ? ' warning' : ''),
     number(loss === null ? null : `${loss} %`, 'loss', state === 'lossy' ? ' warning' : ''),
     number(load < 100 ? null : formatBitRate(load), 'traffic'),
@@ -125,50 +141,52 @@ const uptimeText = (seconds: number): string =>
 /**
  * Creates an item of the problem list. `hosts` holds the names or buttons of the affected hosts.
  */
-export function problemItem(
-  { level, text, fix }: OverviewProblem,
+export function renderProblemItem(
+  { level, text, fix }: NetworkProblemSummary,
   hosts: readonly (Node | string)[],
 ): HTMLElement {
-  const title = htmlElement('strong', {}, ...hosts, ':');
+  const title = createHtmlElement('strong', {}, ...hosts, ':');
   // The suggested fix is either prose with quoted commands or a bare command. Quote a bare command
   // so that it gets a copy button.
   const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;
   const fixElements =
-    quoted === null ? [] : [htmlElement('p', { class: 'fix' }, ...withCode(quoted))];
-  const body = htmlElement(
+    quoted === null ? [] : [createHtmlElement('p', { class: 'fix' }, ...withCode(quoted))];
+  const body = createHtmlElement(
     'div',
     {},
-    htmlElement('p', {}, title, ...withCode(` ${text}`)),
+    createHtmlElement('p', {}, title, ...withCode(` ${text}`)),
     ...fixElements,
   );
-  return htmlElement('li', { class: level }, statusIcon(level), body);
+  return createHtmlElement('li', { class: level }, statusIcon(level), body);
 }
 
 /** Matches a command in single quotes, but not an apostrophe inside a word. */
 const QUOTED = /(?<!\w)'([^']+)'(?!\w)/;
 
 const withCode = (text: string): (Node | string)[] =>
-  text.split(QUOTED).map((part, index) => (index % 2 === 1 ? copyButton(part, 'code') : part));
+  text
+    .split(QUOTED)
+    .map((part, index) => (index % 2 === 1 ? createCopyButton(part, 'code') : part));
 
-export const workloadRow = (
-  { name, address, host }: OverviewWorkload,
-  hosts: readonly OverviewHost[],
+export const renderWorkloadRow = (
+  { name, address, host }: WorkloadSummary,
+  hosts: readonly HostStatusSummary[],
 ): HTMLElement =>
   row(
     cell(name),
-    cell(copyButton(address), 'address'),
-    cell(hostButton(hosts[host ?? -1], host ?? -1, `on-${address}`)),
+    cell(createCopyButton(address), 'address'),
+    cell(createHostButton(hosts[host ?? -1], host ?? -1, `on-${address}`)),
   );
 
-export function eventRow(event: NetworkEvent): HTMLElement {
+export function renderEventRow(event: NetworkEvent): HTMLElement {
   const { atSeconds, level, host } = event;
   // Colour only the icon, because coloured text would make a past event look like a current
   // problem.
-  const sentence = htmlElement(
+  const sentence = createHtmlElement(
     'td',
     {},
     ...(level === 'ok' ? [] : [statusIcon(level)]),
-    htmlElement('b', {}, host),
+    createHtmlElement('b', {}, host),
   );
   sentence.append(formatEventSuffix(event));
   const when = cell(whenText(atSeconds), 'when');
@@ -186,7 +204,12 @@ function whenText(seconds: number): string {
   return date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' });
 }
 
-export const flowRow = ({ from, to, service, bytesPerSecond }: OverviewFlow): HTMLElement =>
+export const renderFlowRow = ({
+  from,
+  to,
+  service,
+  bytesPerSecond,
+}: TrafficFlowSummary): HTMLElement =>
   row(
     cell(from),
     cell(to, '', 'to'),
@@ -194,8 +217,8 @@ export const flowRow = ({ from, to, service, bytesPerSecond }: OverviewFlow): HT
     cell(formatBitRate(8 * bytesPerSecond), 'number'),
   );
 
-export const groupRow = ({ group, from, to }: OverviewGroup): HTMLElement =>
+export const renderMulticastGroupRow = ({ group, from, to }: MulticastGroupSummary): HTMLElement =>
   row(cell(group), cell(from.join('; ')), cell(to.join('; ') || 'nobody'));
 
-export const dropRow = ({ text, count, isNormal }: OverviewDrop): HTMLElement =>
+export const renderDropCounterRow = ({ text, count, isNormal }: FrameDropSummary): HTMLElement =>
   row(cell(text, isNormal ? 'note' : ''), cell(count.toLocaleString('en'), 'number'));

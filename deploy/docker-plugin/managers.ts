@@ -6,7 +6,7 @@
  */
 import { request } from 'node:http';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { httpTransport } from '../../api/io/http-transport.js';
+import { createHttpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
 
 const TIMEOUT_MS = 5000;
@@ -35,7 +35,7 @@ function fetchEngineInfo(): Promise<Info> {
 }
 
 const [path = ''] = process.argv.slice(2);
-const router = new RouterClient(httpTransport([{ kind: 'unix', path }]));
+const router = new RouterClient(createHttpTransport([{ kind: 'unix', path }]));
 for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
   try {
     const { NodeAddr: localAddress = '', RemoteManagers: managers } =

@@ -4,7 +4,7 @@
  * be used in cross builds.
  * Source: the "ABI Policy and Guidelines" of libstdc++, and Debian's symbols files.
  */
-import type { NeededLibraries } from './native-code.js';
+import type { RequiredSharedLibraries } from './native-code.js';
 
 const PACKAGES: readonly (readonly [soname: RegExp, name: string])[] = [
   [/^(lib(c|m|dl|rt|pthread)\.so|ld-linux)/, 'libc6'],
@@ -38,7 +38,7 @@ function firstRelease(symbolVersion: string): string {
  * Returns dependencies such as `libc6 (>= 2.28)`.
  * @throws Error for an unknown library or symbol version.
  */
-export function libraryDependencies(libraries: NeededLibraries): string[] {
+export function listDebianLibraryDependencies(libraries: RequiredSharedLibraries): string[] {
   const releases = new Map<string, string[]>();
   for (const [soname, versions] of libraries) {
     const [, name] = PACKAGES.find(([pattern]) => pattern.test(soname)) ?? [];

@@ -6,22 +6,26 @@ import { execFileSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { lstatSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { libraryDependencies } from './debian-dependencies.js';
+import { listDebianLibraryDependencies } from './debian-dependencies.js';
 import type { Architecture } from './executables.js';
-import { AFTER_INSTALLATION, AFTER_REMOVAL, BEFORE_REMOVAL } from './maintainer-scripts.js';
-import { neededLibraries } from './native-code.js';
+import {
+  POST_INSTALL_SCRIPT,
+  POST_REMOVE_SCRIPT,
+  PRE_REMOVE_SCRIPT,
+} from './maintainer-scripts.js';
+import { listRequiredSharedLibraries } from './native-code.js';
 import {
   compress,
-  DESCRIPTION,
   type DistributionLayout,
-  DOCUMENTATION,
-  fillSystemTree,
   MAINTAINER,
-  normalizeModes,
+  normalizeFileModes,
+  PACKAGE_DESCRIPTION,
+  PACKAGE_DOC_DIR,
   PACKAGE_NAME,
+  PACKAGE_SUMMARY,
   type PackageTarget,
-  SUMMARY,
-  writeInto,
+  populatePackageTree,
+  writePackageFile,
 } from './system-files.js';
 
 const DEBIAN_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
@@ -38,7 +42,7 @@ Weave Net is licensed under the Apache License, Version 2.0. On Debian
 systems, its full text is in /usr/share/common-licenses/Apache-2.0.
 
 The package bundles Node.js and several libraries. Their copyright notices
-and licences are in /${DOCUMENTATION}/licenses.txt.
+and licences are in /${PACKAGE_DOC_DIR}/licenses.txt.
 `;
 
 function renderChangelog(version: string): string {
@@ -77,11 +81,11 @@ export function buildDebianPackage(
 ): string {
   const tree = join(out, `debian-${architecture}`);
   // Replace the hyphen with a tilde, so that dpkg sorts a prerelease before the final release.
-  const version = fillSystemTree(root, programs, tree, LAYOUT).version.replace('-', '~');
+  const version = populatePackageTree(root, programs, tree, LAYOUT).version.replace('-', '~');
   const overrides = readFileSync(join(root, 'deploy/package/lintian-overrides'));
-  writeInto(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);
-  writeInto(tree, `${DOCUMENTATION}/copyright`, COPYRIGHT);
-  writeInto(tree, `${DOCUMENTATION}/changelog.gz`, compress(renderChangelog(version)));
+  writePackageFile(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);
+  writePackageFile(tree, `${PACKAGE_DOC_DIR}/copyright`, COPYRIGHT);
+  writePackageFile(tree, `${PACKAGE_DOC_DIR}/changelog.gz`, compress(renderChangelog(version)));
   const { kibibytes, md5sums } = measure(tree);
   const control = {
     Package: PACKAGE_NAME,
@@ -89,20 +93,28 @@ export function buildDebianPackage(
     Architecture: DEBIAN_ARCHITECTURES[architecture],
     Maintainer: MAINTAINER,
     'Installed-Size': kibibytes,
-    Depends: [...libraryDependencies(neededLibraries(programs)), 'iproute2', 'nftables'].join(', '),
+    Depends: [
+      ...listDebianLibraryDependencies(listRequiredSharedLibraries(programs)),
+      'iproute2',
+      'nftables',
+    ].join(', '),
     Section: 'net',
     Priority: 'optional',
-    Description: `${SUMMARY}\n${DESCRIPTION}`.replaceAll('\n', '\n '),
+    Description: `${PACKAGE_SUMMARY}\n${PACKAGE_DESCRIPTION}`.replaceAll('\n', '\n '),
   };
   const lines = Object.entries(control).map(([field, value]) => `${field}: ${value}\n`);
-  writeInto(tree, 'DEBIAN/control', lines.join(''));
-  writeInto(tree, 'DEBIAN/md5sums', md5sums);
-  const scripts = { postinst: AFTER_INSTALLATION, prerm: BEFORE_REMOVAL, postrm: AFTER_REMOVAL };
+  writePackageFile(tree, 'DEBIAN/control', lines.join(''));
+  writePackageFile(tree, 'DEBIAN/md5sums', md5sums);
+  const scripts = {
+    postinst: POST_INSTALL_SCRIPT,
+    prerm: PRE_REMOVE_SCRIPT,
+    postrm: POST_REMOVE_SCRIPT,
+  };
   for (const [name, script] of Object.entries(scripts)) {
     const text = script.startsWith('#!') ? script : `#!/bin/sh\nset -e\n${script}`;
-    writeInto(tree, `DEBIAN/${name}`, text, 0o755);
+    writePackageFile(tree, `DEBIAN/${name}`, text, 0o755);
   }
-  normalizeModes(tree);
+  normalizeFileModes(tree);
   const file = join(out, `${PACKAGE_NAME}_${version}_${control.Architecture}.deb`);
   const compression = compressed ? ['-Zxz', '-z1'] : ['-Znone'];
   execFileSync('dpkg-deb', ['--root-owner-group', ...compression, '--build', tree, file]);

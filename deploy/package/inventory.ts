@@ -8,7 +8,7 @@ import { arch } from 'node:os';
 import { join } from 'node:path';
 import { type Architecture, NODE_VERSION } from './executables.js';
 
-export const INVENTORY_FILES = ['sbom.cdx.json', 'licenses.txt'] as const;
+export const SBOM_AND_LICENCE_FILES = ['sbom.cdx.json', 'licenses.txt'] as const;
 
 const LICENCE_FILE = /^(licen[cs]e|copying|notice)/i;
 /** The Python package that provides the source of libaegis. */
@@ -42,7 +42,7 @@ interface Part {
  * @param folder The output directory, which contains the executables.
  * @param node The directory of the npm package that provides Node.
  */
-export function writeInventory(
+export function writeSbomAndLicences(
   root: string,
   folder: string,
   architecture: Architecture,
@@ -53,14 +53,14 @@ export function writeInventory(
   const forTarget = (text: string): string =>
     text.replaceAll(`koffi-linux-${arch()}`, `koffi-linux-${architecture}`);
   const sbom = JSON.stringify(buildSbom(root, parts, architecture !== arch()), null, 1);
-  writeFileSync(join(folder, INVENTORY_FILES[0]), `${forTarget(sbom)}\n`);
+  writeFileSync(join(folder, SBOM_AND_LICENCE_FILES[0]), `${forTarget(sbom)}\n`);
   const licence = readFileSync(join(node, 'LICENSE'), 'utf8').trim();
   const texts = parts.map((part) => {
     const title = `${part.name} ${part.version} (${part.license ?? 'see below'})`;
     return `==== ${title}\n\n${readLicence(part)}\n`;
   });
   writeFileSync(
-    join(folder, INVENTORY_FILES[1]),
+    join(folder, SBOM_AND_LICENCE_FILES[1]),
     forTarget([`==== Node.js ${NODE_VERSION} (MIT)\n\n${licence}\n`, ...texts].join('\n')),
   );
 }

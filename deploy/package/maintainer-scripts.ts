@@ -23,7 +23,7 @@ export function findLegacyFilesScript(root = ''): string {
  * dpkg passes the arguments `configure OLD_VERSION`, and rpm passes the number of installed
  * versions.
  */
-export const AFTER_INSTALLATION = `case "$1:$2" in configure:?* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
+export const POST_INSTALL_SCRIPT = `case "$1:$2" in configure:?* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
 if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASSWORD_PATH} ]; then
   mkdir -p /etc/weave
   (umask 077; : > ${DEFAULT_PASSWORD_PATH})
@@ -47,7 +47,7 @@ fi
  * host's addresses and deletes its network devices. It also disables weave.service, unless that
  * unit belongs to Weave Net 2.
  */
-export const LEAVE_NETWORK = `  /usr/bin/weave reset >/dev/null 2>&1 \\
+export const LEAVE_NETWORK_SCRIPT = `  /usr/bin/weave reset >/dev/null 2>&1 \\
     || /usr/bin/weave reset --force >/dev/null 2>&1 || true
   ${findLegacyFilesScript()}  case $original in
     *.service) ;;
@@ -57,13 +57,13 @@ export const LEAVE_NETWORK = `  /usr/bin/weave reset >/dev/null 2>&1 \\
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 
-export const BEFORE_REMOVAL = `#!/bin/sh
+export const PRE_REMOVE_SCRIPT = `#!/bin/sh
 set -e
 if [ "$1" = remove ]; then
-${LEAVE_NETWORK}fi
+${LEAVE_NETWORK_SCRIPT}fi
 `;
 
-export const AFTER_REMOVAL = `#!/bin/sh
+export const POST_REMOVE_SCRIPT = `#!/bin/sh
 set -e
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
 if [ "$1" = purge ]; then

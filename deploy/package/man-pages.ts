@@ -36,7 +36,7 @@ const FILES =
   '.TP\n.I /etc/weave/password\nThe network password.\n' +
   '.TP\n.I /var/lib/weave\nStored state.\n';
 
-export function weaveManPage(version: string): string {
+export function renderWeaveManPage(version: string): string {
   const commands = COMMAND_GROUPS.map(([title, group]) => {
     const entries = group.map(({ usage, summary, options = [] }) => {
       const forms = usage.map((form) => `.B weave ${escaped(form)}\n`).join('.br\n');
@@ -76,7 +76,7 @@ function optionSections(isListed: IsListed, name: (option: string, spec: OptionS
     .join('');
 }
 
-export function weaverManPage(version: string): string {
+export function renderWeaverManPage(version: string): string {
   const options = optionSections(
     () => true,
     (name, spec) => `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`,
@@ -93,7 +93,7 @@ export function weaverManPage(version: string): string {
   );
 }
 
-export function pluginManPage(version: string): string {
+export function renderCniPluginManPage(version: string): string {
   return (
     `${page('weave-net', 8, 'CNI plugin for Weave Net', version)}.SH DESCRIPTION\n` +
     'Container runtimes run this plugin to attach containers to the overlay network. It reads its\n' +
@@ -103,7 +103,7 @@ export function pluginManPage(version: string): string {
   );
 }
 
-export function settingsManPage(version: string): string {
+export function renderConfigFileManPage(version: string): string {
   const options = optionSections(
     (name) => COMMAND_LINE_ONLY_OPTIONS[name] === undefined,
     (name, spec) => `${name}: ${spec.switch ? 'true|false' : 'VALUE'}`,

@@ -23,7 +23,7 @@ const TARGETS: Readonly<Record<Architecture, { machine: number; triplet: string 
 const OPTIONAL_ADDON = /\/sodium-native\.node$/;
 
 /** The required symbol versions, such as `GLIBC_2.28`, keyed by the library's soname. */
-export type NeededLibraries = ReadonlyMap<string, ReadonlySet<string>>;
+export type RequiredSharedLibraries = ReadonlyMap<string, ReadonlySet<string>>;
 
 function elfFiles(directory: string): { path: string; machine: number }[] {
   return readdirSync(directory, { recursive: true, withFileTypes: true }).flatMap((entry) => {
@@ -64,7 +64,7 @@ export function stripNativeCode(directory: string, architecture: Architecture): 
  * Lists the shared libraries that the ELF files in a directory require. The files may be built for
  * any architecture.
  */
-export function neededLibraries(directory: string): NeededLibraries {
+export function listRequiredSharedLibraries(directory: string): RequiredSharedLibraries {
   const needed = new Map<string, Set<string>>();
   for (const { path } of elfFiles(directory)) {
     if (OPTIONAL_ADDON.test(path)) continue;

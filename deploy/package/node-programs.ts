@@ -19,7 +19,7 @@ import {
 import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { type Architecture, NODE_PROGRAMS, NODE_VERSION } from './executables.js';
-import { writeInventory } from './inventory.js';
+import { writeSbomAndLicences } from './inventory.js';
 import { stripNativeCode } from './native-code.js';
 import { fetchPackage } from './npm-package.js';
 
@@ -132,7 +132,7 @@ export function buildNodePrograms(
   }
   disableScripts(lib);
   stripNativeCode(lib, architecture);
-  writeInventory(root, directory, architecture, node);
+  writeSbomAndLicences(root, directory, architecture, node);
   for (const { name, entry } of NODE_PROGRAMS) {
     writeFileSync(join(directory, name), launcherScript(entry), { mode: 0o755 });
   }

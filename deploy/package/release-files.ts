@@ -12,13 +12,13 @@ const CHECKSUMS = 'SHA256SUMS';
  * File name of the public release key, both in a release and in the repository's `deploy`
  * directory.
  */
-export const PUBLIC_KEY = 'release-key.asc';
+export const RELEASE_PUBLIC_KEY_FILE = 'release-key.asc';
 
 const VERIFY = `
 ## Verify the files
-The public key is also in the repository, in \`deploy/${PUBLIC_KEY}\`.
+The public key is also in the repository, in \`deploy/${RELEASE_PUBLIC_KEY_FILE}\`.
 
-    gpg --dearmor --yes --output release-key.gpg ${PUBLIC_KEY}
+    gpg --dearmor --yes --output release-key.gpg ${RELEASE_PUBLIC_KEY_FILE}
     gpgv --keyring ./release-key.gpg ${CHECKSUMS}.asc ${CHECKSUMS}
     sha256sum --check --ignore-missing ${CHECKSUMS}
 `;
@@ -77,7 +77,7 @@ const gpg = (...args: readonly string[]): string =>
  * is signed separately.
  */
 export function signFiles(out: string, key: ReleaseKey): void {
-  copyFileSync(key.file, join(out, PUBLIC_KEY));
+  copyFileSync(key.file, join(out, RELEASE_PUBLIC_KEY_FILE));
   const names = readdirSync(out).filter(
     (name) => !name.startsWith(CHECKSUMS) && statSync(join(out, name)).isFile(),
   );

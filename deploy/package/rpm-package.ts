@@ -8,20 +8,20 @@ import { execFileSync } from 'node:child_process';
 import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import type { Architecture } from './executables.js';
-import { AFTER_INSTALLATION, LEAVE_NETWORK } from './maintainer-scripts.js';
-import { neededLibraries } from './native-code.js';
+import { LEAVE_NETWORK_SCRIPT, POST_INSTALL_SCRIPT } from './maintainer-scripts.js';
+import { listRequiredSharedLibraries } from './native-code.js';
 import {
-  DESCRIPTION,
   type DistributionLayout,
-  DOCUMENTATION,
-  fillSystemTree,
   MAINTAINER,
-  normalizeModes,
+  normalizeFileModes,
+  PACKAGE_DESCRIPTION,
+  PACKAGE_DOC_DIR,
   PACKAGE_NAME,
+  PACKAGE_SUMMARY,
   type PackageMetadata,
   type PackageTarget,
-  SUMMARY,
-  writeInto,
+  populatePackageTree,
+  writePackageFile,
 } from './system-files.js';
 
 const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
@@ -41,8 +41,8 @@ function filesSection(tree: string): string[] {
     .filter((path) => !path.startsWith(`/usr/lib/${PACKAGE_NAME}/`));
   const ownedDirectories = [
     `/usr/share/${PACKAGE_NAME}`,
-    `/${DOCUMENTATION}`,
-    `/${DOCUMENTATION}/docs`,
+    `/${PACKAGE_DOC_DIR}`,
+    `/${PACKAGE_DOC_DIR}/docs`,
   ];
   return [
     ...ownedDirectories.map((path) => `%dir "${path}"`),
@@ -55,7 +55,7 @@ function filesSection(tree: string): string[] {
  * is not used, because it would also list the libraries of optional addons.
  */
 function libraryRequirements(tree: string): string[] {
-  return [...neededLibraries(tree)]
+  return [...listRequiredSharedLibraries(tree)]
     .flatMap(([soname, versions]) => ['', ...versions].map((name) => `${soname}(${name})(64bit)`))
     .sort();
 }
@@ -64,20 +64,20 @@ function renderSpec({ version, license }: PackageMetadata, tree: string): string
   return `Name: ${PACKAGE_NAME}
 Version: ${version.replace('-', '~')}
 Release: 1
-Summary: ${SUMMARY}
+Summary: ${PACKAGE_SUMMARY}
 License: ${license}
 Packager: ${MAINTAINER}
 Requires: ${['bash', 'iproute', 'nftables', ...libraryRequirements(tree)].join(', ')}
 AutoReqProv: no
 
 %description
-${DESCRIPTION}
+${PACKAGE_DESCRIPTION}
 
 %post
-${AFTER_INSTALLATION}
+${POST_INSTALL_SCRIPT}
 %preun
 if [ "$1" = 0 ]; then
-${LEAVE_NETWORK}fi
+${LEAVE_NETWORK_SCRIPT}fi
 
 %postun
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
@@ -97,9 +97,9 @@ export function buildRpmPackage(
 ): string {
   const work = join(out, `rpm-${architecture}`);
   const tree = join(work, 'tree');
-  const metadata = fillSystemTree(root, programs, tree, LAYOUT);
-  writeInto(tree, `${DOCUMENTATION}/copyright`, readFileSync(join(root, 'LICENSE')));
-  normalizeModes(tree);
+  const metadata = populatePackageTree(root, programs, tree, LAYOUT);
+  writePackageFile(tree, `${PACKAGE_DOC_DIR}/copyright`, readFileSync(join(root, 'LICENSE')));
+  normalizeFileModes(tree);
   const spec = join(work, `${PACKAGE_NAME}.spec`);
   writeFileSync(spec, renderSpec(metadata, tree));
   const settings = {

@@ -15,20 +15,25 @@ import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
 import { generateCompletionScript } from '../../cli/completion.js';
-import { documentPaths } from '../manual-tables.js';
+import { listDocumentPaths } from '../manual-tables.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
-import { INVENTORY_FILES } from './inventory.js';
-import { pluginManPage, settingsManPage, weaveManPage, weaverManPage } from './man-pages.js';
-import { weaveCommand } from './weave-command.js';
+import { SBOM_AND_LICENCE_FILES } from './inventory.js';
+import {
+  renderCniPluginManPage,
+  renderConfigFileManPage,
+  renderWeaveManPage,
+  renderWeaverManPage,
+} from './man-pages.js';
+import { renderWeaveWrapperScript } from './weave-command.js';
 
 export const PACKAGE_NAME = 'weave-net';
 export const MAINTAINER = 'Weave Net in TypeScript <weave-net@localhost>';
-export const SUMMARY = 'encrypted Ethernet overlay for hosts and containers';
-export const DESCRIPTION = `Weave Net connects containers, virtual machines and Linux hosts to one
+export const PACKAGE_SUMMARY = 'encrypted Ethernet overlay for hosts and containers';
+export const PACKAGE_DESCRIPTION = `Weave Net connects containers, virtual machines and Linux hosts to one
 encrypted Ethernet network. It needs no central server and no database.
 This package contains the router, the weave command and the CNI plugin.`;
 const HOME = `usr/lib/${PACKAGE_NAME}`;
-export const DOCUMENTATION = `usr/share/doc/${PACKAGE_NAME}`;
+export const PACKAGE_DOC_DIR = `usr/share/doc/${PACKAGE_NAME}`;
 
 export interface PackageTarget {
   readonly architecture: Architecture;
@@ -65,7 +70,7 @@ managed=0
 export const compress = (text: string): Buffer => gzipSync(text, { level: 9 });
 
 /** Writes a file at `path` within the directory `tree`, creating parent directories as needed. */
-export function writeInto(
+export function writePackageFile(
   tree: string,
   path: string,
   content: string | Uint8Array,
@@ -76,7 +81,7 @@ export function writeInto(
 }
 
 /** Sets all modes to 0755 or 0644, so that they do not depend on the umask of the build. */
-export function normalizeModes(tree: string): void {
+export function normalizeFileModes(tree: string): void {
   for (const name of ['.', ...readdirSync(tree, { recursive: true, encoding: 'utf8' })]) {
     const stats = lstatSync(join(tree, name));
     if (!stats.isSymbolicLink()) chmodSync(join(tree, name), stats.mode & 0o100 ? 0o755 : 0o644);
@@ -87,7 +92,7 @@ export function normalizeModes(tree: string): void {
  * Recreates the directory `tree` with the files that are common to the Debian and RPM packages.
  * @param programs The directory that contains the executables.
  */
-export function fillSystemTree(
+export function populatePackageTree(
   root: string,
   programs: string,
   tree: string,
@@ -97,12 +102,13 @@ export function fillSystemTree(
   const { version } = metadata;
   rmSync(tree, { recursive: true, force: true });
   const write = (path: string, content: string | Uint8Array): void =>
-    writeInto(tree, path, content);
+    writePackageFile(tree, path, content);
   cpSync(programs, join(tree, HOME), { recursive: true });
   mkdirSync(join(tree, 'usr/bin'), { recursive: true });
   for (const { name } of NODE_PROGRAMS) {
     const command = join(tree, 'usr/bin', name);
-    if (name === 'weave') writeFileSync(command, weaveCommand(`/${HOME}/weave`), { mode: 0o755 });
+    if (name === 'weave')
+      writeFileSync(command, renderWeaveWrapperScript(`/${HOME}/weave`), { mode: 0o755 });
     else symlinkSync(`../lib/${PACKAGE_NAME}/${name}`, command);
   }
   const unit = readFileSync(join(root, 'deploy/weave.service'), 'utf8')
@@ -111,10 +117,10 @@ export function fillSystemTree(
   write('usr/lib/systemd/system/weave.service', unit);
   write('usr/lib/systemd/network/10-weave-net.network', NOT_FOR_NETWORKD);
   write('usr/lib/NetworkManager/conf.d/10-weave-net.conf', NOT_FOR_NETWORK_MANAGER);
-  write('usr/share/man/man8/weave.8.gz', compress(weaveManPage(version)));
-  write('usr/share/man/man8/weaver.8.gz', compress(weaverManPage(version)));
-  write('usr/share/man/man8/weave-net.8.gz', compress(pluginManPage(version)));
-  write('usr/share/man/man5/weave.yaml.5.gz', compress(settingsManPage(version)));
+  write('usr/share/man/man8/weave.8.gz', compress(renderWeaveManPage(version)));
+  write('usr/share/man/man8/weaver.8.gz', compress(renderWeaverManPage(version)));
+  write('usr/share/man/man8/weave-net.8.gz', compress(renderCniPluginManPage(version)));
+  write('usr/share/man/man5/weave.yaml.5.gz', compress(renderConfigFileManPage(version)));
   write(
     'usr/share/bash-completion/completions/weave',
     generateCompletionScript('bash', COMMAND_GROUPS),
@@ -128,11 +134,11 @@ export function fillSystemTree(
     write(`usr/share/${PACKAGE_NAME}/${file}`, readFileSync(join(root, 'deploy/prometheus', file)));
   }
   const texts = ['README.md', 'CHANGELOG.md'].map((name) => join(root, name));
-  for (const path of [...texts, ...documentPaths(root)]) {
-    write(join(DOCUMENTATION, relative(root, path)), readFileSync(path));
+  for (const path of [...texts, ...listDocumentPaths(root)]) {
+    write(join(PACKAGE_DOC_DIR, relative(root, path)), readFileSync(path));
   }
-  for (const file of INVENTORY_FILES) {
-    renameSync(join(tree, HOME, file), join(tree, DOCUMENTATION, file));
+  for (const file of SBOM_AND_LICENCE_FILES) {
+    renameSync(join(tree, HOME, file), join(tree, PACKAGE_DOC_DIR, file));
   }
   return metadata;
 }

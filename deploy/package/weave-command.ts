@@ -10,8 +10,8 @@
  * Source: bash(1), REDIRECTION and `read`; proc(5), `/proc/net/tcp`.
  */
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
-import { SOCKET_HEADER } from '../../api/http-paths.js';
-import { STATUS_PAGES } from '../../cli/commands/status.js';
+import { SOCKET_PATH_HTTP_HEADER } from '../../api/http-paths.js';
+import { STATUS_VIEW_REPORT_FIELDS } from '../../cli/commands/status.js';
 
 /** Formats an IPv4 address and port as they appear in /proc/net/tcp on little-endian hosts. */
 function procNetTcpAddress(text: string): string {
@@ -23,7 +23,7 @@ function procNetTcpAddress(text: string): string {
 }
 
 /** Returns the wrapper script. `program` is the path of the CLI that handles all other commands. */
-export const weaveCommand = (program: string): string => `#!/bin/bash
+export const renderWeaveWrapperScript = (program: string): string => `#!/bin/bash
 # Handles 'weave status' directly for speed, and passes all other commands to the CLI.
 is_root_listener() {
   local address state uid
@@ -43,7 +43,7 @@ show_status() {
   while read -r -t 10 -u 3 line && line=\${line%$'\\r'} && [[ $line ]]; do
     case \${line,,} in
       content-length:*) length=\${line#*: } ;;
-      ${SOCKET_HEADER.toLowerCase()}:*) socket=\${line#*: } ;;
+      ${SOCKET_PATH_HTTP_HEADER.toLowerCase()}:*) socket=\${line#*: } ;;
     esac
   done
   [[ $length && $socket == "\${WEAVE_SOCKET:-${DEFAULT_SOCKET_PATH}}" ]] || return
@@ -52,13 +52,13 @@ show_status() {
 }
 # On a terminal, plain 'weave status' prints a summary, which only the program can format.
 if [[ $# -le 2 && $1 == status && (\${2-} || ! -t 1) &&
-  \${2-} =~ ^(${[...STATUS_PAGES.keys()].join('|')})?$ && ! \${WEAVE_HTTP_ADDR-} ]]
+  \${2-} =~ ^(${[...STATUS_VIEW_REPORT_FIELDS.keys()].join('|')})?$ && ! \${WEAVE_HTTP_ADDR-} ]]
 then
   show_status "\${2-}" 2>/dev/null && exit
   exec 3>&-
 fi
 if [[ $1 == join && \${3-} == weave-* ]]; then
-  # Pass the token on standard input, so that it is not visible in the process list while Node starts.
+  # Pass the token on standard input, to keep it out of the process list while Node starts.
   exec ${program} join "$2" "\${@:4}" <<<"$3"
 fi
 exec ${program} "$@"

@@ -13,30 +13,30 @@ import { PeriodicTask } from '../../core/io/shared-ticks.js';
 import type { Cidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { Random } from '../../core/random.js';
-import { DnsCounters, type DnsCounts, type DropReason } from '../dns-counters.js';
+import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.js';
 import {
   classifyDnsQuery,
+  createDnsErrorContent,
   type DnsResponseContent,
-  encodeAnswer,
-  errorResponseContent,
-  maxResponseBytes,
+  encodeDnsResponse,
+  getMaxDnsResponseBytes,
 } from '../encode-answer.js';
-import type { NameTable } from '../name-table.js';
-import { MIN_UDP_BYTES, type Query, RCODES } from '../parse-query.js';
-import { QueryLimits } from '../query-limits.js';
-import { isServerAddress } from '../resolv-conf.js';
+import type { DnsNameTable } from '../name-table.js';
+import { DEFAULT_DNS_UDP_PAYLOAD_BYTES, type DnsQuery, RCODES } from '../parse-query.js';
+import { DnsQueryLimiter } from '../query-limits.js';
+import { isNameServerAddress } from '../resolv-conf.js';
 import { UpstreamResolvers } from '../upstreams.js';
-import { Zone } from '../zone-answers.js';
+import { LocalDnsZone } from '../zone-answers.js';
 import { DnsForwarder } from './forwarder.js';
-import { DnsListeners, type ListenOptions } from './listeners.js';
-import type { Transport } from './query-upstream.js';
-import { ResolvConfFile } from './resolv-conf-file.js';
-import { ServedNetworks } from './served-networks.js';
+import { DnsListeners, type DnsListenOptions } from './listeners.js';
+import type { DnsTransport } from './query-upstream.js';
+import { ResolvConfWatcher } from './resolv-conf-file.js';
+import { DnsClientAllowlist } from './served-networks.js';
 
 export interface DnsServerOptions {
   /** The local domain, in canonical form. */
   readonly domain: string;
-  readonly listen: ListenOptions;
+  readonly listen: DnsListenOptions;
   readonly ttlSeconds: number;
   /** Timeout for each query to an upstream resolver. */
   readonly upstreamTimeoutMs: number;
@@ -50,7 +50,7 @@ export interface DnsServerOptions {
 
 export interface DnsServerDeps {
   /** The name table from which queries are answered. */
-  readonly table: NameTable;
+  readonly table: DnsNameTable;
   readonly overlayNetworks: () => readonly Cidr[];
   readonly clock: Clock;
   readonly random: Random;
@@ -69,7 +69,7 @@ export interface DnsServerStatus {
   readonly silent: readonly string[];
   /** Path of resolv.conf if it lists no usable resolvers, and null otherwise. */
   readonly emptyResolvConf: string | null;
-  readonly counts: DnsCounts;
+  readonly counts: DnsCounterSnapshot;
 }
 
 /**
@@ -84,7 +84,7 @@ const MAX_QUERY_BYTES = 4096;
 
 interface Client {
   readonly address: string;
-  readonly transport: Transport;
+  readonly transport: DnsTransport;
   /**
    * Sends a response. Passing null sends nothing, and closes the connection if the transport is
    * TCP.
@@ -94,15 +94,15 @@ interface Client {
 
 export class DnsServer {
   readonly #deps: DnsServerDeps;
-  readonly #options: ListenOptions;
+  readonly #options: DnsListenOptions;
   readonly #counters = new DnsCounters();
-  readonly #networks: ServedNetworks;
-  readonly #limits: QueryLimits;
+  readonly #networks: DnsClientAllowlist;
+  readonly #limits: DnsQueryLimiter;
   readonly #upstreams: UpstreamResolvers;
   readonly #forwarder: DnsForwarder;
-  readonly #zone: Zone;
+  readonly #zone: LocalDnsZone;
   readonly #listeners: DnsListeners;
-  readonly #resolvConf: ResolvConfFile | null;
+  readonly #resolvConf: ResolvConfWatcher | null;
   readonly #resolvConfPath: string | null;
   #configured: readonly string[] = [];
   #timer: PeriodicTask | null = null;
@@ -111,8 +111,8 @@ export class DnsServer {
     const { clock, random, log } = deps;
     this.#deps = deps;
     this.#options = options.listen;
-    this.#networks = new ServedNetworks(options.allowed);
-    this.#limits = new QueryLimits((address) => this.#networks.serves(address));
+    this.#networks = new DnsClientAllowlist(options.allowed);
+    this.#limits = new DnsQueryLimiter((address) => this.#networks.serves(address));
     this.#upstreams = new UpstreamResolvers({
       random,
       onLoop: () => this.#counters.upstreamFailed('loop'),
@@ -122,7 +122,7 @@ export class DnsServer {
       { timeoutMs, ...(upstreamPort === undefined ? {} : { port: upstreamPort }) },
       { upstreams: this.#upstreams, counters: this.#counters, clock, random },
     );
-    this.#zone = new Zone({ domain: options.domain, ttlSeconds }, deps);
+    this.#zone = new LocalDnsZone({ domain: options.domain, ttlSeconds }, deps);
     this.#listeners = new DnsListeners(options.listen, {
       log,
       isServed: (client) => this.#networks.serves(client),
@@ -140,7 +140,7 @@ export class DnsServer {
     this.#resolvConf =
       path === null
         ? null
-        : new ResolvConfFile(
+        : new ResolvConfWatcher(
             { path },
             { log, onServers: (servers) => this.#setUpstreams(servers) },
           );
@@ -243,9 +243,11 @@ export class DnsServer {
     }
   }
 
-  #answer(query: Query, content: DnsResponseContent, client: Client, startedMs: number): void {
+  #answer(query: DnsQuery, content: DnsResponseContent, client: Client, startedMs: number): void {
     const { clock, random } = this.#deps;
-    client.reply(encodeAnswer(query, content, maxResponseBytes(query, client.transport), random));
+    client.reply(
+      encodeDnsResponse(query, content, getMaxDnsResponseBytes(query, client.transport), random),
+    );
     this.#counters.answered(query.type, content.rcode, clock.nowMs() - startedMs);
   }
 
@@ -267,14 +269,19 @@ export class DnsServer {
     client.reply(answer);
   }
 
-  async #forward(message: Buffer, query: Query, client: Client, startedMs: number): Promise<void> {
+  async #forward(
+    message: Buffer,
+    query: DnsQuery,
+    client: Client,
+    startedMs: number,
+  ): Promise<void> {
     const answer = await this.#forwarder.forward(message, {
       client: client.address,
       transport: client.transport,
-      limitBytes: query.edns?.udpBytes ?? MIN_UDP_BYTES,
+      limitBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
     });
     if (typeof answer === 'string') {
-      this.#answer(query, errorResponseContent(answer), client, startedMs);
+      this.#answer(query, createDnsErrorContent(answer), client, startedMs);
       return;
     }
     client.reply(answer);
@@ -282,7 +289,7 @@ export class DnsServer {
     this.#counters.answered(query.type, rcode, this.#deps.clock.nowMs() - startedMs);
   }
 
-  #drop(reason: DropReason, client: Client): void {
+  #drop(reason: DnsDropReason, client: Client): void {
     this.#counters.drop(reason);
     client.reply(null);
   }
@@ -294,7 +301,9 @@ export class DnsServer {
     this.#configured = servers;
     // resolv.conf can only point at this server if clients reach it on port 53.
     const ownAddresses = new Set(this.#clientPort === DNS_PORT ? this.#listeners.addresses : []);
-    const usable = servers.filter((server) => isServerAddress(server) && !ownAddresses.has(server));
+    const usable = servers.filter(
+      (server) => isNameServerAddress(server) && !ownAddresses.has(server),
+    );
     const ignored = servers.filter((server) => !usable.includes(server));
     if (isNew && ignored.length > 0) {
       log.warn(

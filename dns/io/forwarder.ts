@@ -12,10 +12,15 @@ import type { Clock } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
 import { randomBelow } from '../../core/random.js';
-import type { DnsCounters, UpstreamFailure } from '../dns-counters.js';
-import { HEADER_BYTES, MIN_UDP_BYTES, RCODES, type Rcode } from '../parse-query.js';
+import type { DnsCounters, DnsUpstreamFailure } from '../dns-counters.js';
+import {
+  DEFAULT_DNS_UDP_PAYLOAD_BYTES,
+  DNS_HEADER_BYTES,
+  RCODES,
+  type Rcode,
+} from '../parse-query.js';
 import type { UpstreamResolvers } from '../upstreams.js';
-import { queryUpstream, questionEnd, type Transport } from './query-upstream.js';
+import { type DnsTransport, findDnsQuestionEnd, queryUpstream } from './query-upstream.js';
 
 /** Maximum number of forwarded queries in flight. Further queries are refused. */
 const MAX_PENDING = 1024;
@@ -25,13 +30,13 @@ const HEDGE_DELAY_MS = 1000;
 const DNS_PORT = 53;
 const TC = 0x02;
 
-export interface ForwarderOptions {
+export interface DnsForwarderOptions {
   /** Timeout for each query to an upstream resolver. */
   readonly timeoutMs: number;
   readonly port?: number;
 }
 
-export interface ForwarderDeps {
+export interface DnsForwarderDeps {
   readonly upstreams: UpstreamResolvers;
   readonly counters: DnsCounters;
   readonly clock: Clock;
@@ -40,19 +45,19 @@ export interface ForwarderDeps {
 
 export interface ForwardedQueryClient {
   readonly client: string;
-  readonly transport: Transport;
+  readonly transport: DnsTransport;
   /** Maximum UDP response size that the client accepts. */
   readonly limitBytes: number;
 }
 
 export class DnsForwarder {
-  readonly #options: ForwarderOptions;
-  readonly #deps: ForwarderDeps;
+  readonly #options: DnsForwarderOptions;
+  readonly #deps: DnsForwarderDeps;
   /** The client of each pending query. BOUNDED by MAX_PENDING. */
   readonly #pending = new Map<AbortController, string>();
   #closed = false;
 
-  constructor(options: ForwarderOptions, deps: ForwarderDeps) {
+  constructor(options: DnsForwarderOptions, deps: DnsForwarderDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -103,7 +108,7 @@ export class DnsForwarder {
     for (const abort of this.#pending.keys()) abort.abort();
   }
 
-  #exchange(query: Buffer, address: string, transport: Transport, signal: AbortSignal) {
+  #exchange(query: Buffer, address: string, transport: DnsTransport, signal: AbortSignal) {
     const { timeoutMs, port = DNS_PORT } = this.#options;
     // Use a new random ID for each attempt, so that an attacker who sees one query cannot forge
     // responses to the others.
@@ -170,7 +175,7 @@ export class DnsForwarder {
       const answer = await this.#exchange(query, server, transport, signal);
       upstreams.noteAnswer(server);
       const isTruncated = transport === 'udp' && ((answer[2] as number) & TC) !== 0;
-      if (!isTruncated || limitBytes <= MIN_UDP_BYTES) return answer;
+      if (!isTruncated || limitBytes <= DEFAULT_DNS_UDP_PAYLOAD_BYTES) return answer;
       // The response was truncated, but the client may accept more, so retry over TCP.
       return await this.#exchange(query, server, 'tcp', signal).catch(() => answer);
     } catch (error) {
@@ -182,7 +187,7 @@ export class DnsForwarder {
   }
 }
 
-function failureOf(error: unknown): UpstreamFailure {
+function failureOf(error: unknown): DnsUpstreamFailure {
   const code = errorCode(error);
   if (code === 'upstream-timeout') return 'timeout';
   return code === 'upstream-malformed' ? 'malformed' : 'unreachable';
@@ -207,13 +212,13 @@ function fitToClient(
 ): Buffer {
   const isTooLong = transport === 'udp' && answer.length > limitBytes;
   const hasQuestion = answer.readUInt16BE(4) === 1;
-  const keptBytes = hasQuestion ? questionEnd(answer) : HEADER_BYTES;
+  const keptBytes = hasQuestion ? findDnsQuestionEnd(answer) : DNS_HEADER_BYTES;
   const out = isTooLong ? answer.subarray(0, keptBytes) : answer;
   query.copy(out, 0, 0, 2);
   if (isTooLong) {
     out[2] = (out[2] as number) | TC;
     // Zero the record counts, and also the question count if the question was dropped.
-    out.fill(0, hasQuestion ? 6 : 4, HEADER_BYTES);
+    out.fill(0, hasQuestion ? 6 : 4, DNS_HEADER_BYTES);
   }
   return out;
 }

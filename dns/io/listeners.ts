@@ -10,13 +10,17 @@ import { errorCode } from '../../core/errors.js';
 import { ipBytes, parseIp } from '../../core/ip.js';
 import { describeBindError } from '../../core/listen-address.js';
 import type { Logger } from '../../core/log.js';
-import { type LocalAddress, localAddresses } from './served-networks.js';
-import { listenTcp, type TcpHandler } from './tcp-listener.js';
-import { type Listener, listenUdp, type UdpHandler } from './udp-listener.js';
+import { type LocalAddress, listHostInterfaceAddresses } from './served-networks.js';
+import { type DnsTcpQueryHandler, listenForDnsOverTcp } from './tcp-listener.js';
+import {
+  type DnsSocketListener,
+  type DnsUdpQueryHandler,
+  listenForDnsOverUdp,
+} from './udp-listener.js';
 
 const UDP_SOCKET_TABLES = ['udp', 'udp6'].map((name) => `/proc/net/${name}`);
 
-export interface ListenOptions {
+export interface DnsListenOptions {
   /**
    * The address to listen on. `0.0.0.0` means all IPv4 addresses, and null or `::` means all IPv4
    * and IPv6 addresses.
@@ -32,10 +36,10 @@ export interface ListenOptions {
   readonly bridges?: readonly string[];
 }
 
-export interface ListenersDeps {
+export interface DnsListenersDeps {
   readonly log: Logger;
-  readonly onDatagram: UdpHandler;
-  readonly onMessage: TcpHandler;
+  readonly onDatagram: DnsUdpQueryHandler;
+  readonly onMessage: DnsTcpQueryHandler;
   readonly isServed: (client: string) => boolean;
 }
 
@@ -45,16 +49,16 @@ const LOOPBACK = '127.0.0.1';
 const WILDCARDS: readonly (string | null)[] = [null, '0.0.0.0', '::'];
 
 export class DnsListeners {
-  readonly #options: ListenOptions;
-  readonly #deps: ListenersDeps;
+  readonly #options: DnsListenOptions;
+  readonly #deps: DnsListenersDeps;
   /** Open listeners, keyed by address. BOUNDED by MAX_ADDRESSES. */
-  readonly #open = new Map<string, readonly Listener[]>();
+  readonly #open = new Map<string, readonly DnsSocketListener[]>();
   /** The error code for each address that could not be bound. */
   #failed = new Map<string, string>();
   #refreshing: Promise<void> = Promise.resolve();
   #closed = false;
 
-  constructor(options: ListenOptions, deps: ListenersDeps) {
+  constructor(options: DnsListenOptions, deps: DnsListenersDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -109,7 +113,7 @@ export class DnsListeners {
   #wanted(): readonly string[] {
     const { host, clientPort = 0, bridges: [overlay, ...docker] = [] } = this.#options;
     if (!this.#isWildcard) return [host as string];
-    const addresses = localAddresses().filter(({ isLinkLocal }) => !isLinkLocal);
+    const addresses = listHostInterfaceAddresses().filter(({ isLinkLocal }) => !isLinkLocal);
     if (!this.#isOnBridges) {
       const chosen = addresses.filter(({ isIpv4 }) => isIpv4 || host !== '0.0.0.0');
       return chosen.map(({ address }) => address).slice(0, MAX_ADDRESSES);
@@ -143,11 +147,11 @@ export class DnsListeners {
     this.#failed = failed;
   }
 
-  async #listen(address: string): Promise<readonly Listener[]> {
+  async #listen(address: string): Promise<readonly DnsSocketListener[]> {
     const { onDatagram, onMessage, isServed, log } = this.#deps;
-    const tcp = await listenTcp(address, this.#options.port, onMessage, isServed);
+    const tcp = await listenForDnsOverTcp(address, this.#options.port, onMessage, isServed);
     try {
-      const udp = await listenUdp(address, tcp.port, onDatagram, (error) => {
+      const udp = await listenForDnsOverUdp(address, tcp.port, onDatagram, (error) => {
         log.warn('DNS socket failed; reopening it', { address, code: errorCode(error) });
         void this.#closeAddress(address);
       });

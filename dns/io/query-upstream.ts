@@ -5,14 +5,14 @@
 import { createSocket } from 'node:dgram';
 import { connect } from 'node:net';
 import { WeaveError } from '../../core/errors.js';
-import { HEADER_BYTES } from '../parse-query.js';
+import { DNS_HEADER_BYTES } from '../parse-query.js';
 
-export type Transport = 'udp' | 'tcp';
+export type DnsTransport = 'udp' | 'tcp';
 
 export interface QueryUpstreamOptions {
   readonly address: string;
   readonly port: number;
-  readonly transport: Transport;
+  readonly transport: DnsTransport;
   /** Total timeout for connecting and receiving the response. */
   readonly timeoutMs: number;
   /** Aborts the exchange. */
@@ -105,20 +105,20 @@ function overTcp(
  * same question.
  */
 function isResponseTo(query: Buffer, answer: Buffer): boolean {
-  if (answer.length < HEADER_BYTES || (answer[2] as number) < 0x80) return false;
+  if (answer.length < DNS_HEADER_BYTES || (answer[2] as number) < 0x80) return false;
   if (answer.readUInt16BE(0) !== query.readUInt16BE(0)) return false;
   // A server that refuses a query may omit the question section.
   if (answer.readUInt16BE(4) === 0) return true;
-  const end = questionEnd(query);
+  const end = findDnsQuestionEnd(query);
   const [asked, repeated] = [query, answer].map((bytes) =>
-    bytes.toString('latin1', HEADER_BYTES, end).toLowerCase(),
+    bytes.toString('latin1', DNS_HEADER_BYTES, end).toLowerCase(),
   );
   return asked === repeated;
 }
 
 /** Returns the offset of the end of the question section. The message must be well-formed. */
-export function questionEnd(query: Buffer): number {
-  let at = HEADER_BYTES;
+export function findDnsQuestionEnd(query: Buffer): number {
+  let at = DNS_HEADER_BYTES;
   while ((query[at] ?? 0) !== 0) at += 1 + (query[at] as number);
   return at + 5;
 }

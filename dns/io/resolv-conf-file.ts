@@ -5,7 +5,7 @@
  */
 import { statSync } from 'node:fs';
 import { errorCode, errorText } from '../../core/errors.js';
-import { readIfFile } from '../../core/io/edit-file.js';
+import { readRegularFileOrNull } from '../../core/io/edit-file.js';
 import { PeriodicTask } from '../../core/io/shared-ticks.js';
 import type { Logger } from '../../core/log.js';
 import { parseNameServers } from '../resolv-conf.js';
@@ -14,7 +14,7 @@ import { parseNameServers } from '../resolv-conf.js';
 const CHECK_INTERVAL_MS = 2000;
 const MAX_FILE_BYTES = 64 * 1024;
 
-export class ResolvConfFile {
+export class ResolvConfWatcher {
   readonly #path: string;
   readonly #log: Logger;
   readonly #onServers: (servers: readonly string[]) => void;
@@ -54,7 +54,7 @@ export class ResolvConfFile {
       const { mtimeMs, ino, size } = statSync(this.#path);
       const seen = `${mtimeMs} ${ino} ${size}`;
       if (seen === this.#seen) return;
-      const text = readIfFile(this.#path, MAX_FILE_BYTES);
+      const text = readRegularFileOrNull(this.#path, MAX_FILE_BYTES);
       if (text === null) throw new Error(`not a file, or larger than ${MAX_FILE_BYTES} bytes`);
       const servers = parseNameServers(text);
       this.#seen = seen;

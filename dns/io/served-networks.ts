@@ -24,7 +24,7 @@ let known: readonly LocalAddress[] | null = null;
  * file descriptors are exhausted, returns the previous result.
  * @throws {Error} If there is no previous result.
  */
-export function localAddresses(): readonly LocalAddress[] {
+export function listHostInterfaceAddresses(): readonly LocalAddress[] {
   try {
     known = readAddresses();
   } catch (error) {
@@ -83,7 +83,7 @@ function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddr
 /** Minimum interval between interface rescans triggered by queries from unknown clients. */
 const RESCAN_INTERVAL_MS = 100;
 
-export class ServedNetworks {
+export class DnsClientAllowlist {
   readonly #allowed: readonly string[];
   #list = new BlockList();
   #key = '';
@@ -113,7 +113,7 @@ export class ServedNetworks {
 
   #scan(): void {
     this.#scannedMs = performance.now();
-    const localCidrs = localAddresses().map(
+    const localCidrs = listHostInterfaceAddresses().map(
       ({ address, prefixLength }) => `${address}/${prefixLength}`,
     );
     const key = localCidrs.join();

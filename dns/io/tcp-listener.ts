@@ -3,7 +3,7 @@
  * (RFC 7766). Clients that are too slow to send or read are disconnected.
  */
 import { createServer, type Server, type Socket } from 'node:net';
-import type { Listener } from './udp-listener.js';
+import type { DnsSocketListener } from './udp-listener.js';
 
 /** Maximum number of connections across all clients. Further connections are closed immediately. */
 const MAX_CONNECTIONS = 256;
@@ -16,7 +16,7 @@ const IDLE_TIMEOUT_MS = 8_000;
 const MAX_OUTSTANDING = 64;
 
 /** Handles one query. Passing null to `reply` closes the connection. */
-export type TcpHandler = (
+export type DnsTcpQueryHandler = (
   message: Buffer,
   client: string,
   reply: (answer: Buffer | null) => void,
@@ -26,12 +26,12 @@ export type TcpHandler = (
  * Listens for DNS over TCP on one address.
  * @throws {Error} If binding fails, with a code such as EADDRINUSE.
  */
-export async function listenTcp(
+export async function listenForDnsOverTcp(
   address: string,
   port: number,
-  handle: TcpHandler,
+  handle: DnsTcpQueryHandler,
   isServed: (client: string) => boolean,
-): Promise<Listener> {
+): Promise<DnsSocketListener> {
   /** Number of open connections per client. BOUNDED by MAX_CONNECTIONS. */
   const perClient = new Map<string, number>();
   const server = createServer((socket) => {
@@ -81,7 +81,7 @@ function trackSockets(server: Server): ReadonlySet<Socket> {
   return sockets;
 }
 
-function serve(socket: Socket, client: string, handle: TcpHandler): void {
+function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void {
   let received: Buffer = Buffer.alloc(0);
   let outstanding = 0;
   socket.setTimeout(FIRST_QUERY_TIMEOUT_MS, () => {

@@ -4,9 +4,13 @@ import { DgramAsPromised } from 'dgram-as-promised';
 /** Receive buffer size. It must absorb bursts, such as hundreds of workloads starting at boot. */
 const RECEIVE_BUFFER_BYTES = 4 * 1024 * 1024;
 
-export type UdpHandler = (message: Buffer, client: string, reply: (answer: Buffer) => void) => void;
+export type DnsUdpQueryHandler = (
+  message: Buffer,
+  client: string,
+  reply: (answer: Buffer) => void,
+) => void;
 
-export interface Listener {
+export interface DnsSocketListener {
   readonly port: number;
   close(): Promise<void>;
 }
@@ -16,12 +20,12 @@ export interface Listener {
  * @param onLost Called if the socket fails after binding. The socket is closed in that case.
  * @throws {Error} If binding fails, with a code such as EADDRINUSE.
  */
-export async function listenUdp(
+export async function listenForDnsOverUdp(
   address: string,
   port: number,
-  handle: UdpHandler,
+  handle: DnsUdpQueryHandler,
   onLost: (error: Error) => void,
-): Promise<Listener> {
+): Promise<DnsSocketListener> {
   const promised = DgramAsPromised.createSocket({
     ...(address.includes(':') ? { type: 'udp6', ipv6Only: true } : { type: 'udp4' }),
     recvBufferSize: RECEIVE_BUFFER_BYTES,

@@ -9,12 +9,12 @@ import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
 import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import {
-  compareInWireOrder,
+  compareNameEntriesInWireOrder,
+  type DnsGossipMessage,
+  type DnsNameEntry,
   MAX_CONTAINER_ID_CHARS,
   MAX_HOSTNAME_CHARS,
-  MAX_VERSION,
-  type NameEntry,
-  type NamesMessage,
+  MAX_NAME_ENTRY_VERSION,
 } from '../name-entry.js';
 
 const addressEntry = gob.struct('Entry', {
@@ -35,13 +35,13 @@ type WireEntry = gob.ValueOf<typeof addressEntry>;
 const isUsable = ({ Hostname, ContainerID, Version }: WireEntry): boolean =>
   Hostname.length <= MAX_HOSTNAME_CHARS &&
   ContainerID.length <= MAX_CONTAINER_ID_CHARS &&
-  Version <= MAX_VERSION;
+  Version <= MAX_NAME_ENTRY_VERSION;
 
 export const nameserverGossipCodec = {
   channel: 'nameserver',
-  carries: ({ type }: NameEntry): boolean => type === 'A',
-  encode({ timestamp, entries }: NamesMessage): Uint8Array {
-    const Entries = [...entries].sort(compareInWireOrder).map((entry) => ({
+  carries: ({ type }: DnsNameEntry): boolean => type === 'A',
+  encode({ timestamp, entries }: DnsGossipMessage): Uint8Array {
+    const Entries = [...entries].sort(compareNameEntriesInWireOrder).map((entry) => ({
       ContainerID: entry.containerId,
       Origin: entry.origin,
       Addr: parseIpv4(entry.data),
@@ -56,11 +56,11 @@ export const nameserverGossipCodec = {
    * version limit.
    * @throws {DecodeError} If the payload is not valid gob.
    */
-  decode(payload: Uint8Array): NamesMessage & { readonly unusable: number } {
+  decode(payload: Uint8Array): DnsGossipMessage & { readonly unusable: number } {
     const { Timestamp, Entries } = new GobDecoder(payload).next(addressMessage);
     const usable = Entries.filter(isUsable);
     const entries = usable.map(
-      (wire): NameEntry => ({
+      (wire): DnsNameEntry => ({
         hostname: wire.Hostname,
         origin: wire.Origin as PeerName,
         containerId: wire.ContainerID,

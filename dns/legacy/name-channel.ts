@@ -9,16 +9,21 @@ import { digest64 } from '../../core/crypto/digest.js';
 import { splitGobList } from '../../core/gob/split.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
-  DigestibleState,
+  DigestComparableState,
   GossipChannel,
   GossipData,
   GossipSender,
   PartialGossipChannel,
 } from '../../mesh/gossip-channel.js';
 import type { RecordPubSub } from '../../mesh/records/record.js';
-import { isLive, type NameEntry, nameEntryKey, supersedes } from '../name-entry.js';
-import { NameRecordSync } from '../name-records.js';
-import type { NameRegistry } from '../names.js';
+import {
+  computeNameEntryKey,
+  type DnsNameEntry,
+  isLiveNameEntry,
+  supersedesNameEntry,
+} from '../name-entry.js';
+import { DnsNameReplicator } from '../name-records.js';
+import type { DnsNameRegistry } from '../names.js';
 import { nameserverGossipCodec } from './gossip-codec.js';
 
 /**
@@ -43,15 +48,15 @@ const MAX_UPDATE_ENTRIES = 32;
  * A pending gossip update. BOUNDED by the size of the name table, because merging keeps one version
  * of each entry.
  */
-export class NameGossipUpdate implements GossipData {
-  readonly #entries: Map<string, NameEntry>;
+export class DnsGossipUpdate implements GossipData {
+  readonly #entries: Map<string, DnsNameEntry>;
   /** The message's timestamp, in Unix seconds. */
   #timestamp: number;
   #encoded: readonly Uint8Array[] | null = null;
   /** Whether this object belongs to a single connection, so that `merge` may modify it in place. */
   #isExclusive = false;
 
-  constructor(entries: Iterable<NameEntry>, timestamp: number) {
+  constructor(entries: Iterable<DnsNameEntry>, timestamp: number) {
     this.#entries = new Map();
     for (const entry of entries) addNewer(this.#entries, entry);
     this.#timestamp = timestamp;
@@ -74,11 +79,11 @@ export class NameGossipUpdate implements GossipData {
   }
 
   merge(other: GossipData): GossipData {
-    if (!(other instanceof NameGossipUpdate))
+    if (!(other instanceof DnsGossipUpdate))
       throw new Error('cannot merge DNS gossip with data from another channel');
-    let merged: NameGossipUpdate = this;
+    let merged: DnsGossipUpdate = this;
     if (!this.#isExclusive) {
-      merged = new NameGossipUpdate(this.#entries.values(), this.#timestamp);
+      merged = new DnsGossipUpdate(this.#entries.values(), this.#timestamp);
       merged.#isExclusive = true;
     }
     for (const entry of other.#entries.values()) addNewer(merged.#entries, entry);
@@ -96,14 +101,14 @@ export class NameGossipUpdate implements GossipData {
   }
 }
 
-function addNewer(entries: Map<string, NameEntry>, entry: NameEntry): void {
-  const identity = nameEntryKey(entry);
+function addNewer(entries: Map<string, DnsNameEntry>, entry: DnsNameEntry): void {
+  const identity = computeNameEntryKey(entry);
   const known = entries.get(identity);
-  if (known === undefined || supersedes(entry, known)) entries.set(identity, entry);
+  if (known === undefined || supersedesNameEntry(entry, known)) entries.set(identity, entry);
 }
 
-export interface NameChannelDeps {
-  readonly names: NameRegistry;
+export interface DnsGossipChannelDeps {
+  readonly names: DnsNameRegistry;
   readonly clock: Clock;
 }
 
@@ -113,12 +118,12 @@ class NameChannel implements GossipChannel {
    * The channel's state, split into one part per origin peer for digest comparison. Peers that
    * publish signed name records are excluded.
    */
-  readonly parts: DigestibleState;
-  readonly #deps: NameChannelDeps;
+  readonly parts: DigestComparableState;
+  readonly #deps: DnsGossipChannelDeps;
   /** Cached digest of each origin's entries. BOUNDED by the number of origins in the table. */
   readonly #digests = new Map<PeerName, { readonly revision: number; readonly digest: bigint }>();
 
-  constructor(deps: NameChannelDeps) {
+  constructor(deps: DnsGossipChannelDeps) {
     this.#deps = deps;
     const { table } = deps.names;
     this.parts = {
@@ -159,9 +164,9 @@ class NameChannel implements GossipChannel {
   }
 
   /** Builds a gossip update from the A records in `entries`, or returns null if there are none. */
-  news(entries: Iterable<NameEntry>, timestamp = this.#nowS()): GossipData | null {
+  news(entries: Iterable<DnsNameEntry>, timestamp = this.#nowS()): GossipData | null {
     const carried = [...entries].filter(nameserverGossipCodec.carries);
-    return carried.length === 0 ? null : new NameGossipUpdate(carried, timestamp);
+    return carried.length === 0 ? null : new DnsGossipUpdate(carried, timestamp);
   }
 
   #digestAll(): ReadonlyMap<PeerName, bigint> {
@@ -186,12 +191,12 @@ class NameChannel implements GossipChannel {
    * Returns a digest of the live entries, or 0 if there are none. Tombstones are excluded, because
    * peers expire them at different times and a peer that never had the name does not need them.
    */
-  #digest(entries: Iterable<NameEntry>): bigint {
+  #digest(entries: Iterable<DnsNameEntry>): bigint {
     const live = [...entries].filter(
-      (entry) => isLive(entry) && nameserverGossipCodec.carries(entry),
+      (entry) => isLiveNameEntry(entry) && nameserverGossipCodec.carries(entry),
     );
     if (live.length === 0) return 0n;
-    const texts = live.map((entry) => `${nameEntryKey(entry)}\0${entry.version}`);
+    const texts = live.map((entry) => `${computeNameEntryKey(entry)}\0${entry.version}`);
     return digest64(texts.sort().join('\n'));
   }
 
@@ -201,18 +206,18 @@ class NameChannel implements GossipChannel {
 }
 
 /** The parts of the mesh that DNS replication uses. */
-export interface NamesMesh {
+export interface DnsReplicationMesh {
   readonly records: RecordPubSub;
   readonly topology: { readonly peers: ReadonlyMap<PeerName, unknown> };
   registerChannel(channel: PartialGossipChannel): GossipSender;
 }
 
 /** Connects the name table to the mesh, to publish local names and receive those of other peers. */
-export function registerNameReplication(mesh: NamesMesh, deps: NameChannelDeps): void {
+export function registerDnsReplication(mesh: DnsReplicationMesh, deps: DnsGossipChannelDeps): void {
   const { names } = deps;
   const { records, topology } = mesh;
   names.publishesSignedNames = (peer) => records.isOrigin(peer);
-  const recordSync = new NameRecordSync(names, records);
+  const recordSync = new DnsNameReplicator(names, records);
   const channel = new NameChannel(deps);
   const legacySender = mesh.registerChannel(channel);
   names.onBroadcast = (entries) => {

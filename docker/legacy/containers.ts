@@ -8,7 +8,7 @@
 import type { Env } from '../../core/env.js';
 import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../../workloads/registry/workload-registry.js';
-import type { DockerEngines } from '../docker-engines.js';
+import type { DockerEngineClient } from '../docker-engines.js';
 import { parseWeaveCidrVariable } from '../proxy-rules.js';
 
 const WEAVEWAIT_ENTRY_POINT = '/w/w';
@@ -16,20 +16,20 @@ const WEAVEWAIT_ENTRY_POINT = '/w/w';
 const ROUTER_ENTRY_POINT = '/home/weave/weaver';
 const WARNING_KEY = 'Weave Net 2 router';
 
-export interface LegacyContainersDeps {
-  readonly engines: Pick<DockerEngines, 'findByEntryPoint'>;
+export interface LegacyContainerScannerDeps {
+  readonly engines: Pick<DockerEngineClient, 'findByEntryPoint'>;
   readonly workloads: Pick<WorkloadRegistryRunner, 'containerState' | 'restarted' | 'addSpec'> & {
     readonly registry: Pick<WorkloadRegistryRunner['registry'], 'getSpec' | 'isDetached'>;
   };
   readonly env: Env;
 }
 
-export class LegacyContainers {
+export class LegacyContainerScanner {
   /** Whether containers without WEAVE_CIDR are attached. See `--no-default-ipalloc`. */
   readonly #isDefault: boolean;
-  readonly #deps: LegacyContainersDeps;
+  readonly #deps: LegacyContainerScannerDeps;
 
-  constructor(isDefault: boolean, deps: LegacyContainersDeps) {
+  constructor(isDefault: boolean, deps: LegacyContainerScannerDeps) {
     this.#isDefault = isDefault;
     this.#deps = deps;
   }

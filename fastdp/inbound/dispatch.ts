@@ -13,9 +13,9 @@ import {
   FRAGMENTATION_PROBE_MARKER,
   FRAGMENTATION_TEST_FRAME_BYTES,
   type RecordSink,
+  readRecordDestinationPeer,
+  readRecordSourcePeer,
   readU32,
-  recordDestination,
-  recordSource,
 } from '../packet/datagram-layout.js';
 import { Frame, parseFrame } from '../packet/frame.js';
 import {
@@ -23,12 +23,17 @@ import {
   SEALED_HEADER_BYTES,
   SEALED_OVERHEAD_BYTES,
 } from '../packet/sealed-frame.js';
-import type { RelayedPeers } from '../relayed-pairs.js';
-import type { Routes } from '../routes.js';
+import type { RelayedPeerKeyStore } from '../relayed-pairs.js';
+import type { ForwardingTable } from '../routes.js';
 import { ReceivedDatagram } from './datagram.js';
 import { InboundFlowCache } from './flow-run.js';
 import { LoopGuard } from './loop-guard.js';
-import { NO_LINK, type WriteDeps, writeFrame, writeToBridge } from './write.js';
+import {
+  type BridgeWriteDeps,
+  deliverInboundFrame,
+  NO_CONNECTION_ID,
+  writeToBridge,
+} from './write.js';
 
 export interface DispatchOptions {
   readonly localPeer: PeerName;
@@ -41,9 +46,9 @@ export interface DispatchOptions {
   readonly isLane?: boolean;
 }
 
-export interface DispatchDeps extends WriteDeps {
-  readonly routes: Routes;
-  readonly pairs: RelayedPeers;
+export interface DispatchDeps extends BridgeWriteDeps {
+  readonly routes: ForwardingTable;
+  readonly pairs: RelayedPeerKeyStore;
   /** High-resolution clock for RTT measurements, in milliseconds. */
   readonly preciseMs: () => number;
 }
@@ -108,7 +113,7 @@ export class RecordDispatcher implements RecordSink {
     const frame = parseFrame(new Frame(), buffer, 0, frameBytes);
     const { localPeer } = this.#options;
     if (destination === localPeer) {
-      writeFrame(this.#deps, frame, source, null, nowMs);
+      deliverInboundFrame(this.#deps, frame, source, null, nowMs);
     } else {
       // // Sending this ICMP error cannot trigger another. The packet is either a small IPv4 packet
       // without DF, or an IPv6 packet of at most 1,280 bytes.
@@ -134,14 +139,14 @@ export class RecordDispatcher implements RecordSink {
     frame.mayBePartial = true;
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
-    writeFrame(this.#deps, frame, source, null, nowMs);
+    deliverInboundFrame(this.#deps, frame, source, null, nowMs);
     return DropReason.none;
   }
 
   #handle(buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
-    const source = recordSource(buffer, offset);
-    const destination = recordDestination(buffer, offset);
+    const source = readRecordSourcePeer(buffer, offset);
+    const destination = readRecordDestinationPeer(buffer, offset);
     const datagram = this.#datagram;
     const link = datagram.link as Link;
     const { localPeer, strictSource, isLane } = this.#options;
@@ -179,7 +184,7 @@ export class RecordDispatcher implements RecordSink {
       return this.#openFrame(source, link, nowMs);
     }
     const deps = this.#deps;
-    if (writeFrame(deps, frame, source, link, nowMs)) {
+    if (deliverInboundFrame(deps, frame, source, link, nowMs)) {
       this.#flowCache.begin(buffer, offset, datagram, deps.macs.changes);
     }
     return DropReason.none;
@@ -200,7 +205,7 @@ export class RecordDispatcher implements RecordSink {
     const frame = parseFrame(this.#frame, buffer, offset + SEALED_HEADER_BYTES, frameBytes);
     if (frame.special) return DropReason.specialMisdirected;
     frame.mayBePartial = true;
-    writeFrame(this.#deps, frame, source, from, nowMs, true);
+    deliverInboundFrame(this.#deps, frame, source, from, nowMs, true);
     return DropReason.none;
   }
 
@@ -215,7 +220,7 @@ export class RecordDispatcher implements RecordSink {
     nowMs: number,
   ): DropReason {
     const { counters, forwarding } = this.#deps;
-    if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_LINK, nowMs)) {
+    if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_CONNECTION_ID, nowMs)) {
       return DropReason.looping;
     }
     if (from !== null) counters.framesRelayed += 1;

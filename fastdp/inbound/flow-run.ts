@@ -8,7 +8,7 @@
 import type { SocketAddress } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
 import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
-import { ViewCache } from '../packet/checksum.js';
+import { DataViewCache } from '../packet/checksum.js';
 import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
 import type { ReceivedDatagram } from './datagram.js';
 
@@ -18,7 +18,7 @@ const NAMES_BYTES = 12;
 const MACS_BYTES = 12;
 
 export class InboundFlowCache {
-  readonly #views = new ViewCache();
+  readonly #views = new DataViewCache();
   /** Peer names and MAC addresses of the cached flow. */
   readonly #words = new Int32Array((NAMES_BYTES + MACS_BYTES) / 4);
   #type = 0;

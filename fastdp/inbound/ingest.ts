@@ -4,7 +4,7 @@
  */
 import type { Link } from '../link/link.js';
 import { NAME_BYTES } from '../packet/datagram-layout.js';
-import type { Routes } from '../routes.js';
+import type { ForwardingTable } from '../routes.js';
 import type { ReceivedDatagram } from './datagram.js';
 
 /**
@@ -12,7 +12,7 @@ import type { ReceivedDatagram } from './datagram.js';
  * undefined if there is no confirmed connection to the sender.
  */
 export function findSenderLink(
-  routes: Routes,
+  routes: ForwardingTable,
   { buffer, offset, bytes }: ReceivedDatagram,
 ): Link | undefined | null {
   if (bytes < NAME_BYTES) return null;

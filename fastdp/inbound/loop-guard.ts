@@ -8,7 +8,7 @@
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { ViewCache } from '../packet/checksum.js';
+import { DataViewCache } from '../packet/checksum.js';
 import { type Frame, FrameKind } from '../packet/frame.js';
 import { findTransportProtocol, TCP } from '../packet/transport.js';
 
@@ -16,7 +16,7 @@ import { findTransportProtocol, TCP } from '../packet/transport.js';
  * How long a frame is remembered. This is longer than one pass around a loop of busy hosts, and
  * shorter than the one-second ARP retry interval, because a retry may take a different route.
  */
-export const LOOP_WINDOW_MS = 500;
+export const LOOP_DETECTION_WINDOW_MS = 500;
 /**
  * Hash table size, which must be a power of two. On a collision, the newer frame replaces the older
  * frame.
@@ -33,7 +33,7 @@ const MAX_PADDED_BYTES = 64;
 const TCP_SYN = 0x02;
 
 export class LoopGuard {
-  readonly #views = new ViewCache();
+  readonly #views = new DataViewCache();
   readonly #hashes = new Int32Array(TABLE_SIZE);
   readonly #sources = new Float64Array(TABLE_SIZE);
   readonly #links = new Float64Array(TABLE_SIZE);
@@ -48,7 +48,7 @@ export class LoopGuard {
     const hash = this.#hash(frame);
     const at = hash & (TABLE_SIZE - 1);
     const isKnown = this.#hashes[at] === hash && this.#sources[at] === source;
-    const isRecent = nowMs - (this.#times[at] as number) < LOOP_WINDOW_MS;
+    const isRecent = nowMs - (this.#times[at] as number) < LOOP_DETECTION_WINDOW_MS;
     if (isKnown && isRecent && this.#links[at] !== connId) return true;
     this.#hashes[at] = hash;
     this.#sources[at] = source;
@@ -61,7 +61,9 @@ export class LoopGuard {
   wasRecentlyReceived(frame: Frame, nowMs: number): boolean {
     const hash = this.#hash(frame);
     const at = hash & (TABLE_SIZE - 1);
-    return this.#hashes[at] === hash && nowMs - (this.#times[at] as number) < LOOP_WINDOW_MS;
+    return (
+      this.#hashes[at] === hash && nowMs - (this.#times[at] as number) < LOOP_DETECTION_WINDOW_MS
+    );
   }
 
   /**

@@ -8,7 +8,12 @@ import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
 import type { SecretboxKeys } from '../keys/box-keys.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
-import { BOX_OFFSET, readU32, SEQUENCE_OFFSET, writeU32 } from '../packet/datagram-layout.js';
+import {
+  NACL_SECRETBOX_OFFSET,
+  NACL_SEQUENCE_NUMBER_OFFSET,
+  readU32,
+  writeU32,
+} from '../packet/datagram-layout.js';
 import type { ReceivedDatagram } from './datagram.js';
 
 /**
@@ -32,13 +37,13 @@ function openBox(
   { buffer, offset, bytes }: ReceivedDatagram,
   secretbox: Secretbox,
 ): DropReason {
-  const boxBytes = bytes - BOX_OFFSET;
-  const high = readU32(buffer, offset + SEQUENCE_OFFSET);
-  const low = readU32(buffer, offset + SEQUENCE_OFFSET + 4);
+  const boxBytes = bytes - NACL_SECRETBOX_OFFSET;
+  const high = readU32(buffer, offset + NACL_SEQUENCE_NUMBER_OFFSET);
+  const low = readU32(buffer, offset + NACL_SEQUENCE_NUMBER_OFFSET + 4);
   const nonce = link.receiveNonce;
   writeU32(nonce, NONCE_SEQUENCE_OFFSET, high);
   writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, low);
-  const at = offset + BOX_OFFSET;
+  const at = offset + NACL_SECRETBOX_OFFSET;
   const isGenuine =
     secretbox.open(buffer, at, boxBytes, nonce, newest) ||
     (previous !== null && secretbox.open(buffer, at, boxBytes, nonce, previous));

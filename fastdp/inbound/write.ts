@@ -5,33 +5,33 @@
  */
 import { BROADCAST_MAC, isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { ActivePeers } from '../active-peers.js';
+import type { ActivePeerTracker } from '../active-peers.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
-import { type DirectedArp, MAX_ARP_FRAME_BYTES } from '../outbound/directed-arp.js';
-import type { FrameForwarding } from '../outbound/forward.js';
-import type { MulticastLinks } from '../outbound/multicast-links.js';
+import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from '../outbound/directed-arp.js';
+import type { FrameForwarder } from '../outbound/forward.js';
+import type { MulticastLinkSelector } from '../outbound/multicast-links.js';
 import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
 import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
 import type { TapPort } from '../port-interfaces.js';
 import type { LoopGuard } from './loop-guard.js';
 
-export interface WriteDeps {
+export interface BridgeWriteDeps {
   readonly macs: MacLookup;
   readonly tap: TapPort;
-  readonly forwarding: FrameForwarding;
+  readonly forwarding: FrameForwarder;
   readonly counters: DataPlaneCounters;
-  readonly active: ActivePeers;
-  readonly arp: DirectedArp | null;
-  readonly groups: MulticastLinks;
+  readonly active: ActivePeerTracker;
+  readonly arp: ArpUnicastConverter | null;
+  readonly groups: MulticastLinkSelector;
   readonly loops: LoopGuard;
 }
 
 /** Placeholder connection ID for frames that did not arrive on a link. */
-export const NO_LINK = -1;
+export const NO_CONNECTION_ID = -1;
 
 /**
  * Delivers a frame to the bridge, and floods it onwards unless its destination is local. Returns
@@ -39,8 +39,8 @@ export const NO_LINK = -1;
  * @param from The link that received the frame, or null for VXLAN frames and local ICMP errors.
  * @param isPrivate Whether the frame was end-to-end encrypted, and so must not be forwarded.
  */
-export function writeFrame(
-  deps: WriteDeps,
+export function deliverInboundFrame(
+  deps: BridgeWriteDeps,
   frame: Frame,
   source: PeerName,
   from: Link | null,
@@ -58,7 +58,7 @@ export function writeFrame(
     // it, and forwarding to a legacy peer would later modify it in place.
     forwarding.completeChecksum(frame);
   }
-  const connId = from?.connId ?? NO_LINK;
+  const connId = from?.connId ?? NO_CONNECTION_ID;
   if (!isLocalDestination && deps.loops.isLooping(frame, source, connId, nowMs)) {
     deps.counters.drop(DropReason.looping);
     return false;
@@ -75,7 +75,7 @@ export function writeFrame(
 }
 
 /** Writes a multicast frame to the bridge, with special handling for IGMP and MLD. */
-function writeToGroup(deps: WriteDeps, frame: Frame): void {
+function writeToGroup(deps: BridgeWriteDeps, frame: Frame): void {
   const { buffer, offset, bytes, mayBePartial } = frame;
   const kind = classifyMulticastFrame(frame);
   if (kind === MulticastFrameKind.report && !deps.groups.deliversReports) return;
@@ -93,7 +93,7 @@ function writeToGroup(deps: WriteDeps, frame: Frame): void {
 
 /** Writes a frame to the TAP device and counts it, without learning its source address. */
 export function writeToBridge(
-  { tap, counters }: WriteDeps,
+  { tap, counters }: BridgeWriteDeps,
   buffer: Uint8Array,
   offset: number,
   frameBytes: number,

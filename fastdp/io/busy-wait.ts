@@ -17,7 +17,7 @@ export const BUSY_POLL_MS = 0.2;
 /** Busy polling stops after this many consecutive polling periods without input. */
 const MAX_MISSES = 3;
 
-export interface BusyWaitDeps {
+export interface BusyPollerDeps {
   /**
    * Waits up to `timeoutMs` (an integer, or 0 to not block) and returns the number of ready
    * descriptors.
@@ -29,14 +29,14 @@ export interface BusyWaitDeps {
   readonly preciseMs: () => number;
 }
 
-export class BusyWait {
+export class BusyPoller {
   /** Number of times that busy polling found input before the thread had to sleep. */
   hits = 0;
-  readonly #deps: BusyWaitDeps;
+  readonly #deps: BusyPollerDeps;
   #isSpinning = false;
   #misses = 0;
 
-  constructor(deps: BusyWaitDeps) {
+  constructor(deps: BusyPollerDeps) {
     this.#deps = deps;
   }
 

@@ -17,14 +17,14 @@ import { errnoName } from '../../sys/libc.js';
 import { PollSet } from '../../sys/poll.js';
 import { yieldCpu } from '../../sys/scheduling.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
-import type { UdpPair } from '../../sys/udp/udp-pair.js';
+import type { UdpSocketPair } from '../../sys/udp/udp-pair.js';
 import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
 import { KernelAddressTable } from '../kernel/io/mac-map.js';
 import { KernelMacSync } from '../kernel/kernel-macs.js';
-import { LaneMacs, type ObservedMac } from '../lane-macs.js';
+import { type ObservedMac, SharedMacTableReader } from '../lane-macs.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import { BusyWait } from './busy-wait.js';
+import { BusyPoller } from './busy-wait.js';
 import type {
   DataPlaneCommand,
   DataPlaneReport,
@@ -33,9 +33,9 @@ import type {
   SleeveStatus,
 } from './messages.js';
 import type { Offloads } from './offloads.js';
-import { SharedMacs } from './steering.js';
+import { SharedMacTable } from './steering.js';
 import { TapDevice } from './tap-device.js';
-import { RECEIVE_SLOTS, UdpPort } from './udp-port.js';
+import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from './udp-port.js';
 
 /**
  * Maximum number of frames captured per loop iteration, counting each GSO segment. This fills about
@@ -66,9 +66,9 @@ const WAKE_SLOT = 1;
 /** Poll slot of the first UDP socket. Each address family uses one slot. */
 const UDP_SLOT = 2;
 
-export interface LoopDeps extends AeadCiphers {
+export interface DataPlaneLoopDeps extends AeadCiphers {
   /** One UDP socket pair per address family that the host supports. */
-  readonly udp: readonly UdpPair[];
+  readonly udp: readonly UdpSocketPair[];
   readonly offloads: Offloads;
   readonly wake: EventFd;
   readonly secretbox: Secretbox;
@@ -89,7 +89,7 @@ interface Receiver {
 }
 
 export class DataPlaneLoop {
-  readonly #deps: LoopDeps;
+  readonly #deps: DataPlaneLoopDeps;
   readonly #localPeer: PeerName;
   readonly #tap: TapDevice;
   readonly #udp: UdpPort;
@@ -97,7 +97,7 @@ export class DataPlaneLoop {
   readonly #dataPlane: DataPlane;
   readonly #poll: PollSet;
   /** The busy poller, or null if busy polling is disabled. */
-  readonly #busyWait: BusyWait | null;
+  readonly #busyWait: BusyPoller | null;
   readonly #logTokens: TokenBucket;
   #nowMs: number;
   #closed = false;
@@ -150,14 +150,14 @@ export class DataPlaneLoop {
    * Opens the TAP device and takes ownership of the sockets.
    * @throws {SysError} If the device cannot be opened. The caller must then close the sockets.
    */
-  constructor(options: SleeveOptions, deps: LoopDeps) {
+  constructor(options: SleeveOptions, deps: DataPlaneLoopDeps) {
     this.#deps = deps;
     this.#localPeer = options.localPeer;
     this.#nowMs = deps.nowMs();
     this.#logTokens = new TokenBucket({ capacity: 10, refillMs: 1000 }, this.#nowMs);
     const { offloads } = deps;
     const { localPeer, disabled = [], steering, lane = 0 } = options;
-    const shared = steering && new SharedMacs(localPeer, steering);
+    const shared = steering && new SharedMacTable(localPeer, steering);
     const onHeard = (heard: ObservedMac): void => deps.report({ type: 'heard', heard });
     const tapOptions = {
       name: options.tapName,
@@ -173,7 +173,7 @@ export class DataPlaneLoop {
     const { receiveMemory } = this.#udp;
     this.#receivers = deps.udp.map(({ plainFd }, index) => ({
       pollSlot: UDP_SLOT + index,
-      batch: new ReceiveBatch(plainFd, RECEIVE_SLOTS, receiveMemory),
+      batch: new ReceiveBatch(plainFd, MESSAGES_PER_RECEIVE_CALL, receiveMemory),
       isBusy: false,
     }));
     this.#tap.setStableBuffer(receiveMemory.bytes);
@@ -182,7 +182,7 @@ export class DataPlaneLoop {
     const poll = this.#poll;
     this.#busyWait = disabled.includes('busy-poll')
       ? null
-      : new BusyWait({
+      : new BusyPoller({
           poll: (timeoutMs) => poll.wait(timeoutMs),
           yield: yieldCpu,
           preciseMs: () => performance.now(),
@@ -195,7 +195,8 @@ export class DataPlaneLoop {
         secretbox: deps.secretbox,
         aead: deps.aead,
         aegis: deps.aegis ?? null,
-        ...(shared && lane > 0 && { laneMacs: new LaneMacs(localPeer, shared, onHeard) }),
+        ...(shared &&
+          lane > 0 && { laneMacs: new SharedMacTableReader(localPeer, shared, onHeard) }),
         log: deps.log,
         preciseMs: () => performance.now(),
       },
@@ -298,7 +299,7 @@ export class DataPlaneLoop {
       // Flush now, because queued frames point into the buffer that the next receive overwrites.
       this.#tap.flush();
     }
-    receiver.isBusy = received === RECEIVE_SLOTS;
+    receiver.isBusy = received === MESSAGES_PER_RECEIVE_CALL;
     if (received >= 0) return;
     this.#receiveFailures++;
     this.#warn('failed to receive UDP datagrams', errnoName(-received));

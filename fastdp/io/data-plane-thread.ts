@@ -10,12 +10,12 @@ import {
 } from 'node:worker_threads';
 import { errorText } from '../../core/errors.js';
 import type { EventFd } from '../../sys/eventfd.js';
-import type { WorkerStart } from './data-plane.worker.js';
-import { LoopLiveness } from './loop-liveness.js';
+import type { DataPlaneWorkerData } from './data-plane.worker.js';
+import { LoopLivenessTimestamp } from './loop-liveness.js';
 import type { DataPlaneCommand, DataPlaneReport, SleeveOptions } from './messages.js';
-import { ThreadGate } from './thread-gate.js';
+import { ThreadStartBarrier } from './thread-gate.js';
 
-export interface ThreadDeps {
+export interface DataPlaneThreadDeps {
   /** The eventfd that wakes the data plane thread. The caller retains ownership. */
   readonly wake: EventFd;
   readonly onReport: (report: DataPlaneReport) => void;
@@ -25,20 +25,20 @@ export interface ThreadDeps {
 
 export class DataPlaneThread {
   /** Startup barrier. The thread starts immediately, but waits here before opening its devices. */
-  readonly gate = new ThreadGate();
+  readonly gate = new ThreadStartBarrier();
   readonly exited: Promise<void>;
-  readonly #deps: ThreadDeps;
+  readonly #deps: DataPlaneThreadDeps;
   readonly #worker: Worker;
   readonly #port: MessagePort;
-  readonly #liveness = new LoopLiveness();
+  readonly #liveness = new LoopLivenessTimestamp();
   #hasEnded = false;
   #errorText: string | null = null;
 
-  constructor(options: SleeveOptions, deps: ThreadDeps) {
+  constructor(options: SleeveOptions, deps: DataPlaneThreadDeps) {
     this.#deps = deps;
     const { port1, port2 } = new MessageChannel();
     this.#port = port1;
-    const start: WorkerStart = {
+    const start: DataPlaneWorkerData = {
       options,
       port: port2,
       wakeFd: deps.wake.fd,

@@ -8,22 +8,22 @@
 import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { relayLogger } from '../../core/log.js';
+import { createForwardingLogger } from '../../core/log.js';
 import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { enterNetns } from '../../sys/netns.js';
 import { requestShortTimeSlice, setThreadNice } from '../../sys/scheduling.js';
-import { ANY_ADDRESS, UdpPair } from '../../sys/udp/udp-pair.js';
-import { DataPlaneLoop, type LoopDeps } from './data-plane-loop.js';
-import { LoopLiveness } from './loop-liveness.js';
+import { ANY_ADDRESS, UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import { DataPlaneLoop, type DataPlaneLoopDeps } from './data-plane-loop.js';
+import { LoopLivenessTimestamp } from './loop-liveness.js';
 import type { DataPlaneCommand, DataPlaneReport, SleeveOptions } from './messages.js';
 import { runOffloadSelfTest } from './offload-self-test.js';
 import { Offloads, SELF_TEST_PASSED } from './offloads.js';
-import { ThreadGate } from './thread-gate.js';
+import { ThreadStartBarrier } from './thread-gate.js';
 
 /** Startup data passed from the main thread. */
-export interface WorkerStart {
+export interface DataPlaneWorkerData {
   readonly options: SleeveOptions;
   readonly port: MessagePort;
   readonly wakeFd: number;
@@ -48,10 +48,12 @@ const TIME_SLICE_NS = 100_000;
  */
 const DATA_NICE = -10;
 
-const start = workerData as WorkerStart;
+const start = workerData as DataPlaneWorkerData;
 const report = (message: DataPlaneReport): void => start.port.postMessage(message);
 
-const log = relayLogger((level, text, fields) => report({ type: 'log', level, text, fields }));
+const log = createForwardingLogger((level, text, fields) =>
+  report({ type: 'log', level, text, fields }),
+);
 
 function testOffloads(offloads: Offloads): () => void {
   if (start.options.offloadsTested === true) {
@@ -76,7 +78,7 @@ async function open(): Promise<DataPlaneLoop> {
   const offloads = new Offloads(options.disabled);
   const endTest = testOffloads(offloads);
   try {
-    if (!new ThreadGate(start.gate).pass()) {
+    if (!new ThreadStartBarrier(start.gate).pass()) {
       throw new WeaveError(
         'start-cancelled',
         'data plane startup was cancelled because host setup failed',
@@ -92,15 +94,15 @@ async function open(): Promise<DataPlaneLoop> {
  * Opens a UDP socket pair for each address family, all on the same port.
  * @throws {WeaveError} `udp-port-in-use`, or a SysError.
  */
-function openSockets(options: SleeveOptions, gro: boolean): UdpPair[] {
+function openSockets(options: SleeveOptions, gro: boolean): UdpSocketPair[] {
   const { addresses = Object.values(ANY_ADDRESS), socketBufferBytes: bufferBytes } = options;
   const buffers = bufferBytes === undefined ? {} : { bufferBytes };
-  const pairs: UdpPair[] = [];
+  const pairs: UdpSocketPair[] = [];
   try {
     for (const address of addresses) {
       const port = pairs[0]?.port ?? options.port;
       try {
-        pairs.push(UdpPair.open({ port, address, gro, ...buffers }));
+        pairs.push(UdpSocketPair.open({ port, address, gro, ...buffers }));
       } catch (error) {
         // Tolerate a kernel without this address family, such as one booted with ipv6.disable=1.
         if (errorCode(error) !== 'EAFNOSUPPORT' || addresses.length === 1) throw error;
@@ -115,11 +117,11 @@ function openSockets(options: SleeveOptions, gro: boolean): UdpPair[] {
 }
 
 function openLoop(
-  ciphers: Pick<LoopDeps, 'secretbox' | 'aead' | 'aegis'>,
+  ciphers: Pick<DataPlaneLoopDeps, 'secretbox' | 'aead' | 'aegis'>,
   offloads: Offloads,
 ): DataPlaneLoop {
   const udp = openSockets(start.options, offloads.enabled('udp-gro'));
-  const liveness = new LoopLiveness(start.liveness);
+  const liveness = new LoopLivenessTimestamp(start.liveness);
   try {
     const loop = new DataPlaneLoop(start.options, {
       ...ciphers,

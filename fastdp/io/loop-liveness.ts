@@ -3,7 +3,7 @@
  * iteration, and the main thread reads its age. Each thread has a different performance.now()
  * origin, so both convert to the system's monotonic clock.
  */
-export class LoopLiveness {
+export class LoopLivenessTimestamp {
   readonly buffer: SharedArrayBuffer;
   readonly #lastMs: Float64Array;
   readonly #shiftMs = Number(process.hrtime.bigint()) / 1e6 - performance.now();

@@ -6,18 +6,21 @@
 import type { Ip } from '../../core/ip.js';
 import type { LogFields, LogLevel } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
-import type { GroupMessage, GroupQuery } from '../../core/multicast-group.js';
+import type {
+  MulticastMembershipQuery,
+  MulticastSnoopingEvent,
+} from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
+  EndToEndKey,
   ForwardingTables,
+  OverlayConnectionParams,
   OverlayEvent,
-  OverlayPeering,
-  PairKey,
 } from '../../mesh/overlay.js';
 import type { ObservedMac } from '../lane-macs.js';
 import type { DataPlaneStatus } from '../status.js';
 import type { DataPathFeature, OffloadState } from './offloads.js';
-import type { SteeringHandles } from './steering.js';
+import type { QueueSteeringHandles } from './steering.js';
 
 export interface SleeveOptions {
   readonly localPeer: PeerName;
@@ -46,7 +49,7 @@ export interface SleeveOptions {
   /**
    * Queue steering handles, set if several data planes share the TAP device. Requires `persistTap`.
    */
-  readonly steering?: SteeringHandles;
+  readonly steering?: QueueSteeringHandles;
   /**
    * Index of the data plane thread, where 0 is the primary thread. Other values require `steering`.
    */
@@ -54,7 +57,7 @@ export interface SleeveOptions {
 }
 
 export type DataPlaneCommand =
-  | { readonly type: 'prepare'; readonly peering: OverlayPeering }
+  | { readonly type: 'prepare'; readonly peering: OverlayConnectionParams }
   | { readonly type: 'confirm'; readonly connId: number }
   | {
       readonly type: 'control';
@@ -72,7 +75,7 @@ export type DataPlaneCommand =
   | { readonly type: 'test-path'; readonly connId: number }
   | { readonly type: 'stop'; readonly connId: number }
   | { readonly type: 'forwarding'; readonly tables: ForwardingTables }
-  | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: PairKey }
+  | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: EndToEndKey }
   | { readonly type: 'pair-mtu'; readonly peer: PeerName; readonly mtu: number }
   | {
       readonly type: 'branches';
@@ -98,7 +101,7 @@ export type DataPlaneCommand =
   /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */
   | { readonly type: 'send-singly'; readonly peer: PeerName | null; readonly reason: string }
   /** Multicast commands. See the corresponding methods of `DataPlane`. */
-  | { readonly type: 'ask-groups'; readonly question: GroupQuery }
+  | { readonly type: 'ask-groups'; readonly question: MulticastMembershipQuery }
   | { readonly type: 'groups'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
   | { readonly type: 'hear-reports'; readonly isWanted: boolean }
   | { readonly type: 'status'; readonly requestId: number }
@@ -172,7 +175,7 @@ export type DataPlaneReport =
   /** UDP GSO batches sent to this peer are being lost. */
   | { readonly type: 'groups-lost'; readonly peer: PeerName }
   /** An IGMP or MLD event snooped from a local workload. */
-  | { readonly type: 'group-message'; readonly message: GroupMessage }
+  | { readonly type: 'group-message'; readonly message: MulticastSnoopingEvent }
   | { readonly type: 'status'; readonly requestId: number; readonly status: SleeveStatus }
   /**
    * A ping result. `roundTripMs` is null if the peer is not a neighbour. Lost pings are not

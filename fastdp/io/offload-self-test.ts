@@ -19,7 +19,7 @@ import { withNewNetns } from '../../sys/netns.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';
-import { UdpPair } from '../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../sys/udp/udp-pair.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import {
   TEST_MAC,
@@ -92,7 +92,7 @@ function testUdp(offloads: Offloads): void {
 function isUsable(address: Ip): boolean {
   if (ipFamily(address) === 4) return true;
   try {
-    UdpPair.open({ port: 0, address }).close();
+    UdpSocketPair.open({ port: 0, address }).close();
     return true;
   } catch {
     return false;
@@ -105,8 +105,8 @@ function exchangeDatagrams(
   grouped: boolean,
   gro: boolean,
 ): TestPacket[] {
-  const from = UdpPair.open({ port: 0, address });
-  const to = UdpPair.open({ port: 0, address, gro });
+  const from = UdpSocketPair.open({ port: 0, address });
+  const to = UdpSocketPair.open({ port: 0, address, gro });
   try {
     const path = createUnderlayPath({ ip: address, port: to.port }, address);
     const batch = new SendBatch(from.dfFd, sent.length, grouped);

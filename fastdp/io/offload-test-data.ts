@@ -2,7 +2,7 @@
  * Generates and verifies the traffic for the offload self-test. Every frame and datagram must
  * arrive byte for byte as it would without offloads.
  */
-import { checksumAdd, checksumFinish, foldSum } from '../packet/checksum.js';
+import { checksumAdd, checksumFinish, foldChecksum } from '../packet/checksum.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 import { TCP, type TransportProtocol, UDP } from '../packet/transport.js';
 import { type Offloads, SELF_TEST_PASSED } from './offloads.js';
@@ -29,11 +29,11 @@ export const TEST_MAC: readonly number[] = [0x02, 0x77, 0x65, 0x61, 0x76, 0x65];
 export type TestPacket = Uint8Array;
 
 /** Sends packets and returns the packets that arrived. */
-export type PacketExchange = (sent: readonly TestPacket[]) => readonly TestPacket[];
+export type TestPacketSender = (sent: readonly TestPacket[]) => readonly TestPacket[];
 
-export interface UdpExchanges {
+export interface UdpOffloadTestSenders {
   /** Sends with UDP GSO to a socket without GRO, so the kernel segments the batch. */
-  readonly cut: PacketExchange;
+  readonly cut: TestPacketSender;
   /** Sends to a socket with UDP GRO. `grouped` selects whether the sender uses UDP GSO. */
   readonly joined: (sent: readonly TestPacket[], grouped: boolean) => readonly TestPacket[];
 }
@@ -42,20 +42,20 @@ export interface UdpExchanges {
  * Functions that send test frames through a TAP device. Both coalesce the segments into a GSO frame
  * before writing.
  */
-export interface TapExchanges {
+export interface TapOffloadTestSenders {
   /**
    * Sends to a device without offloads, so the kernel segments the frame and completes the
    * checksums.
    */
-  readonly toPlain: PacketExchange;
+  readonly toPlain: TestPacketSender;
   /**
    * Sends to a device with offloads, so the data plane segments the frame and completes the
    * checksums.
    */
-  readonly toCutting: PacketExchange;
+  readonly toCutting: TestPacketSender;
 }
 
-export function verifyUdpOffloads(offloads: Offloads, exchanges: UdpExchanges): void {
+export function verifyUdpOffloads(offloads: Offloads, exchanges: UdpOffloadTestSenders): void {
   const sent = makeDatagrams();
   if (offloads.enabled('udp-segment')) {
     const mismatch = findPacketMismatch(sent, exchanges.cut(sent));
@@ -72,7 +72,7 @@ export function verifyUdpOffloads(offloads: Offloads, exchanges: UdpExchanges): 
   }
 }
 
-export function verifyTapOffloads(offloads: Offloads, exchanges: TapExchanges): void {
+export function verifyTapOffloads(offloads: Offloads, exchanges: TapOffloadTestSenders): void {
   if (!offloads.enabled('tap-checksum')) return;
   for (const isIpv6 of [false, true]) {
     const family = isIpv6 ? 'IPv6' : 'IPv4';
@@ -203,7 +203,7 @@ export function makeTestFrame(
   }
   const addresses = isIpv6 ? checksumAdd(0, frame, ip + 8, 32) : checksumAdd(0, frame, ip + 12, 8);
   const pseudo = addresses + transport.protocol + segment.length;
-  const sum = isPartial ? foldSum(pseudo) : checksumAdd(pseudo, frame, at, segment.length);
+  const sum = isPartial ? foldChecksum(pseudo) : checksumAdd(pseudo, frame, at, segment.length);
   writeU16(frame, at + transport.checksumField, isPartial ? sum : checksumFinish(sum));
   return frame;
 }

@@ -5,14 +5,17 @@
 import { WeaveError } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
-import type { GroupMessage, GroupQuery } from '../../core/multicast-group.js';
+import type {
+  MulticastMembershipQuery,
+  MulticastSnoopingEvent,
+} from '../../core/multicast-group.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type {
+  EndToEndKey,
   ForwardingTables,
-  Overlay,
+  OverlayConnectionParams,
   OverlayEvent,
-  OverlayPeering,
-  PairKey,
+  OverlayTransport,
 } from '../../mesh/overlay.js';
 import { EventFd } from '../../sys/eventfd.js';
 import type { ObservedMac } from '../lane-macs.js';
@@ -47,13 +50,13 @@ interface StatusRequest {
 
 type ReadyReport = Extract<DataPlaneReport, { type: 'ready' }>;
 
-export class SleeveOverlay implements Overlay {
+export class SleeveOverlay implements OverlayTransport {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
   /** Called when the state of the TAP device or the thread changes. See DeviceEvent. */
   onDeviceEvent: (event: DeviceEvent) => void = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
-  onGroupMessage: (message: GroupMessage) => void = () => {};
+  onGroupMessage: (message: MulticastSnoopingEvent) => void = () => {};
   /**
    * Called when a lane (an additional data plane thread) sees a source MAC address that the primary
    * thread should learn.
@@ -171,7 +174,7 @@ export class SleeveOverlay implements Overlay {
     return this.#ready?.cryptoLibrary ?? '';
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     this.#send({ type: 'prepare', peering });
     peering.sessionKey?.fill(0);
   }
@@ -205,7 +208,7 @@ export class SleeveOverlay implements Overlay {
     this.#send({ type: 'forwarding', tables });
   }
 
-  setPairKey(peer: PeerName, key: PairKey): void {
+  setPairKey(peer: PeerName, key: EndToEndKey): void {
     this.#send({ type: 'pair-key', peer, key });
   }
 
@@ -222,7 +225,7 @@ export class SleeveOverlay implements Overlay {
   }
 
   /** Sends an IGMP or MLD query to local workloads. */
-  sendMulticastQuery(question: GroupQuery): void {
+  sendMulticastQuery(question: MulticastMembershipQuery): void {
     this.#send({ type: 'ask-groups', question });
   }
 

@@ -29,7 +29,7 @@ const IP = -56;
  * File descriptors and shared memory for TAP queue steering. They can be passed to any thread in
  * the process.
  */
-export interface SteeringHandles {
+export interface QueueSteeringHandles {
   readonly whereFd: number;
   readonly programFd: number;
   /**
@@ -39,8 +39,8 @@ export interface SteeringHandles {
 }
 
 /** Owns the steering program and its maps. Used on the main thread. */
-export class QueueSteering {
-  readonly handles: SteeringHandles;
+export class TapQueueSteering {
+  readonly handles: QueueSteeringHandles;
   readonly program: BpfProgram;
   readonly #where = BpfMap.create('weave_where', SHAPE);
   readonly #queues = BpfMap.create('weave_queues', SHAPE);
@@ -92,12 +92,12 @@ export class QueueSteering {
  * A copy of the MAC table in the eBPF map named `where`. The primary data plane thread writes it,
  * and the other data plane threads read it.
  */
-export class SharedMacs implements MacObserver, ReadonlyMacTable {
+export class SharedMacTable implements MacObserver, ReadonlyMacTable {
   readonly #localPeer: PeerName;
   readonly #map: BpfMap;
   readonly #changes: Int32Array;
 
-  constructor(localPeer: PeerName, { whereFd, changes }: SteeringHandles) {
+  constructor(localPeer: PeerName, { whereFd, changes }: QueueSteeringHandles) {
     this.#localPeer = localPeer;
     this.#map = BpfMap.adopt(whereFd, 'weave_where', SHAPE);
     this.#changes = new Int32Array(changes);

@@ -6,7 +6,7 @@
 import { errorCode } from '../../core/errors.js';
 import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
 import { Errno, errnoName } from '../../sys/libc.js';
-import { AddressCache, Memory } from '../../sys/memory.js';
+import { BufferAddressCache, Memory } from '../../sys/memory.js';
 import { PUNT_HEADER_BYTES } from '../kernel/map-layout.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import type { TapPort } from '../port-interfaces.js';
@@ -19,14 +19,18 @@ import {
 } from './offload/join-segments.js';
 import { type PuntedFrameSink, stripPuntHeader } from './offload/punted-frame.js';
 import { type FrameSink, FrameSplitter, type GsoFrameSink } from './offload/split-segments.js';
-import { NEEDS_CHECKSUM, VNET_HEADER_BYTES, VnetField } from './offload/vnet-header.js';
+import {
+  VNET_FLAG_NEEDS_CHECKSUM,
+  VNET_HEADER_BYTES,
+  VnetHeaderOffset,
+} from './offload/vnet-header.js';
 import type { Offloads } from './offloads.js';
 
 /**
  * Capture buffer size: the vnet header, a 65,535-byte IP packet, an Ethernet header and two VLAN
  * tags.
  */
-export const CAPTURE_BYTES = VNET_HEADER_BYTES + 65535 + 14 + 8;
+export const CAPTURE_BUFFER_BYTES = VNET_HEADER_BYTES + 65535 + 14 + 8;
 const REOPEN_MS = 1000;
 const IOVEC_BYTES = 16;
 /** Maximum iovecs per write: one for the headers and one per coalesced segment. */
@@ -54,7 +58,7 @@ export class TapDevice implements TapPort {
   onPuntedFrame: PuntedFrameSink | null = null;
   readonly #splitter = new FrameSplitter();
   readonly #coalescer: SegmentCoalescer;
-  readonly #addresses = new AddressCache();
+  readonly #addresses = new BufferAddressCache();
   readonly #noHeader = new Memory(VNET_HEADER_BYTES);
   /** The vnet header for a single frame with a partial checksum. */
   readonly #partialChecksumHeader = new Memory(VNET_HEADER_BYTES);
@@ -72,20 +76,20 @@ export class TapDevice implements TapPort {
 
   /**
    * Opens the TAP device.
-   * @param memory The capture buffer, CAPTURE_BYTES long. The device takes ownership of it.
+   * @param memory The capture buffer, CAPTURE_BUFFER_BYTES long. The device takes ownership of it.
    * @throws {SysError} See Tap.open.
    */
   constructor(
     options: TapDeviceOptions,
     onEvent: (event: DeviceEvent) => void,
-    memory = new Memory(CAPTURE_BYTES),
+    memory = new Memory(CAPTURE_BUFFER_BYTES),
   ) {
     this.#memory = memory;
     this.#options = options;
     this.#onEvent = onEvent;
     this.#vnetBytes = options.offloads.enabled('tap-checksum') ? VNET_HEADER_BYTES : 0;
     this.#coalesces = options.offloads.enabled('tap-join');
-    this.#partialChecksumHeader.bytes[VnetField.flags] = NEEDS_CHECKSUM;
+    this.#partialChecksumHeader.bytes[VnetHeaderOffset.flags] = VNET_FLAG_NEEDS_CHECKSUM;
     this.#tap = openTap(options);
     if (!this.#tap.supportsUdpGso)
       options.offloads.withdraw('tap-udp', 'requires Linux 6.2 or later');
@@ -137,7 +141,7 @@ export class TapDevice implements TapPort {
       // // If the device has no vnet header, leave that part of the buffer zeroed. An all-zero
       // header describes an ordinary frame.
       const skipped = VNET_HEADER_BYTES - this.#vnetBytes;
-      const read = this.#tap.read(this.#memory.address + skipped, CAPTURE_BYTES - skipped);
+      const read = this.#tap.read(this.#memory.address + skipped, CAPTURE_BUFFER_BYTES - skipped);
       const bytes = read > 0 ? read + skipped : read;
       if (bytes <= 0) {
         if (bytes !== -Errno.EAGAIN && bytes !== -Errno.EINTR) this.#fail(-bytes, nowMs);
@@ -251,8 +255,8 @@ export class TapDevice implements TapPort {
   /** Returns the vnet header for the partial checksum that was just detected. */
   #describePartialChecksum(): Memory {
     const header = this.#partialChecksumHeader;
-    header.setShort(VnetField.checksumStart, this.#partialChecksum.transport);
-    header.setShort(VnetField.checksumOffset, this.#partialChecksum.field);
+    header.setShort(VnetHeaderOffset.checksumStart, this.#partialChecksum.transport);
+    header.setShort(VnetHeaderOffset.checksumOffset, this.#partialChecksum.field);
     return header;
   }
 

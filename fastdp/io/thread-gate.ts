@@ -8,7 +8,7 @@ const CANCELLED = 2;
 const STATE = 0;
 const ARRIVED = 1;
 
-export class ThreadGate {
+export class ThreadStartBarrier {
   readonly buffer: SharedArrayBuffer;
   readonly #state: Int32Array;
 

@@ -3,12 +3,12 @@ import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
 import { Errno } from '../../sys/libc.js';
 import { Memory } from '../../sys/memory.js';
-import { SLOT_BYTES } from '../../sys/udp/receive-batch.js';
+import { RECEIVE_SLOT_BYTES } from '../../sys/udp/receive-batch.js';
 import { SendBatch, type SendCounters } from '../../sys/udp/send-batch.js';
-import { pathMtu, type UdpPair } from '../../sys/udp/udp-pair.js';
-import { BUILDER_BYTES } from '../outbound/seal.js';
+import { pathMtu, type UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/seal.js';
 import type { DatagramPort, SendFailure } from '../port-interfaces.js';
-import { CAPTURE_BYTES } from './tap-device.js';
+import { CAPTURE_BUFFER_BYTES } from './tap-device.js';
 
 /**
  * Size of the send buffer (the arena). It holds several maximum-size datagrams. One loop iteration
@@ -16,8 +16,8 @@ import { CAPTURE_BYTES } from './tap-device.js';
  */
 const ARENA_BYTES = 512 * 1024;
 /** Number of messages per receive call. With UDP GRO, each holds up to 64 KiB of datagrams. */
-export const RECEIVE_SLOTS = 16;
-const RECEIVE_BYTES = RECEIVE_SLOTS * SLOT_BYTES;
+export const MESSAGES_PER_RECEIVE_CALL = 16;
+const RECEIVE_BYTES = MESSAGES_PER_RECEIVE_CALL * RECEIVE_SLOT_BYTES;
 /** Maximum number of messages per socket in one flush. */
 const BATCH_MESSAGES = 64;
 
@@ -42,7 +42,9 @@ export class UdpPort implements DatagramPort {
    * cheaper.
    */
   readonly receiveMemory: Memory;
-  readonly #memory = Memory.low(ARENA_BYTES + CAPTURE_BYTES + BUILDER_BYTES + RECEIVE_BYTES);
+  readonly #memory = Memory.low(
+    ARENA_BYTES + CAPTURE_BUFFER_BYTES + DATAGRAM_BUILDER_POOL_BYTES + RECEIVE_BYTES,
+  );
   readonly #ipv4: Batches | null;
   readonly #ipv6: Batches | null;
   readonly #all: readonly SendBatch[];
@@ -64,7 +66,7 @@ export class UdpPort implements DatagramPort {
   #cachedMtu = 0;
 
   /** Creates the port from one socket pair per address family. `grouping` enables UDP GSO. */
-  constructor(pairs: readonly UdpPair[], grouping = true) {
+  constructor(pairs: readonly UdpSocketPair[], grouping = true) {
     this.arena = new Memory(ARENA_BYTES, this.#memory).bytes;
     let at = ARENA_BYTES;
     const take = (bytes: number): Memory => {
@@ -72,8 +74,8 @@ export class UdpPort implements DatagramPort {
       at += bytes;
       return part;
     };
-    this.captureMemory = take(CAPTURE_BYTES);
-    this.scratch = take(BUILDER_BYTES).bytes;
+    this.captureMemory = take(CAPTURE_BUFFER_BYTES);
+    this.scratch = take(DATAGRAM_BUILDER_POOL_BYTES).bytes;
     this.receiveMemory = take(RECEIVE_BYTES);
     this.families = pairs.map(({ family }) => family);
     const batches = (family: Family): Batches | null => {

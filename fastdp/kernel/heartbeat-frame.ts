@@ -19,7 +19,10 @@ const UDP_HEADER_BYTES = 8;
 /** Minimum heartbeat length, which is the number of bytes that the eBPF program reads. */
 const MIN_FRAME_BYTES = 30;
 /** Frame lengths that identify the liveness probes and replies exchanged by v3 peers. */
-export const SHORT_HEARTBEAT = { answer: MIN_FRAME_BYTES, question: MIN_FRAME_BYTES + 1 } as const;
+export const LIVENESS_PROBE_FRAME_BYTES = {
+  answer: MIN_FRAME_BYTES,
+  question: MIN_FRAME_BYTES + 1,
+} as const;
 /**
  * Heartbeat marker: the ASCII bytes `WNK` and a version number. The marker identifies a v3 peer.
  * Such peers support all control tags and send heartbeats only while frames flow.
@@ -31,7 +34,7 @@ const MARK = 0x574e_4b01;
 const REST_AT = 22;
 
 /** Sub-tags of the control messages that the fastdp transport sends. */
-export const HeartbeatTag = {
+export const FastdpControlTag = {
   /**
    * Acknowledges a heartbeat. A v3 peer includes the frame length (u16be); a legacy peer sends no
    * payload.
@@ -74,7 +77,10 @@ export function encodeHeartbeat(uid: bigint, vni: number, frameBytes: number): U
  * Parses bytes 22 to 29 of a heartbeat. They hold the frame length and a marker that identifies v3
  * peers.
  */
-export function readHeartbeat(fieldBytes: Uint8Array): { frameBytes: number; isOurs: boolean } {
+export function parseHeartbeatFields(fieldBytes: Uint8Array): {
+  frameBytes: number;
+  isOurs: boolean;
+} {
   const view = new DataView(fieldBytes.buffer, fieldBytes.byteOffset, fieldBytes.byteLength);
   return { frameBytes: view.getUint16(0), isOurs: view.getUint32(24 - REST_AT) === MARK };
 }

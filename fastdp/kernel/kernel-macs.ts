@@ -7,7 +7,7 @@
  * router restarts. Addresses added by the previous local router stay too. Both kinds expire after
  * ten minutes without traffic.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /** The kernel's MAC address map, implemented in io/mac-map.ts. */
@@ -85,7 +85,7 @@ export class KernelMacSync {
     return this.#known.has(mac) && this.#table.takeSeen(mac);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#scanAtMs === null ? null : { atMs: this.#scanAtMs, reason: 'kernel-addresses' };
   }
 

@@ -12,15 +12,19 @@
  * In a network with a password, a path is removed as soon as its connection closes, even between
  * trusted subnets, because the neighbour may have been removed from the network.
  */
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { type Ip, isIpv6, isLinkLocal, parseIp, toIp } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { ForwardingTables, OverlayEvent, OverlayPeering } from '../../mesh/overlay.js';
-import { readHeartbeat, vxlanOverheadBytes } from './heartbeat-frame.js';
-import { ANY_VNI, makeVni, vniDestination, vniSource } from './map-layout.js';
-import { type PathAction, PathLifecycle } from './path-lifecycle.js';
-import { COUNTER_POLL_MS } from './reply-monitor.js';
+import type {
+  ForwardingTables,
+  OverlayConnectionParams,
+  OverlayEvent,
+} from '../../mesh/overlay.js';
+import { parseHeartbeatFields, vxlanOverheadBytes } from './heartbeat-frame.js';
+import { ANY_VNI, getVniDestinationShortId, getVniSourceShortId, makeVni } from './map-layout.js';
+import { type KernelPathAction, KernelPathStateMachine } from './path-lifecycle.js';
+import { COUNTER_POLL_INTERVAL_MS } from './reply-monitor.js';
 
 export const PATH_LINGER_MS = 5 * 60_000;
 /** How long a new connection or route must exist before it replaces a lingering path. */
@@ -75,7 +79,7 @@ export interface FrameCounts {
 }
 
 /** The eBPF map operations that paths need, implemented in io/kernel-tables.ts. */
-export interface PathTables {
+export interface FastPathMapOperations {
   setRoute(shortId: number, route: KernelRoute): void;
   deleteRoute(shortId: number): void;
   allow(pair: VxlanSender, shortId: number): void;
@@ -86,7 +90,7 @@ export interface PathTables {
   traffic(shortId: number): FrameCounts;
 }
 
-export interface KernelPathsOptions {
+export interface KernelPathManagerOptions {
   readonly localPeer: PeerName;
   /** The mesh port. VXLAN uses the next higher port. */
   readonly port: number;
@@ -94,8 +98,8 @@ export interface KernelPathsOptions {
   readonly workloadMtu: number;
 }
 
-export interface KernelPathsModules {
-  readonly tables: PathTables;
+export interface KernelPathManagerDeps {
+  readonly tables: FastPathMapOperations;
   readonly sendHeartbeat: (
     way: VxlanSender & { readonly localIp: Ip },
     uid: bigint,
@@ -109,7 +113,7 @@ interface Path {
   readonly connId: number;
   readonly peer: PeerName;
   readonly uid: bigint;
-  readonly lifecycle: PathLifecycle;
+  readonly lifecycle: KernelPathStateMachine;
   /**
    * Local address of the TCP connection, used as the tunnel source. With multipath routing the
    * kernel could otherwise choose a different source per flow, and the neighbour would drop those
@@ -151,9 +155,9 @@ interface Entry {
 
 const NO_ENTRY: Entry = { route: null, pairs: [] };
 
-export class KernelPaths {
-  readonly #options: KernelPathsOptions;
-  readonly #deps: KernelPathsModules;
+export class KernelPathManager {
+  readonly #options: KernelPathManagerOptions;
+  readonly #deps: KernelPathManagerDeps;
   /** Paths by connection ID. BOUNDED by the mesh's connection limit. */
   readonly #paths = new Map<number, Path>();
   /** Lingering paths by short ID. BOUNDED by the number of short IDs, as is `#entries`. */
@@ -172,7 +176,7 @@ export class KernelPaths {
   /** The reason the fast path was permanently disabled, or null while it is available. */
   #abandoned: string | null = null;
 
-  constructor(options: KernelPathsOptions, deps: KernelPathsModules) {
+  constructor(options: KernelPathManagerOptions, deps: KernelPathManagerDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -187,12 +191,12 @@ export class KernelPaths {
     nowMs: number,
   ): void {
     for (const pair of pairs) {
-      const route = routes.get(vniSource(pair.vni));
+      const route = routes.get(getVniSourceShortId(pair.vni));
       const isWanted = route !== undefined && isSamePair(pair, returnSender(route));
       if (!isWanted) this.#deps.tables.refuse(pair);
     }
     for (const [shortId, { remoteIp, localIp, vni, maxFrameBytes }] of routes) {
-      const localShortId = vniSource(vni);
+      const localShortId = getVniSourceShortId(vni);
       const path = { peer: null, localShortId, remoteIp, localIp, maxFrameBytes, sinceMs: nowMs };
       this.#lingering.set(shortId, path);
     }
@@ -203,7 +207,7 @@ export class KernelPaths {
    * Creates the path for a connection. Emits a `failed` event if the connection cannot use the fast
    * path.
    */
-  prepare(peering: OverlayPeering, nowMs: number): void {
+  prepare(peering: OverlayConnectionParams, nowMs: number): void {
     const { connId, remotePeer, connectionUid } = peering;
     if (this.#paths.has(connId)) return;
     const refusal = this.#findRefusalReason(peering);
@@ -227,7 +231,7 @@ export class KernelPaths {
       peer: remotePeer,
       uid: connectionUid,
       isPinned: peering.isPinned === true,
-      lifecycle: new PathLifecycle({ remoteIp, maxFrameBytes }),
+      lifecycle: new KernelPathStateMachine({ remoteIp, maxFrameBytes }),
       localIp,
       overheadBytes,
       heartbeats: 0,
@@ -321,8 +325,8 @@ export class KernelPaths {
     this.#pollAtMs = null;
   }
 
-  nextTimeout(): Timeout | null {
-    let next: Timeout | null = null;
+  nextTimeout(): TimerDeadline | null {
+    let next: TimerDeadline | null = null;
     for (const { lifecycle } of this.#paths.values()) {
       next = earliestTimeout(next, lifecycle.nextTimeout());
     }
@@ -355,7 +359,7 @@ export class KernelPaths {
     return found;
   }
 
-  #findRefusalReason(peering: OverlayPeering): { code: string; reason: string } | null {
+  #findRefusalReason(peering: OverlayConnectionParams): { code: string; reason: string } | null {
     const { cipher, remoteIp, remotePort } = peering;
     if (this.#abandoned !== null) return { code: 'kernel-path-lost', reason: this.#abandoned };
     if (cipher !== 'none') return { code: 'encrypted', reason: 'the connection is encrypted' };
@@ -394,7 +398,7 @@ export class KernelPaths {
     if (noted === null || noted.count === path.heartbeats) return;
     path.heartbeats = noted.count;
     if (path.isPinned && noted.remoteIp !== path.lifecycle.remoteIp) return;
-    const { frameBytes, isOurs } = readHeartbeat(noted.rest);
+    const { frameBytes, isOurs } = parseHeartbeatFields(noted.rest);
     path.lifecycle.handleHeartbeat(noted.remoteIp, frameBytes, isOurs, nowMs);
   }
 
@@ -408,7 +412,7 @@ export class KernelPaths {
   }
 
   /** Performs a path action. Returns true if the eBPF maps may need updating. */
-  #perform(path: Path, action: PathAction): boolean {
+  #perform(path: Path, action: KernelPathAction): boolean {
     const { connId } = path;
     switch (action.type) {
       case 'send-heartbeat': {
@@ -559,7 +563,10 @@ export class KernelPaths {
       if (lifecycle.state === 'prepared') continue;
       const isNew =
         lifecycle.state === 'probing' && nowMs - (confirmedMs ?? 0) < PATH_REPLACE_DELAY_MS;
-      inMs = Math.min(inMs ?? COUNTER_POLL_MS, isNew ? FAST_POLL_MS : COUNTER_POLL_MS);
+      inMs = Math.min(
+        inMs ?? COUNTER_POLL_INTERVAL_MS,
+        isNew ? FAST_POLL_MS : COUNTER_POLL_INTERVAL_MS,
+      );
     }
     this.#pollAtMs = inMs === null ? null : nowMs + inMs;
   }
@@ -571,7 +578,7 @@ const longestFrame = (pathMtu: number, overheadBytes: number): number =>
 /** Returns the sender address and VNI of return traffic for a route. */
 const returnSender = ({ remoteIp, vni }: KernelRoute): VxlanSender => ({
   remoteIp,
-  vni: makeVni(vniDestination(vni), vniSource(vni)),
+  vni: makeVni(getVniDestinationShortId(vni), getVniSourceShortId(vni)),
 });
 
 const isSamePair = (a: VxlanSender, b: VxlanSender): boolean =>

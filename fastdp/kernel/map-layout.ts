@@ -17,7 +17,7 @@ export const MAP_LAYOUT_VERSION = 4;
 export const VXLAN_PRIORITY = 0x574e_0000;
 
 /** Number of possible 12-bit short IDs. Source: docs/reference/wire-protocol.md 4.3. */
-export const SHORT_ID_COUNT = 4096;
+export const SHORT_ID_MAP_ENTRIES = 4096;
 
 /**
  * Layout of the `addresses` map, which maps a MAC address to its peer.
@@ -31,7 +31,7 @@ export const ADDRESSES_MAP_LAYOUT = { keyBytes: 8, valueBytes: 8, seen: 4 } as c
  * address. An IPv4 address is a host-order u32 followed by 12 zero bytes, and an IPv6 address is in
  * network order. Before Linux 6.0, the struct has no local address and the kernel chooses one.
  */
-export const TUNNEL_KEY = {
+export const BPF_TUNNEL_KEY_LAYOUT = {
   bytes: 44,
   oldBytes: 28,
   vni: 0,
@@ -65,14 +65,19 @@ export const ROUTES_MAP_LAYOUT = {
  * key: 0 IP address (16) · 16 VNI, or ANY_VNI for a relay · 20 always 1, so that no key is zero
  * value: 0 short ID of the sender
  */
-export const PAIRS_MAP_LAYOUT = { keyBytes: 24, valueBytes: 4, vni: 16, mark: 20 } as const;
+export const ALLOWED_SENDERS_MAP_LAYOUT = {
+  keyBytes: 24,
+  valueBytes: 4,
+  vni: 16,
+  mark: 20,
+} as const;
 export const ANY_VNI = 0xffff_ffff;
 
 /**
  * Layout of the `senders` map, which caches each peer's latest `pairs` key by short ID. The value
  * is all zeros if there is no such key.
  */
-export const SENDERS_MAP_LAYOUT = { valueBytes: PAIRS_MAP_LAYOUT.keyBytes } as const;
+export const SENDERS_MAP_LAYOUT = { valueBytes: ALLOWED_SENDERS_MAP_LAYOUT.keyBytes } as const;
 
 /**
  * Layout of the `heartbeats` map, which records received heartbeats by connection UID (8,
@@ -110,5 +115,5 @@ export function makeVni(sourceShortId: number, destinationShortId: number): numb
   return sourceShortId | (destinationShortId << 12);
 }
 
-export const vniSource = (vni: number): number => vni & 0xfff;
-export const vniDestination = (vni: number): number => (vni >>> 12) & 0xfff;
+export const getVniSourceShortId = (vni: number): number => vni & 0xfff;
+export const getVniDestinationShortId = (vni: number): number => (vni >>> 12) & 0xfff;

@@ -16,10 +16,10 @@
  *   again. Alternatively, the remote router may be stalled while its kernel keeps forwarding, so
  *   the path is taken out of use only if that router responds over TCP.
  */
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
-import { HeartbeatTag, SHORT_HEARTBEAT } from './heartbeat-frame.js';
-import { COUNTER_POLL_MS, MAX_ROUND_TRIP_MS, ReplyMonitor } from './reply-monitor.js';
+import { FastdpControlTag, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
+import { COUNTER_POLL_INTERVAL_MS, MAX_ROUND_TRIP_MS, ReplyMonitor } from './reply-monitor.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
@@ -35,7 +35,7 @@ const HEARTBEAT_MS = 500;
  * Time after which the next heartbeat is overdue while frames are still arriving. It includes one
  * poll interval at each end.
  */
-const DUE_MS = HEARTBEAT_MS + 2 * COUNTER_POLL_MS;
+const DUE_MS = HEARTBEAT_MS + 2 * COUNTER_POLL_INTERVAL_MS;
 /** Interval between requests for an overdue heartbeat. */
 const OVERDUE_RETRY_MS = 300;
 const V3_SILENT_MS = 5_000;
@@ -60,9 +60,9 @@ const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
 /** Interval for retrying full-size heartbeats on a path that only carries smaller frames. */
 const RETRY_FULL_MS = 5 * 60_000;
 
-export type PathState = 'prepared' | 'probing' | 'in-use';
+export type KernelPathState = 'prepared' | 'probing' | 'in-use';
 
-export type PathAction =
+export type KernelPathAction =
   | { readonly type: 'send-heartbeat'; readonly frameBytes: number }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
   /**
@@ -76,17 +76,17 @@ export type PathAction =
   /** Stops sending frames over the path. */
   | { readonly type: 'leave'; readonly reason: string };
 
-export interface PathOptions {
+export interface KernelPathStateMachineOptions {
   /** Remote address of the TCP connection. */
   readonly remoteIp: Ip;
   /** Largest frame that fits the underlay MTU, including the Ethernet header. */
   readonly maxFrameBytes: number;
 }
 
-export class PathLifecycle {
+export class KernelPathStateMachine {
   #fullBytes: number;
   #remoteIp: Ip;
-  #state: PathState = 'prepared';
+  #state: KernelPathState = 'prepared';
   #heartbeatAtMs: number | null = null;
   #retryFullAtMs: number | null = null;
   #heartbeatRequestAtMs: number | null = null;
@@ -117,14 +117,14 @@ export class PathLifecycle {
   #lastReceivedBytes = 0;
   #isV3Peer = false;
   /** Pending actions. BOUNDED, because the caller drains them after every input. */
-  readonly #actions: PathAction[] = [];
+  readonly #actions: KernelPathAction[] = [];
 
-  constructor({ remoteIp, maxFrameBytes }: PathOptions) {
+  constructor({ remoteIp, maxFrameBytes }: KernelPathStateMachineOptions) {
     this.#remoteIp = remoteIp;
     this.#fullBytes = maxFrameBytes;
   }
 
-  get state(): PathState {
+  get state(): KernelPathState {
     return this.#state;
   }
 
@@ -172,9 +172,12 @@ export class PathLifecycle {
     if (hasSent && nowMs >= this.#sentMs + HEARTBEAT_MS) {
       this.#heartbeatAtMs = nowMs;
       this.#lastProbeMs = nowMs;
-    } else if (this.#replyMonitor.isProbing && nowMs >= this.#lastProbeMs + COUNTER_POLL_MS / 2) {
+    } else if (
+      this.#replyMonitor.isProbing &&
+      nowMs >= this.#lastProbeMs + COUNTER_POLL_INTERVAL_MS / 2
+    ) {
       this.#lastProbeMs = nowMs;
-      this.#sendShort(SHORT_HEARTBEAT.question, isFirst ? 1 : COPIES);
+      this.#sendShort(LIVENESS_PROBE_FRAME_BYTES.question, isFirst ? 1 : COPIES);
     }
     if (hasReceived) this.#expectHeartbeat(nowMs);
   }
@@ -202,7 +205,7 @@ export class PathLifecycle {
     if (!this.#isReceivingHeartbeats) this.#heartbeatAtMs ??= nowMs;
     if (frameBytes > this.#lastReceivedBytes) {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
-      this.#actions.push({ type: 'control', subTag: HeartbeatTag.heard, data });
+      this.#actions.push({ type: 'control', subTag: FastdpControlTag.heard, data });
     }
     // // Also record a smaller heartbeat size, so that a later, larger heartbeat is acknowledged.
     this.#lastReceivedBytes = frameBytes;
@@ -226,27 +229,27 @@ export class PathLifecycle {
   /** Handles a control message from the peer. The payload is untrusted. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (this.#state === 'prepared') return;
-    if (subTag === HeartbeatTag.silent) {
+    if (subTag === FastdpControlTag.silent) {
       this.#startOver(nowMs);
       this.#resetReceiveState();
-      this.#sendControl(HeartbeatTag.alive);
+      this.#sendControl(FastdpControlTag.alive);
       this.#leave('the peer is not receiving heartbeats from this host');
     }
-    if (subTag === HeartbeatTag.overdue) {
+    if (subTag === FastdpControlTag.overdue) {
       this.#heartbeatAtMs = nowMs;
       this.#actions.push({ type: 'doubt' });
     }
     // // Do not send a heartbeat here, because it would overwrite this host's probe reply in the
     // peer's eBPF map.
-    if (subTag === HeartbeatTag.unanswered) this.#actions.push({ type: 'doubt' });
-    if (subTag === HeartbeatTag.alive && !this.#isReceivingHeartbeats) {
+    if (subTag === FastdpControlTag.unanswered) this.#actions.push({ type: 'doubt' });
+    if (subTag === FastdpControlTag.alive && !this.#isReceivingHeartbeats) {
       this.#leaveAtMs = nowMs + ALIVE_GRACE_MS;
     }
-    if (subTag === HeartbeatTag.echo) this.#sendControl(HeartbeatTag.echoed);
-    if (subTag === HeartbeatTag.echoed) {
+    if (subTag === FastdpControlTag.echo) this.#sendControl(FastdpControlTag.echoed);
+    if (subTag === FastdpControlTag.echoed) {
       this.#replyMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
-    if (subTag !== HeartbeatTag.heard) return;
+    if (subTag !== FastdpControlTag.heard) return;
     // // A legacy peer does not say which heartbeat arrived, so assume that it was the smallest
     // heartbeat sent.
     const reportedBytes =
@@ -258,7 +261,7 @@ export class PathLifecycle {
     this.#tryUse(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (this.#state === 'prepared') return null;
     let next = timeoutAt(this.#heartbeatAtMs, 'kernel-heartbeat');
     next = earliestTimeout(next, timeoutAt(this.#retryFullAtMs, 'kernel-path-retry'));
@@ -277,7 +280,7 @@ export class PathLifecycle {
     if (this.#replyMonitor.handleTimeout(nowMs)) {
       this.#actions.push({ type: 'doubt' });
       // The MTU of the return path may have dropped, which only the peer can test.
-      this.#sendControl(HeartbeatTag.unanswered);
+      this.#sendControl(FastdpControlTag.unanswered);
     }
     this.#leaveIfDead(nowMs);
     if (nowMs >= (this.#silentAtMs ?? Infinity)) {
@@ -286,7 +289,7 @@ export class PathLifecycle {
     }
     if (nowMs >= (this.#heartbeatRequestAtMs ?? Infinity)) {
       this.#heartbeatRequestAtMs = nowMs + OVERDUE_RETRY_MS;
-      this.#sendControl(HeartbeatTag.overdue);
+      this.#sendControl(FastdpControlTag.overdue);
     }
     if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
     if (this.#retryFullAtMs !== null && nowMs >= this.#retryFullAtMs) {
@@ -296,7 +299,7 @@ export class PathLifecycle {
     if (this.#heartbeatAtMs !== null && nowMs >= this.#heartbeatAtMs) this.#sendHeartbeat(nowMs);
   }
 
-  pollAction(): PathAction | null {
+  pollAction(): KernelPathAction | null {
     return this.#actions.shift() ?? null;
   }
 
@@ -312,12 +315,12 @@ export class PathLifecycle {
    * liveness.
    */
   #handleShort(frameBytes: number, nowMs: number): boolean {
-    if (frameBytes === SHORT_HEARTBEAT.question) this.#expectHeartbeat(nowMs);
-    if (frameBytes === SHORT_HEARTBEAT.answer) this.#replyMonitor.handleAnswer();
+    if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.question) this.#expectHeartbeat(nowMs);
+    if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.answer) this.#replyMonitor.handleAnswer();
     else if (this.#state === 'in-use' && !this.#isSending) {
-      this.#sendShort(SHORT_HEARTBEAT.answer, COPIES);
+      this.#sendShort(LIVENESS_PROBE_FRAME_BYTES.answer, COPIES);
     }
-    return frameBytes <= SHORT_HEARTBEAT.question;
+    return frameBytes <= LIVENESS_PROBE_FRAME_BYTES.question;
   }
 
   #sendShort(frameBytes: number, copies: number): void {
@@ -330,7 +333,7 @@ export class PathLifecycle {
 
   #reportSilence(): void {
     this.#resetReceiveState();
-    this.#sendControl(HeartbeatTag.silent);
+    this.#sendControl(FastdpControlTag.silent);
   }
 
   #resetReceiveState(): void {
@@ -374,7 +377,7 @@ export class PathLifecycle {
     this.#state = 'in-use';
     this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + RETRY_FULL_MS : null;
     this.#echoSentMs = nowMs;
-    if (this.#isV3Peer) this.#sendControl(HeartbeatTag.echo);
+    if (this.#isV3Peer) this.#sendControl(FastdpControlTag.echo);
     const { remoteIp } = this;
     this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#ackedBytes });
   }
@@ -393,6 +396,6 @@ export class PathLifecycle {
   }
 }
 
-function timeoutAt(atMs: number | null, reason: string): Timeout | null {
+function timeoutAt(atMs: number | null, reason: string): TimerDeadline | null {
   return atMs === null ? null : { atMs, reason };
 }

@@ -9,7 +9,7 @@
  */
 
 /** Interval at which both ends poll the kernel's traffic counters. */
-export const COUNTER_POLL_MS = 200;
+export const COUNTER_POLL_INTERVAL_MS = 200;
 export const MAX_ROUND_TRIP_MS = 3_000;
 /**
  * How long to wait for a reply, in addition to the RTT, before suspecting a path failure. The path
@@ -21,7 +21,7 @@ const DEAD_MS = 600;
  * Minimum duration of traffic that counts as a continuous stream. If such a stream stops, the path
  * may have failed.
  */
-const STREAM_MS = 2 * COUNTER_POLL_MS;
+const STREAM_MS = 2 * COUNTER_POLL_INTERVAL_MS;
 
 export class ReplyMonitor {
   roundTripMs = MAX_ROUND_TRIP_MS;
@@ -51,7 +51,8 @@ export class ReplyMonitor {
   /** Updates the state. Call this after each poll of the kernel's traffic counters. */
   handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
     const { from, to } = this.#streamMs;
-    const hasEnded = !hasSent && to - from >= STREAM_MS && nowMs - to >= COUNTER_POLL_MS / 2;
+    const hasEnded =
+      !hasSent && to - from >= STREAM_MS && nowMs - to >= COUNTER_POLL_INTERVAL_MS / 2;
     if (hasSent) this.#streamMs = { from: nowMs - to > STREAM_MS ? nowMs : from, to: nowMs };
     else if (hasEnded) this.#streamMs = { from: to, to };
     if (hasReceived) {

@@ -6,7 +6,7 @@
  *   sender     add(key n + 1) ──▶ use() ──▶ encrypts with key n + 1
  *   receiver   add(key n + 1) ──▶ decrypts with keys n and n + 1
  */
-import { wipe } from '../../core/bytes.js';
+import { wipeBytes } from '../../core/bytes.js';
 import {
   type AeadFactory,
   type AeadOpener,
@@ -15,8 +15,8 @@ import {
 } from '../../core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
 import {
-  COUNTER_OFFSET,
-  EPOCH_OFFSET,
+  AEAD_KEY_EPOCH_OFFSET,
+  AEAD_NONCE_COUNTER_OFFSET,
   readU16,
   readU32,
   writeU16,
@@ -82,8 +82,8 @@ export class SendKeys {
     this.#datagrams += 1;
     this.#bytes += plaintextBytes;
     const { epoch, sealer } = this.#current;
-    writeU16(buffer, offset + EPOCH_OFFSET, epoch);
-    sealer.seal(buffer, offset + COUNTER_OFFSET, plaintextBytes);
+    writeU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET, epoch);
+    sealer.seal(buffer, offset + AEAD_NONCE_COUNTER_OFFSET, plaintextBytes);
   }
 
   /**
@@ -101,8 +101,9 @@ export class SendKeys {
     this.#datagrams += count;
     this.#bytes += count * plaintextBytes;
     const { epoch, sealer } = this.#current;
-    for (let i = 0; i < count; i++) writeU16(buffer, offset + i * stride + EPOCH_OFFSET, epoch);
-    const at = offset + COUNTER_OFFSET;
+    for (let i = 0; i < count; i++)
+      writeU16(buffer, offset + i * stride + AEAD_KEY_EPOCH_OFFSET, epoch);
+    const at = offset + AEAD_NONCE_COUNTER_OFFSET;
     sealer.sealBatch(buffer, at, count, stride, plaintextBytes, lastPlaintextBytes);
   }
 
@@ -115,8 +116,8 @@ export class SendKeys {
 
   #make({ epoch, key, salt, context }: EpochKeys): SendEpoch {
     const sealer = this.#aead.makeSealer(key, salt, context);
-    wipe(key);
-    wipe(salt);
+    wipeBytes(key);
+    wipeBytes(salt);
     return { epoch: epoch & 0xffff, sealer };
   }
 }
@@ -126,11 +127,11 @@ export const DecryptResult = { notTried: 0, genuine: 1, forged: 2 } as const;
 export type DecryptResult = (typeof DecryptResult)[keyof typeof DecryptResult];
 
 /** Minimum datagram size: the header, counter and tag. */
-const MIN_BYTES = COUNTER_OFFSET + 8 + 16;
+const MIN_BYTES = AEAD_NONCE_COUNTER_OFFSET + 8 + 16;
 
 /** Returns true if two datagrams have the same sender, epoch and upper half of the counter. */
 function hasSamePrefix(buffer: Uint8Array, first: number, other: number): boolean {
-  for (let i = 0; i < COUNTER_OFFSET + 4; i++) {
+  for (let i = 0; i < AEAD_NONCE_COUNTER_OFFSET + 4; i++) {
     if (buffer[first + i] !== buffer[other + i]) return false;
   }
   return true;
@@ -181,12 +182,16 @@ export class ReceiveKeys {
     const epoch = this.#find(buffer, offset);
     if (epoch === null) return DropReason.epochUnknown;
     // A valid counter never exceeds 32 bits. See MAX_DATAGRAMS.
-    if (readU32(buffer, offset + COUNTER_OFFSET) !== 0) return DropReason.forged;
-    const counter = readU32(buffer, offset + COUNTER_OFFSET + 4);
+    if (readU32(buffer, offset + AEAD_NONCE_COUNTER_OFFSET) !== 0) return DropReason.forged;
+    const counter = readU32(buffer, offset + AEAD_NONCE_COUNTER_OFFSET + 4);
     if (!epoch.window.isFresh(counter)) return DropReason.replayed;
     const isGenuine =
       opened === DecryptResult.notTried
-        ? epoch.opener.open(buffer, offset + COUNTER_OFFSET, bytes - COUNTER_OFFSET)
+        ? epoch.opener.open(
+            buffer,
+            offset + AEAD_NONCE_COUNTER_OFFSET,
+            bytes - AEAD_NONCE_COUNTER_OFFSET,
+          )
         : opened === DecryptResult.genuine;
     if (!isGenuine) return DropReason.forged;
     epoch.window.note(counter);
@@ -219,8 +224,11 @@ export class ReceiveKeys {
       count += 1;
     }
     if (count < 2) return;
-    const counters = offset + COUNTER_OFFSET;
-    const [full, last] = [stride - COUNTER_OFFSET, lastBytes - COUNTER_OFFSET];
+    const counters = offset + AEAD_NONCE_COUNTER_OFFSET;
+    const [full, last] = [
+      stride - AEAD_NONCE_COUNTER_OFFSET,
+      lastBytes - AEAD_NONCE_COUNTER_OFFSET,
+    ];
     epoch.opener.openBatch(buffer, counters, count, stride, full, last, results);
     for (let i = 0; i < count; i++) {
       results[i] = results[i] === 1 ? DecryptResult.genuine : DecryptResult.forged;
@@ -235,15 +243,15 @@ export class ReceiveKeys {
   }
 
   #find(buffer: Uint8Array, offset: number): ReceiveEpoch | null {
-    const epoch = readU16(buffer, offset + EPOCH_OFFSET);
+    const epoch = readU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET);
     if (epoch === this.#newest.epoch) return this.#newest;
     return epoch === this.#previous?.epoch ? this.#previous : null;
   }
 
   #make({ epoch, key, salt, context }: EpochKeys): ReceiveEpoch {
     const opener = this.#aead.makeOpener(key, salt, context);
-    wipe(key);
-    wipe(salt);
+    wipeBytes(key);
+    wipeBytes(salt);
     return { epoch: epoch & 0xffff, opener, window: new ReplayWindow() };
   }
 }

@@ -2,7 +2,7 @@
  * Holds the keys of a connection that uses NaCl secretbox. The Weave Net 2 datagram format has no
  * key ID, so the receiver tries the newest key and then the previous one. Legacy peers never rekey.
  */
-import { wipe } from '../../core/bytes.js';
+import { wipeBytes } from '../../core/bytes.js';
 
 export class SecretboxKeys {
   /** The current send key. */
@@ -19,7 +19,7 @@ export class SecretboxKeys {
 
   /** Installs a copy of a new key for receiving. Sending switches to it when `use` is called. */
   add(key: Uint8Array): void {
-    if (this.previous !== null) wipe(this.previous);
+    if (this.previous !== null) wipeBytes(this.previous);
     this.previous = this.newest;
     this.newest = key.slice();
   }
@@ -30,7 +30,7 @@ export class SecretboxKeys {
   }
 
   wipe(): void {
-    wipe(this.newest);
-    if (this.previous !== null) wipe(this.previous);
+    wipeBytes(this.newest);
+    if (this.previous !== null) wipeBytes(this.previous);
   }
 }

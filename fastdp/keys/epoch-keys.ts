@@ -8,7 +8,7 @@
  * start at zero.
  */
 import { hkdfSync } from 'node:crypto';
-import { ByteWriter, utf8 } from '../../core/bytes.js';
+import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
 import type { AeadCiphers, AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { DataCipher } from '../../mesh/overlay.js';
@@ -17,7 +17,7 @@ import { writeU16, writeU48 } from '../packet/datagram-layout.js';
 const KEY_BYTES = 32;
 const SALT_BYTES = 4;
 /** Size of the AEAD's additional authenticated data, excluding the trailing length field. */
-export const GCM_CONTEXT_BYTES = 11;
+export const AEAD_ASSOCIATED_DATA_BYTES = 11;
 /** The bytes "WN" followed by the layout version. */
 const CONTEXT_END = [0x57, 0x4e, 1];
 
@@ -32,7 +32,7 @@ export function getAeadFactory(ciphers: AeadCiphers, cipher: DataCipher): AeadFa
 }
 
 /** One direction of a connection. */
-export interface KeyDirection {
+export interface KeyDerivationContext {
   readonly cipher: DataCipher;
   /** Index of the data plane thread that uses the key, where 0 is the primary thread. */
   readonly lane: number;
@@ -56,12 +56,12 @@ export interface EpochKeys {
  * session key is not retained.
  */
 export function deriveEpochKeys(
-  { cipher, lane, connectionUid, sender, receiver }: KeyDirection,
+  { cipher, lane, connectionUid, sender, receiver }: KeyDerivationContext,
   epoch: number,
   sessionKey: Uint8Array,
 ): EpochKeys {
   const uid = new ByteWriter(8).u64be(connectionUid).finish();
-  const context = new Uint8Array(GCM_CONTEXT_BYTES);
+  const context = new Uint8Array(AEAD_ASSOCIATED_DATA_BYTES);
   writeU48(context, 0, sender);
   writeU16(context, 6, epoch & 0xffff);
   context.set(CONTEXT_END, 8);
@@ -80,7 +80,7 @@ export function expandKey(
   sender: PeerName,
   receiver: PeerName,
 ): { readonly key: Uint8Array; readonly salt: Uint8Array } {
-  const info = new ByteWriter(48).bytes(utf8(label)).u48be(sender).u48be(receiver).finish();
+  const info = new ByteWriter(48).bytes(encodeUtf8(label)).u48be(sender).u48be(receiver).finish();
   const bytes = new Uint8Array(hkdfSync('sha256', secret, hkdfSalt, info, KEY_BYTES + SALT_BYTES));
   return { key: bytes.subarray(0, KEY_BYTES), salt: bytes.subarray(KEY_BYTES) };
 }

@@ -13,22 +13,22 @@
  *   key ‖ salt = HKDF(shared key,
  *                     info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
  */
-import { wipe } from '../../core/bytes.js';
+import { wipeBytes } from '../../core/bytes.js';
 import type { AeadCiphers, AeadOpener, AeadSealer } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { PairKey } from '../../mesh/overlay.js';
+import type { EndToEndKey } from '../../mesh/overlay.js';
 import { DropReason } from '../drop-reason.js';
 import {
-  CIPHER_OFFSET,
-  SEALED_EPOCH_OFFSET,
-  sealedCounter,
+  readSealedFrameCounter,
+  SEALED_FRAME_COUNTER_OFFSET,
+  SEALED_FRAME_KEY_EPOCH_OFFSET,
   writeSealedHeader,
 } from '../packet/sealed-frame.js';
-import { expandKey, GCM_CONTEXT_BYTES, getAeadFactory } from './epoch-keys.js';
+import { AEAD_ASSOCIATED_DATA_BYTES, expandKey, getAeadFactory } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
 /** Rekey interval while frames are flowing. The peer with the lower name initiates the rekey. */
-export const PAIR_REKEY_INTERVAL_MS = 3 * 60_000;
+export const END_TO_END_REKEY_INTERVAL_MS = 3 * 60_000;
 /** Extra time that the peer with the higher name waits before initiating a rekey itself. */
 const REKEY_GRACE_MS = 10_000;
 const PREVIOUS_KEY_MS = 60_000;
@@ -40,7 +40,13 @@ const NO_SALT = new Uint8Array(0);
  * Additional authenticated data: "WNP" and the layout version. The peer names are already bound to
  * the key.
  */
-const CONTEXT = Uint8Array.of(0x57, 0x4e, 0x50, 1, ...new Uint8Array(GCM_CONTEXT_BYTES - 4));
+const CONTEXT = Uint8Array.of(
+  0x57,
+  0x4e,
+  0x50,
+  1,
+  ...new Uint8Array(AEAD_ASSOCIATED_DATA_BYTES - 4),
+);
 
 interface PairEpoch {
   readonly epoch: number;
@@ -50,13 +56,13 @@ interface PairEpoch {
   framesSealed: number;
 }
 
-export interface PairKeysOptions {
+export interface EndToEndKeyringOptions {
   readonly localPeer: PeerName;
   readonly remotePeer: PeerName;
 }
 
-export class PairKeys {
-  readonly #options: PairKeysOptions;
+export class EndToEndKeyring {
+  readonly #options: EndToEndKeyringOptions;
   readonly #ciphers: AeadCiphers;
   #previous: PairEpoch | null = null;
   #previousUntilMs = 0;
@@ -65,7 +71,7 @@ export class PairKeys {
   #sealing: PairEpoch | null = null;
   #renewAtMs = 0;
 
-  constructor(options: PairKeysOptions, ciphers: AeadCiphers) {
+  constructor(options: EndToEndKeyringOptions, ciphers: AeadCiphers) {
     this.#options = options;
     this.#ciphers = ciphers;
   }
@@ -82,7 +88,7 @@ export class PairKeys {
     );
   }
 
-  install({ cipher, key, epoch, isReady }: PairKey, nowMs: number): void {
+  install({ cipher, key, epoch, isReady }: EndToEndKey, nowMs: number): void {
     const { localPeer, remotePeer } = this.#options;
     const last = this.#next;
     if (last !== null) {
@@ -104,10 +110,10 @@ export class PairKeys {
       window: new ReplayWindow(),
       framesSealed: 0,
     };
-    for (const bytes of [sealer.key, sealer.salt, opener.key, opener.salt]) wipe(bytes);
+    for (const bytes of [sealer.key, sealer.salt, opener.key, opener.salt]) wipeBytes(bytes);
     if (isReady) this.#sealing = this.#next;
     this.#renewAtMs =
-      nowMs + PAIR_REKEY_INTERVAL_MS + (localPeer < remotePeer ? 0 : REKEY_GRACE_MS);
+      nowMs + END_TO_END_REKEY_INTERVAL_MS + (localPeer < remotePeer ? 0 : REKEY_GRACE_MS);
   }
 
   /**
@@ -117,7 +123,7 @@ export class PairKeys {
   seal(buffer: Uint8Array, offset: number, frameBytes: number): void {
     const sealing = this.#sealing as PairEpoch;
     sealing.framesSealed += 1;
-    sealing.sealer.seal(buffer, offset + CIPHER_OFFSET, frameBytes);
+    sealing.sealer.seal(buffer, offset + SEALED_FRAME_COUNTER_OFFSET, frameBytes);
     writeSealedHeader(buffer, offset, sealing.epoch);
   }
 
@@ -126,13 +132,20 @@ export class PairKeys {
    * `forged`. The key state is updated only on success.
    */
   open(buffer: Uint8Array, offset: number, bytes: number, nowMs: number): DropReason {
-    const epoch = this.#find(buffer[offset + SEALED_EPOCH_OFFSET] as number, nowMs);
+    const epoch = this.#find(buffer[offset + SEALED_FRAME_KEY_EPOCH_OFFSET] as number, nowMs);
     if (epoch === null) return DropReason.epochUnknown;
-    const counter = sealedCounter(buffer, offset);
+    const counter = readSealedFrameCounter(buffer, offset);
     if (counter === -1) return DropReason.forged;
     if (!epoch.window.isFresh(counter)) return DropReason.replayed;
-    for (let at = CIPHER_OFFSET; at <= SEALED_EPOCH_OFFSET; at++) buffer[offset + at] = 0;
-    if (!epoch.opener.open(buffer, offset + CIPHER_OFFSET, bytes - CIPHER_OFFSET)) {
+    for (let at = SEALED_FRAME_COUNTER_OFFSET; at <= SEALED_FRAME_KEY_EPOCH_OFFSET; at++)
+      buffer[offset + at] = 0;
+    if (
+      !epoch.opener.open(
+        buffer,
+        offset + SEALED_FRAME_COUNTER_OFFSET,
+        bytes - SEALED_FRAME_COUNTER_OFFSET,
+      )
+    ) {
       return DropReason.forged;
     }
     epoch.window.note(counter);

@@ -2,7 +2,7 @@
  * The interface for monitoring whether a neighbour is reachable over UDP. `path-failover.ts`
  * implements it for v3 peers, and `legacy/heartbeats.ts` for Weave Net 2 peers.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { type Endpoint, formatEndpoint } from '../../core/ip.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
@@ -81,8 +81,8 @@ export interface ReachabilityMonitor {
   /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
   /**
-   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_MS while any link
-   * carries frames.
+   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_INTERVAL_MS while
+   * any link carries frames.
    */
   watch(nowMs: number): void;
   /**
@@ -90,13 +90,13 @@ export interface ReachabilityMonitor {
    * path, gets no replies.
    */
   doubt?(nowMs: number): void;
-  nextTimeout(): Timeout | null;
+  nextTimeout(): TimerDeadline | null;
   handleTimeout(nowMs: number): void;
   pollAction(): ReachabilityAction | null;
 }
 
 /** Interval between checks for silent neighbours while frames are flowing. */
-export const SILENCE_CHECK_MS = 250;
+export const SILENCE_CHECK_INTERVAL_MS = 250;
 
 /** Returns a user-facing message that says in which direction UDP datagrams are being lost. */
 export function describeUdpFailure(

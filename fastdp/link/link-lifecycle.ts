@@ -11,7 +11,7 @@
  * Unlike in Weave Net 2, send errors do not close the connection: a restarting neighbour briefly
  * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes it.
  */
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
@@ -23,16 +23,16 @@ import {
   type ReachabilityMonitor,
   type ReachabilityOptions,
 } from './contact-interface.js';
-import { LegacyHeartbeats } from './legacy/heartbeats.js';
+import { LegacyHeartbeatMonitor } from './legacy/heartbeats.js';
 import { PathFailover } from './path-failover.js';
-import { PathMtu } from './pmtu.js';
+import { PathMtuDiscovery } from './pmtu.js';
 
 const HEARTBEAT_TIMEOUT_MS = 60_000;
 /**
  * Delay before reporting that a link is not coming up. A working path is established well within
  * this time, even during startup.
  */
-export const LINK_DOWN_REPORT_MS = 10_000;
+export const LINK_DOWN_REPORT_DELAY_MS = 10_000;
 /** Interval between fragmentation probes while frames are flowing. */
 const FRAGMENTATION_TEST_INTERVAL_MS = 5 * 60_000;
 /**
@@ -47,7 +47,7 @@ const PROBE_ACK_REFILL_MS = 10;
  */
 const FRAGMENTED_BYTES = 100;
 
-export type LinkState = 'prepared' | 'probing' | 'established' | 'failed';
+export type LinkLifecycleState = 'prepared' | 'probing' | 'established' | 'failed';
 
 export type LinkAction =
   | ReachabilityAction
@@ -75,7 +75,7 @@ export interface LinkLifecycleOptions extends ReachabilityOptions {
   readonly cipher: DataCipher;
   /** Whether the neighbour is a v3 peer. */
   readonly isV3Peer: boolean;
-  /** Whether the link may use only the TCP connection's remote address. See `OverlayPeering`. */
+  /** Whether the link may use only the TCP connection's remote address. See `OverlayConnectionParams`. */
   readonly isPinned?: boolean;
 }
 
@@ -84,9 +84,9 @@ export class LinkLifecycle {
   readonly #uidHigh: number;
   readonly #uidLow: number;
   readonly #reachability: ReachabilityMonitor;
-  readonly #pmtu: PathMtu;
+  readonly #pmtu: PathMtuDiscovery;
   #family: Family;
-  #state: LinkState = 'prepared';
+  #state: LinkLifecycleState = 'prepared';
   #reportDownAtMs: number | null = null;
   /** The last reported reason for the link being down. */
   #downReason = '';
@@ -106,13 +106,16 @@ export class LinkLifecycle {
     this.#options = options;
     this.#uidHigh = Number(connectionUid >> 32n);
     this.#uidLow = Number(connectionUid & 0xffff_ffffn);
-    this.#reachability = isV3Peer ? new PathFailover(options) : new LegacyHeartbeats(options);
+    this.#reachability = isV3Peer ? new PathFailover(options) : new LegacyHeartbeatMonitor(options);
     const { family } = remote;
     this.#family = family;
-    this.#pmtu = new PathMtu({ family, overheadBytes: tunnelOverheadBytes(cipher, family) });
+    this.#pmtu = new PathMtuDiscovery({
+      family,
+      overheadBytes: tunnelOverheadBytes(cipher, family),
+    });
   }
 
-  get state(): LinkState {
+  get state(): LinkLifecycleState {
     return this.#state;
   }
 
@@ -163,7 +166,7 @@ export class LinkLifecycle {
   confirm(nowMs: number): void {
     if (this.#state !== 'prepared') return;
     this.#state = 'probing';
-    this.#reportDownAtMs = nowMs + LINK_DOWN_REPORT_MS;
+    this.#reportDownAtMs = nowMs + LINK_DOWN_REPORT_DELAY_MS;
     this.#startDeadline(nowMs);
     this.#probeAckLimit = new TokenBucket(
       { capacity: PROBE_ACK_BURST, refillMs: PROBE_ACK_REFILL_MS },
@@ -259,8 +262,8 @@ export class LinkLifecycle {
   }
 
   /**
-   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_MS while any link
-   * carries frames.
+   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_INTERVAL_MS while
+   * any link carries frames.
    */
   watch(nowMs: number): void {
     if (this.#state !== 'established') return;
@@ -268,7 +271,7 @@ export class LinkLifecycle {
     this.#collect(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (!this.#isLive()) return null;
     let next = earliestTimeout(this.#pmtu.nextTimeout(), this.#reachability.nextTimeout());
     next = earliestTimeout(next, timeoutAt(this.#fragmentationTestAtMs, 'fragmentation-test'));
@@ -327,7 +330,7 @@ export class LinkLifecycle {
   }
 
   #reportDown(nowMs: number): void {
-    this.#reportDownAtMs = nowMs + LINK_DOWN_REPORT_MS;
+    this.#reportDownAtMs = nowMs + LINK_DOWN_REPORT_DELAY_MS;
     const reason = this.#reachability.fault;
     if (reason === this.#downReason) return;
     this.#downReason = reason;
@@ -412,6 +415,6 @@ function buildStatusAttributes(cipher: DataCipher, mtu: number): OverlayAttribut
   return cipher === 'nacl' ? { encrypted: true, mtu } : { cipher, encrypted: true, mtu };
 }
 
-function timeoutAt(atMs: number | null, reason: string): Timeout | null {
+function timeoutAt(atMs: number | null, reason: string): TimerDeadline | null {
   return atMs === null ? null : { atMs, reason };
 }

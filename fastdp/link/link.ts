@@ -4,18 +4,18 @@
  * Source: docs/reference/wire-protocol.md 10.4.
  */
 import { strict as assert } from 'node:assert';
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { AeadCiphers } from '../../core/crypto/datagram-ciphers.js';
 import { NONCE_BYTES } from '../../core/crypto/nacl-sizes.js';
 import { WeaveError } from '../../core/errors.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress } from '../../core/socket-address.js';
-import type { OverlayPeering } from '../../mesh/overlay.js';
+import type { OverlayConnectionParams } from '../../mesh/overlay.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
 import { SecretboxKeys } from '../keys/box-keys.js';
-import { deriveEpochKeys, getAeadFactory, type KeyDirection } from '../keys/epoch-keys.js';
+import { deriveEpochKeys, getAeadFactory, type KeyDerivationContext } from '../keys/epoch-keys.js';
 import { NaclReplayWindow } from '../keys/replay-window-nacl.js';
 import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';
@@ -47,8 +47,8 @@ export class Link {
   readonly sendKeys: SendKeys | null = null;
   readonly receiveKeys: ReceiveKeys | null = null;
   /** Key derivation parameters for the send and receive directions. */
-  readonly #outward: KeyDirection;
-  readonly #inward: KeyDirection;
+  readonly #outward: KeyDerivationContext;
+  readonly #inward: KeyDerivationContext;
   /** Size of the datagram header. `overheadBytes` also includes the trailer. */
   readonly headerBytes: number;
   readonly overheadBytes: number;
@@ -77,7 +77,7 @@ export class Link {
    * Creates the link and derives its first keys.
    * @throws {WeaveError} `ip-invalid` or `no-lane`.
    */
-  constructor(peering: OverlayPeering, deps: LinkDeps) {
+  constructor(peering: OverlayConnectionParams, deps: LinkDeps) {
     const { cipher, sessionKey, outbound } = peering;
     this.connId = peering.connId;
     this.remotePeer = peering.remotePeer;
@@ -164,7 +164,7 @@ export class Link {
     this.path.confirm(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return earliestTimeout(this.path.nextTimeout(), this.meter.nextTimeout());
   }
 

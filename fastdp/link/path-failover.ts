@@ -12,7 +12,7 @@
  * An idle link is probed periodically, which also keeps NAT mappings alive. Its timeout is much
  * longer, because a link failure makes every host recompute its routes.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import {
@@ -22,7 +22,7 @@ import {
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-  SILENCE_CHECK_MS,
+  SILENCE_CHECK_INTERVAL_MS,
 } from './contact-interface.js';
 
 /**
@@ -237,7 +237,7 @@ export class PathFailover implements ReachabilityMonitor {
     if (this.#works && this.#silentSinceMs === null) this.#probeSilentPeer(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#probeAtMs === null ? null : { atMs: this.#probeAtMs, reason: 'question' };
   }
 
@@ -301,7 +301,8 @@ export class PathFailover implements ReachabilityMonitor {
       return;
     }
     const isFirst = this.#retries === 0;
-    this.#probeAtMs = nowMs + (isFirst ? Math.max(SILENCE_CHECK_MS, timeoutMs / 2) : REPEAT_MS);
+    this.#probeAtMs =
+      nowMs + (isFirst ? Math.max(SILENCE_CHECK_INTERVAL_MS, timeoutMs / 2) : REPEAT_MS);
     const { remote } = this.#path as UnderlayPath;
     for (let i = 0; i < (isFirst ? 1 : PROBES_PER_RETRY); i++)
       this.#send(ReachabilityFrame.question, remote);

@@ -13,30 +13,30 @@ export const MIN_IPV4_MTU = 68;
 export const MIN_IPV6_UNDERLAY_MTU = 1280;
 export const PROBE_MTU = FIRST_PROBE_FRAME_BYTES - ETHERNET_HEADER_BYTES;
 /** Base probe timeouts. Twice the measured acknowledgement delay is added to each timeout. */
-export const PROBE_WAIT_MS = 400;
-export const VERIFY_WAITS_MS = [200, 300];
+export const MTU_PROBE_TIMEOUT_MS = 400;
+export const MTU_VERIFY_TIMEOUTS_MS = [200, 300];
 /** Timeouts for successive rounds of an MTU search while no probe has been acknowledged. */
-export const SWEEP_WAITS_MS = [250, 400, 650];
+export const MTU_SEARCH_TIMEOUTS_MS = [250, 400, 650];
 /**
  * How long to wait for reordered acknowledgements after the largest MTU probe so far is
  * acknowledged.
  */
-export const SWEEP_SETTLE_MS = 100;
+export const MTU_SEARCH_REORDER_WAIT_MS = 100;
 /**
  * Number of larger probes that must be lost, over at least two rounds, before a smaller MTU is
  * accepted. With 33% random packet loss, a false result occurs about once a day.
  */
 export const LOST_PROBE_THRESHOLD = 10;
-export const MAX_SWEEP_ROUNDS = 12;
-export const VERIFY_INTERVAL_MS = 1_000;
-export const RAISE_INTERVAL_MS = 5 * 60_000;
+export const MAX_MTU_SEARCH_ROUNDS = 12;
+export const MTU_VERIFY_INTERVAL_MS = 1_000;
+export const MTU_RAISE_INTERVAL_MS = 5 * 60_000;
 /** Delay between an MTU decrease and the first attempt to raise the MTU again. */
-export const FIRST_RAISE_DELAY_MS = 10_000;
+export const FIRST_MTU_RAISE_DELAY_MS = 10_000;
 /**
  * Delay before retrying an MTU search in which no probe was acknowledged. The path is then either
  * down or slow.
  */
-export const SILENT_RETRY_MS = 5_000;
+export const MTU_SEARCH_RETRY_DELAY_MS = 5_000;
 /** How long after an MTU search a late acknowledgement can still raise the MTU. */
 export const LATE_ACK_WINDOW_MS = 10_000;
 /** Upper limit on the measured acknowledgement delay. */
@@ -59,7 +59,7 @@ const BETWEEN = 8;
  * Returns the overlay MTUs that correspond to common underlay MTUs, in descending order. Only
  * values strictly between the two bounds are included.
  */
-export function commonMtusBetween(
+export function listCommonMtusBetween(
   lowerBound: number,
   upperBound: number,
   overheadBytes: number,
@@ -69,7 +69,7 @@ export function commonMtusBetween(
 }
 
 /** Returns up to eight evenly spaced MTUs strictly between the two bounds, in descending order. */
-export function sizesBetween(lowerBound: number, upperBound: number): number[] {
+export function listProbeSizesBetween(lowerBound: number, upperBound: number): number[] {
   const count = Math.min(BETWEEN, upperBound - lowerBound - 1);
   const step = (upperBound - lowerBound) / (count + 1);
   return Array.from({ length: Math.max(count, 0) }, (_, i) =>

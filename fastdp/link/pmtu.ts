@@ -21,42 +21,42 @@
  * If no probe is acknowledged, the MTU is left unchanged, because the path is down or slow.
  * Timeouts scale with the measured acknowledgement delay.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
 import {
   COMMON_UNDERLAY_MTU,
-  commonMtusBetween,
-  FIRST_RAISE_DELAY_MS,
+  FIRST_MTU_RAISE_DELAY_MS,
   LATE_ACK_WINDOW_MS,
+  listCommonMtusBetween,
+  listProbeSizesBetween,
   MAX_ACK_DELAY_MS,
-  MAX_SWEEP_ROUNDS,
+  MAX_MTU_SEARCH_ROUNDS,
   MIN_IPV4_MTU,
   MIN_IPV6_UNDERLAY_MTU,
+  MTU_PROBE_TIMEOUT_MS,
+  MTU_RAISE_INTERVAL_MS,
+  MTU_SEARCH_REORDER_WAIT_MS,
+  MTU_SEARCH_RETRY_DELAY_MS,
+  MTU_SEARCH_TIMEOUTS_MS,
+  MTU_VERIFY_INTERVAL_MS,
+  MTU_VERIFY_TIMEOUTS_MS,
   PROBE_MTU,
-  PROBE_WAIT_MS,
-  RAISE_INTERVAL_MS,
-  SILENT_RETRY_MS,
-  SWEEP_SETTLE_MS,
-  SWEEP_WAITS_MS,
-  sizesBetween,
   UNKNOWN_MTU,
-  VERIFY_INTERVAL_MS,
-  VERIFY_WAITS_MS,
 } from './pmtu-plan.js';
 import { PmtuSweep } from './pmtu-sweep.js';
 
 export type PmtuState = 'idle' | 'probe' | 'verified' | 'verify' | 'sweep';
 
-export interface PathMtuOptions {
+export interface PathMtuDiscoveryOptions {
   /** Address family of the underlay. */
   readonly family: Family;
   /** Encapsulation overhead per packet. See `tunnelOverheadBytes`. */
   readonly overheadBytes: number;
 }
 
-export class PathMtu {
+export class PathMtuDiscovery {
   #overheadBytes = 0;
   #outerHeaderBytes = 0;
   #leastMtu = 0;
@@ -79,7 +79,7 @@ export class PathMtu {
   /** Sizes of the probe frames to send, oldest first. BOUNDED by the size of one sweep round. */
   #probes: number[] = [];
 
-  constructor(options: PathMtuOptions) {
+  constructor(options: PathMtuDiscoveryOptions) {
     this.#setSizes(options);
   }
 
@@ -126,7 +126,7 @@ export class PathMtu {
     this.handlePathChange(nowMs);
   }
 
-  #setSizes({ family, overheadBytes }: PathMtuOptions): void {
+  #setSizes({ family, overheadBytes }: PathMtuDiscoveryOptions): void {
     this.#overheadBytes = overheadBytes;
     this.#outerHeaderBytes = OUTER_HEADER_BYTES[family];
     this.#leastMtu = family === 4 ? MIN_IPV4_MTU : MIN_IPV6_UNDERLAY_MTU - overheadBytes;
@@ -150,7 +150,7 @@ export class PathMtu {
       // // The kernel's path MTU is usually right, so apply it immediately and verify it
       // afterwards. The decrease may be temporary, so try to raise the MTU again soon.
       this.#use(mtu);
-      this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_RAISE_DELAY_MS);
+      this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_MTU_RAISE_DELAY_MS);
       this.#beginVerify(nowMs);
     } else if (this.#state === 'probe') {
       if (mtu > this.#mtu) this.#beginRaise(mtu, nowMs);
@@ -180,7 +180,7 @@ export class PathMtu {
           return;
         }
         if (this.#sweep.isComplete) this.#endSweep(nowMs);
-        else this.#deadlineMs = nowMs + SWEEP_SETTLE_MS;
+        else this.#deadlineMs = nowMs + MTU_SEARCH_REORDER_WAIT_MS;
         return;
       case 'verified':
         if (nowMs > this.#sinceMs + LATE_ACK_WINDOW_MS) return;
@@ -192,7 +192,7 @@ export class PathMtu {
     }
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#deadlineMs === null
       ? null
       : { atMs: this.#deadlineMs, reason: `pmtu-${this.#state}` };
@@ -212,12 +212,12 @@ export class PathMtu {
         this.#handleTick(nowMs);
         return;
       case 'verify':
-        if (this.#sent < VERIFY_WAITS_MS.length) this.#sendVerifyTest(nowMs);
+        if (this.#sent < MTU_VERIFY_TIMEOUTS_MS.length) this.#sendVerifyTest(nowMs);
         else this.#beginSweep(this.#sent, nowMs);
         return;
       case 'sweep': {
         const { best, isCertain } = this.#sweep;
-        const limit = best === 0 ? SWEEP_WAITS_MS.length : MAX_SWEEP_ROUNDS;
+        const limit = best === 0 ? MTU_SEARCH_TIMEOUTS_MS.length : MAX_MTU_SEARCH_ROUNDS;
         if (isCertain || this.#sent >= limit) this.#endSweep(nowMs);
         else this.#sendRound(nowMs);
       }
@@ -250,7 +250,7 @@ export class PathMtu {
 
   #beginProbe(nowMs: number): void {
     this.#enter('probe', nowMs);
-    this.#queueProbes([PROBE_MTU], PROBE_WAIT_MS, nowMs);
+    this.#queueProbes([PROBE_MTU], MTU_PROBE_TIMEOUT_MS, nowMs);
   }
 
   #beginVerify(nowMs: number): void {
@@ -262,7 +262,7 @@ export class PathMtu {
   #sendVerifyTest(nowMs: number): void {
     this.#queueProbes(
       [Math.min(this.#mtu, PROBE_MTU)],
-      VERIFY_WAITS_MS[this.#sent] as number,
+      MTU_VERIFY_TIMEOUTS_MS[this.#sent] as number,
       nowMs,
     );
   }
@@ -273,7 +273,7 @@ export class PathMtu {
    */
   #beginSweep(lost: number, nowMs: number): void {
     const top = Math.min(this.#mtu, PROBE_MTU);
-    const smaller = commonMtusBetween(this.#leastMtu, top, this.#overheadBytes);
+    const smaller = listCommonMtusBetween(this.#leastMtu, top, this.#overheadBytes);
     const sizes = top === this.#leastMtu ? [top] : [top, ...smaller, this.#leastMtu];
     this.#sweep.begin(sizes, top + 1, lost);
     this.#enter('sweep', nowMs);
@@ -284,7 +284,7 @@ export class PathMtu {
    * Starts searching for a larger MTU after the kernel has reported an increase in the path MTU.
    */
   #beginRaise(mtu: number, nowMs: number): void {
-    const between = commonMtusBetween(this.#mtu, mtu, this.#overheadBytes);
+    const between = listCommonMtusBetween(this.#mtu, mtu, this.#overheadBytes);
     this.#sweep.begin([mtu, ...between, this.#mtu], mtu + 1, 0);
     this.#enter('sweep', nowMs);
     this.#sendRound(nowMs);
@@ -292,7 +292,9 @@ export class PathMtu {
 
   #sendRound(nowMs: number): void {
     const waitMs =
-      this.#sweep.best === 0 ? (SWEEP_WAITS_MS[this.#sent] as number) : SWEEP_SETTLE_MS;
+      this.#sweep.best === 0
+        ? (MTU_SEARCH_TIMEOUTS_MS[this.#sent] as number)
+        : MTU_SEARCH_REORDER_WAIT_MS;
     this.#queueProbes(this.#sweep.beginRound(), waitMs, nowMs);
   }
 
@@ -307,10 +309,10 @@ export class PathMtu {
       // will detect a dead link.
       this.#state = 'verified';
       this.#largeTraffic = true;
-      this.#deadlineMs = nowMs + SILENT_RETRY_MS;
+      this.#deadlineMs = nowMs + MTU_SEARCH_RETRY_DELAY_MS;
       return;
     }
-    const between = sizesBetween(best, bad);
+    const between = listProbeSizesBetween(best, bad);
     if (between.length === 0) {
       this.#settle(best === PROBE_MTU ? UNKNOWN_MTU : best, nowMs);
       return;
@@ -328,7 +330,7 @@ export class PathMtu {
     this.#use(mtu);
     this.#known = true;
     this.#probes = [];
-    if (!keepRaise) this.#raiseAtMs = nowMs + RAISE_INTERVAL_MS;
+    if (!keepRaise) this.#raiseAtMs = nowMs + MTU_RAISE_INTERVAL_MS;
     this.#deadlineMs = nextRoundMs(nowMs);
   }
 
@@ -367,4 +369,4 @@ export class PathMtu {
  * router wakes only once per interval.
  */
 const nextRoundMs = (nowMs: number): number =>
-  (Math.floor(nowMs / VERIFY_INTERVAL_MS) + 1) * VERIFY_INTERVAL_MS;
+  (Math.floor(nowMs / MTU_VERIFY_INTERVAL_MS) + 1) * MTU_VERIFY_INTERVAL_MS;

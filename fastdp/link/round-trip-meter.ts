@@ -7,7 +7,7 @@
  *   probe and reply: control frame · 14 MARK (4) · 18 number (4) · zero padding to equal length
  */
 
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import { readU32 } from '../packet/datagram-layout.js';
 import type { RoundTripStats } from '../status.js';
@@ -180,7 +180,7 @@ export class RoundTripMeter {
     if (!this.#isV3Peer) this.#handleReply(mtu, preciseMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const [probeAtMs, groupAtMs] = [this.#probeAtMs, this.#gsoTest.nextTimeoutMs()];
     const probe = probeAtMs === null ? null : { atMs: probeAtMs, reason: 'round-trip' };
     return earliestTimeout(

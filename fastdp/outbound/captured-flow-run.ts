@@ -5,11 +5,11 @@
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
-import { ViewCache } from '../packet/checksum.js';
+import { DataViewCache } from '../packet/checksum.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 
 export class OutboundFlowCache {
-  readonly #views = new ViewCache();
+  readonly #views = new DataViewCache();
   #active = false;
   /** The cached flow's MAC addresses as three 32-bit words, followed by its EtherType. */
   #word0 = 0;

@@ -19,7 +19,7 @@ const MSS_OPTION_BYTES = 4;
 const MIN_MSS = 64;
 
 /** Detects whether a frame has a partial transport checksum. */
-export interface ChecksumState {
+export interface PartialChecksumDetector {
   find(buffer: Uint8Array, offset: number, frameBytes: number): boolean;
 }
 
@@ -29,7 +29,11 @@ export interface ChecksumState {
  * @param mtu The path's overlay MTU for untagged frames.
  * @param checksum A partial checksum detector, or null if the checksum is known to be complete.
  */
-export function clampMss(frame: Frame, mtu: number, checksum: ChecksumState | null): boolean {
+export function clampMss(
+  frame: Frame,
+  mtu: number,
+  checksum: PartialChecksumDetector | null,
+): boolean {
   const { buffer, offset, bytes: frameBytes } = frame;
   const ip = offset + frame.ipOffset;
   let packetMtu = mtu - frame.tagBytes;

@@ -49,7 +49,7 @@ interface Waiting {
   readonly untilMs: number;
 }
 
-export class DirectedArp {
+export class ArpUnicastConverter {
   /** MAC addresses of remote workloads by IP address, oldest first. BOUNDED by MAX_ADDRESSES. */
   readonly #owners = new Map<IpKey, Owner>();
   /**

@@ -12,20 +12,20 @@ import { TokenBucket } from '../../core/rate-limit.js';
 const BUCKETS = 61;
 
 /** Maximum number of unknown unicast frames per second from one source. */
-export const UNKNOWN_UNICAST_PER_SECOND = 10_000;
+export const MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND = 10_000;
 
 /**
  * Maximum number of multicast copies per second from one source to hosts that have not joined the
  * group.
  */
-export const UNSUBSCRIBED_COPIES_PER_SECOND = 200_000;
+export const MAX_FLOODED_MULTICAST_COPIES_PER_SECOND = 200_000;
 /**
  * Maximum number of copies of one frame that count towards the rate limit. The cap lets 10,000
  * frames per second pass even in a large mesh.
  */
-export const MAX_CHARGED_COPIES_PER_FRAME = 20;
+export const MAX_RATE_LIMIT_TOKENS_PER_FRAME = 20;
 
-export class FloodLimit {
+export class FloodRateLimiter {
   readonly #perSecond: number;
   /** Token buckets, created on first use. BOUNDED by BUCKETS. */
   readonly #buckets: (TokenBucket | undefined)[] = [];

@@ -16,7 +16,7 @@
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { ActivePeers } from '../active-peers.js';
+import type { ActivePeerTracker } from '../active-peers.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
@@ -24,47 +24,47 @@ import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
-import { buildIcmpTooBig, type IcmpErrorSink, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
+import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import { isSealedFrame, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
-import type { Routes } from '../routes.js';
+import type { ForwardingTable } from '../routes.js';
 import { clampMss } from './clamp-mss.js';
-import { type DirectedArp, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
-import { FloodLimit, UNKNOWN_UNICAST_PER_SECOND } from './flood-limit.js';
+import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
+import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-limit.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
-import type { MulticastLinks } from './multicast-links.js';
+import type { MulticastLinkSelector } from './multicast-links.js';
 import type { DatagramSealer } from './seal.js';
-import type { PeerSealer } from './seal-for-peer.js';
+import type { EndToEndFrameEncryptor } from './seal-for-peer.js';
 import { SendTarget } from './send-target.js';
 
 /** The result of a MAC table lookup for an unknown address. */
 const UNKNOWN_PEER = -1;
 
-export interface ForwardDeps {
-  readonly routes: Routes;
+export interface FrameForwarderDeps {
+  readonly routes: ForwardingTable;
   readonly macs: MacLookup;
   readonly sealer: DatagramSealer;
   readonly counters: DataPlaneCounters;
-  readonly active: ActivePeers;
-  readonly peerSealer: PeerSealer;
+  readonly active: ActivePeerTracker;
+  readonly peerSealer: EndToEndFrameEncryptor;
   /** Converts ARP and NDP requests to unicast. If this is null, all requests are flooded. */
-  readonly arp: DirectedArp | null;
-  readonly groups: MulticastLinks;
+  readonly arp: ArpUnicastConverter | null;
+  readonly groups: MulticastLinkSelector;
 }
 
-export class FrameForwarding implements FragmentSink {
+export class FrameForwarder implements FragmentSink {
   readonly #localPeer: PeerName;
-  readonly #routes: Routes;
+  readonly #routes: ForwardingTable;
   readonly #macs: MacLookup;
   readonly #sealer: DatagramSealer;
   readonly #counters: DataPlaneCounters;
-  readonly #active: ActivePeers;
-  readonly #peerSealer: PeerSealer;
-  readonly #arp: DirectedArp | null;
-  readonly #groups: MulticastLinks;
+  readonly #active: ActivePeerTracker;
+  readonly #peerSealer: EndToEndFrameEncryptor;
+  readonly #arp: ArpUnicastConverter | null;
+  readonly #groups: MulticastLinkSelector;
   readonly #partialChecksum = new PartialChecksum();
-  readonly #floods = new FloodLimit(UNKNOWN_UNICAST_PER_SECOND);
-  readonly #icmpBuffer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
+  readonly #floods = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
+  readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
   /**
    * Scratch buffer for building IP fragments. Each fragment is copied out before the next is built.
    */
@@ -82,7 +82,7 @@ export class FrameForwarding implements FragmentSink {
    */
   onSealedTooBig: (source: PeerName, destination: PeerName, mtu: number) => void = () => {};
 
-  constructor(options: { readonly localPeer: PeerName }, deps: ForwardDeps) {
+  constructor(options: { readonly localPeer: PeerName }, deps: FrameForwarderDeps) {
     this.#localPeer = options.localPeer;
     this.#routes = deps.routes;
     this.#macs = deps.macs;

@@ -3,7 +3,7 @@
  * maintains the group membership table (multicast/).
  */
 import type { Mac } from '../../core/mac.js';
-import type { GroupMessage } from '../../core/multicast-group.js';
+import type { MulticastSnoopingEvent } from '../../core/multicast-group.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import type { Frame } from '../packet/frame.js';
 import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.js';
@@ -17,7 +17,7 @@ const MISSED_INTERVAL_MS = 1_000;
 
 export class IgmpSnooping {
   /** Messages queued for the main thread. BOUNDED by RATE_LIMIT. */
-  readonly #messages: GroupMessage[] = [];
+  readonly #messages: MulticastSnoopingEvent[] = [];
   #rateLimit: TokenBucket | null = null;
   #missedMs = Number.NEGATIVE_INFINITY;
 
@@ -37,11 +37,11 @@ export class IgmpSnooping {
     this.#add({ type: 'arrived', mac: mac as Mac }, nowMs);
   }
 
-  poll(): GroupMessage | null {
+  poll(): MulticastSnoopingEvent | null {
     return this.#messages.shift() ?? null;
   }
 
-  #add(message: GroupMessage, nowMs: number): void {
+  #add(message: MulticastSnoopingEvent, nowMs: number): void {
     this.#rateLimit ??= new TokenBucket(RATE_LIMIT, nowMs);
     if (this.#rateLimit.tryTake(nowMs)) this.#messages.push(message);
     else if (nowMs - this.#missedMs >= MISSED_INTERVAL_MS) {

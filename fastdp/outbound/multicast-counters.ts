@@ -3,9 +3,9 @@
  */
 
 import type { Mac } from '../../core/mac.js';
-import { formatGroup, readGroup } from '../../core/multicast-group.js';
+import { formatMulticastGroup, readMulticastGroup } from '../../core/multicast-group.js';
 import type { Frame } from '../packet/frame.js';
-import { familyOfFrame, groupOffset } from '../packet/igmp-mld.js';
+import { getFrameIpFamily, getGroupAddressOffset } from '../packet/igmp-mld.js';
 import type { MulticastStreamStats } from '../status.js';
 
 /** Maximum number of streams tracked. A stream is the traffic from one workload to one group. */
@@ -108,9 +108,9 @@ export class MulticastCounters {
     if (stream === undefined) {
       if (this.#count >= MAX_STREAMS) this.#removeIdle(nowMs);
       if (this.#count >= MAX_STREAMS) return null;
-      const family = familyOfFrame(frame);
-      const group = readGroup(frame.buffer, groupOffset(frame), family);
-      stream = new Stream(frame, formatGroup(group), nowMs);
+      const family = getFrameIpFamily(frame);
+      const group = readMulticastGroup(frame.buffer, getGroupAddressOffset(frame), family);
+      stream = new Stream(frame, formatMulticastGroup(group), nowMs);
       streams ??= new Map();
       this.#streams.set(sourceMac, streams.set(destinationMac, stream));
       this.#count++;

@@ -16,15 +16,15 @@
 import type { Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import type { ActivePeers } from '../active-peers.js';
+import type { ActivePeerTracker } from '../active-peers.js';
 import type { Link } from '../link/link.js';
 import type { Frame } from '../packet/frame.js';
 import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
-import type { Routes } from '../routes.js';
+import type { ForwardingTable } from '../routes.js';
 import {
-  FloodLimit,
-  MAX_CHARGED_COPIES_PER_FRAME,
-  UNSUBSCRIBED_COPIES_PER_SECOND,
+  FloodRateLimiter,
+  MAX_FLOODED_MULTICAST_COPIES_PER_SECOND,
+  MAX_RATE_LIMIT_TOKENS_PER_FRAME,
 } from './flood-limit.js';
 import { IgmpSnooping } from './igmp-snooping.js';
 import { MulticastCounters } from './multicast-counters.js';
@@ -61,15 +61,15 @@ interface Tree {
   readonly groupRoutes: Map<number, GroupRoute>;
 }
 
-export class MulticastLinks {
+export class MulticastLinkSelector {
   /**
    * Called to request the multicast tree of a source peer. The main thread responds by calling
    * `setBranches`.
    */
   onBranchesWanted: (source: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
-  readonly #routes: Routes;
-  readonly #active: ActivePeers;
+  readonly #routes: ForwardingTable;
+  readonly #active: ActivePeerTracker;
   /** The groups that each host has published. BOUNDED by the limits in multicast/. */
   readonly #needs = new Map<PeerName, ReadonlySet<number>>();
   /**
@@ -82,7 +82,7 @@ export class MulticastLinks {
   #branchRequestLimit: TokenBucket | null = null;
   /** Counters for multicast sent by local workloads. */
   readonly traffic = new MulticastCounters();
-  readonly #floods = new FloodLimit(UNSUBSCRIBED_COPIES_PER_SECOND);
+  readonly #floods = new FloodRateLimiter(MAX_FLOODED_MULTICAST_COPIES_PER_SECOND);
   /** IGMP and MLD messages snooped from local workloads. */
   readonly snooping = new IgmpSnooping();
   /** Whether IGMP and MLD reports from other hosts are delivered to local workloads. */
@@ -90,7 +90,7 @@ export class MulticastLinks {
 
   constructor(
     { localPeer }: { readonly localPeer: PeerName },
-    { routes, active }: { readonly routes: Routes; readonly active: ActivePeers },
+    { routes, active }: { readonly routes: ForwardingTable; readonly active: ActivePeerTracker },
   ) {
     this.#localPeer = localPeer;
     this.#routes = routes;
@@ -139,7 +139,7 @@ export class MulticastLinks {
    */
   #limit(frame: Frame, { links, asked, listeners }: GroupRoute, nowMs: number): readonly Link[] {
     const unasked = links.length - asked.length;
-    const count = Math.min(unasked, MAX_CHARGED_COPIES_PER_FRAME);
+    const count = Math.min(unasked, MAX_RATE_LIMIT_TOKENS_PER_FRAME);
     const floods = unasked > 0 && this.#floods.allows(frame.sourceMac, nowMs, count);
     const copies = { asked: asked.length, unasked, floods };
     if (this.traffic.count(frame, copies, nowMs) >= STEADY_FRAMES) {

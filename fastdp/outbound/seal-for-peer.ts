@@ -10,10 +10,10 @@ import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
-import { buildIcmpTooBig, type IcmpErrorSink, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
+import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import { SEALED_HEADER_BYTES, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
-import type { RelayedPeer, RelayedPeers } from '../relayed-pairs.js';
+import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-pairs.js';
 import { clampMss } from './clamp-mss.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
 import type { DatagramSealer } from './seal.js';
@@ -21,26 +21,26 @@ import type { SendTarget } from './send-target.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
 
-export interface PeerSealerDeps {
-  readonly pairs: RelayedPeers;
+export interface EndToEndFrameEncryptorDeps {
+  readonly pairs: RelayedPeerKeyStore;
   readonly sealer: DatagramSealer;
   readonly counters: DataPlaneCounters;
 }
 
-export class PeerSealer implements FragmentSink {
+export class EndToEndFrameEncryptor implements FragmentSink {
   /** Receives locally generated ICMP errors. Must be set before the first frame. */
   onIcmpError: IcmpErrorSink = () => {};
-  readonly #deps: PeerSealerDeps;
+  readonly #deps: EndToEndFrameEncryptorDeps;
   readonly #partialChecksum = new PartialChecksum();
-  readonly #icmpBuffer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
+  readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
   readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   readonly #sealed = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   /** Destination and keys of the frame that is being fragmented. */
   #target: SendTarget | null = null;
-  #pair: RelayedPeer | null = null;
+  #pair: RelayedPeerKeyState | null = null;
   #fragmentResult: DropReason = DropReason.none;
 
-  constructor(deps: PeerSealerDeps) {
+  constructor(deps: EndToEndFrameEncryptorDeps) {
     this.#deps = deps;
   }
 
@@ -84,14 +84,19 @@ export class PeerSealer implements FragmentSink {
   handleFragment(fragment: FrameBytes): boolean {
     this.#fragmentResult = this.#seal(
       this.#target as SendTarget,
-      this.#pair as RelayedPeer,
+      this.#pair as RelayedPeerKeyState,
       true,
       fragment,
     );
     return this.#fragmentResult === DropReason.none;
   }
 
-  #seal(target: SendTarget, { keys }: RelayedPeer, df: boolean, frame: FrameBytes): DropReason {
+  #seal(
+    target: SendTarget,
+    { keys }: RelayedPeerKeyState,
+    df: boolean,
+    frame: FrameBytes,
+  ): DropReason {
     const sealed = this.#sealed;
     sealed.bytes = frame.bytes + SEALED_OVERHEAD_BYTES;
     if (sealed.bytes > MAX_FRAME_BYTES) return DropReason.exceedsDatagram;

@@ -17,9 +17,9 @@ import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
 import { BufferCopier } from '../packet/copier.js';
 import {
-  BOX_OFFSET,
+  NACL_SECRETBOX_OFFSET,
+  NACL_SEQUENCE_NUMBER_OFFSET,
   RECORD_HEADER_BYTES,
-  SEQUENCE_OFFSET,
   writeRecordHeader,
   writeU32,
 } from '../packet/datagram-layout.js';
@@ -31,7 +31,7 @@ import { transmit } from './transmit.js';
 
 const BUILDER_COUNT = 16;
 /** Total memory required by all datagram builders. */
-export const BUILDER_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
+export const DATAGRAM_BUILDER_POOL_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
 /**
  * Size of the smallest likely record, an ARP frame plus its header. A datagram with less room left
  * is considered full.
@@ -57,7 +57,7 @@ interface Builder {
   df: boolean;
 }
 
-export interface SealerDeps {
+export interface DatagramSealerDeps {
   readonly datagrams: DatagramPort;
   readonly secretbox: Secretbox;
   readonly counters: DataPlaneCounters;
@@ -80,7 +80,7 @@ export class DatagramSealer {
   readonly #builders: Builder[] = [];
   #openCount = 0;
 
-  constructor(options: { readonly localPeer: PeerName }, deps: SealerDeps) {
+  constructor(options: { readonly localPeer: PeerName }, deps: DatagramSealerDeps) {
     this.#localPeer = options.localPeer;
     this.#localHigh = Math.floor(options.localPeer / 0x1_0000_0000);
     this.#localLow = options.localPeer | 0;
@@ -90,7 +90,7 @@ export class DatagramSealer {
     const { arena } = deps.datagrams;
     this.#arenaView = new DataView(arena.buffer, arena.byteOffset, arena.byteLength);
     this.#copier = new BufferCopier(arena);
-    const room = deps.datagrams.scratch ?? new Uint8Array(BUILDER_BYTES);
+    const room = deps.datagrams.scratch ?? new Uint8Array(DATAGRAM_BUILDER_POOL_BYTES);
     for (let i = 0; i < BUILDER_COUNT; i++) {
       const start = i * MAX_DATAGRAM_BYTES;
       const records = room.subarray(start, start + MAX_DATAGRAM_BYTES);
@@ -342,11 +342,11 @@ export class DatagramSealer {
     const sequence = df ? link.nextDf++ : link.nextNonDf++;
     const high = Math.floor(sequence / 0x1_0000_0000) | (df ? DF_BIT : 0);
     const nonce = link.sendNonce;
-    writeU32(arena, at + SEQUENCE_OFFSET, high);
-    writeU32(arena, at + SEQUENCE_OFFSET + 4, sequence >>> 0);
+    writeU32(arena, at + NACL_SEQUENCE_NUMBER_OFFSET, high);
+    writeU32(arena, at + NACL_SEQUENCE_NUMBER_OFFSET + 4, sequence >>> 0);
     writeU32(nonce, NONCE_SEQUENCE_OFFSET, high);
     writeU32(nonce, NONCE_SEQUENCE_OFFSET + 4, sequence >>> 0);
-    this.#secretbox.seal(arena, at + BOX_OFFSET, recordBytes, nonce, key);
+    this.#secretbox.seal(arena, at + NACL_SECRETBOX_OFFSET, recordBytes, nonce, key);
   }
 }
 

@@ -23,7 +23,7 @@ const USUAL_SEGMENT_BYTES = 496;
 const SMALL_SEGMENT_BURST = 10_000;
 const SMALL_SEGMENT_REFILL_MS = 1 / 50;
 
-export class SegmentLimit {
+export class GsoSegmentRateLimiter {
   /** Token bucket for small segments, created on first use. */
   #small: TokenBucket | null = null;
 

@@ -19,11 +19,11 @@ export function checksumAdd(
 
 /** Folds and complements a running sum to produce the value of the checksum field. */
 export function checksumFinish(sum: number): number {
-  return ~foldSum(sum) & 0xffff;
+  return ~foldChecksum(sum) & 0xffff;
 }
 
 /** Folds a running sum below 2^48 into 16 bits, without complementing it. */
-export function foldSum(sum: number): number {
+export function foldChecksum(sum: number): number {
   let folded = sum;
   if (folded > 0xffff_ffff) folded = (folded % 0x1_0000) + Math.floor(folded / 0x1_0000);
   while (folded > 0xffff) folded = (folded & 0xffff) + (folded >>> 16);
@@ -51,7 +51,7 @@ export function sumWords(view: DataView, offset: number, bytes: number): number 
   let sum = low + high;
   for (; at + 1 < end; at += 2) sum += view.getUint16(at, true);
   if (at < end) sum += view.getUint8(at);
-  const folded = foldSum(sum);
+  const folded = foldChecksum(sum);
   return ((folded & 0xff) << 8) | (folded >>> 8);
 }
 
@@ -72,7 +72,7 @@ export function completeChecksum(
 }
 
 /** Caches a DataView for each buffer, with a fast path for the most recently used buffer. */
-export class ViewCache {
+export class DataViewCache {
   readonly #views = new WeakMap<Uint8Array, DataView>();
   #last: Uint8Array | null = null;
   #lastView: DataView = new DataView(new ArrayBuffer(0));

@@ -29,11 +29,11 @@ import type { DataCipher } from '../../mesh/overlay.js';
 import { DropReason } from '../drop-reason.js';
 
 export const NAME_BYTES = 6;
-export const SEQUENCE_OFFSET = 6;
-export const BOX_OFFSET = 14;
+export const NACL_SEQUENCE_NUMBER_OFFSET = 6;
+export const NACL_SECRETBOX_OFFSET = 14;
 export const RECORD_HEADER_BYTES = 14;
-export const EPOCH_OFFSET = 6;
-export const COUNTER_OFFSET = 8;
+export const AEAD_KEY_EPOCH_OFFSET = 6;
+export const AEAD_NONCE_COUNTER_OFFSET = 8;
 export const AEAD_TAG_BYTES = 16;
 const AEAD_LAYOUT = { headerBytes: 16, trailerBytes: AEAD_TAG_BYTES };
 /** Sizes of the datagram header and trailer for each cipher. */
@@ -138,11 +138,11 @@ export function writeRecordHeader(
 }
 
 /** Returns the source peer from the record header that precedes the frame at `frameOffset`. */
-export function recordSource(buffer: Uint8Array, frameOffset: number): PeerName {
+export function readRecordSourcePeer(buffer: Uint8Array, frameOffset: number): PeerName {
   return readU48(buffer, frameOffset - RECORD_HEADER_BYTES) as PeerName;
 }
 
-export function recordDestination(buffer: Uint8Array, frameOffset: number): PeerName {
+export function readRecordDestinationPeer(buffer: Uint8Array, frameOffset: number): PeerName {
   return readU48(buffer, frameOffset - RECORD_HEADER_BYTES + NAME_BYTES) as PeerName;
 }
 

@@ -5,7 +5,7 @@
  * Source: RFC 9293 section 3.1, RFC 768, RFC 8200 section 8.1, and
  * Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { completeChecksum, foldSum, sumWords } from './checksum.js';
+import { completeChecksum, foldChecksum, sumWords } from './checksum.js';
 import { TCP, type TransportProtocol } from './transport.js';
 
 const TCP_FIN = 0x01;
@@ -110,7 +110,7 @@ export class GsoFrame {
       const id = (this.#id + index) & 0xffff;
       view.setUint16(ip + 2, ipBytes);
       view.setUint16(ip + 4, id);
-      view.setUint16(ip + 10, ~foldSum(this.#ipSum + ipBytes + id) & 0xffff);
+      view.setUint16(ip + 10, ~foldChecksum(this.#ipSum + ipBytes + id) & 0xffff);
     }
     const transportBytes = headerBytes - this.#start + payloadBytes;
     if (this.transport === TCP) {
@@ -122,7 +122,7 @@ export class GsoFrame {
     } else {
       view.setUint16(start + 4, transportBytes);
     }
-    const open = foldSum(this.#pseudoSum + transportBytes);
+    const open = foldChecksum(this.#pseudoSum + transportBytes);
     view.setUint16(start + this.transport.checksumField, open);
   }
 

@@ -14,7 +14,7 @@ import { copyBytes, readU16, readU32, writeU16, writeU32 } from './datagram-layo
 import { type Frame, FrameKind } from './frame.js';
 
 /** Maximum size of an ICMP error frame, including two VLAN tags. */
-export const MAX_TOO_BIG_FRAME_BYTES = ETHERNET_HEADER_BYTES + 8 + IPV6_MIN_MTU;
+export const MAX_ICMP_ERROR_FRAME_BYTES = ETHERNET_HEADER_BYTES + 8 + IPV6_MIN_MTU;
 
 const PROTOCOL_ICMP = 1;
 const NEXT_HEADER_ICMPV6 = 58;
@@ -33,7 +33,7 @@ export type IcmpErrorSink = (
 ) => void;
 
 /**
- * Writes the ICMP error for an oversized frame to `out`, which must hold MAX_TOO_BIG_FRAME_BYTES,
+ * Writes the ICMP error for an oversized frame to `out`, which must hold MAX_ICMP_ERROR_FRAME_BYTES,
  * and returns its length. Returns 0 if no error may be sent: for non-IP frames, ICMP errors,
  * non-initial fragments and packets without unicast addresses.
  * @param mtu The path's overlay MTU for untagged frames.

@@ -5,12 +5,12 @@
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
 import {
-  type GroupQuery,
-  type GroupReport,
-  groupBytes,
   type IpFamily,
   isSnoopedGroup,
-  readGroup,
+  type MulticastMembershipQuery,
+  type MulticastMembershipReport,
+  multicastGroupToBytes,
+  readMulticastGroup,
 } from '../../core/multicast-group.js';
 import { checksumAdd, checksumFinish } from './checksum.js';
 import { readU16, writeU16, writeU32, writeU48 } from './datagram-layout.js';
@@ -72,10 +72,10 @@ const INCLUDE = [1, 3];
 const BLOCK_OLD_SOURCES = 6;
 
 /** Returns the address family of a frame, which must have an IP header. */
-export const familyOfFrame = ({ kind }: Frame): IpFamily => (kind === FrameKind.ipv4 ? 4 : 6);
+export const getFrameIpFamily = ({ kind }: Frame): IpFamily => (kind === FrameKind.ipv4 ? 4 : 6);
 
 /** Returns the buffer offset of the frame's destination IP address. */
-export const groupOffset = ({ kind, offset, ipOffset }: Frame): number =>
+export const getGroupAddressOffset = ({ kind, offset, ipOffset }: Frame): number =>
   offset + ipOffset + (kind === FrameKind.ipv4 ? 16 : 24);
 
 /**
@@ -148,17 +148,17 @@ function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
  * Parses an IGMP or MLD report and returns its groups, except for groups that are always flooded. A
  * truncated report is parsed as far as possible.
  */
-export function parseMembershipReports(frame: Frame): GroupReport[] {
+export function parseMembershipReports(frame: Frame): MulticastMembershipReport[] {
   const { buffer, offset, bytes } = frame;
-  const family = familyOfFrame(frame);
+  const family = getFrameIpFamily(frame);
   const start = family === 4 ? frame.ipOffset + frame.ipHeaderBytes : findMld(frame);
   const end = offset + Math.min(bytes, frame.ipOffset + frame.ipTotalBytes);
   const at = offset + start;
   const type = buffer[at] as number;
-  const reports: GroupReport[] = [];
+  const reports: MulticastMembershipReport[] = [];
   const add = (group: number, isLeaving: boolean): void => {
     if (group + (family === 4 ? 4 : 16) > end || !isSnoopedGroup(buffer, group, family)) return;
-    reports.push({ group: readGroup(buffer, group, family), isLeaving });
+    reports.push({ group: readMulticastGroup(buffer, group, family), isLeaving });
   };
   if (type !== IGMP_REPORT_3 && type !== MLD_REPORT_2) {
     add(at + (family === 4 ? 4 : 8), type === IGMP_LEAVE || type === MLD_DONE);
@@ -201,7 +201,7 @@ const ROBUSTNESS = 2;
  * group-specific query was lost, and an MLD query would make it filter neighbour discovery.
  * @param from The source MAC address, which no other device may use.
  */
-export function buildMembershipQuery(query: GroupQuery, from: Mac): Uint8Array {
+export function buildMembershipQuery(query: MulticastMembershipQuery, from: Mac): Uint8Array {
   const { family, group, to } = query;
   const isForBridge = family === 4 && group === null;
   const destination = to ?? (isForBridge ? ALL_IPV4_MAC : BROADCAST_MAC);
@@ -214,22 +214,22 @@ export function buildMembershipQuery(query: GroupQuery, from: Mac): Uint8Array {
   return frame;
 }
 
-function igmpQuery({ group, responseMs }: GroupQuery): Uint8Array {
+function igmpQuery({ group, responseMs }: MulticastMembershipQuery): Uint8Array {
   const packet = new Uint8Array(IPV4_HEADER_BYTES + IGMP_QUERY_BYTES);
   // Set the IP precedence to Internetwork Control, as RFC 3376 requires.
   packet.set([0x46, 0xc0, 0, packet.length, 0, 0, 0, 0, 1, IGMP]);
-  packet.set(group === null ? ALL_IPV4 : groupBytes(group), 16);
+  packet.set(group === null ? ALL_IPV4 : multicastGroupToBytes(group), 16);
   writeU32(packet, 20, IPV4_ROUTER_ALERT);
   writeU16(packet, 10, checksumFinish(checksumAdd(0, packet, 0, IPV4_HEADER_BYTES)));
   const at = IPV4_HEADER_BYTES;
   packet.set([IGMP_QUERY, Math.min(Math.round(responseMs / 100), 127)], at);
-  if (group !== null) packet.set(groupBytes(group), at + 4);
+  if (group !== null) packet.set(multicastGroupToBytes(group), at + 4);
   packet[at + 8] = ROBUSTNESS;
   writeU16(packet, at + 2, checksumFinish(checksumAdd(0, packet, at, IGMP_QUERY_BYTES)));
   return packet;
 }
 
-function mldQuery({ group, responseMs }: GroupQuery, from: Mac): Uint8Array {
+function mldQuery({ group, responseMs }: MulticastMembershipQuery, from: Mac): Uint8Array {
   const payloadBytes = IPV6_ROUTER_ALERT.length + MLD_QUERY_BYTES;
   const packet = new Uint8Array(IPV6_BYTES + payloadBytes);
   packet.set([0x60, 0, 0, 0, 0, payloadBytes, HOP_BY_HOP, 1, 0xfe, 0x80]);
@@ -238,12 +238,12 @@ function mldQuery({ group, responseMs }: GroupQuery, from: Mac): Uint8Array {
   packet.copyWithin(16, 18, 21);
   packet.set([(packet[16] as number) ^ 2], 16);
   packet.set([0xff, 0xfe], 19);
-  packet.set(group === null ? ALL_IPV6 : groupBytes(group), 24);
+  packet.set(group === null ? ALL_IPV6 : multicastGroupToBytes(group), 24);
   packet.set(IPV6_ROUTER_ALERT, IPV6_BYTES);
   const at = IPV6_BYTES + IPV6_ROUTER_ALERT.length;
   packet[at] = MLD_QUERY;
   writeU16(packet, at + 4, Math.min(Math.round(responseMs), 32_767));
-  if (group !== null) packet.set(groupBytes(group), at + 8);
+  if (group !== null) packet.set(multicastGroupToBytes(group), at + 8);
   packet[at + 24] = ROBUSTNESS;
   const pseudo = checksumAdd(MLD_QUERY_BYTES + ICMPV6, packet, 8, 32);
   writeU16(packet, at + 2, checksumFinish(checksumAdd(pseudo, packet, at, MLD_QUERY_BYTES)));

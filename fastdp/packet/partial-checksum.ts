@@ -9,7 +9,7 @@
  * Source: RFC 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { completeChecksum, ViewCache } from './checksum.js';
+import { completeChecksum, DataViewCache } from './checksum.js';
 import { readU16 } from './datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from './frame.js';
 import { findTransportProtocol } from './transport.js';
@@ -27,7 +27,7 @@ export class PartialChecksum {
   transport = 0;
   /** Offset of the checksum field within the transport header. */
   field = 0;
-  readonly #views = new ViewCache();
+  readonly #views = new DataViewCache();
 
   /**
    * Returns true if the frame has a partial checksum. Only unpadded, unfragmented TCP and UDP

@@ -20,7 +20,7 @@ const SOURCE = 0x0257_4e00_0100;
 /** The IEEE 802 local experimental EtherType. */
 const ETHERTYPE = 0x88b5;
 const TYPE_OFFSET = 12;
-export const SEALED_EPOCH_OFFSET = 14;
+export const SEALED_FRAME_KEY_EPOCH_OFFSET = 14;
 /** Offset of the encrypted inner frame. */
 export const SEALED_HEADER_BYTES = 20;
 export const SEALED_OVERHEAD_BYTES = SEALED_HEADER_BYTES + AEAD_TAG_BYTES;
@@ -28,7 +28,7 @@ export const SEALED_OVERHEAD_BYTES = SEALED_HEADER_BYTES + AEAD_TAG_BYTES;
  * Offset of the cipher's 8-byte counter during encryption and decryption. It overlaps the EtherType
  * and epoch.
  */
-export const CIPHER_OFFSET = 12;
+export const SEALED_FRAME_COUNTER_OFFSET = 12;
 
 /**
  * Writes the outer header. The EtherType and epoch overwrite the counter's upper bytes, which are
@@ -38,7 +38,7 @@ export function writeSealedHeader(buffer: Uint8Array, offset: number, epoch: num
   writeU48(buffer, offset, DESTINATION);
   writeU48(buffer, offset + 6, SOURCE);
   writeU16(buffer, offset + TYPE_OFFSET, ETHERTYPE);
-  buffer[offset + SEALED_EPOCH_OFFSET] = epoch;
+  buffer[offset + SEALED_FRAME_KEY_EPOCH_OFFSET] = epoch;
 }
 
 export function isSealedFrame(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
@@ -53,6 +53,6 @@ export function isSealedFrame(buffer: Uint8Array, offset: number, frameBytes: nu
 /**
  * Returns the frame's nonce counter, or −1 if the counter is invalid because it exceeds 32 bits.
  */
-export function sealedCounter(buffer: Uint8Array, offset: number): number {
+export function readSealedFrameCounter(buffer: Uint8Array, offset: number): number {
   return buffer[offset + 15] === 0 ? readU32(buffer, offset + 16) : -1;
 }

@@ -7,7 +7,7 @@
  * would affect every bridge on the host.
  */
 import { errorText } from '../../core/errors.js';
-import type { HostDeps } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-deps.js';
 
 const MODULE = 'br_netfilter';
 /** A sysctl that exists only while br_netfilter is loaded. */

@@ -3,16 +3,16 @@
  * bridge from a previous run or from Weave Net 2.
  * Source: docs/reference/host-network.md 1, 2, 3.
  */
-import { ATTACHMENT_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import { WeaveError } from '../../core/errors.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
 import {
-  ENDPOINT_PORT_PREFIXES,
-  LEGACY_BRIDGE_PORT,
-  LEGACY_CAPTURE_PORT,
-  WORKLOAD_PORT_PREFIX,
+  DOCKER_VETH_NAME_PREFIXES,
+  LEGACY_BRIDGE_VETH_NAME,
+  LEGACY_PCAP_VETH_NAME,
+  WORKLOAD_VETH_NAME_PREFIX,
 } from '../linux/interface-names.js';
-import type { IpChange } from '../linux/ip-change.js';
+import type { NetworkConfigChange } from '../linux/ip-change.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 
 /** The minimum IPv4 MTU (RFC 791). */
@@ -27,11 +27,11 @@ export interface BridgeOptions {
   readonly peerMac: string;
 }
 
-export interface BridgePlan {
+export interface BridgeSetupPlan {
   /** Indexes of the interfaces to delete before the changes are applied. */
   readonly removed: readonly number[];
   /** Link changes to apply. The bridge is brought up separately, after its sysctls are set. */
-  readonly changes: readonly IpChange[];
+  readonly changes: readonly NetworkConfigChange[];
   readonly adopted: boolean;
   /** The MTU to set explicitly, so that the kernel does not derive it from the bridge's ports. */
   readonly mtuBytes: number;
@@ -39,7 +39,7 @@ export interface BridgePlan {
   readonly warnings: readonly string[];
 }
 
-export interface ObservedLinks {
+export interface HostInterfaceSnapshot {
   readonly links: readonly LinkState[];
   /** Whether this router's data plane has the TAP device open. */
   readonly ownsTap: boolean;
@@ -51,7 +51,10 @@ export interface ObservedLinks {
  * Returns the changes needed to create or adopt the bridge.
  * @throws {WeaveError} `bridge-type-differs`, `bridge-name-taken` or `router-running`.
  */
-export function planBridge(options: BridgeOptions, observed: ObservedLinks): BridgePlan {
+export function planBridgeSetup(
+  options: BridgeOptions,
+  observed: HostInterfaceSnapshot,
+): BridgeSetupPlan {
   const { bridge } = options;
   const existing = observed.links.find((link) => link.name === bridge);
   rejectNonBridge(bridge, existing);
@@ -59,14 +62,19 @@ export function planBridge(options: BridgeOptions, observed: ObservedLinks): Bri
   const legacyCleanup = removeLegacyPort(bridge, observed);
   const mtuBytes = Math.min(options.mtu ?? existing?.mtu ?? DEFAULT_MTU, MAX_BRIDGE_MTU);
   if (existing !== undefined) {
-    return { ...legacyCleanup, changes: bridgeOptionRepairs(existing), adopted: true, mtuBytes };
+    return {
+      ...legacyCleanup,
+      changes: planBridgeOptionRepairs(existing),
+      adopted: true,
+      mtuBytes,
+    };
   }
   const changes = [
     { addBridge: bridge, mac: options.peerMac, mtu: mtuBytes },
     // If the old bridge was deleted, the workloads' veths still exist and must be reattached.
     ...observed.links
       .filter(isDetachedWorkloadPort)
-      .map((link) => reattachPortChange(link, bridge)),
+      .map((link) => planPortReattachment(link, bridge)),
   ];
   return { ...legacyCleanup, changes, adopted: false, mtuBytes };
 }
@@ -76,11 +84,11 @@ export function planBridge(options: BridgeOptions, observed: ObservedLinks): Bri
  * the bridges of all hosts would form one spanning tree and block overlay ports. With a querier,
  * the bridge would also filter IPv6 multicast, which neighbour discovery depends on.
  */
-export const bridgeOptionRepairs = ({
+export const planBridgeOptionRepairs = ({
   name,
   stp,
   multicastQuerier,
-}: Pick<LinkState, 'name' | 'stp' | 'multicastQuerier'>): IpChange[] =>
+}: Pick<LinkState, 'name' | 'stp' | 'multicastQuerier'>): NetworkConfigChange[] =>
   stp || multicastQuerier ? [{ disableStpAndQuerier: name }] : [];
 
 /**
@@ -93,10 +101,10 @@ export const bridgeOptionRepairs = ({
  * bridge has ports, and none of them has this address.
  * @param links The host's links before the bridge was set up.
  */
-export function planBridgeMac(
+export function planBridgeMacChange(
   { bridge, peerMac }: Pick<BridgeOptions, 'bridge' | 'peerMac'>,
   links: readonly Pick<LinkState, 'name' | 'mac' | 'master'>[],
-): IpChange[] {
+): NetworkConfigChange[] {
   // `--name` may be a multicast address, which cannot be assigned to an interface.
   const isMulticast = (Number.parseInt(peerMac.slice(0, 2), 16) & 1) === 1;
   const hasPeerMac = links.some(({ name, mac }) => name === bridge && mac === peerMac);
@@ -123,15 +131,18 @@ function rejectNonBridge(bridge: string, existing: LinkState | undefined): void 
  * Throws if another router is using the bridge. Opening the TAP device would fail too, but with a
  * less helpful error.
  */
-function rejectSecondRouter({ bridge, tapName }: BridgeOptions, observed: ObservedLinks): void {
+function rejectSecondRouter(
+  { bridge, tapName }: BridgeOptions,
+  observed: HostInterfaceSnapshot,
+): void {
   const tap = observed.links.find((link) => link.name === tapName);
   const inUse = tap?.up === true && tap.carrier && !observed.ownsTap;
-  const capture = observed.links.find((link) => link.name === LEGACY_CAPTURE_PORT);
+  const capture = observed.links.find((link) => link.name === LEGACY_PCAP_VETH_NAME);
   const captured = capture !== undefined && observed.isCaptured(capture);
   if (!inUse && !captured) return;
   const why = inUse
     ? `device "${tapName}" is open`
-    : `Weave Net 2 is capturing packets on "${LEGACY_CAPTURE_PORT}"`;
+    : `Weave Net 2 is capturing packets on "${LEGACY_PCAP_VETH_NAME}"`;
   throw new WeaveError(
     'router-running',
     `another router is already using the bridge "${bridge}" (${why}); stop it first`,
@@ -145,13 +156,13 @@ function rejectSecondRouter({ bridge, tapName }: BridgeOptions, observed: Observ
  */
 function removeLegacyPort(
   bridge: string,
-  { links }: ObservedLinks,
-): Pick<BridgePlan, 'removed' | 'warnings'> {
-  const port = links.find((link) => link.name === LEGACY_BRIDGE_PORT);
+  { links }: HostInterfaceSnapshot,
+): Pick<BridgeSetupPlan, 'removed' | 'warnings'> {
+  const port = links.find((link) => link.name === LEGACY_BRIDGE_VETH_NAME);
   if (port === undefined || (port.master !== bridge && port.master !== null)) {
     return { removed: [], warnings: [] };
   }
-  const viaDatapath = port.peerName !== null && port.peerName !== LEGACY_CAPTURE_PORT;
+  const viaDatapath = port.peerName !== null && port.peerName !== LEGACY_PCAP_VETH_NAME;
   return {
     removed: [port.index],
     warnings: viaDatapath
@@ -165,14 +176,17 @@ function removeLegacyPort(
  * bridge.
  */
 export function isDetachedWorkloadPort({ name, kind, master }: LinkState): boolean {
-  const prefixes = [WORKLOAD_PORT_PREFIX, ...ENDPOINT_PORT_PREFIXES];
+  const prefixes = [WORKLOAD_VETH_NAME_PREFIX, ...DOCKER_VETH_NAME_PREFIXES];
   return kind === 'veth' && !master && prefixes.some((prefix) => name.startsWith(prefix));
 }
 
 /** Returns the change that reattaches a veth to the bridge and restores its port options. */
-export const reattachPortChange = ({ name, alias }: LinkState, bridge: string): IpChange => ({
+export const planPortReattachment = (
+  { name, alias }: LinkState,
+  bridge: string,
+): NetworkConfigChange => ({
   setLink: name,
   master: bridge,
-  hairpin: alias.startsWith(ATTACHMENT_PREFIX),
+  hairpin: alias.startsWith(CNI_ATTACHMENT_ID_PREFIX),
   up: true,
 });

@@ -4,19 +4,23 @@
  */
 import { WeaveError } from '../../core/errors.js';
 import { type Mac, parseMac } from '../../core/mac.js';
-import type { HostDeps } from '../linux/host-modules.js';
-import { HOST_PORT_GROUP } from '../linux/interface-names.js';
-import type { IpChange } from '../linux/ip-change.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import { OVERLAY_INTERFACE_GROUP } from '../linux/interface-names.js';
+import type { NetworkConfigChange } from '../linux/ip-change.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import {
   type BridgeOptions,
-  bridgeOptionRepairs,
   isDetachedWorkloadPort,
-  planBridge,
-  planBridgeMac,
-  reattachPortChange,
+  planBridgeMacChange,
+  planBridgeOptionRepairs,
+  planBridgeSetup,
+  planPortReattachment,
 } from './bridge-plan.js';
-import { bridgePortSysctls, neighbourSysctls, raisedNeighbourLimits } from './sysctls.js';
+import {
+  buildBridgePortSysctls,
+  buildNeighbourSysctls,
+  planNeighbourTableLimitIncrease,
+} from './sysctls.js';
 
 /**
  * Maximum size of the bridge's forwarding database. Frames to addresses that do not fit are
@@ -79,14 +83,14 @@ export class Bridge {
   /**
    * Creates or adopts the bridge and brings it up.
    * @returns Whether the bridge was last used by Weave Net 2.
-   * @throws {WeaveError} See `planBridge`.
+   * @throws {WeaveError} See `planBridgeSetup`.
    */
   async setUp(): Promise<boolean> {
     const { ip, netns, sysctl } = this.#deps;
     const { log } = this.#deps.env;
     const { bridge } = this.#options;
     const links = this.links();
-    const plan = planBridge(this.#options, {
+    const plan = planBridgeSetup(this.#options, {
       links,
       ownsTap: this.#ownsTap,
       isCaptured: (link) => netns.isCaptured(netns.host, link.index),
@@ -98,15 +102,15 @@ export class Bridge {
     const mtu = links.find(({ name }) => name === bridge)?.mtu;
     if (mtu !== undefined && mtu !== plan.mtuBytes) this.previousMtu = mtu;
     ip.pinMtu(netns.host, bridge, plan.mtuBytes);
-    sysctl.writeAll(netns.host, neighbourSysctls(bridge));
+    sysctl.writeAll(netns.host, buildNeighbourSysctls(bridge));
     sysctl.writeAll(
       netns.host,
-      raisedNeighbourLimits((key) => sysctl.read(netns.host, key)),
+      planNeighbourTableLimitIncrease((key) => sysctl.read(netns.host, key)),
     );
     // Bring the bridge up first, so that a MAC address change is announced to the workloads.
     const isUp = links.some(({ name, up }) => name === bridge && up);
-    const bringUp: IpChange[] = isUp ? [] : [{ setLink: bridge, up: true }];
-    ip.change(netns.host, [...bringUp, ...planBridgeMac(this.#options, links)]);
+    const bringUp: NetworkConfigChange[] = isUp ? [] : [{ setLink: bridge, up: true }];
+    ip.change(netns.host, [...bringUp, ...planBridgeMacChange(this.#options, links)]);
     log.info(plan.adopted ? 'adopted the existing bridge' : 'created the bridge', {
       bridge,
       mtu: plan.mtuBytes,
@@ -136,9 +140,11 @@ export class Bridge {
     this.#ownsTap = true;
     this.#kernelPort = kernelPort;
     const devices = kernelPort === null ? [tapName] : [tapName, kernelPort];
-    sysctl.writeAll(netns.host, devices.flatMap(bridgePortSysctls));
+    sysctl.writeAll(netns.host, devices.flatMap(buildBridgePortSysctls));
     const port = links.find((link) => link.name === (kernelPort ?? tapName));
-    const changes: IpChange[] = [{ setLink: kernelPort ?? tapName, group: HOST_PORT_GROUP }];
+    const changes: NetworkConfigChange[] = [
+      { setLink: kernelPort ?? tapName, group: OVERLAY_INTERFACE_GROUP },
+    ];
     // After a restart these settings are usually still in place, so only the differences are
     // applied.
     if (tap.mtu !== MAX_BRIDGE_MTU) changes.push({ setLink: tapName, mtu: MAX_BRIDGE_MTU });
@@ -195,7 +201,7 @@ export class Bridge {
     const found = links.find(({ name }) => name === this.#options.bridge);
     if (found === undefined) return false;
     const { name: bridge, up } = found;
-    const options = bridgeOptionRepairs(found);
+    const options = planBridgeOptionRepairs(found);
     if (up && options.length === 0) return false;
     if (!up)
       log.warn('bridge was brought down by another program; bringing it back up', { bridge });
@@ -226,7 +232,7 @@ export class Bridge {
     );
     ip.change(
       netns.host,
-      lost.map((link) => reattachPortChange(link, bridge)),
+      lost.map((link) => planPortReattachment(link, bridge)),
     );
     return true;
   }

@@ -8,7 +8,7 @@
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { formatCidr } from '../../core/ip.js';
-import type { HostDeps, KnownNetns, NetnsHandle } from '../linux/host-modules.js';
+import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../linux/host-deps.js';
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { Bridge } from './bridge.js';
 
@@ -21,12 +21,12 @@ const MAX_ATTEMPTS = 3;
 const NETNS_BATCH_SIZE = 16;
 
 interface Match {
-  readonly known: KnownNetns;
+  readonly known: DiscoveredNetns;
   readonly port: LinkState;
   readonly link: LinkState;
 }
 
-export class AttachmentScanner {
+export class AttachedWorkloadScanner {
   readonly #bridge: Pick<Bridge, 'require'>;
   readonly #deps: HostDeps;
 
@@ -141,7 +141,10 @@ export class AttachmentScanner {
    * during the scan.
    * @returns False if the path no longer refers to the namespace.
    */
-  async #inside(known: KnownNetns, work: (handle: NetnsHandle) => Promise<void>): Promise<boolean> {
+  async #inside(
+    known: DiscoveredNetns,
+    work: (handle: NetnsHandle) => Promise<void>,
+  ): Promise<boolean> {
     const { netns } = this.#deps;
     const { log } = this.#deps.env;
     let handle: NetnsHandle | null = null;

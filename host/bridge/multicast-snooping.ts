@@ -11,8 +11,8 @@
  *
  * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
  */
-import { isWorkloadPort, WORKLOAD_PORT_PREFIX } from '../linux/interface-names.js';
-import type { IpChange } from '../linux/ip-change.js';
+import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
+import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 /**
@@ -37,10 +37,10 @@ export class MulticastSnooping {
     { name, multicastSnooping }: Pick<LinkState, 'name' | 'multicastSnooping'>,
     links: readonly Port[],
     nowMs: number,
-  ): IpChange[] {
+  ): NetworkConfigChange[] {
     const ports = links.filter(({ master }) => master === name);
     this.hasLegacyContainers = ports.some(isLegacyPort);
-    const changes: IpChange[] = ports
+    const changes: NetworkConfigChange[] = ports
       .filter((port) => !port.isMulticastRouter && needsAllGroups(port))
       .map((port) => ({ setLink: port.name, isMulticastRouter: true }));
     this.#offSinceMs = multicastSnooping ? null : (this.#offSinceMs ?? nowMs);
@@ -57,10 +57,11 @@ export class MulticastSnooping {
  * groups.
  */
 const isLegacyPort = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boolean =>
-  name.startsWith(WORKLOAD_PORT_PREFIX) && alias === '';
+  name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && alias === '';
 
 /**
  * Returns whether the port must receive all multicast traffic. This includes ports that lead to
  * other hosts or to VMs, because some hosts and VMs ignore the router's IGMP queries.
  */
-const needsAllGroups = (port: Port): boolean => !isWorkloadPort(port.name) || isLegacyPort(port);
+const needsAllGroups = (port: Port): boolean =>
+  !isWorkloadBridgePort(port.name) || isLegacyPort(port);

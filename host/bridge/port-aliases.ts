@@ -3,8 +3,8 @@
  * but some monitoring tools overwrite the aliases of all interfaces.
  */
 
-import { isWorkloadPort } from '../linux/interface-names.js';
-import type { IpChange } from '../linux/ip-change.js';
+import { isWorkloadBridgePort } from '../linux/interface-names.js';
+import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 export class PortAliasRestorer {
@@ -13,9 +13,9 @@ export class PortAliasRestorer {
    */
   #known: ReadonlyMap<number, string> = new Map();
 
-  planRepairs(bridge: string, links: readonly LinkState[]): IpChange[] {
+  planRepairs(bridge: string, links: readonly LinkState[]): NetworkConfigChange[] {
     const ports = links.filter(
-      ({ master, name, alias }) => master === bridge && isWorkloadPort(name) && alias !== '',
+      ({ master, name, alias }) => master === bridge && isWorkloadBridgePort(name) && alias !== '',
     );
     const known = new Map(
       ports.map(({ index, alias }) => [index, this.#known.get(index) ?? alias] as const),

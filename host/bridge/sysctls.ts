@@ -9,7 +9,7 @@ import { type Cidr, isIpv6 } from '../../core/ip.js';
  * advertisements from the overlay. Source: docs/reference/host-network.md 5.
  * @param addresses The addresses that will be assigned to the interface.
  */
-export function neighbourSysctls(
+export function buildNeighbourSysctls(
   interfaceName: string,
   addresses: readonly Cidr[] = [],
 ): [key: string, value: string][] {
@@ -74,17 +74,17 @@ function neighbourLimits(
  * Returns new sysctl values for any neighbour table limits that are too low. Each neighbour entry
  * uses about 512 bytes of kernel memory.
  */
-export const raisedNeighbourLimits = (read: (key: string) => string | null) =>
+export const planNeighbourTableLimitIncrease = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>
     current >= increase - 1 ? null : current + increase,
   );
 
 /**
- * Returns the sysctl values that undo `raisedNeighbourLimits`. The router always raises a limit by
+ * Returns the sysctl values that undo `planNeighbourTableLimitIncrease`. The router always raises a limit by
  * an odd amount. Administrators and distributions choose even values, so an odd limit must have
  * been set by the router.
  */
-export const restoredNeighbourLimits = (read: (key: string) => string | null) =>
+export const planNeighbourTableLimitRestore = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>
     current % 2 === 1 && current > increase && current < 2 * increase ? current - increase : null,
   );
@@ -96,7 +96,7 @@ function noRouterAdvertisements(interfaceName: string): [key: string, value: str
 /**
  * Returns the sysctls that stop a bridge port from sending its own IPv6 packets into the overlay.
  */
-export function bridgePortSysctls(interfaceName: string): [key: string, value: string][] {
+export function buildBridgePortSysctls(interfaceName: string): [key: string, value: string][] {
   return [
     noRouterAdvertisements(interfaceName),
     [`net/ipv6/conf/${interfaceName}/disable_ipv6`, '1'],

@@ -19,34 +19,38 @@
  * are hooked only while a port is closed, because every packet has to traverse them.
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
-import { INTERFACE_PREFIX, PORT_TABLE } from '../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE, INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
-import type { ChainHook, SetElement } from '../../core/nftables.js';
-import type { ElementChange } from '../linux/host-modules.js';
+import type { NftBaseChainSpec, SetElement } from '../../core/nftables.js';
+import type { NftSetElementUpdate } from '../linux/host-deps.js';
 import {
-  HOST_PORT_GROUP,
-  HOST_PORT_PREFIX,
-  WORKLOAD_PORT_GROUP,
+  OVERLAY_INTERFACE_GROUP,
+  OVERLAY_INTERFACE_NAME_PREFIX,
+  WORKLOAD_INTERFACE_GROUP,
 } from '../linux/interface-names.js';
 import {
+  buildPodPortSetElements,
+  buildPortNameSetElement,
   encodePortElement,
   formatPortElement,
-  type PodPort,
-  type PortElement,
-  podPortElements,
-  portNameElement,
+  type PodBridgePort,
+  type PortSecuritySetElement,
 } from './port-elements.js';
-import { LOOPED_PORT_FRAMES_PER_SECOND, PORT_LIMITS, type PortLimits } from './traffic-limit.js';
+import {
+  BRIDGE_PORT_RATE_LIMITS,
+  type BridgePortRateLimits,
+  LOOPED_PORT_FRAMES_PER_SECOND,
+} from './traffic-limit.js';
 /**
  * The destination MAC address and interval of the probe frames that detect bridge loops (see
  * workloads/vms/bridge-loop-watch.ts). The destination is a locally administered multicast address.
  */
-export const LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
+export const BRIDGE_LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
 /**
  * How long a port stays marked as part of a bridge loop. The time covers several probe intervals,
  * because probes can be lost.
  */
-const LOOPED_LIFETIME = `${(4 * LOOP_PROBE.everyMs) / 1000}s`;
+const LOOPED_LIFETIME = `${(4 * BRIDGE_LOOP_PROBE.everyMs) / 1000}s`;
 /** Timeout for learned source MAC addresses, equal to the bridge's default ageing time. */
 const SOURCE_LIFETIME = '5m';
 /** How long the drop counters of a port are kept. */
@@ -101,7 +105,7 @@ const MIN_MSS = 536;
  */
 const rateLimitRule = (
   set: 'broadcasts' | 'multicasts',
-  limits: PortLimits,
+  limits: BridgePortRateLimits,
   to = 'flood',
 ): string =>
   `update @${set} { iifname limit rate over ${limits[set]}/second burst ${limits[set]} packets } ` +
@@ -145,8 +149,8 @@ const clampMssRule = (etherType: string, bytes: number): string =>
   `ether type ${etherType} tcp flags & syn == syn tcp option maxseg size set ${bytes}`;
 
 const buildChains = (
-  limits: PortLimits,
-  { isForPods, allowsRouters, bridge: { mtu, mac } }: PortRules,
+  limits: BridgePortRateLimits,
+  { isForPods, allowsRouters, bridge: { mtu, mac } }: PortSecurityRuleState,
 ): Readonly<Record<string, readonly string[]>> => ({
   // Count and drop in separate rules. The kernel aborts a rule if the counter set is full, which
   // would skip the drop.
@@ -221,7 +225,7 @@ const buildChains = (
     `udp sport 68 udp dport 67 ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . ip saddr }`,
     'iifname != @others accept',
     `ether saddr ${mac} update @looped { iifname } drop`,
-    `ether daddr ${LOOP_PROBE.to} drop`,
+    `ether daddr ${BRIDGE_LOOP_PROBE.to} drop`,
     // On a looped port, rate-limit unicast frames too. Frames addressed to this host are exempt, so
     // that the host stays reachable.
     `iifname @looped ether daddr != ${mac} jump looped-port`,
@@ -242,11 +246,11 @@ const buildChains = (
     ...(allowsRouters ? [] : ['meta protocol != ip jump not-ipv4']),
     // Fast path for the most common frames: traffic from other hosts, and unicast from workloads
     // that needs no further inspection. These rules come first because name comparisons are slow.
-    `meta iifgroup ${HOST_PORT_GROUP} accept`,
+    `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
     ...(isForPods ? [`meta pkttype other ${IS_PLAIN} ${OWN_IPV4} accept`] : []),
-    `meta iifgroup ${WORKLOAD_PORT_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
+    `meta iifgroup ${WORKLOAD_INTERFACE_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
     `iifname != "${INTERFACE_PREFIX}*" goto others`,
-    `iifname "${HOST_PORT_PREFIX}*" accept`,
+    `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
     // Ports created by an earlier router version are not in the workload interface group, so repeat
     // the match without the group.
     `meta pkttype other ${FROM_WORKLOAD}`,
@@ -288,10 +292,10 @@ const buildChains = (
 });
 
 /** Base chains that are installed only while at least one bridge port is closed (blocked). */
-const CLOSED_HOOKS: readonly ChainHook[] = [
+const CLOSED_HOOKS: readonly NftBaseChainSpec[] = [
   { name: 'closed-in', hook: 0, priority: -249, chain: 'from-closed' },
   { name: 'closed-out', hook: 4, priority: -250, chain: 'to-closed' },
-].map((hook) => ({ table: PORT_TABLE, ...hook }));
+].map((hook) => ({ table: BRIDGE_PORT_NFT_TABLE, ...hook }));
 const HOOK_NAMES: Readonly<Record<number, string>> = { 0: 'prerouting', 4: 'postrouting' };
 
 /**
@@ -354,7 +358,7 @@ export interface BridgeSnapshot {
   readonly mac: string;
 }
 
-export const EMPTY_BRIDGE: BridgeSnapshot = {
+export const EMPTY_BRIDGE_SNAPSHOT: BridgeSnapshot = {
   mtu: DEFAULT_MTU,
   mac: '00:00:00:00:00:00',
   externalPorts: [],
@@ -362,8 +366,8 @@ export const EMPTY_BRIDGE: BridgeSnapshot = {
 };
 
 /** The desired state of the port security nftables table. */
-export interface PortRules {
-  readonly ports: readonly PodPort[];
+export interface PortSecurityRuleState {
+  readonly ports: readonly PodBridgePort[];
   readonly bridge: BridgeSnapshot;
   /**
    * Whether any port is blocked, either because its network policies are not yet applied or because
@@ -382,9 +386,12 @@ export interface PortRules {
 }
 
 /** Returns an `nft` script that recreates the table in a single transaction. */
-export function renderPortRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS): string {
+export function renderPortSecurityRuleset(
+  rules: PortSecurityRuleState,
+  limits: BridgePortRateLimits = BRIDGE_PORT_RATE_LIMITS,
+): string {
   const { hasClosed, isOldNft } = rules;
-  const table = `bridge ${PORT_TABLE}`;
+  const table = `bridge ${BRIDGE_PORT_NFT_TABLE}`;
   const sets = Object.entries(SETS).filter(([name]) => !isOldNft || !ICMP_SETS.includes(name));
   const chains = Object.entries({
     ...buildChains(limits, rules),
@@ -418,9 +425,13 @@ export function renderPortRuleset(rules: PortRules, limits: PortLimits = PORT_LI
  * returned as set elements to be sent over netlink, so that starting a pod does not wait for an
  * `nft` process.
  */
-export function diffPortRules(before: PortRules, after: PortRules): string | ElementChange | null {
-  const ruleInputs = ({ bridge, isOldNft }: PortRules) => `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
-  if (ruleInputs(before) !== ruleInputs(after)) return renderPortRuleset(after);
+export function diffPortSecurityRules(
+  before: PortSecurityRuleState,
+  after: PortSecurityRuleState,
+): string | NftSetElementUpdate | null {
+  const ruleInputs = ({ bridge, isOldNft }: PortSecurityRuleState) =>
+    `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
+  if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
   // Unchanged ports keep their object identity, so they can be skipped cheaply.
   const [had, has] = [new Set(before.ports), new Set(after.ports)];
   const old = keyed({ ...before, ports: before.ports.filter((port) => !has.has(port)) });
@@ -438,7 +449,7 @@ export function diffPortRules(before: PortRules, after: PortRules): string | Ele
   return { removed: [...removed, ...penalties], added, ...hooks };
 }
 
-const keyed = (rules: PortRules): Map<string, SetElement> =>
+const keyed = (rules: PortSecurityRuleState): Map<string, SetElement> =>
   new Map(
     allElements(rules).map((element) => [
       `${element.set} ${formatPortElement(element)}`,
@@ -446,13 +457,19 @@ const keyed = (rules: PortRules): Map<string, SetElement> =>
     ]),
   );
 
-const allElements = ({ ports, bridge, isOldNft }: PortRules): PortElement[] => [
-  ...ports.flatMap(podPortElements).filter(({ set }) => !isOldNft || !ICMP_SETS.includes(set)),
-  ...bridge.externalPorts.map((port) => portNameElement('others', port)),
+const allElements = ({
+  ports,
+  bridge,
+  isOldNft,
+}: PortSecurityRuleState): PortSecuritySetElement[] => [
+  ...ports
+    .flatMap(buildPodPortSetElements)
+    .filter(({ set }) => !isOldNft || !ICMP_SETS.includes(set)),
+  ...bridge.externalPorts.map((port) => buildPortNameSetElement('others', port)),
 ];
 
 /** Returns an nftables set element that blocks a bridge port for `timeoutMs`. */
-export const temporaryBlockElement = (port: string, timeoutMs: number): SetElement => ({
-  ...encodePortElement(portNameElement('closed', port)),
+export const buildTemporaryPortBlock = (port: string, timeoutMs: number): SetElement => ({
+  ...encodePortElement(buildPortNameSetElement('closed', port)),
   timeoutMs,
 });

@@ -15,12 +15,12 @@
  * tables, which is recorded at the first check after each transaction. Until it has been recorded,
  * any change notification triggers a repair.
  */
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { ElementChange } from '../linux/host-modules.js';
+import type { NftSetElementUpdate } from '../linux/host-deps.js';
 
 /** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */
-export interface RuleCompiler<State> {
+export interface NftRuleCompiler<State> {
   /**
    * Returns the state to enforce at startup, until the complete state is known. It is not used if
    * tables from a previous run still exist.
@@ -33,7 +33,7 @@ export interface RuleCompiler<State> {
   /**
    * Returns the update that turns `before` into `after`, or null if the two states are equivalent.
    */
-  renderChange(before: State, after: State): string | ElementChange | null;
+  renderChange(before: State, after: State): string | NftSetElementUpdate | null;
   /**
    * Called when the kernel rejects the rules. Returns true if `compile` will now omit the rejected
    * rules, in which case the transaction is retried immediately.
@@ -41,7 +41,7 @@ export interface RuleCompiler<State> {
   adapt?(error: unknown): boolean;
 }
 
-export interface RulesObserver<State> {
+export interface NftRuleObserver<State> {
   /**
    * Called when the kernel's tables match `run.state`.
    * @param run.full Whether the tables were replaced completely, or null if no change was needed.
@@ -61,8 +61,8 @@ export interface RulesObserver<State> {
   repaired?(repair: { readonly sinceMs: number }): void;
 }
 
-export type EnforcerAction =
-  | { readonly kind: 'apply'; readonly change: string | ElementChange }
+export type NftEnforcerAction =
+  | { readonly kind: 'apply'; readonly change: string | NftSetElementUpdate }
   /** Asks the caller to read the tables' fingerprint and pass it to `handleRead`. */
   | { readonly kind: 'read' };
 
@@ -98,9 +98,9 @@ interface Reading {
   readonly noticedMs: number;
 }
 
-export class RuleEnforcer<State> {
-  readonly #rules: RuleCompiler<State>;
-  readonly #observer: RulesObserver<State>;
+export class NftRuleEnforcer<State> {
+  readonly #rules: NftRuleCompiler<State>;
+  readonly #observer: NftRuleObserver<State>;
   readonly #gatherMs: number;
   #phase: 'starting' | 'waiting' | 'enforcing' = 'starting';
   /**
@@ -129,7 +129,7 @@ export class RuleEnforcer<State> {
    * Creates the enforcer.
    * @param gatherMs How long to wait for further changes before starting a transaction.
    */
-  constructor(rules: RuleCompiler<State>, observer: RulesObserver<State>, gatherMs: number) {
+  constructor(rules: NftRuleCompiler<State>, observer: NftRuleObserver<State>, gatherMs: number) {
     this.#rules = rules;
     this.#observer = observer;
     this.#gatherMs = gatherMs;
@@ -236,9 +236,9 @@ export class RuleEnforcer<State> {
   }
 
   /** Returns the next timeout, or null while an action is in flight. */
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (this.#inFlight !== null || this.#phase === 'starting') return null;
-    const wait = (atMs: number | null, reason: string): Timeout | null =>
+    const wait = (atMs: number | null, reason: string): TimerDeadline | null =>
       atMs === null ? null : { atMs: Math.max(atMs, this.#notBeforeMs), reason };
     const changeMs = this.#changedMs === null ? null : this.#changedMs + this.#gatherMs;
     // Skip the check if the tables are about to be replaced.
@@ -253,7 +253,7 @@ export class RuleEnforcer<State> {
    * Returns the action that is due, if any. The caller reports its result to the matching `handle…`
    * method.
    */
-  pollAction(nowMs: number): EnforcerAction | null {
+  pollAction(nowMs: number): NftEnforcerAction | null {
     const due = this.nextTimeout();
     if (due === null || due.atMs > nowMs) return null;
     const touchedMs = this.#touchedMs;
@@ -280,7 +280,7 @@ export class RuleEnforcer<State> {
     this.#notBeforeMs = Math.max(this.#notBeforeMs, this.#lastRepairMs + REPAIR_INTERVAL_MS);
   }
 
-  #apply(nowMs: number): EnforcerAction | null {
+  #apply(nowMs: number): NftEnforcerAction | null {
     const sinceMs = this.#changedMs ?? nowMs;
     try {
       const state = this.#phase === 'waiting' ? this.#rules.start() : this.#rules.compile();

@@ -3,7 +3,7 @@
  * a probe packet and reads the kernel's nftrace events. A probe takes about a millisecond, and is
  * normally discarded after the last chain.
  */
-import { PROBE_TABLE } from '../../api/host-resources.js';
+import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resources.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
@@ -17,19 +17,19 @@ import {
   parseIp,
 } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
-import type { TraceStep } from '../../core/nftables.js';
-import type { HostDeps } from '../linux/host-modules.js';
+import type { NftTraceEvent } from '../../core/nftables.js';
+import type { HostDeps } from '../linux/host-deps.js';
 import type { Attachment, LinkState } from '../linux/link-state.js';
 import {
+  buildFirewallProbePacket,
   corruptTcpChecksum,
-  LAST_CHAINS,
-  type ProbeFlow,
-  ProbeId,
-  packetSourceAddress,
-  probePacket,
-  probeRules,
-  removeProbeRules,
-  replyFlow,
+  deriveReplyFlow,
+  FIREWALL_PROBE_FINAL_CHAINS,
+  type FirewallProbeFlow,
+  ProbeIpId,
+  readPacketSourceAddress,
+  renderFirewallProbeCleanupScript,
+  renderFirewallProbeRules,
 } from './probe-packet.js';
 
 /** The point at which a probe packet is injected. */
@@ -70,13 +70,15 @@ export async function probeFirewall(
   const verdicts: PacketVerdict[] = [];
   const families = [...new Set(queries.map(queryFamily))];
   try {
-    await nft.apply(netns.host, families.map(probeRules).join(''));
+    await nft.apply(netns.host, families.map(renderFirewallProbeRules).join(''));
     for (const query of queries) verdicts.push(await probe(query, topology, deps));
   } catch (error) {
     const text = `cannot trace packets through the firewall on this kernel: ${errorText(error)}`;
     throw new RequestError('packet-filter-unknown', text, 503);
   } finally {
-    await nft.apply(netns.host, families.map(removeProbeRules).join('')).catch(() => {});
+    await nft
+      .apply(netns.host, families.map(renderFirewallProbeCleanupScript).join(''))
+      .catch(() => {});
   }
   return verdicts;
 }
@@ -93,7 +95,7 @@ async function probe(
   const host = new Host(topology, deps);
   const from = host.addressFor(query.from, query.to);
   const to = host.addressFor(query.to, query.from);
-  const flow: ProbeFlow = { ...query, from, to };
+  const flow: FirewallProbeFlow = { ...query, from, to };
   const entry = host.entryOf(flow);
   if (entry === 'unfiltered') return { refusal: null, source: from };
   // This host has no route to the source address, so report that no firewall rule dropped the
@@ -103,17 +105,21 @@ async function probe(
   // Don't let locally generated UDP probes leave this host, because the remote router would receive
   // them as invalid datagrams.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
-    const passage = await follow(entry, probePacket(flow, ProbeId.stops), deps);
+    const passage = await follow(entry, buildFirewallProbePacket(flow, ProbeIpId.stops), deps);
     return toVerdict(passage, false, deps);
   }
   // Conntrack only recognises a reply if the first packet of the connection has left the host.
-  const first = probePacket(flow, ProbeId.leaves);
+  const first = buildFirewallProbePacket(flow, ProbeIpId.leaves);
   // Corrupt the checksum so that the remote host ignores the probe. A real reply would race with
   // the simulated reply.
   if (entry.device === null) corruptTcpChecksum(first);
   const request = await follow(entry, first, deps);
   if (request.end === null) return toVerdict(request, false, deps);
-  const reply = probePacket(replyFlow(request.end, protocol), ProbeId.stops, true);
+  const reply = buildFirewallProbePacket(
+    deriveReplyFlow(request.end, protocol),
+    ProbeIpId.stops,
+    true,
+  );
   const back = await follow({ device: outer.name, destination: outer.mac }, reply, deps);
   return back.end === null ? toVerdict(back, true, deps) : toVerdict(request, false, deps);
 }
@@ -156,7 +162,7 @@ class Host {
    * Returns where to inject a flow's packets. Returns `unfiltered` if they bypass the firewall, or
    * null if there is no route to their source.
    */
-  entryOf({ from, to }: ProbeFlow): InjectionPoint | 'unfiltered' | null {
+  entryOf({ from, to }: FirewallProbeFlow): InjectionPoint | 'unfiltered' | null {
     if (this.has(from)) return { device: null, destination: '' };
     const { bridge, links, workloads } = this.#topology;
     const receiver = workloads.find(({ cidrs }) => cidrs.some((one) => hasAddress(one, to)));
@@ -189,7 +195,7 @@ const hasAddress = (cidr: string, address: Ip): boolean => parseCidr(cidr).addre
 interface TraceResult {
   /** The packet after it passed through all firewall chains, or null if it was dropped earlier. */
   readonly end: Buffer | null;
-  readonly refusedBy: TraceStep | null;
+  readonly refusedBy: NftTraceEvent | null;
   readonly isRouted: boolean;
 }
 
@@ -198,13 +204,16 @@ async function follow(
   packet: Uint8Array,
   { packets, netns }: HostDeps,
 ): Promise<TraceResult> {
-  const isProbeStep = ({ table }: TraceStep): boolean => table === PROBE_TABLE;
-  const endOf = (steps: readonly TraceStep[]): TraceResult => {
+  const isProbeStep = ({ table }: NftTraceEvent): boolean => table === FIREWALL_PROBE_NFT_TABLE;
+  const endOf = (steps: readonly NftTraceEvent[]): TraceResult => {
     // Ignore trace events for packets that other programs are tracing.
     const id = steps.find(isProbeStep)?.id;
     const matching = steps.filter((step) => step.id === id);
     const last = matching.find(
-      (step) => isProbeStep(step) && LAST_CHAINS.includes(step.chain) && step.packet.length > 0,
+      (step) =>
+        isProbeStep(step) &&
+        FIREWALL_PROBE_FINAL_CHAINS.includes(step.chain) &&
+        step.packet.length > 0,
     );
     const refusedBy = matching.find((step) => step.isDrop && !isProbeStep(step)) ?? null;
     const untilThen = matching.slice(
@@ -236,7 +245,7 @@ async function toVerdict(
   isReplyPacket: boolean,
   { nft, netns }: HostDeps,
 ): Promise<PacketVerdict> {
-  if (end !== null) return { refusal: null, source: packetSourceAddress(end) };
+  if (end !== null) return { refusal: null, source: readPacketSourceAddress(end) };
   if (refusedBy === null) {
     return { refusal: { isReply: isReplyPacket, chain: null, rule: null, isRouted }, source: null };
   }

@@ -5,18 +5,18 @@
  */
 import type { Clock } from '../../core/clock.js';
 import { WeaveError } from '../../core/errors.js';
-import type { HostDeps, TableName } from '../linux/host-modules.js';
+import type { HostDeps, NftTableName } from '../linux/host-deps.js';
 import {
-  type EnforcerAction,
-  type RuleCompiler,
-  RuleEnforcer,
-  type RulesObserver,
+  type NftEnforcerAction,
+  type NftRuleCompiler,
+  NftRuleEnforcer,
+  type NftRuleObserver,
 } from './enforcer.js';
 
-export interface ManagedTablesSpec<State> {
-  readonly tables: readonly TableName[];
-  readonly rules: RuleCompiler<State>;
-  readonly observer?: RulesObserver<State>;
+export interface ManagedNftTablesSpec<State> {
+  readonly tables: readonly NftTableName[];
+  readonly rules: NftRuleCompiler<State>;
+  readonly observer?: NftRuleObserver<State>;
   /** How long to wait for further changes before starting a transaction. */
   readonly gatherMs?: number;
 }
@@ -32,8 +32,8 @@ export class FirewallWriter {
   }
 
   /** Registers tables to keep in sync. Nothing is applied until `start` is called on the result. */
-  keep<State>(tables: ManagedTablesSpec<State>): ManagedTables<State> {
-    const kept = new ManagedTables(tables, this.#deps);
+  keep<State>(tables: ManagedNftTablesSpec<State>): ManagedNftTables<State> {
+    const kept = new ManagedNftTables(tables, this.#deps);
     this.#managedTables.add(kept);
     return kept;
   }
@@ -61,11 +61,11 @@ interface Waiter {
 }
 
 /** Keeps a feature's nftables tables in sync with the feature's desired state. */
-export class ManagedTables<State> {
-  readonly #tables: readonly TableName[];
+export class ManagedNftTables<State> {
+  readonly #tables: readonly NftTableName[];
   readonly #deps: FilterDeps;
   readonly #clock: Clock;
-  readonly #enforcer: RuleEnforcer<State>;
+  readonly #enforcer: NftRuleEnforcer<State>;
   #timer: NodeJS.Timeout | undefined;
   #waiters: Waiter[] = [];
   #endWatch: (() => Promise<void>) | null = null;
@@ -74,13 +74,13 @@ export class ManagedTables<State> {
   #pendingScript: Promise<void> = Promise.resolve();
 
   constructor(
-    { tables, rules, observer = {}, gatherMs = 3 }: ManagedTablesSpec<State>,
+    { tables, rules, observer = {}, gatherMs = 3 }: ManagedNftTablesSpec<State>,
     deps: FilterDeps,
   ) {
     this.#tables = tables;
     this.#deps = deps;
     this.#clock = deps.env.clock;
-    this.#enforcer = new RuleEnforcer(rules, observer, gatherMs);
+    this.#enforcer = new NftRuleEnforcer(rules, observer, gatherMs);
   }
 
   get phase(): 'starting' | 'waiting' | 'enforcing' {
@@ -194,7 +194,7 @@ export class ManagedTables<State> {
   /**
    * Performs an action. Scripts are applied asynchronously, and all other actions are synchronous.
    */
-  #perform(action: EnforcerAction): void {
+  #perform(action: NftEnforcerAction): void {
     const { nft, netns } = this.#deps;
     if (action.kind === 'read') {
       try {

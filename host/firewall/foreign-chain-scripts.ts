@@ -6,10 +6,10 @@
 
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
-import type { ListedChain, ListedRule } from '../../core/nftables.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
 import type { LinkState } from '../linux/link-state.js';
 
-export interface ForeignChainRef {
+export interface ThirdPartyNftChainRef {
   /** The chain's full name as written in `nft` scripts: `family table chain`. */
   readonly key: string;
   readonly family: 'ip' | 'ip6' | 'inet';
@@ -18,7 +18,7 @@ export interface ForeignChainRef {
 }
 
 /** A base chain that belongs to another program and filters forwarded or incoming packets. */
-export interface ForeignChain extends ForeignChainRef {
+export interface ThirdPartyNftChain extends ThirdPartyNftChainRef {
   readonly hook: 'prerouting' | 'forward' | 'input';
   readonly dropsByDefault: boolean;
 }
@@ -46,7 +46,7 @@ const MAX_DOCKER_BRIDGES = 64;
  * bridges.
  * @param dockerBridges The value of `--docker-bridge`.
  */
-export function dnsClientInterfaces(
+export function listDnsClientInterfaces(
   links: readonly Pick<LinkState, 'name' | 'kind'>[],
   bridge: string,
   dockerBridges: readonly string[],
@@ -76,13 +76,19 @@ const PLAIN_NAME = /^[A-Za-z_][\w./-]*$/;
  * Returns a reference to the chain, or null if its family is unsupported or its name would need
  * quoting.
  */
-export function toChainRef({ family: number, table, name }: ListedChain): ForeignChainRef | null {
+export function toChainRef({
+  family: number,
+  table,
+  name,
+}: NftChainInfo): ThirdPartyNftChainRef | null {
   const family = FAMILIES.get(number as 1);
   if (family === undefined || !PLAIN_NAME.test(table) || !PLAIN_NAME.test(name)) return null;
   return { key: `${family} ${table} ${name}`, family, table, name };
 }
 
-export function foreignChains(chains: readonly ListedChain[]): ForeignChain[] {
+export function selectThirdPartyFilterChains(
+  chains: readonly NftChainInfo[],
+): ThirdPartyNftChain[] {
   return chains.flatMap((chain) => {
     const [place, hook] = [toChainRef(chain), HOOKS.get(chain.hook?.number as 1)];
     if (place === null || hook === undefined || chain.hook?.type !== 'filter') return [];
@@ -96,13 +102,16 @@ export function foreignChains(chains: readonly ListedChain[]): ForeignChain[] {
  * For a `prerouting` chain, returns whether it does reverse path filtering, like firewalld's
  * `IPv6_rpfilter`.
  */
-export function refusesByDefault(chain: ForeignChain, rules: readonly ListedRule[]): boolean {
+export function chainDropsByDefault(
+  chain: ThirdPartyNftChain,
+  rules: readonly NftRuleInfo[],
+): boolean {
   if (chain.hook === 'prerouting') return filtersReversePath(chain, rules);
   const last = rules.at(-1);
   return chain.dropsByDefault || (last !== undefined && refusesAll(last));
 }
 
-function refusesAll({ steps }: ListedRule): boolean {
+function refusesAll({ steps }: NftRuleInfo): boolean {
   const isOpen = steps.slice(0, -1).every((step) => HARMLESS.test(step));
   return isOpen && REFUSAL.test(steps.at(-1) ?? '');
 }
@@ -111,9 +120,9 @@ function refusesAll({ steps }: ListedRule): boolean {
  * Returns whether the chain does reverse path filtering. With br_netfilter, this drops bridged
  * packets from workloads to which the host has no route.
  */
-function filtersReversePath(chain: ForeignChain, rules: readonly ListedRule[]): boolean {
+function filtersReversePath(chain: ThirdPartyNftChain, rules: readonly NftRuleInfo[]): boolean {
   const fibRules = rules.filter(({ steps }) => steps.includes('fib'));
-  const isRefusing = ({ steps }: ListedRule): boolean => REFUSAL.test(steps.at(-1) ?? '');
+  const isRefusing = ({ steps }: NftRuleInfo): boolean => REFUSAL.test(steps.at(-1) ?? '');
   return (
     !isIptablesChain(chain) && fibRules.some((rule) => chain.dropsByDefault || isRefusing(rule))
   );
@@ -125,7 +134,7 @@ const REFUSAL = /^(drop|reject|REJECT)$/;
 
 const POSTROUTING = 4;
 
-export const isForeignSnatChain = ({ table, hook }: ListedChain): boolean =>
+export const isThirdPartySnatChain = ({ table, hook }: NftChainInfo): boolean =>
   table !== NFT_TABLE && hook?.type === 'nat' && hook.number === POSTROUTING;
 
 /**
@@ -133,11 +142,11 @@ export const isForeignSnatChain = ({ table, hook }: ListedChain): boolean =>
  * Only a jump rule is added to the other program's chain. The router finds its rules by chain name,
  * because many tools lose rule comments when they save and restore a ruleset.
  */
-export function acceptChainFor(
+export function getAcceptChainRef(
   bridge: string,
-  { family, table, name }: ForeignChain,
-): ForeignChainRef {
-  const acceptChain = `${acceptChainPrefix(bridge)}${name}`;
+  { family, table, name }: ThirdPartyNftChain,
+): ThirdPartyNftChainRef {
+  const acceptChain = `${getAcceptChainPrefix(bridge)}${name}`;
   return { key: `${family} ${table} ${acceptChain}`, family, table, name: acceptChain };
 }
 
@@ -145,12 +154,12 @@ export function acceptChainFor(
  * Returns the name prefix of the router's accept chains: the bridge name followed by a slash.
  * Interface names cannot contain a slash, so the prefix is unambiguous.
  */
-export const acceptChainPrefix = (bridge: string): string => `${bridge}/`;
+export const getAcceptChainPrefix = (bridge: string): string => `${bridge}/`;
 
 /** Returns a predicate that matches rules that jump to the named chain. */
-export const jumpsTo =
+export const matchJumpToChain =
   (chain: string) =>
-  ({ steps }: ListedRule): boolean =>
+  ({ steps }: NftRuleInfo): boolean =>
     steps.includes(`jump ${chain}`);
 
 /** Matches jumps to Weave Net 2's network policy chains. */
@@ -161,7 +170,10 @@ const LEGACY_POLICY_JUMP = /^jump WEAVE-NPC(-EGRESS)?$/;
  * traffic. Weave Net 2 leaves these rules behind when it exits, and they block workloads that are
  * created later.
  */
-export function legacyPolicyRules(rules: readonly ListedRule[], bridge: string): ListedRule[] {
+export function findLegacyNetworkPolicyRules(
+  rules: readonly NftRuleInfo[],
+  bridge: string,
+): NftRuleInfo[] {
   const policyJumps = rules.filter(({ steps }) =>
     steps.some((step) => LEGACY_POLICY_JUMP.test(step)),
   );
@@ -177,7 +189,7 @@ export function legacyPolicyRules(rules: readonly ListedRule[], bridge: string):
  * Returns a fingerprint of a list of rules, for detecting changes. Rule handles and counters are
  * ignored.
  */
-export const fingerprintRules = (rules: readonly ListedRule[]): string =>
+export const fingerprintRules = (rules: readonly NftRuleInfo[]): string =>
   rules.map(({ digest }) => digest).join();
 
 /**
@@ -186,10 +198,10 @@ export const fingerprintRules = (rules: readonly ListedRule[]): string =>
  */
 const GUARDS = /^jump (KUBE-.*|DOCKER-USER)$/;
 
-const isGuard = ({ steps }: ListedRule): boolean => steps.some((step) => GUARDS.test(step));
+const isGuard = ({ steps }: NftRuleInfo): boolean => steps.some((step) => GUARDS.test(step));
 
 /** Returns the rules that precede the first unconditional drop. Later rules are unreachable. */
-function reachableRules(rules: readonly ListedRule[]): readonly ListedRule[] {
+function reachableRules(rules: readonly NftRuleInfo[]): readonly NftRuleInfo[] {
   const end = rules.findIndex(refusesAll);
   return end < 0 ? rules : rules.slice(0, end);
 }
@@ -198,48 +210,50 @@ function reachableRules(rules: readonly ListedRule[]): readonly ListedRule[] {
  * Returns the handle of the last rule that jumps to a kube-proxy or `DOCKER-USER` chain, or null if
  * there is no such rule.
  */
-export const lastGuard = (rules: readonly ListedRule[]): number | null =>
+export const findLastKubeOrDockerJump = (rules: readonly NftRuleInfo[]): number | null =>
   reachableRules(rules).findLast(isGuard)?.handle ?? null;
 
 /**
  * Returns whether the jump to `chain` is correctly placed. There must be exactly one such jump, it
  * must be reachable, and it must follow all jumps to kube-proxy and `DOCKER-USER` chains.
  */
-export function isJumpInPlace(rules: readonly ListedRule[], chain: string): boolean {
-  const [first, ...others] = rules.filter(jumpsTo(chain));
+export function isJumpRuleCorrectlyPlaced(rules: readonly NftRuleInfo[], chain: string): boolean {
+  const [first, ...others] = rules.filter(matchJumpToChain(chain));
   const end = reachableRules(rules).findLastIndex((rule) => rule === first || isGuard(rule));
   return first !== undefined && others.length === 0 && rules[end] === first;
 }
 
 /** Returns a script that deletes the rules. The script fails if any of them no longer exists. */
-export const deletionScript = ({ key }: ForeignChainRef, rules: readonly ListedRule[]): string =>
-  rules.map(({ handle }) => `delete rule ${key} handle ${handle}\n`).join('');
+export const renderRuleDeletionScript = (
+  { key }: ThirdPartyNftChainRef,
+  rules: readonly NftRuleInfo[],
+): string => rules.map(({ handle }) => `delete rule ${key} handle ${handle}\n`).join('');
 
 /**
  * Returns a script that replaces the router's accept rules for a foreign chain in one transaction.
  * @param jumps The existing jumps to the router's chain.
- * @param guard The handle from `lastGuard`, after which the jump is added. If null, the jump is
+ * @param guard The handle from `findLastKubeOrDockerJump`, after which the jump is added. If null, the jump is
  *   inserted at the top.
  */
-export function acceptRulesScript(
-  chain: ForeignChain,
-  jumps: readonly ListedRule[],
+export function renderAcceptRulesScript(
+  chain: ThirdPartyNftChain,
+  jumps: readonly NftRuleInfo[],
   wanted: AcceptRuleConfig,
   guard: number | null = null,
 ): string {
   const { key } = chain;
-  const { key: acceptChain, name } = acceptChainFor(wanted.bridge, chain);
+  const { key: acceptChain, name } = getAcceptChainRef(wanted.bridge, chain);
   const place = guard === null ? `insert rule ${key}` : `add rule ${key} handle ${guard}`;
   const rules = acceptRules(chain, wanted).map(
     (rule) => `add rule ${acceptChain} ${rule} accept\n`,
   );
   return (
     `add chain ${acceptChain}\nflush chain ${acceptChain}\n${rules.join('')}` +
-    `${deletionScript(chain, jumps)}${place} jump ${name}\n`
+    `${renderRuleDeletionScript(chain, jumps)}${place} jump ${name}\n`
   );
 }
 
-function acceptRules(chain: ForeignChain, wanted: AcceptRuleConfig): string[] {
+function acceptRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): string[] {
   if (chain.hook === 'input') return inputRules(chain, wanted);
   if (chain.hook === 'forward') return forwardRules(chain, wanted);
   return [`iifname "${wanted.bridge}" ether daddr != ${wanted.bridgeMac}`];
@@ -247,7 +261,7 @@ function acceptRules(chain: ForeignChain, wanted: AcceptRuleConfig): string[] {
 
 /** Returns whether a default-drop chain needs accept rules for overlay traffic. */
 export function needsAcceptRules(
-  { hook, family }: ForeignChain,
+  { hook, family }: ThirdPartyNftChain,
   wanted: AcceptRuleConfig,
 ): boolean {
   const { dnsPort, networks } = wanted;
@@ -261,7 +275,7 @@ const isIpv6Network = (network: string): boolean => network.includes(':');
 /**
  * Returns the accept rules for an input chain. DNS is the only host service that workloads need.
  */
-function inputRules(chain: ForeignChain, wanted: AcceptRuleConfig): string[] {
+function inputRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): string[] {
   const { dnsInterfaces: clientInterfaces, dnsPort } = wanted;
   if (!needsAcceptRules(chain, wanted)) return [];
   const names = clientInterfaces.flatMap((device) =>
@@ -275,7 +289,7 @@ function inputRules(chain: ForeignChain, wanted: AcceptRuleConfig): string[] {
   return hasIpv6 && !isIptablesChain(chain) ? [...names, neighbours] : names;
 }
 
-function forwardRules(chain: ForeignChain, { bridge, networks }: AcceptRuleConfig): string[] {
+function forwardRules(chain: ThirdPartyNftChain, { bridge, networks }: AcceptRuleConfig): string[] {
   // With br_netfilter loaded, bridged frames also traverse the forward hook.
   const bridged = `iifname "${bridge}" oifname "${bridge}"`;
   const ipv6 = chain.family === 'ip' ? [] : networks.filter(isIpv6Network);
@@ -297,5 +311,5 @@ function forwardRules(chain: ForeignChain, { bridge, networks }: AcceptRuleConfi
 
 const IPTABLES_TABLES = ['filter', 'mangle', 'raw', 'security'];
 
-const isIptablesChain = ({ family, table, name }: ForeignChain): boolean =>
+const isIptablesChain = ({ family, table, name }: ThirdPartyNftChain): boolean =>
   family !== 'inet' && IPTABLES_TABLES.includes(table) && name === name.toUpperCase();

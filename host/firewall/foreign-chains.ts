@@ -4,32 +4,32 @@
  * a packet must be accepted by every base chain on a hook, so an accept in the router's own table
  * is not enough. Input chains are only opened for DNS queries from workloads.
  *
- * The accept rules live in separate chains (`acceptChainFor`). iptables-legacy tables are never
+ * The accept rules live in separate chains (`getAcceptChainRef`). iptables-legacy tables are never
  * modified; if they drop workload traffic, `weave status` shows a warning. The methods are not
  * reentrant, so `HostNetwork` calls them through its queue.
  * Source: docs/reference/host-network.md 6, 7; nft(8).
  */
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
-import type { ListedChain, ListedRule } from '../../core/nftables.js';
-import type { HostDeps, IptablesLegacyFilter } from '../linux/host-modules.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
+import type { HostDeps, IptablesLegacyFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import {
   type AcceptRuleConfig,
-  acceptChainFor,
-  acceptRulesScript,
-  deletionScript,
-  dnsClientInterfaces,
-  type ForeignChain,
+  chainDropsByDefault,
+  findLastKubeOrDockerJump,
+  findLegacyNetworkPolicyRules,
   fingerprintRules,
-  foreignChains,
-  isForeignSnatChain,
-  isJumpInPlace,
-  jumpsTo,
-  lastGuard,
-  legacyPolicyRules,
+  getAcceptChainRef,
+  isJumpRuleCorrectlyPlaced,
+  isThirdPartySnatChain,
+  listDnsClientInterfaces,
+  matchJumpToChain,
   needsAcceptRules,
-  refusesByDefault,
+  renderAcceptRulesScript,
+  renderRuleDeletionScript,
+  selectThirdPartyFilterChains,
+  type ThirdPartyNftChain,
   toChainRef,
 } from './foreign-chain-scripts.js';
 
@@ -38,7 +38,7 @@ import {
  */
 const MAX_CHAINS = 32;
 
-export class ForeignChains {
+export class ThirdPartyFirewallManager {
   readonly #bridge: string;
   readonly #dockerBridges: readonly string[];
   readonly #dnsPort: number | null;
@@ -88,11 +88,11 @@ export class ForeignChains {
       dnsPort: this.#dnsPort,
       networks,
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
-      dnsInterfaces: dnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
+      dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
     };
     const { nft, netns } = this.#deps;
     const listed = nft.listChains(netns.host);
-    this.#hasNat = listed.some(isForeignSnatChain);
+    this.#hasNat = listed.some(isThirdPartySnatChain);
     const chains = managedChains(listed);
     // Keep Weave Net 2's network policy rules until this router's policy table exists, because the
     // old rules still protect running pods.
@@ -107,9 +107,9 @@ export class ForeignChains {
       try {
         const rules = nft.readRules(netns.host, chain);
         const others = rules.filter(
-          (rule) => !jumpsTo(acceptChainFor(this.#bridge, chain).name)(rule),
+          (rule) => !matchJumpToChain(getAcceptChainRef(this.#bridge, chain).name)(rule),
         );
-        const isClosed = refusesByDefault(chain, others);
+        const isClosed = chainDropsByDefault(chain, others);
         if (chain.hook === 'input' && isClosed) isInputClosed = true;
         if (arePoliciesReplaced && (await this.#removeLegacyPolicies(chain, others)))
           repaired = true;
@@ -146,7 +146,10 @@ export class ForeignChains {
   }
 
   /** Returns whether firewalld is already configured to accept workload traffic in this chain. */
-  #isTrusted({ family, table, name, hook }: ForeignChain, networks: readonly string[]): boolean {
+  #isTrusted(
+    { family, table, name, hook }: ThirdPartyNftChain,
+    networks: readonly string[],
+  ): boolean {
     if (table !== 'firewalld') return false;
     // firewalld's `IPv6_rpfilter` only drops packets that have no return route. If the host has an
     // IPv6 overlay address, the route exists.
@@ -158,7 +161,7 @@ export class ForeignChains {
     );
   }
 
-  #refusalText({ key, table, hook }: ForeignChain, error: unknown): string {
+  #refusalText({ key, table, hook }: ThirdPartyNftChain, error: unknown): string {
     const bridge = this.#bridge;
     if (table !== 'firewalld') {
       return `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)}); allow traffic on "${bridge}" in the firewall that owns the chain`;
@@ -225,12 +228,15 @@ export class ForeignChains {
   }
 
   /** Removes Weave Net 2's network policy rules from the chain. Returns whether there were any. */
-  async #removeLegacyPolicies(chain: ForeignChain, rules: readonly ListedRule[]): Promise<boolean> {
+  async #removeLegacyPolicies(
+    chain: ThirdPartyNftChain,
+    rules: readonly NftRuleInfo[],
+  ): Promise<boolean> {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const legacyRules = legacyPolicyRules(rules, this.#bridge);
+    const legacyRules = findLegacyNetworkPolicyRules(rules, this.#bridge);
     if (legacyRules.length === 0) return false;
-    await nft.apply(netns.host, deletionScript(chain, legacyRules));
+    await nft.apply(netns.host, renderRuleDeletionScript(chain, legacyRules));
     const text = 'removed Weave Net 2 network policy rules that would block new workloads';
     log.info(text, { chain: chain.key, rules: legacyRules.length });
     return true;
@@ -238,21 +244,28 @@ export class ForeignChains {
 
   /** Installs or updates the accept rules for a chain. Returns whether anything changed. */
   async #ensureAcceptRules(
-    chain: ForeignChain,
-    rules: readonly ListedRule[],
+    chain: ThirdPartyNftChain,
+    rules: readonly NftRuleInfo[],
     wanted: AcceptRuleConfig,
   ): Promise<boolean> {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const acceptChain = acceptChainFor(this.#bridge, chain);
+    const acceptChain = getAcceptChainRef(this.#bridge, chain);
     const read = (): string => fingerprintRules(nft.readRules(netns.host, acceptChain));
     const text = JSON.stringify(wanted);
     const applied = this.#applied.get(chain.key);
     const isSame = applied?.text === text;
-    if (isSame && isJumpInPlace(rules, acceptChain.name) && applied.fingerprint === read())
+    if (
+      isSame &&
+      isJumpRuleCorrectlyPlaced(rules, acceptChain.name) &&
+      applied.fingerprint === read()
+    )
       return false;
-    const jumps = rules.filter(jumpsTo(acceptChain.name));
-    await nft.apply(netns.host, acceptRulesScript(chain, jumps, wanted, lastGuard(rules)));
+    const jumps = rules.filter(matchJumpToChain(acceptChain.name));
+    await nft.apply(
+      netns.host,
+      renderAcceptRulesScript(chain, jumps, wanted, findLastKubeOrDockerJump(rules)),
+    );
     this.#applied.set(chain.key, { text, fingerprint: read() });
     if (applied === undefined || isSame) {
       const added =
@@ -265,8 +278,11 @@ export class ForeignChains {
   /**
    * Removes the accept rules for a chain that no longer needs them. Returns whether there were any.
    */
-  async #removeAcceptRules(chain: ForeignChain, listed: readonly ListedChain[]): Promise<boolean> {
-    const { key } = acceptChainFor(this.#bridge, chain);
+  async #removeAcceptRules(
+    chain: ThirdPartyNftChain,
+    listed: readonly NftChainInfo[],
+  ): Promise<boolean> {
+    const { key } = getAcceptChainRef(this.#bridge, chain);
     this.#applied.delete(chain.key);
     const acceptChain = listed.find((one) => toChainRef(one)?.key === key);
     if (acceptChain === undefined) return false;
@@ -277,22 +293,22 @@ export class ForeignChains {
 
 /** Deletes one of the router's accept chains, along with every jump to it in the same table. */
 export async function removeAcceptChain(
-  acceptChain: ListedChain,
-  listed: readonly ListedChain[],
+  acceptChain: NftChainInfo,
+  listed: readonly NftChainInfo[],
   { nft, netns }: Pick<HostDeps, 'nft' | 'netns'>,
 ): Promise<void> {
   const lines = listed
     .filter(({ family, table }) => family === acceptChain.family && table === acceptChain.table)
     .flatMap((chain) => toChainRef(chain) ?? [])
     .map((chainRef) => {
-      return deletionScript(
+      return renderRuleDeletionScript(
         chainRef,
-        nft.readRules(netns.host, chainRef).filter(jumpsTo(acceptChain.name)),
+        nft.readRules(netns.host, chainRef).filter(matchJumpToChain(acceptChain.name)),
       );
     });
   const key = toChainRef(acceptChain)?.key;
   await nft.apply(netns.host, `${lines.join('')}flush chain ${key}\ndelete chain ${key}\n`);
 }
 
-const managedChains = (chains: readonly ListedChain[]): ForeignChain[] =>
-  foreignChains(chains).slice(0, MAX_CHAINS);
+const managedChains = (chains: readonly NftChainInfo[]): ThirdPartyNftChain[] =>
+  selectThirdPartyFilterChains(chains).slice(0, MAX_CHAINS);

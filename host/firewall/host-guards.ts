@@ -19,7 +19,7 @@ const MIN_PATH_MTU = 1280;
  * for TCP, where the kernel validates the sequence number. For IPv6, the kernel enforces this
  * minimum itself. The quoted IP header starts 8 bytes into the ICMP message.
  */
-export function forgedIcmpRules(
+export function renderForgedIcmpDropRules(
   family: Family,
   neighbours: readonly Ip[],
   fromWorkloads: string,
@@ -50,7 +50,7 @@ export function forgedIcmpRules(
  * A packet that the kernel encapsulates in VXLAN keeps the UID of the local process that sent it.
  * Such packets are recognised by a priority value that unprivileged users cannot set.
  */
-export function trustedSubnetEgressRules(
+export function renderTrustedSubnetEgressRules(
   ip: string,
   subnets: readonly Cidr[],
   meshPort: number,

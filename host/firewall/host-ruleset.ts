@@ -11,24 +11,24 @@
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { formatNetworks, MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
-import type { MulticastGuard } from '../linux/host-modules.js';
+import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
-import { forgedIcmpRules, trustedSubnetEgressRules } from './host-guards.js';
+import { renderForgedIcmpDropRules, renderTrustedSubnetEgressRules } from './host-guards.js';
 
-export interface Exposure {
+export interface ExposedHostAddress {
   readonly cidr: Cidr;
   /** Whether to masquerade traffic that enters or leaves the exposed network. */
   readonly masquerade: boolean;
 }
 
 /** The IPv4 LANs configured with `weave route`. */
-export interface LanNetworks {
+export interface RoutedLanSubnets {
   /** LANs for which this host is the gateway. */
   readonly offered: readonly Cidr[];
   /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
 }
-export const NO_LANS: LanNetworks = { offered: [], reached: [] };
+export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offered: [], reached: [] };
 
 /**
  * Describes the redirect from the port that DNS clients use to the port that the server listens on.
@@ -52,7 +52,7 @@ export interface HostRulesetInput {
    * The mesh port (`--port`). Routers use it for TCP and UDP, and also use the next port for UDP.
    */
   readonly meshPort: number;
-  readonly exposures: readonly Exposure[];
+  readonly exposures: readonly ExposedHostAddress[];
   /** The bridges of the Docker networks that currently exist. */
   readonly containerBridges?: readonly string[];
   /** The underlay addresses of the other hosts in the mesh. */
@@ -64,7 +64,7 @@ export interface HostRulesetInput {
    */
   readonly keepSourcesTo?: readonly string[] | null;
   readonly nameServer?: DnsRedirect | null;
-  readonly lans?: LanNetworks;
+  readonly lans?: RoutedLanSubnets;
   /** Whether network policies are enforced in the cluster. */
   readonly hasPolicies?: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
@@ -88,7 +88,7 @@ const FAMILIES = {
 type FamilySyntax = (typeof FAMILIES)[Family];
 
 /** Returns a script that replaces the host's tables in one transaction. */
-export function hostRuleset(input: HostRulesetInput): string {
+export function renderHostRuleset(input: HostRulesetInput): string {
   const families = input.hasIpv6 === true ? ([4, 6] as const) : ([4] as const);
   return families.map((family) => renderTable(family, filterByFamily(family, input))).join('');
 }
@@ -101,7 +101,7 @@ function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInp
   return {
     ...input,
     exposures: exposures.filter(({ cidr }) => isInFamily(cidr.address)),
-    lans: family === 4 ? (input.lans ?? NO_LANS) : NO_LANS,
+    lans: family === 4 ? (input.lans ?? NO_ROUTED_LAN_SUBNETS) : NO_ROUTED_LAN_SUBNETS,
     neighbours: neighbours.filter(isInFamily),
     trustedSubnets: trustedSubnets.filter(({ address }) => isInFamily(address)),
     keepSourcesTo: keepSourcesTo?.filter(isInFamily) ?? null,
@@ -113,7 +113,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const names = FAMILIES[family];
   const { ip } = names;
   const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
-  const { trustedSubnets = [], lans = NO_LANS } = input;
+  const { trustedSubnets = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
   const keepSourcesTo = input.keepSourcesTo ?? [];
   const masqueraded = formatNetworks(exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr));
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
@@ -143,7 +143,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     ...fastVxlan(family, input, bridges),
     // Block workloads from the mesh ports, where they could join the mesh or impersonate a peer.
     ...toPeers.map((match) => `${match} ${fromWorkloads} goto peers`),
-    ...forgedIcmpRules(family, neighbours, fromWorkloads),
+    ...renderForgedIcmpDropRules(family, neighbours, fromWorkloads),
     '}',
     ...(family === 4 ? loopbackChain(apiPorts, fromWorkloads, isTracking) : []),
     'chain forward {',
@@ -167,7 +167,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     `tcp dport ${meshPort} tcp flags & (syn | ack) == syn counter drop`,
     `udp dport ${meshPort}-${meshPort + 1} counter drop`,
     '}',
-    ...trustedSubnetEgressRules(ip, trustedSubnets, meshPort, isTracking),
+    ...renderTrustedSubnetEgressRules(ip, trustedSubnets, meshPort, isTracking),
     ...dnsRedirect,
     ...(isTracking ? preserveSourceChain(ip) : []),
     ...lanChains(bridge, lans, exposures, isTracking),
@@ -331,8 +331,8 @@ function clearMasqueradeMark(
  */
 function lanChains(
   bridge: string,
-  { offered, reached }: LanNetworks,
-  exposures: readonly Exposure[],
+  { offered, reached }: RoutedLanSubnets,
+  exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
 ): string[] {
   const overlay = formatNetworks(exposures.map(({ cidr }) => cidr));
@@ -382,15 +382,16 @@ function masqueradeRules({ ip, multicast }: FamilySyntax, network: string): stri
 }
 
 /** Returns the multicast source filter for a workload interface, given all of its addresses. */
-export const multicastGuard = (
+export const buildMulticastSourceFilter = (
   interfaceName: string,
   addresses: readonly Cidr[],
-): MulticastGuard => ({
+): MulticastSourceFilter => ({
   table: NFT_TABLE,
-  chain: multicastGuardChainName(interfaceName),
+  chain: getMulticastFilterChainName(interfaceName),
   interfaceName,
   // Only IPv4 is filtered, because IPv6 neighbour discovery relies on multicast.
   networks: formatNetworks(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
 });
 
-export const multicastGuardChainName = (interfaceName: string): string => `input-${interfaceName}`;
+export const getMulticastFilterChainName = (interfaceName: string): string =>
+  `input-${interfaceName}`;

@@ -11,19 +11,19 @@ import { toIpv4Cidr } from '../../core/ipv4.js';
 import { NETLINK_NETFILTER, NetfilterSocket } from '../../sys/netlink/netfilter-socket.js';
 import {
   accept,
-  counter,
+  counterExpression,
   drop,
   matchInputInterface,
   matchNetwork,
   matchProtocol,
   NftablesBatch,
 } from '../../sys/netlink/nftables-batch.js';
-import { NftablesElements } from '../../sys/netlink/nftables-elements.js';
-import { NftablesEvents } from '../../sys/netlink/nftables-events.js';
+import { NftablesSetClient } from '../../sys/netlink/nftables-elements.js';
+import { NftablesChangeMonitor } from '../../sys/netlink/nftables-events.js';
 import { fingerprintTable, listChains, readRules } from '../../sys/netlink/nftables-listing.js';
 import { withNetns } from '../../sys/netns.js';
-import type { NetnsHandle, NftTool, TableName } from '../linux/host-modules.js';
-import { insideNetns } from '../linux/inside-netns.js';
+import type { NetnsHandle, NftTableName, NftTool } from '../linux/host-deps.js';
+import { runInsideNetns } from '../linux/inside-netns.js';
 import { type ProgramResult, runProgram } from './run-program.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);
@@ -34,13 +34,13 @@ const NFPROTO_BRIDGE = 7;
 const FAMILIES = { inet: 1, ip: NFPROTO_IPV4, bridge: NFPROTO_BRIDGE, ip6: 10 } as const;
 
 /** The cached netlink socket for per-pod set updates, and the inode of its network namespace. */
-let elements: { readonly inode: number; readonly socket: NftablesElements } | null = null;
+let elements: { readonly inode: number; readonly socket: NftablesSetClient } | null = null;
 
-function elementSocket({ path, inode }: NetnsHandle): NftablesElements {
+function elementSocket({ path, inode }: NetnsHandle): NftablesSetClient {
   if (elements !== null && elements.inode === inode) return elements.socket;
   if (elements !== null) ownPorts.delete(elements.socket.port);
   elements?.socket.close();
-  const open = (): NftablesElements => new NftablesElements(NFPROTO_BRIDGE);
+  const open = (): NftablesSetClient => new NftablesSetClient(NFPROTO_BRIDGE);
   elements = { inode, socket: path === null ? open() : withNetns(path, open) };
   ownPorts.add(elements.socket.port);
   return elements.socket;
@@ -55,7 +55,7 @@ const ownPorts = new Set<number>();
 const watched = new Map<number, ExternalChangeWatcher>();
 
 interface Listener {
-  readonly tables: readonly TableName[];
+  readonly tables: readonly NftTableName[];
   readonly onTouched: () => void;
 }
 
@@ -65,7 +65,7 @@ interface Listener {
  */
 class ExternalChangeWatcher {
   readonly #listeners = new Set<Listener>();
-  #events: NftablesEvents | null = null;
+  #events: NftablesChangeMonitor | null = null;
   #waiting: Promise<void> = Promise.resolve();
 
   /**
@@ -75,7 +75,7 @@ class ExternalChangeWatcher {
   listen(netns: NetnsHandle, listener: Listener): () => Promise<void> {
     this.#listeners.add(listener);
     if (this.#events === null) {
-      this.#events = insideNetns(netns, () => new NftablesEvents());
+      this.#events = runInsideNetns(netns, () => new NftablesChangeMonitor());
       void this.#watchLoop(this.#events);
     }
     return async () => {
@@ -85,7 +85,7 @@ class ExternalChangeWatcher {
     };
   }
 
-  async #watchLoop(events: NftablesEvents): Promise<void> {
+  async #watchLoop(events: NftablesChangeMonitor): Promise<void> {
     while (this.#listeners.size > 0) {
       this.#waiting = events.wait();
       await this.#waiting;
@@ -122,7 +122,7 @@ const GUARD_HOOK = { hook: 1, priority: 0 } as const;
  */
 function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
   const open = () => NetfilterSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES);
-  const socket = insideNetns(netns, open);
+  const socket = runInsideNetns(netns, open);
   try {
     batch.commit(socket, what);
   } catch (error) {
@@ -146,11 +146,15 @@ export const nftTool: NftTool = {
     for (const network of networks) {
       batch.addRule(chain, [...multicast, ...matchNetwork('source', toIpv4Cidr(network)), accept]);
     }
-    commit(netns, batch.addRule(chain, [...multicast, counter, drop]), `update of chain ${name}`);
+    commit(
+      netns,
+      batch.addRule(chain, [...multicast, counterExpression, drop]),
+      `update of chain ${name}`,
+    );
   },
 
   removeChain(netns, table, name): void {
-    const chains = insideNetns(netns, listChains).filter(
+    const chains = runInsideNetns(netns, listChains).filter(
       (chain) => chain.family === NFPROTO_IPV4 && chain.table === table,
     );
     const isThere = name === null || chains.some((chain) => chain.name === name);
@@ -174,7 +178,7 @@ export const nftTool: NftTool = {
   },
 
   fingerprint: (netns, tables) =>
-    insideNetns(netns, () =>
+    runInsideNetns(netns, () =>
       tables.map(({ family, name }) => fingerprintTable(FAMILIES[family], name)),
     ).join(''),
 
@@ -187,7 +191,7 @@ export const nftTool: NftTool = {
     return changes.listen(netns, { tables, onTouched });
   },
 
-  listChains: (netns) => insideNetns(netns, listChains),
+  listChains: (netns) => runInsideNetns(netns, listChains),
 
   async describeRule(netns, { family: number, table, chain, handle }) {
     const family = Object.entries(FAMILIES).find(([, one]) => one === number)?.[0] ?? `${number}`;
@@ -204,7 +208,7 @@ export const nftTool: NftTool = {
   },
 
   readRules: (netns, { family, table, name }) =>
-    insideNetns(netns, () => readRules(FAMILIES[family as keyof typeof FAMILIES], table, name)),
+    runInsideNetns(netns, () => readRules(FAMILIES[family as keyof typeof FAMILIES], table, name)),
 };
 
 async function run(

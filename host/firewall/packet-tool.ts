@@ -1,9 +1,9 @@
 /** Injects packets into the firewall and collects the kernel's trace events for them. */
-import type { TraceStep } from '../../core/nftables.js';
+import type { NftTraceEvent } from '../../core/nftables.js';
 import { injectIngressFrame, sendPacket } from '../../sys/ethernet/inject-packet.js';
-import { PacketTrace } from '../../sys/netlink/packet-trace.js';
-import type { PacketTool } from '../linux/host-modules.js';
-import { insideNetns } from '../linux/inside-netns.js';
+import { NftablesTraceReader } from '../../sys/netlink/packet-trace.js';
+import type { FirewallPacketTracer } from '../linux/host-deps.js';
+import { runInsideNetns } from '../linux/inside-netns.js';
 
 /**
  * How long to wait for more trace events. They normally arrive immediately, but a busy kernel may
@@ -12,11 +12,11 @@ import { insideNetns } from '../linux/inside-netns.js';
 const WAIT_MS = 50;
 const MAX_WAITS = 6;
 
-export const packetTool: PacketTool = {
-  async trace(netns, { bytes, device }, isOver): Promise<readonly TraceStep[]> {
-    const trace = insideNetns(netns, () => new PacketTrace());
+export const kernelPacketTracer: FirewallPacketTracer = {
+  async trace(netns, { bytes, device }, isOver): Promise<readonly NftTraceEvent[]> {
+    const trace = runInsideNetns(netns, () => new NftablesTraceReader());
     try {
-      insideNetns(netns, () => {
+      runInsideNetns(netns, () => {
         if (device === null) sendPacket(bytes);
         else injectIngressFrame(device, bytes);
       });

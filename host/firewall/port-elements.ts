@@ -3,13 +3,13 @@
  * written with `nft` or over netlink, and are read back when the router restarts.
  * Source: linux/netfilter/nf_tables.h, nft(8).
  */
-import { PORT_TABLE } from '../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
 import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
-import type { ListedElement, SetElement } from '../../core/nftables.js';
+import type { NftSetElementInfo, SetElement } from '../../core/nftables.js';
 
 /** A pod's port on the bridge. Instances are immutable, so a changed port is a new object. */
-export interface PodPort {
+export interface PodBridgePort {
   /** The name of the host-side interface. */
   readonly name: string;
   readonly mac: Mac;
@@ -30,18 +30,18 @@ interface KeyPart {
   readonly bytes: Uint8Array;
 }
 
-export interface PortElement {
+export interface PortSecuritySetElement {
   readonly set: string;
   readonly parts: readonly KeyPart[];
   readonly comment?: string;
 }
 
-export const formatPortElement = ({ parts, comment }: PortElement): string =>
+export const formatPortElement = ({ parts, comment }: PortSecuritySetElement): string =>
   parts.map(({ text }) => text).join(' . ') +
   (comment === undefined ? '' : ` comment ${JSON.stringify(comment)}`);
 
-export const encodePortElement = ({ set, parts, comment }: PortElement): SetElement => ({
-  table: PORT_TABLE,
+export const encodePortElement = ({ set, parts, comment }: PortSecuritySetElement): SetElement => ({
+  table: BRIDGE_PORT_NFT_TABLE,
   set,
   key: Buffer.concat(parts.map(({ bytes }) => bytes)),
   ...(comment === undefined ? {} : { comment }),
@@ -53,7 +53,7 @@ const MAC_END = NAME_BYTES + 8;
 const MAX_COMMENT_CHARS = 127;
 
 /** Returns a set element whose key is a port name. */
-export const portNameElement = (set: string, port: string): PortElement => ({
+export const buildPortNameSetElement = (set: string, port: string): PortSecuritySetElement => ({
   set,
   parts: [namePart(port)],
 });
@@ -78,7 +78,13 @@ const podText = (pod: string): string =>
   isPlain(pod) && pod.length <= MAX_COMMENT_CHARS ? pod : '';
 
 /** Returns all set elements for a pod's port. */
-export function podPortElements({ name, mac, addresses, pod, isClosed }: PodPort): PortElement[] {
+export function buildPodPortSetElements({
+  name,
+  mac,
+  addresses,
+  pod,
+  isClosed,
+}: PodBridgePort): PortSecuritySetElement[] {
   const macBytes = Buffer.alloc(8);
   macBytes.writeUIntBE(mac, 0, 6);
   const port = namePart(name);
@@ -88,7 +94,7 @@ export function podPortElements({ name, mac, addresses, pod, isClosed }: PodPort
     { set: 'pods', parts: [port], ...(comment === '' ? {} : { comment }) },
     ...(isClosed ? [{ set: 'closed', parts: [port] }] : []),
     { set: 'macs', parts: source },
-    ...[...addresses, ipFromBytes(linkLocalAddress(mac))].flatMap((address) => {
+    ...[...addresses, ipFromBytes(deriveLinkLocalAddress(mac))].flatMap((address) => {
       const bytes = Buffer.from(ipBytes(address));
       const sets = isIpv6(address)
         ? (['ipv6', 'targets'] as const)
@@ -105,7 +111,7 @@ export function podPortElements({ name, mac, addresses, pod, isClosed }: PodPort
  * Returns the 16-byte EUI-64 link-local address that Linux derives from a MAC address (RFC 4291
  * appendix A).
  */
-export function linkLocalAddress(mac: Mac): Buffer {
+export function deriveLinkLocalAddress(mac: Mac): Buffer {
   const bytes = Buffer.alloc(16);
   bytes.writeUInt16BE(0xfe80);
   bytes.writeUIntBE(Math.floor(mac / 0x1_00_00_00), 8, 3);
@@ -115,14 +121,16 @@ export function linkLocalAddress(mac: Mac): Buffer {
   return bytes;
 }
 
-const nameIn = ({ key }: ListedElement): string => textIn(key.subarray(0, NAME_BYTES));
+const nameIn = ({ key }: NftSetElementInfo): string => textIn(key.subarray(0, NAME_BYTES));
 const textIn = (bytes: Buffer): string => bytes.toString('latin1').replace(/\0+$/, '');
 
 /**
  * Reconstructs the pod ports that a previous run stored in the kernel's sets.
  * @param list Returns the elements of the named set.
  */
-export function decodePodPorts(list: (set: string) => readonly ListedElement[]): PodPort[] {
+export function decodePodPorts(
+  list: (set: string) => readonly NftSetElementInfo[],
+): PodBridgePort[] {
   // Skip elements that have a timeout. They are temporary blocks of ports that exceeded a traffic
   // limit.
   const waiting = list('closed').filter(({ expires }) => !expires);
@@ -158,7 +166,7 @@ export interface ObservedNic {
 }
 
 /** Decodes the set of MAC and IP addresses recently seen on external ports. */
-export const decodeObservedNics = (elements: readonly ListedElement[]): ObservedNic[] =>
+export const decodeObservedNics = (elements: readonly NftSetElementInfo[]): ObservedNic[] =>
   elements.map((one) => ({
     port: nameIn(one),
     mac: one.key.readUIntBE(NAME_BYTES, 6) as Mac,
@@ -166,6 +174,6 @@ export const decodeObservedNics = (elements: readonly ListedElement[]): Observed
   }));
 
 /** Returns the packet counter of each element, by port name. */
-export const packetCountsByPort = (
-  elements: readonly ListedElement[],
+export const decodePacketCountsByPort = (
+  elements: readonly NftSetElementInfo[],
 ): ReadonlyMap<string, number> => new Map(elements.map((one) => [nameIn(one), one.packets]));

@@ -4,32 +4,32 @@
  * restores it after a router restart. A pod's port is added over netlink before its interface comes
  * up, which takes less than a millisecond.
  */
-import { PORT_TABLE } from '../../api/host-resources.js';
-import type { ReportPortSecurity } from '../../api/report.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
+import type { PortSecurityReport } from '../../api/report.js';
 import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
-import type { ListedElement } from '../../core/nftables.js';
-import type { HostDeps } from '../linux/host-modules.js';
-import { isWorkloadPort, WORKLOAD_PORT_PREFIX } from '../linux/interface-names.js';
+import type { NftSetElementInfo } from '../../core/nftables.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
 import type { Attachment } from '../linux/link-state.js';
 import {
   type BridgeSnapshot,
-  diffPortRules,
-  EMPTY_BRIDGE,
-  type PortRules,
-  renderPortRuleset,
-  temporaryBlockElement,
+  buildTemporaryPortBlock,
+  diffPortSecurityRules,
+  EMPTY_BRIDGE_SNAPSHOT,
+  type PortSecurityRuleState,
+  renderPortSecurityRuleset,
 } from './anti-spoofing-rules.js';
-import type { FirewallWriter, ManagedTables } from './firewall-writer.js';
+import type { FirewallWriter, ManagedNftTables } from './firewall-writer.js';
 import {
   decodeObservedNics,
+  decodePacketCountsByPort,
   decodePodPorts,
   type ObservedNic,
-  type PodPort,
-  packetCountsByPort,
+  type PodBridgePort,
 } from './port-elements.js';
-import { TrafficLimit } from './traffic-limit.js';
+import { PortTrafficLimitMonitor } from './traffic-limit.js';
 
 export interface PortSecurityOptions {
   /** Whether pods are restricted to their assigned source addresses (`--port-security`). */
@@ -48,14 +48,14 @@ const CLOSED_WARNING_CHECKS = 12;
 /** How long a port stays blocked after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;
 
-type DropReason = ReportPortSecurity['Dropped'][number]['Reason'];
+type DropReason = PortSecurityReport['Dropped'][number]['Reason'];
 
 export class PortSecurity {
   readonly #options: PortSecurityOptions;
   readonly #deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>;
-  readonly #rules: ManagedTables<PortRules>;
+  readonly #rules: ManagedNftTables<PortSecurityRuleState>;
   /** Pod ports by name. BOUNDED by the number of pods on this host. */
-  readonly #ports = new Map<string, PodPort>();
+  readonly #ports = new Map<string, PodBridgePort>();
   /** The number of consecutive checks in which each port was found blocked. BOUNDED by `#ports`. */
   #closedFor: ReadonlyMap<string, number> = new Map();
   /**
@@ -63,12 +63,12 @@ export class PortSecurity {
    * to the next call, and must not be treated as deleted.
    */
   #recent = new Set<string>();
-  readonly #traffic = new TrafficLimit();
+  readonly #traffic = new PortTrafficLimitMonitor();
   #penaltyEndMs = Number.NEGATIVE_INFINITY;
   #trafficMs = 0;
   #state: 'starting' | 'on' | 'failed' = 'starting';
   #isOldNft = false;
-  #bridge = EMPTY_BRIDGE;
+  #bridge = EMPTY_BRIDGE_SNAPSHOT;
   /** Called whenever the pod ports change. */
   onPorts: () => void = () => {};
 
@@ -80,15 +80,15 @@ export class PortSecurity {
   ) {
     this.#options = options;
     this.#deps = deps;
-    const compile = (): PortRules => this.#compile();
+    const compile = (): PortSecurityRuleState => this.#compile();
     this.#rules = filter.keep({
-      tables: [{ family: 'bridge', name: PORT_TABLE }],
+      tables: [{ family: 'bridge', name: BRIDGE_PORT_NFT_TABLE }],
       gatherMs: 0,
       rules: {
         start: compile,
         compile,
-        renderAll: (rules) => renderPortRuleset(rules),
-        renderChange: diffPortRules,
+        renderAll: (rules) => renderPortSecurityRuleset(rules),
+        renderChange: diffPortSecurityRules,
         adapt: (error) => this.#adaptToOldNft(error),
       },
       observer: {
@@ -123,7 +123,7 @@ export class PortSecurity {
     this.#bridge = bridge;
     const stored = checksPods ? this.#storedPorts().filter(({ name }) => present.has(name)) : [];
     const isUntracked = (name: string): boolean =>
-      name.startsWith(WORKLOAD_PORT_PREFIX) && !stored.some((port) => port.name === name);
+      name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && !stored.some((port) => port.name === name);
     // Don't block existing pods that are missing from the table. Network policies identify these
     // pods by IP address.
     const untracked =
@@ -142,7 +142,7 @@ export class PortSecurity {
    * Adds a pod's port. Call this before the interface is brought up.
    * @throws {WeaveError} If the kernel rejects the update.
    */
-  async add(port: Omit<PodPort, 'isClosed'>): Promise<void> {
+  async add(port: Omit<PodBridgePort, 'isClosed'>): Promise<void> {
     if (!this.#options.checksPods) return;
     const known = this.#ports.get(port.name);
     const isSame = known !== undefined && known.pod === port.pod && known.mac === port.mac;
@@ -166,7 +166,7 @@ export class PortSecurity {
   }
 
   /** Returns the ports of local pods, or null if port security is disabled or not active. */
-  ports(): readonly PodPort[] | null {
+  ports(): readonly PodBridgePort[] | null {
     return this.#options.checksPods && this.#state === 'on' ? [...this.#ports.values()] : null;
   }
 
@@ -174,7 +174,7 @@ export class PortSecurity {
    * Unblocks pod ports after their network policies have been applied. Ports that have since been
    * removed or changed are skipped.
    */
-  open(ports: readonly PodPort[]): void {
+  open(ports: readonly PodBridgePort[]): void {
     const closed = ports.filter((port) => port.isClosed && this.#ports.get(port.name) === port);
     if (closed.length === 0) return;
     for (const port of closed) this.#ports.set(port.name, { ...port, isClosed: false });
@@ -214,7 +214,7 @@ export class PortSecurity {
     this.#trafficMs = traffic.atMs;
     const flooding = this.#traffic
       .check(traffic)
-      .filter((name) => isWorkloadPort(name) && present.has(name))
+      .filter((name) => isWorkloadBridgePort(name) && present.has(name))
       .filter((name) => this.#ports.get(name)?.isClosed !== true);
     if (flooding.length > 0) this.#penaltyEndMs = traffic.atMs + PENALTY_MS;
     return flooding;
@@ -224,7 +224,7 @@ export class PortSecurity {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
     try {
-      const added = names.map((name) => temporaryBlockElement(name, PENALTY_MS));
+      const added = names.map((name) => buildTemporaryPortBlock(name, PENALTY_MS));
       nft.changeElements(netns.host, { removed: [], added });
       const text = 'workloads exceeded the traffic limit; blocking their ports for 10 s';
       log.warn(text, { ports: names.join(' ') });
@@ -236,7 +236,7 @@ export class PortSecurity {
     }
   }
 
-  #compile(): PortRules {
+  #compile(): PortSecurityRuleState {
     const ports = [...this.#ports.values()];
     return {
       ports,
@@ -293,19 +293,19 @@ export class PortSecurity {
    * received a frame sent by this host.
    */
   loopedPorts(): readonly string[] {
-    const looped = this.#list((list) => packetCountsByPort(list('looped')));
+    const looped = this.#list((list) => decodePacketCountsByPort(list('looped')));
     return this.#bridge.externalPorts.filter((port) => looped?.has(port));
   }
 
-  #storedPorts(): readonly PodPort[] {
+  #storedPorts(): readonly PodBridgePort[] {
     return this.#list((list) => decodePodPorts(list)) ?? [];
   }
 
   /** Reads from the table's sets. Returns null if the table does not exist. */
-  #list<T>(read: (list: (set: string) => readonly ListedElement[]) => T): T | null {
+  #list<T>(read: (list: (set: string) => readonly NftSetElementInfo[]) => T): T | null {
     const { nft, netns } = this.#deps;
     try {
-      return read((set) => nft.listElements(netns.host, PORT_TABLE, set));
+      return read((set) => nft.listElements(netns.host, BRIDGE_PORT_NFT_TABLE, set));
     } catch (error) {
       // Running out of file descriptors must not be mistaken for a missing table, or the pods'
       // rules would be lost.
@@ -314,13 +314,15 @@ export class PortSecurity {
     }
   }
 
-  report(): ReportPortSecurity {
+  report(): PortSecurityReport {
     const dropped = (set: string, reason: DropReason) =>
-      [...(this.#list((list) => packetCountsByPort(list(set))) ?? [])].map(([port, frames]) => ({
-        Port: port,
-        Reason: reason,
-        Frames: frames,
-      }));
+      [...(this.#list((list) => decodePacketCountsByPort(list(set))) ?? [])].map(
+        ([port, frames]) => ({
+          Port: port,
+          Reason: reason,
+          Frames: frames,
+        }),
+      );
     return {
       State: this.#state,
       Pods: this.#ports.size,
@@ -356,7 +358,7 @@ export class PortSecurity {
  * Converts an attachment to a pod port. Returns an empty list if the workload was not attached
  * through CNI.
  */
-function toPodPorts({ target, portName, mac, cidrs }: Attachment): PodPort[] {
+function toPodPorts({ target, portName, mac, cidrs }: Attachment): PodBridgePort[] {
   if (!target.startsWith('cni:')) return [];
   const addresses = cidrs.map((cidr) => parseCidr(cidr).address);
   return [{ name: portName, mac: parseMac(mac), addresses, pod: '', isClosed: false }];

@@ -5,24 +5,24 @@
  *
  *    prerouting, output: trace ── all other chains ── input, postrouting: drop
  */
-import { PROBE_TABLE } from '../../api/host-resources.js';
+import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resources.js';
 import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
-import { completeChecksum, foldSum, sumWords } from '../../fastdp/packet/checksum.js';
+import { completeChecksum, foldChecksum, sumWords } from '../../fastdp/packet/checksum.js';
 
 /**
  * The values that mark a probe packet, stored in its IPv4 ID or IPv6 flow label. A probe marked
  * `stops` is dropped after the last chain, and a probe marked `leaves` is allowed to leave the
  * host.
  */
-export const ProbeId = { stops: 0xbeef, leaves: 0xbef0 } as const;
+export const ProbeIpId = { stops: 0xbeef, leaves: 0xbef0 } as const;
 /**
  * The TTL of probe packets. It allows one forwarding hop, and is low enough to distinguish probes
  * from normal traffic.
  */
 const TTL = 2;
 /** Returns whether an IPv4 packet is a probe generated on this host. */
-export const isProbe = (packet: Buffer): boolean =>
-  packet[8] === TTL && Object.values<number>(ProbeId).includes(packet.readUInt16BE(4));
+export const isFirewallProbePacket = (packet: Buffer): boolean =>
+  packet[8] === TTL && Object.values<number>(ProbeIpId).includes(packet.readUInt16BE(4));
 /** The nftables hook priorities that place the probe's chains before and after all other chains. */
 const [FIRST, LAST] = [-2_000_000_000, 2_000_000_000];
 
@@ -31,40 +31,40 @@ const TABLES: Readonly<Record<Family, { family: string; ttl: string; id: string 
   6: { family: 'ip6', ttl: 'ip6 hoplimit', id: 'ip6 flowlabel' },
 };
 
-export function probeRules(ipFamily: Family): string {
+export function renderFirewallProbeRules(ipFamily: Family): string {
   const { family, ttl, id } = TABLES[ipFamily];
-  return `${removeProbeRules(ipFamily)}
-table ${family} ${PROBE_TABLE} {
+  return `${renderFirewallProbeCleanupScript(ipFamily)}
+table ${family} ${FIREWALL_PROBE_NFT_TABLE} {
   chain prerouting {
     type filter hook prerouting priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${ProbeId.stops}, ${ProbeId.leaves} } meta nftrace set 1
+    ${ttl} ${TTL} ${id} { ${ProbeIpId.stops}, ${ProbeIpId.leaves} } meta nftrace set 1
   }
   chain output {
     type filter hook output priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${ProbeId.stops}, ${ProbeId.leaves} } meta nftrace set 1
+    ${ttl} ${TTL} ${id} { ${ProbeIpId.stops}, ${ProbeIpId.leaves} } meta nftrace set 1
   }
   chain input {
     type filter hook input priority ${LAST}; policy accept;
-    ${ttl} ${TTL} ${id} ${ProbeId.stops} drop
+    ${ttl} ${TTL} ${id} ${ProbeIpId.stops} drop
   }
   chain postrouting {
     type filter hook postrouting priority ${LAST}; policy accept;
-    ${ttl} <= ${TTL} ${id} ${ProbeId.stops} drop
-    ${ttl} <= ${TTL} ${id} ${ProbeId.leaves} accept
+    ${ttl} <= ${TTL} ${id} ${ProbeIpId.stops} drop
+    ${ttl} <= ${TTL} ${id} ${ProbeIpId.leaves} accept
   }
 }
 `;
 }
 
-export function removeProbeRules(ipFamily: Family): string {
-  const table = `table ${TABLES[ipFamily].family} ${PROBE_TABLE}\n`;
+export function renderFirewallProbeCleanupScript(ipFamily: Family): string {
+  const table = `table ${TABLES[ipFamily].family} ${FIREWALL_PROBE_NFT_TABLE}\n`;
   return `add ${table}delete ${table}`;
 }
 
 /** The final chains of the probe table. A probe that reaches one was accepted by the firewall. */
-export const LAST_CHAINS: readonly string[] = ['input', 'postrouting'];
+export const FIREWALL_PROBE_FINAL_CHAINS: readonly string[] = ['input', 'postrouting'];
 
-export interface ProbeFlow {
+export interface FirewallProbeFlow {
   readonly protocol: 'tcp' | 'udp';
   readonly from: Ip;
   readonly fromPort: number;
@@ -87,7 +87,11 @@ const SYN_ACK = 0x12;
  * Builds a probe IP packet: the first packet of a connection, or the first reply if `isReply` is
  * set.
  */
-export function probePacket(flow: ProbeFlow, id: number, isReply = false): Uint8Array {
+export function buildFirewallProbePacket(
+  flow: FirewallProbeFlow,
+  id: number,
+  isReply = false,
+): Uint8Array {
   const { protocol, from, fromPort, to, toPort } = flow;
   const header = HEADERS[ipFamily(from)];
   const isTcp = protocol === 'tcp';
@@ -120,7 +124,7 @@ export function probePacket(flow: ProbeFlow, id: number, isReply = false): Uint8
   } else view.setUint16(at + 4, UDP_BYTES);
   const pseudo = sumWords(view, header.from, 2 * (header.to - header.from));
   const checksumAt = isTcp ? 16 : 6;
-  view.setUint16(at + checksumAt, foldSum(pseudo + PROTOCOLS[protocol] + transportBytes));
+  view.setUint16(at + checksumAt, foldChecksum(pseudo + PROTOCOLS[protocol] + transportBytes));
   completeChecksum(view, at, transportBytes, checksumAt);
   return bytes;
 }
@@ -136,7 +140,7 @@ export function corruptTcpChecksum(packet: Uint8Array): void {
 }
 
 /** Returns the source address of an IP packet. */
-export function packetSourceAddress(packet: Uint8Array): Ip {
+export function readPacketSourceAddress(packet: Uint8Array): Ip {
   const { from, to } = headerLayout(packet);
   return ipFromBytes(packet.subarray(from, to));
 }
@@ -145,13 +149,16 @@ export function packetSourceAddress(packet: Uint8Array): Ip {
  * Returns the addresses and ports that a reply to the probe would have. `packet` is the probe after
  * any NAT on this host.
  */
-export function replyFlow(packet: Buffer, protocol: ProbeFlow['protocol']): ProbeFlow {
+export function deriveReplyFlow(
+  packet: Buffer,
+  protocol: FirewallProbeFlow['protocol'],
+): FirewallProbeFlow {
   const { from, to, bytes } = headerLayout(packet);
   return {
     protocol,
     from: ipFromBytes(packet.subarray(to, 2 * to - from)),
     fromPort: packet.readUInt16BE(bytes + 2),
-    to: packetSourceAddress(packet),
+    to: readPacketSourceAddress(packet),
     toPort: packet.readUInt16BE(bytes),
   };
 }

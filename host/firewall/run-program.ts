@@ -3,8 +3,8 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { closeSync } from 'node:fs';
 import { WeaveError } from '../../core/errors.js';
 import { openMemoryFile } from '../../sys/memory-file.js';
-import type { NetnsHandle } from '../linux/host-modules.js';
-import { insideNetns } from '../linux/inside-netns.js';
+import type { NetnsHandle } from '../linux/host-deps.js';
+import { runInsideNetns } from '../linux/inside-netns.js';
 
 export interface ProgramResult {
   readonly exitCode: number;
@@ -13,7 +13,7 @@ export interface ProgramResult {
   readonly stderr: string;
 }
 
-export interface ProgramRun {
+export interface RunProgramOptions {
   readonly program: string;
   readonly args: readonly string[];
   readonly netns: NetnsHandle;
@@ -42,7 +42,7 @@ const MAX_OUTPUT_BYTES = 64 * 1024 * 1024;
  * Runs a program and returns its result, even if the exit code is non-zero.
  * @throws {WeaveError} `tool-missing`, `tool-timeout`, `tool-output-too-long` or `tool-failed`.
  */
-export function runProgram(run: ProgramRun): Promise<ProgramResult> {
+export function runProgram(run: RunProgramOptions): Promise<ProgramResult> {
   return new Promise((resolve, reject) => {
     const child = start(run);
     if (child.pid !== undefined) run.onStart?.(child.pid);
@@ -79,19 +79,22 @@ export function runProgram(run: ProgramRun): Promise<ProgramResult> {
 }
 
 /** Spawns the program. The child inherits the network namespace of the calling thread. */
-function start({ program, args, netns, input }: ProgramRun): ChildProcess {
+function start({ program, args, netns, input }: RunProgramOptions): ChildProcess {
   const path = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin:/usr/bin:/bin`;
   const env = { PATH: path, LC_ALL: 'C' };
   const file = input === undefined ? null : openMemoryFile(input);
   try {
     const stdio = [file ?? 'ignore', 'pipe', 'pipe'] as const;
-    return insideNetns(netns, () => spawn(program, args, { env, stdio: [...stdio] }));
+    return runInsideNetns(netns, () => spawn(program, args, { env, stdio: [...stdio] }));
   } finally {
     if (file !== null) closeSync(file);
   }
 }
 
-function startError({ program, debianPackage }: ProgramRun, error: NodeJS.ErrnoException): Error {
+function startError(
+  { program, debianPackage }: RunProgramOptions,
+  error: NodeJS.ErrnoException,
+): Error {
   if (error.code !== 'ENOENT') {
     return new WeaveError('tool-failed', `cannot run "${program}": ${error.message}`);
   }

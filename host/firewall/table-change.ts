@@ -3,9 +3,9 @@
  * objects are left alone, because a packet can miss both the old and the new chain while a base
  * chain is being replaced.
  */
-import type { TableName } from '../linux/host-modules.js';
+import type { NftTableName } from '../linux/host-deps.js';
 
-export interface NftTableSpec extends TableName {
+export interface NftTableSpec extends NftTableName {
   /**
    * Sets and maps by name. A type that contains a colon denotes a map. A set's type must never
    * change.
@@ -16,7 +16,7 @@ export interface NftTableSpec extends TableName {
 }
 
 /** Returns a script that deletes the tables. It succeeds even if they do not exist. */
-export const deleteTables = (tables: readonly TableName[]): string =>
+export const renderDeleteTablesScript = (tables: readonly NftTableName[]): string =>
   tables
     .map(({ family, name }) => `add table ${family} ${name}\ndelete table ${family} ${name}\n`)
     .join('');
@@ -25,12 +25,15 @@ export const deleteTables = (tables: readonly TableName[]): string =>
  * Returns the script that turns `before` into `after`, or an empty string if they are equal. If
  * `before` is null, the tables are recreated.
  */
-export function diffTablesScript(
+export function renderTableDiffScript(
   before: readonly NftTableSpec[] | null,
   after: readonly NftTableSpec[],
 ): string {
   const lines = after.flatMap((table, at) => diffTable(before?.[at] ?? null, table));
-  return (before === null ? deleteTables(after) : '') + lines.map((line) => `${line}\n`).join('');
+  return (
+    (before === null ? renderDeleteTablesScript(after) : '') +
+    lines.map((line) => `${line}\n`).join('')
+  );
 }
 
 /**

@@ -2,13 +2,13 @@
  * Rate limits for workload traffic. anti-spoofing-rules.ts enforces the broadcast and multicast
  * limits.
  */
-import type { PortTraffic } from '../linux/host-modules.js';
+import type { PortTrafficCounters } from '../linux/host-deps.js';
 
 /** The maximum frames and bytes per second that a port may send. */
-export const TRAFFIC_LIMITS = { frames: 1_000_000, bytes: 12_500_000_000 } as const;
+export const PORT_TRAFFIC_LIMITS_PER_SECOND = { frames: 1_000_000, bytes: 12_500_000_000 } as const;
 
 /** Per-port rate limits, in frames per second. */
-export interface PortLimits {
+export interface BridgePortRateLimits {
   /**
    * The limit for broadcast, including ARP, and for flooded multicast. The burst size equals the
    * rate.
@@ -25,7 +25,7 @@ export interface PortLimits {
   readonly newSources: number;
 }
 
-export const PORT_LIMITS: PortLimits = {
+export const BRIDGE_PORT_RATE_LIMITS: BridgePortRateLimits = {
   broadcasts: 10_000,
   multicasts: 50_000,
   newSources: 100,
@@ -34,14 +34,14 @@ export const PORT_LIMITS: PortLimits = {
 export const LOOPED_PORT_FRAMES_PER_SECOND = 1000;
 
 /**
- * Detects ports that exceed `TRAFFIC_LIMITS`. It polls the kernel's interface counters, because
+ * Detects ports that exceed `PORT_TRAFFIC_LIMITS_PER_SECOND`. It polls the kernel's interface counters, because
  * per-packet limit rules would cost more than all other rules combined.
  */
-export class TrafficLimit {
-  #last: PortTraffic = { atMs: 0, ports: new Map() };
+export class PortTrafficLimitMonitor {
+  #last: PortTrafficCounters = { atMs: 0, ports: new Map() };
 
   /** Returns the ports that exceeded a limit since the previous call. */
-  check(now: PortTraffic): string[] {
+  check(now: PortTrafficCounters): string[] {
     const last = this.#last;
     this.#last = now;
     const seconds = (now.atMs - last.atMs) / 1000;
@@ -50,8 +50,8 @@ export class TrafficLimit {
       const before = last.ports.get(name);
       if (before === undefined) return [];
       const isAbove =
-        frames - before.frames > TRAFFIC_LIMITS.frames * seconds ||
-        bytes - before.bytes > TRAFFIC_LIMITS.bytes * seconds;
+        frames - before.frames > PORT_TRAFFIC_LIMITS_PER_SECOND.frames * seconds ||
+        bytes - before.bytes > PORT_TRAFFIC_LIMITS_PER_SECOND.bytes * seconds;
       return isAbove ? [name] : [];
     });
   }

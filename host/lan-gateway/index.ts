@@ -2,10 +2,10 @@
  * The entry point of the LAN gateway feature (`weave route`), which routes traffic to LANs behind
  * other hosts.
  */
-import type { Feature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/feature.js';
 import type { Cidr } from '../../core/ip.js';
 import { LanRouteService, type LanRouteServiceDeps } from './route-service.js';
-import { lanGatewayRoutes } from './routes.js';
+import { createLanGatewayApiRoutes } from './routes.js';
 
 export interface LanGatewayConfig {
   readonly bridge: string;
@@ -17,7 +17,7 @@ export interface LanGatewayConfig {
  * The LAN gateway feature. It needs no `stop` method, because its periodic check ends with the
  * scheduler and its kernel routes stay in place.
  */
-export interface LanGateway extends Feature {
+export interface LanGateway extends RouterFeature {
   /**
    * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
    * can remove the routes.
@@ -35,5 +35,5 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
     { bridge, dockerBridges, range: ipam?.universe ?? null },
     deps,
   );
-  return { routes: lanGatewayRoutes(service), stopChecks: () => service.stop() };
+  return { routes: createLanGatewayApiRoutes(service), stopChecks: () => service.stop() };
 }

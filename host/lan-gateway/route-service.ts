@@ -5,8 +5,8 @@
  */
 import { z } from 'zod';
 import { describeFault } from '../../api/faults.js';
-import type { RouteRequest, RouteView } from '../../api/rules.js';
-import { fromUtf8, utf8 } from '../../core/bytes.js';
+import type { AdvertisedRouteInfo, LanRouteChangeRequest } from '../../api/rules.js';
+import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
@@ -25,11 +25,11 @@ import {
 import type { PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { canParse, excerpt } from '../../core/text.js';
+import { canParse, truncateForErrorMessage } from '../../core/text.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostNetwork } from '../host-network.js';
-import type { HostDeps } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
 import type { LanGatewayState } from './state.js';
 
@@ -127,7 +127,7 @@ export class LanRouteService {
    * Starts or stops advertising a route to a network.
    * @throws {RequestError} If the network is invalid or this host cannot be its gateway.
    */
-  async change({ network: text, action }: RouteRequest): Promise<void> {
+  async change({ network: text, action }: LanRouteChangeRequest): Promise<void> {
     const { store } = this.#deps;
     const network = parseNetwork(text);
     const name = formatCidr(network);
@@ -144,7 +144,7 @@ export class LanRouteService {
     await Promise.all([store.flush(), this.#check()]);
   }
 
-  list(): readonly RouteView[] {
+  list(): readonly AdvertisedRouteInfo[] {
     const { records: recordStore, topology } = this.#deps.mesh;
     return [...this.#gateways()].map(([network, gateways]) => ({
       network,
@@ -248,7 +248,7 @@ export class LanRouteService {
     const isBlank = text === JSON.stringify(EMPTY_RECORD);
     if (isBlank) this.#records.delete(self);
     else this.#records.set(self, record);
-    recordStore.publish(HOST_RECORD_TYPE.routes, 0, utf8(isBlank ? '' : text));
+    recordStore.publish(HOST_RECORD_TYPE.routes, 0, encodeUtf8(isBlank ? '' : text));
   }
 
   /**
@@ -309,7 +309,7 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
  */
 function parseNetwork(text: string): Cidr {
   const invalid = (why: string): RequestError =>
-    new RequestError('network-invalid', `cannot route ${excerpt(text)}: ${why}`);
+    new RequestError('network-invalid', `cannot route ${truncateForErrorMessage(text)}: ${why}`);
   if (!canParse(parseCidr)(text)) throw invalid('expected a network like 192.168.1.0/24');
   const network = networkOf(parseCidr(text));
   if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');

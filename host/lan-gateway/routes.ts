@@ -1,7 +1,7 @@
 /** The HTTP API endpoints that `weave route` calls. */
 import { z } from 'zod';
 import { LanRouteEndpoints } from '../../api/rules.js';
-import { getRoute, postRoute, type Route } from '../../core/io/route-helpers.js';
+import { createGetRoute, createPostRoute, type Route } from '../../core/io/route-helpers.js';
 import type { LanRouteService } from './route-service.js';
 
 const routeRequest = z.strictObject({
@@ -9,9 +9,11 @@ const routeRequest = z.strictObject({
   action: z.enum(['add', 'remove']),
 });
 
-export const lanGatewayRoutes = (service: Pick<LanRouteService, 'change' | 'list'>): Route[] => [
-  getRoute(LanRouteEndpoints.list, () => service.list()),
-  postRoute(LanRouteEndpoints.change, routeRequest, async (request) => {
+export const createLanGatewayApiRoutes = (
+  service: Pick<LanRouteService, 'change' | 'list'>,
+): Route[] => [
+  createGetRoute(LanRouteEndpoints.list, () => service.list()),
+  createPostRoute(LanRouteEndpoints.change, routeRequest, async (request) => {
     await service.change(request);
     return service.list();
   }),

@@ -1,9 +1,9 @@
 /** The LAN gateway's section of `state.json`. */
 import { z } from 'zod';
 
-export const lanGatewayState = z.object({
+export const lanGatewayStateSchema = z.object({
   /** The networks that this host advertises to its peers, in CIDR notation. */
   routes: z.array(z.string()).default([]),
 });
 
-export type LanGatewayState = z.infer<typeof lanGatewayState>;
+export type LanGatewayState = z.infer<typeof lanGatewayStateSchema>;

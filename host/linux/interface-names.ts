@@ -8,46 +8,46 @@ import { createHash } from 'node:crypto';
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
-export const MAX_INTERFACE_NAME = 15;
+export const MAX_INTERFACE_NAME_LENGTH = 15;
 /** The TAP device that connects the bridge to the data plane. */
 export const DEFAULT_TAP_NAME = 'vethwe-tap';
 /**
  * The VXLAN device that replaces the TAP device as the bridge port when the kernel forwards frames.
  */
-export const KERNEL_PORT_NAME = 'vethwe-vxlan';
-export const WORKLOAD_INTERFACE = 'ethwe';
+export const VXLAN_DEVICE_NAME = 'vethwe-vxlan';
+export const WORKLOAD_INTERFACE_NAME = 'ethwe';
 /** The name prefix for the host end of a workload's veth pair. */
-export const WORKLOAD_PORT_PREFIX = 'vethwepl';
+export const WORKLOAD_VETH_NAME_PREFIX = 'vethwepl';
 /** The veth name prefixes for Docker network endpoints, in this version and in Weave Net 2. */
-export const ENDPOINT_PORT_PREFIXES = ['vethwed', 'vethwl'] as const;
+export const DOCKER_VETH_NAME_PREFIXES = ['vethwed', 'vethwl'] as const;
 /**
  * The name prefix of the bridge ports that lead to other hosts (the TAP and VXLAN devices). All
  * other interfaces that start with `INTERFACE_PREFIX` belong to workloads.
  */
-export const HOST_PORT_PREFIX = `${INTERFACE_PREFIX}-`;
+export const OVERLAY_INTERFACE_NAME_PREFIX = `${INTERFACE_PREFIX}-`;
 /**
  * The interface group numbers of the overlay port and of workload ports. The nftables rules match
  * on groups because that is faster than matching on names.
  */
-export const HOST_PORT_GROUP = 0x574e;
-export const WORKLOAD_PORT_GROUP = 0x574f;
+export const OVERLAY_INTERFACE_GROUP = 0x574e;
+export const WORKLOAD_INTERFACE_GROUP = 0x574f;
 /**
  * Returns whether Weave Net created the port. Other ports belong to VMs or were attached manually.
  */
-export const isWeavePort = (name: string): boolean => name.startsWith(INTERFACE_PREFIX);
+export const isWeaveBridgePort = (name: string): boolean => name.startsWith(INTERFACE_PREFIX);
 /**
  * Returns whether an external port connects a VM (TAP or veth), as opposed to a network (NIC, VLAN
  * or bond).
  */
-export const isVmPort = ({ kind }: { readonly kind: string }): boolean =>
+export const isVmBridgePort = ({ kind }: { readonly kind: string }): boolean =>
   kind === 'tun' || kind === 'veth';
-export const isWorkloadPort = (name: string): boolean =>
-  isWeavePort(name) && !name.startsWith(HOST_PORT_PREFIX);
+export const isWorkloadBridgePort = (name: string): boolean =>
+  isWeaveBridgePort(name) && !name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX);
 /** The veth pair that connects Weave Net 2's bridge to its packet capture or kernel datapath. */
-export const LEGACY_BRIDGE_PORT = 'vethwe-bridge';
-export const LEGACY_CAPTURE_PORT = 'vethwe-pcap';
+export const LEGACY_BRIDGE_VETH_NAME = 'vethwe-bridge';
+export const LEGACY_PCAP_VETH_NAME = 'vethwe-pcap';
 
-const SUFFIX_LENGTH = MAX_INTERFACE_NAME - WORKLOAD_PORT_PREFIX.length;
+const SUFFIX_LENGTH = MAX_INTERFACE_NAME_LENGTH - WORKLOAD_VETH_NAME_PREFIX.length;
 const SUFFIX_LIMIT = 36 ** SUFFIX_LENGTH;
 
 /**
@@ -55,24 +55,24 @@ const SUFFIX_LIMIT = 36 ** SUFFIX_LENGTH;
  * fits in seven base-36 digits, so names never collide. Weave Net 2 used seven characters of the
  * container ID, which can collide.
  */
-export const workloadPortName = (netnsInode: number): string => portNameOf(netnsInode);
+export const deriveWorkloadVethName = (netnsInode: number): string => portNameOf(netnsInode);
 
 /**
  * Returns the name of the host-side veth for a CNI attachment. The name is derived from the
  * attachment's ID, so that the interface can be found even if its namespace is gone or its alias
  * was overwritten.
  */
-export const podPortName = (ident: string): string =>
+export const derivePodVethName = (ident: string): string =>
   portNameOf(createHash('sha256').update(ident).digest().readUIntBE(0, 6));
 
 const portNameOf = (number: number): string =>
-  WORKLOAD_PORT_PREFIX + (number % SUFFIX_LIMIT).toString(36).padStart(SUFFIX_LENGTH, '0');
+  WORKLOAD_VETH_NAME_PREFIX + (number % SUFFIX_LIMIT).toString(36).padStart(SUFFIX_LENGTH, '0');
 
 /** Reserved names: the loopback interface, and the wildcard names used by sysctls. */
 const RESERVED_NAMES = ['lo', 'all', 'default'];
 
 /** Returns whether the name is valid for an interface and needs no quoting in scripts. */
-export function isInterfaceName(name: string): boolean {
+export function isValidInterfaceName(name: string): boolean {
   if (RESERVED_NAMES.includes(name)) return false;
-  return name.length <= MAX_INTERFACE_NAME && /^[A-Za-z_][A-Za-z0-9_.-]*$/.test(name);
+  return name.length <= MAX_INTERFACE_NAME_LENGTH && /^[A-Za-z_][A-Za-z0-9_.-]*$/.test(name);
 }

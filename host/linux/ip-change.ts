@@ -19,7 +19,7 @@ export interface LinkSettings {
   readonly up?: true;
 }
 
-export type IpChange =
+export type NetworkConfigChange =
   /** Creates a bridge with STP and multicast snooping disabled. */
   | { readonly addBridge: string; readonly mac: string; readonly mtu: number }
   /** Disables STP and the multicast querier on a bridge. Both can block traffic to bridge ports. */

@@ -4,22 +4,22 @@ import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { Errno } from '../../sys/libc.js';
 import { hasErrno } from '../../sys/netlink/netlink.js';
-import { type Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import type { IpTool, NetnsHandle, VethPairSpec } from './host-modules.js';
-import { insideNetns } from './inside-netns.js';
-import type { IpChange, LinkSettings } from './ip-change.js';
+import { type NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import type { IpTool, NetnsHandle, VethPairSpec } from './host-deps.js';
+import { runInsideNetns } from './inside-netns.js';
+import type { LinkSettings, NetworkConfigChange } from './ip-change.js';
 import { syncLanRoutes } from './lan-routes.js';
-import { LinkRemoval } from './link-removal.js';
+import { BatchedLinkRemover } from './link-removal.js';
 import { MAX_BRIDGE_MTU } from './link-state.js';
 import { pinMtu, readEgressDevice, readLink, readLinks, readRoutes } from './links.js';
 import { syncReplyRoutes } from './reply-routes.js';
-import { UnderlayRoutes } from './underlay-routes.js';
+import { UnderlayRouteManager } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
 /** Creates an `IpTool` that creates veth pairs and deletes interfaces in the `host` namespace. */
 export function createIpTool(host: NetnsHandle): IpTool {
-  const underlay = new UnderlayRoutes();
-  const removal = new LinkRemoval(() => insideNetns(host, () => new RouteNetlink()));
+  const underlay = new UnderlayRouteManager();
+  const removal = new BatchedLinkRemover(() => runInsideNetns(host, () => new RouteNetlink()));
   return {
     links: readLinks,
     link: readLink,
@@ -40,7 +40,7 @@ export function createIpTool(host: NetnsHandle): IpTool {
   };
 }
 
-function applyChange(netlink: RouteNetlink, change: IpChange): void {
+function applyChange(netlink: RouteNetlink, change: NetworkConfigChange): void {
   try {
     if ('addBridge' in change) netlink.addBridge({ ...change, name: change.addBridge });
     else if ('disableStpAndQuerier' in change)
@@ -68,7 +68,7 @@ function applyChange(netlink: RouteNetlink, change: IpChange): void {
   }
 }
 
-function nameOf(change: IpChange): string {
+function nameOf(change: NetworkConfigChange): string {
   if ('addBridge' in change) return change.addBridge;
   if ('disableStpAndQuerier' in change) return change.disableStpAndQuerier;
   if ('setBridge' in change) return change.setBridge;
@@ -97,7 +97,7 @@ function setLink(netlink: RouteNetlink, name: string, settings: LinkSettings): v
   if (up) netlink.setUp(index);
 }
 
-function addPair(netlink: RouteNetlink, plan: VethPairSpec): Pick<Link, 'index' | 'mac'> {
+function addPair(netlink: RouteNetlink, plan: VethPairSpec): Pick<NetlinkLink, 'index' | 'mac'> {
   const { port, bridge, name, netns, mac, alias } = plan;
   const fd = openSync(netns.path ?? '/proc/thread-self/ns/net', constants.O_RDONLY);
   try {

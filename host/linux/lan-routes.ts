@@ -4,10 +4,10 @@
  * address therefore still gets its reply over the underlay, so an administrator is not locked out.
  * underlay-routes.ts keeps mesh traffic out of this table.
  */
-import { LAN_ROUTING_TABLE, ROUTING_PROTOCOL } from '../../api/host-resources.js';
+import { LAN_ROUTING_TABLE, ROUTING_RULE_PROTOCOL_ID } from '../../api/host-resources.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';
-import type { Route, RoutingRule } from '../../sys/netlink/route-messages.js';
-import type { LanPlan, NetnsHandle } from './host-modules.js';
+import type { KernelRouteEntry, RoutingRule } from '../../sys/netlink/route-messages.js';
+import type { LanRoutingPlan, NetnsHandle } from './host-deps.js';
 import { syncRouteTable } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
@@ -18,9 +18,9 @@ import { withNetlink } from './with-netlink.js';
 const PRIORITY = 32_760;
 
 /** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
-export const syncLanRoutes = (netns: NetnsHandle, { routes, sources }: LanPlan): boolean =>
+export const syncLanRoutes = (netns: NetnsHandle, { routes, sources }: LanRoutingPlan): boolean =>
   withNetlink(netns, (netlink) => {
-    const wanted = routes.map(({ destination, gateway, device }): Route => {
+    const wanted = routes.map(({ destination, gateway, device }): KernelRouteEntry => {
       return { destination, gateway, device: device === '' ? 0 : netlink.link(device).index };
     });
     const routesChanged = syncRouteTable(
@@ -48,7 +48,7 @@ const ruleFrom = (source: string): RoutingRule => ({
   suppressPrefixLength: null,
   priority: PRIORITY,
   table: LAN_ROUTING_TABLE,
-  protocol: ROUTING_PROTOCOL,
+  protocol: ROUTING_RULE_PROTOCOL_ID,
 });
 
 /** Returns human-readable descriptions of the installed LAN routes and rules. */

@@ -7,20 +7,20 @@ import { randomInt } from 'node:crypto';
 import { Errno } from '../../sys/libc.js';
 import { hasErrno } from '../../sys/netlink/netlink.js';
 import type { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import { WORKLOAD_PORT_GROUP } from './interface-names.js';
+import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
 
 /** The netlink operations needed to delete interfaces. */
-export type RemovalNetlink = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
+export type LinkRemovalNetlink = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
 
 /**
  * The lowest interface group number used for batch deletion. It is higher than the group numbers
  * assigned to bridge ports.
  */
-const FIRST_GROUP = WORKLOAD_PORT_GROUP + 1;
+const FIRST_GROUP = WORKLOAD_INTERFACE_GROUP + 1;
 const GROUPS_END = 2 ** 31;
 
-export class LinkRemoval {
-  readonly #open: () => RemovalNetlink;
+export class BatchedLinkRemover {
+  readonly #open: () => LinkRemovalNetlink;
   /** The interface indexes in the next batch. BOUNDED by the number of host interfaces. */
   #waiting = new Set<number>();
   #next: Promise<void> | null = null;
@@ -30,7 +30,7 @@ export class LinkRemoval {
    * Creates the batch remover.
    * @param open Opens a netlink socket for one batch.
    */
-  constructor(open: () => RemovalNetlink) {
+  constructor(open: () => LinkRemovalNetlink) {
     this.#open = open;
   }
 

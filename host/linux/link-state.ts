@@ -79,5 +79,5 @@ export const isDefaultRoute = ({ destination }: RouteState): boolean =>
   destination.prefixLength === 0;
 
 /** Formats a destination as `ip route` does, omitting a /32 prefix length. */
-export const formatDestination = (destination: Cidr): string =>
+export const formatRouteDestination = (destination: Cidr): string =>
   formatCidr(destination).replace(/\/32$/, '');

@@ -2,8 +2,8 @@
 import type { Family, Ip } from '../../core/ip.js';
 import { Errno } from '../../sys/libc.js';
 import { hasErrno } from '../../sys/netlink/netlink.js';
-import type { InterfaceAddress, Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import type { NetnsHandle } from './host-modules.js';
+import type { InterfaceAddress, NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import type { NetnsHandle } from './host-deps.js';
 import { type LinkState, MAX_BRIDGE_MTU, type RouteState } from './link-state.js';
 import { withNetlink } from './with-netlink.js';
 
@@ -33,7 +33,7 @@ export const readLink = (netns: NetnsHandle, nameOrIndex: string | number): Link
     return toLinkState(link, (index) => find(netlink, index)?.name ?? null, netlink.addresses());
   });
 
-function find(netlink: RouteNetlink, nameOrIndex: string | number): Link | null {
+function find(netlink: RouteNetlink, nameOrIndex: string | number): NetlinkLink | null {
   if (nameOrIndex === 0) return null;
   try {
     return netlink.link(nameOrIndex);
@@ -45,7 +45,7 @@ function find(netlink: RouteNetlink, nameOrIndex: string | number): Link | null 
 
 // Copy the fields explicitly, because object spread is too slow for thousands of interfaces.
 const toLinkState = (
-  link: Link,
+  link: NetlinkLink,
   nameOf: NameOf,
   addresses: readonly InterfaceAddress[],
 ): LinkState => ({

@@ -12,13 +12,13 @@ import {
 } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorCode, isResourceExhaustion, RequestError } from '../../core/errors.js';
-import { readLegacyFilter } from '../../sys/legacy-filter.js';
+import { readIptablesLegacyFilter } from '../../sys/legacy-filter.js';
 import { libc } from '../../sys/libc.js';
 import { getNetnsId } from '../../sys/netlink/netns-id.js';
 import { withNetns } from '../../sys/netns.js';
 import { type KernelTableUsage, parseNeighbourOverflows } from './full-kernel-tables.js';
-import type { KnownNetns, NetnsHandle, NetnsTool } from './host-modules.js';
-import { insideNetns } from './inside-netns.js';
+import type { DiscoveredNetns, NetnsHandle, NetnsTool } from './host-deps.js';
+import { runInsideNetns } from './inside-netns.js';
 import { withNetlink } from './with-netlink.js';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
@@ -61,7 +61,7 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
       // If the router runs in a container, that container is not a workload.
       return id === containerOf(`${procPath}/self/cgroup`) ? null : id;
     },
-    idOf: (netns) => insideNetns(host, () => idOf(netns)),
+    idOf: (netns) => runInsideNetns(host, () => idOf(netns)),
     list: () => listNetns(namedDirs, procPath),
     async announce(netns, interfaceName): Promise<void> {
       const endMs = performance.now() + PORT_WAIT_MS;
@@ -80,13 +80,15 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
       })),
     // Use `thread-self`, because only this thread has entered the namespace.
     isCaptured: (netns, interfaceIndex) =>
-      insideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
+      runInsideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
         .split('\n')
         .slice(1)
         .some((line) => Number(line.trim().split(/\s+/)[4]) === interfaceIndex),
-    readTableUsage: (netns) => insideNetns(netns, readTables),
+    readTableUsage: (netns) => runInsideNetns(netns, readTables),
     legacyFilter: (netns) =>
-      insideNetns(netns, () => (readLegacyTables().includes('filter') ? readLegacyFilter() : null)),
+      runInsideNetns(netns, () =>
+        readLegacyTables().includes('filter') ? readIptablesLegacyFilter() : null,
+      ),
   };
 }
 
@@ -212,8 +214,8 @@ function idOf(netns: NetnsHandle): number | null {
 const byNumber = (a: string, b: string): number => a.length - b.length || (a < b ? -1 : 1);
 
 /** Lists all namespaces, identifying each by its name if it has one, and otherwise by a PID. */
-function listNetns(namedDirs: readonly string[], procPath: string): KnownNetns[] {
-  const byInode = new Map<number, KnownNetns>();
+function listNetns(namedDirs: readonly string[], procPath: string): DiscoveredNetns[] {
+  const byInode = new Map<number, DiscoveredNetns>();
   const add = (name: string | null, target: string, path: string): void => {
     const inode = inodeOf(path);
     if (inode !== null && !byInode.has(inode)) byInode.set(inode, { name, target, path, inode });

@@ -14,12 +14,16 @@
 import {
   LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
-  ROUTING_PROTOCOL,
+  ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
 } from '../../api/host-resources.js';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import { type Route, type RoutingRule, RT_TABLE_MAIN } from '../../sys/netlink/route-messages.js';
-import type { NetnsHandle } from './host-modules.js';
+import {
+  type KernelRouteEntry,
+  type RoutingRule,
+  RT_TABLE_MAIN,
+} from '../../sys/netlink/route-messages.js';
+import type { NetnsHandle } from './host-deps.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
@@ -82,7 +86,12 @@ function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
     { ...any, isLocalOrigin: true, suppressPrefixLength: overlayAddress.prefixLength },
     { ...any, isLocalOrigin: true, table: REPLY_ROUTING_TABLE },
   ].map((rule, i) => {
-    return { ...rule, destination, priority: FIRST_PRIORITY + i, protocol: ROUTING_PROTOCOL };
+    return {
+      ...rule,
+      destination,
+      priority: FIRST_PRIORITY + i,
+      protocol: ROUTING_RULE_PROTOCOL_ID,
+    };
   });
 }
 
@@ -97,7 +106,7 @@ export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
     .map(({ destination }) => formatCidr(destination));
   return rules.filter(
     ({ protocol, table, source, destination, suppressPrefixLength }) =>
-      (protocol === ROUTING_PROTOCOL &&
+      (protocol === ROUTING_RULE_PROTOCOL_ID &&
         table !== UNDERLAY_ROUTING_TABLE &&
         table !== LAN_ROUTING_TABLE) ||
       table === REPLY_ROUTING_TABLE ||
@@ -107,7 +116,7 @@ export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
   );
 }
 
-const serialise = (rules: readonly RoutingRule[], routes: readonly Route[]): string =>
+const serialise = (rules: readonly RoutingRule[], routes: readonly KernelRouteEntry[]): string =>
   JSON.stringify([
     rules.map(({ priority, source, destination, isLocalOrigin, table, suppressPrefixLength }) => {
       return [priority, source, destination, isLocalOrigin, table, suppressPrefixLength];

@@ -4,14 +4,14 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { errorCode } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import type { SysctlTool } from './host-modules.js';
-import { insideNetns } from './inside-netns.js';
+import type { HealthTracker } from '../../core/health.js';
+import type { SysctlTool } from './host-deps.js';
+import { runInsideNetns } from './inside-netns.js';
 
 /** Returns the last component of a sysctl key, which omits the interface name. */
 const settingOf = (key: string): string => key.slice(key.lastIndexOf('/') + 1);
 
-export function createSysctlTool(procPath: string, health: Health): SysctlTool {
+export function createSysctlTool(procPath: string, health: HealthTracker): SysctlTool {
   const pathOf = (key: string): string => `${procPath}/sys/${key}`;
   /**
    * The error code for each setting that could not be written. BOUNDED by the number of settings
@@ -39,13 +39,13 @@ export function createSysctlTool(procPath: string, health: Health): SysctlTool {
   return {
     read(netns, key): string | null {
       try {
-        return insideNetns(netns, () => readFileSync(pathOf(key), 'utf8')).trim();
+        return runInsideNetns(netns, () => readFileSync(pathOf(key), 'utf8')).trim();
       } catch {
         return null;
       }
     },
     writeAll: (netns, settings) =>
-      insideNetns(netns, () => {
+      runInsideNetns(netns, () => {
         for (const [key, value] of settings) write(key, value);
       }),
   };

@@ -6,7 +6,7 @@
  */
 import {
   REPLY_ROUTING_TABLE,
-  ROUTING_PROTOCOL,
+  ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
 } from '../../api/host-resources.js';
 import {
@@ -19,16 +19,16 @@ import {
   isLinkLocal,
   parseCidr,
 } from '../../core/ip.js';
-import { MAX_LANES } from '../../core/limits.js';
-import { lanePort } from '../../core/ports.js';
+import { MAX_DATA_PLANE_LANES } from '../../core/limits.js';
+import { getLaneUdpPort } from '../../core/ports.js';
 import {
-  KERNEL_TABLES,
+  BUILTIN_ROUTING_TABLE_IDS,
+  type KernelRouteEntry,
   type PortRange,
-  type Route,
   type RoutingRule,
 } from '../../sys/netlink/route-messages.js';
-import type { Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import type { NetnsHandle, UnderlayPlan } from './host-modules.js';
+import type { NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import type { NetnsHandle, UnderlayRoutingPlan } from './host-deps.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
@@ -50,7 +50,7 @@ const ANY: Readonly<Record<Family, Cidr>> = { 4: parseCidr('0.0.0.0/0'), 6: pars
  */
 const PORTS = 3;
 const LOOPBACK = 1;
-const KNOWN_TABLES = [...KERNEL_TABLES, REPLY_ROUTING_TABLE, UNDERLAY_ROUTING_TABLE];
+const KNOWN_TABLES = [...BUILTIN_ROUTING_TABLE_IDS, REPLY_ROUTING_TABLE, UNDERLAY_ROUTING_TABLE];
 /**
  * Maximum number of underlay addresses to add rules for. Each rule slows down local route lookups.
  */
@@ -60,17 +60,21 @@ const MAX_OWN_ADDRESSES = 16;
  * Maintains the underlay routing table. It remembers the host's underlay routes, so that they
  * remain usable after the user replaces them with routes over the overlay.
  */
-export class UnderlayRoutes {
-  #known: readonly Route[] = [];
+export class UnderlayRouteManager {
+  #known: readonly KernelRouteEntry[] = [];
 
   /** Updates the underlay table and its rules, or removes them if `plan` is null. */
-  sync(netns: NetnsHandle, plan: UnderlayPlan | null): void {
+  sync(netns: NetnsHandle, plan: UnderlayRoutingPlan | null): void {
     withNetlink(netns, (netlink) => {
       this.#known = FAMILIES.flatMap((family) => this.#keepFamily(netlink, family, plan));
     });
   }
 
-  #keepFamily(netlink: RouteNetlink, family: Family, plan: UnderlayPlan | null): readonly Route[] {
+  #keepFamily(
+    netlink: RouteNetlink,
+    family: Family,
+    plan: UnderlayRoutingPlan | null,
+  ): readonly KernelRouteEntry[] {
     const before = netlink.routes(family, UNDERLAY_ROUTING_TABLE);
     const links = netlink.links();
     const overlay = overlayDevices(links, plan);
@@ -124,9 +128,12 @@ const listUnderlayRules = (netlink: RouteNetlink, family: Family): readonly Rout
  * Returns the indexes of the bridge, of interfaces stacked on it such as VLANs, and of tunnels to
  * overlay addresses.
  */
-function overlayDevices(links: readonly Link[], plan: UnderlayPlan | null): ReadonlySet<number> {
+function overlayDevices(
+  links: readonly NetlinkLink[],
+  plan: UnderlayRoutingPlan | null,
+): ReadonlySet<number> {
   const bridge = links.find(({ name }) => name === plan?.bridge);
-  const isOver = ({ index, peerIndex, peerNetnsId, remote }: Link): boolean =>
+  const isOver = ({ index, peerIndex, peerNetnsId, remote }: NetlinkLink): boolean =>
     index === bridge?.index ||
     (peerIndex === bridge?.index && peerNetnsId === null) ||
     (remote !== null && (plan?.overlay ?? []).some((network) => cidrContains(network, remote)));
@@ -138,7 +145,7 @@ const rulesOver = (
   netlink: RouteNetlink,
   family: Family,
   overlay: ReadonlySet<number>,
-  plan: UnderlayPlan | null,
+  plan: UnderlayRoutingPlan | null,
 ): readonly RoutingRule[] =>
   netlink
     .rules(family)
@@ -149,7 +156,7 @@ const rulesOver = (
         .some((route) => overlay.has(route.device) && !isOverlaySubnet(route.destination, plan)),
     );
 
-const isOverlaySubnet = (destination: Cidr, plan: UnderlayPlan | null): boolean =>
+const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan | null): boolean =>
   isLinkLocal(destination) ||
   (plan?.overlay ?? []).some(
     (network) =>
@@ -164,8 +171,8 @@ const isOverlaySubnet = (destination: Cidr, plan: UnderlayPlan | null): boolean 
 const UNREACHABLE = { device: 0, gateway: null };
 
 /** Returns only the first route to each destination. */
-function unique(routes: readonly Route[]): Route[] {
-  const found = new Map<string, Route>();
+function unique(routes: readonly KernelRouteEntry[]): KernelRouteEntry[] {
+  const found = new Map<string, KernelRouteEntry>();
   for (const route of routes) {
     const key = formatCidr(route.destination);
     if (!found.has(key)) found.set(key, route);
@@ -179,8 +186,8 @@ function unique(routes: readonly Route[]): Route[] {
  */
 export function syncRouteTable(
   netlink: RouteNetlink,
-  before: readonly Route[],
-  wanted: readonly Route[],
+  before: readonly KernelRouteEntry[],
+  wanted: readonly KernelRouteEntry[],
   table: number,
 ): boolean {
   const routes = unique(wanted);
@@ -206,12 +213,15 @@ const listUnderlayAddresses = (
 
 function rulesFor(
   family: Family,
-  { meshPort, peerPorts }: UnderlayPlan,
+  { meshPort, peerPorts }: UnderlayRoutingPlan,
   localAddresses: readonly Cidr[],
   first: number,
 ): readonly RoutingRule[] {
   const ports: PortRange = { first: meshPort, last: meshPort + PORTS - 1 };
-  const lanes = { first: lanePort(meshPort, 1), last: lanePort(meshPort, MAX_LANES) };
+  const lanes = {
+    first: getLaneUdpPort(meshPort, 1),
+    last: getLaneUdpPort(meshPort, MAX_DATA_PLANE_LANES),
+  };
   // The kernel rejects port ranges that include port 65535.
   const sources = lanes.last < 65_535 ? [ports, lanes] : [ports];
   const others = peerPorts.filter((port) => port < ports.first || port > ports.last);
@@ -224,7 +234,7 @@ function rulesFor(
     isLocalOrigin: true,
     suppressPrefixLength: null,
   };
-  const rule = { ...any, table: UNDERLAY_ROUTING_TABLE, protocol: ROUTING_PROTOCOL };
+  const rule = { ...any, table: UNDERLAY_ROUTING_TABLE, protocol: ROUTING_RULE_PROTOCOL_ID };
   return [
     ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
     ...dialled.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
@@ -249,5 +259,5 @@ const rulesKey = (rules: readonly RoutingRule[]): string =>
     ]),
   );
 
-const routeKey = ({ destination, device, gateway }: Route): string =>
+const routeKey = ({ destination, device, gateway }: KernelRouteEntry): string =>
   `${formatCidr(destination)} ${device} ${gateway}`;

@@ -1,7 +1,7 @@
 /** Provides a temporary rtnetlink socket in a given network namespace. */
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import type { NetnsHandle } from './host-modules.js';
-import { insideNetns } from './inside-netns.js';
+import type { NetnsHandle } from './host-deps.js';
+import { runInsideNetns } from './inside-netns.js';
 
 /**
  * Calls `work` with a netlink socket in the namespace, and then closes the socket. `work` must be
@@ -9,7 +9,7 @@ import { insideNetns } from './inside-netns.js';
  * @throws {SysError} If the socket cannot be opened.
  */
 export function withNetlink<T>(netns: NetnsHandle, work: (netlink: RouteNetlink) => T): T {
-  const netlink = insideNetns(netns, () => new RouteNetlink());
+  const netlink = runInsideNetns(netns, () => new RouteNetlink());
   try {
     return work(netlink);
   } finally {

@@ -18,19 +18,19 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import type { Bridge } from '../bridge/bridge.js';
-import { neighbourSysctls } from '../bridge/sysctls.js';
-import type { FirewallWriter, ManagedTables } from '../firewall/firewall-writer.js';
-import { dnsClientInterfaces } from '../firewall/foreign-chain-scripts.js';
-import { ForeignChains } from '../firewall/foreign-chains.js';
+import { buildNeighbourSysctls } from '../bridge/sysctls.js';
+import type { FirewallWriter, ManagedNftTables } from '../firewall/firewall-writer.js';
+import { listDnsClientInterfaces } from '../firewall/foreign-chain-scripts.js';
+import { ThirdPartyFirewallManager } from '../firewall/foreign-chains.js';
 import {
   type DnsRedirect,
-  type Exposure,
-  hostRuleset,
-  type LanNetworks,
-  NO_LANS,
+  type ExposedHostAddress,
+  NO_ROUTED_LAN_SUBNETS,
+  type RoutedLanSubnets,
+  renderHostRuleset,
 } from '../firewall/host-ruleset.js';
-import type { HostDeps } from '../linux/host-modules.js';
-import { KERNEL_PORT_NAME } from '../linux/interface-names.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 
 /**
@@ -40,7 +40,7 @@ import type { LinkState } from '../linux/link-state.js';
 const MAX_EXPOSURES = 256;
 
 /** A host overlay address (`weave expose`), as stored on disk. */
-export interface ExposureRecord {
+export interface ExposedAddressRecord {
   /**
    * The address in CIDR notation. For an IPv4 address, the derived IPv6 address is also assigned
    * but is not stored.
@@ -58,25 +58,25 @@ export interface ExposureRecord {
  * Persistent storage for the host's overlay addresses. The router keeps the bridge's addresses in
  * sync with the stored list.
  */
-export interface ExposureStore {
+export interface ExposedAddressStore {
   /**
    * Returns the stored addresses, or null if this host has never been assigned an overlay address.
    */
-  read(): readonly ExposureRecord[] | null;
+  read(): readonly ExposedAddressRecord[] | null;
   /** Replaces the stored addresses. The caller flushes them to disk before it reports success. */
-  write(exposures: readonly ExposureRecord[]): void;
+  write(exposures: readonly ExposedAddressRecord[]): void;
 }
 
 /**
  * A function that returns the reason why an address cannot be assigned to the bridge, or null if
  * the address is usable.
  */
-export type AddressCheck = (cidr: Cidr) => string | null;
+export type AddressConflictChecker = (cidr: Cidr) => string | null;
 
 /** Global unicast IPv6 addresses are routable, so they are not masqueraded. */
 const GLOBAL_IPV6 = parseCidr('2000::/3');
 
-export interface ExposureOptions {
+export interface ExposedAddressManagerOptions {
   readonly bridge: string;
   /** The names of Docker's bridges (`--docker-bridge`). */
   readonly dockerBridges: readonly string[];
@@ -84,19 +84,19 @@ export interface ExposureOptions {
   readonly meshPort: number;
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
-  readonly store: ExposureStore;
+  readonly store: ExposedAddressStore;
   /** Whether network policies are enabled. */
   readonly expectNpc: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
   readonly trustedSubnets: readonly Cidr[];
 }
 
-export class ExposureManager {
-  readonly #options: ExposureOptions;
+export class ExposedAddressManager {
+  readonly #options: ExposedAddressManagerOptions;
   readonly #bridge: Bridge;
   readonly #deps: HostDeps;
   /** The exposed addresses, keyed by CIDR. BOUNDED by MAX_EXPOSURES. */
-  readonly #exposures = new Map<string, Exposure & { readonly automatic: boolean }>();
+  readonly #exposures = new Map<string, ExposedHostAddress & { readonly automatic: boolean }>();
   /**
    * The exposed addresses that currently cannot be assigned, with the reason for each. BOUNDED by
    * MAX_EXPOSURES.
@@ -106,9 +106,9 @@ export class ExposureManager {
    * The host's nftables tables. The desired state is represented by the `nft` script that creates
    * the tables.
    */
-  readonly #rules: ManagedTables<string>;
+  readonly #rules: ManagedNftTables<string>;
   #neighbours: readonly Ip[] = [];
-  #lans = NO_LANS;
+  #lans = NO_ROUTED_LAN_SUBNETS;
   #nameServer: DnsRedirect | null = null;
   /**
    * The kernel's error message if it rejected the DNS redirect rules, otherwise null. The redirect
@@ -119,10 +119,10 @@ export class ExposureManager {
    * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
    */
   #keepSourcesTo: readonly string[] | null = null;
-  readonly #foreign: ForeignChains;
+  readonly #foreign: ThirdPartyFirewallManager;
 
   constructor(
-    options: ExposureOptions,
+    options: ExposedAddressManagerOptions,
     bridge: Bridge,
     deps: HostDeps,
     filter: FirewallWriter,
@@ -131,7 +131,7 @@ export class ExposureManager {
     this.#options = options;
     this.#bridge = bridge;
     this.#deps = deps;
-    this.#foreign = new ForeignChains(options, deps);
+    this.#foreign = new ThirdPartyFirewallManager(options, deps);
     const compile = (): string => this.#scriptFor(bridge.require().links);
     this.#rules = filter.keep({
       tables: [
@@ -157,7 +157,7 @@ export class ExposureManager {
     this.#rules.handleSynced();
   }
 
-  list(): ExposureRecord[] {
+  list(): ExposedAddressRecord[] {
     return [...this.#exposures].map(([cidr, { masquerade, automatic }]) => ({
       cidr,
       masquerade,
@@ -172,11 +172,11 @@ export class ExposureManager {
    * @param isLegacyBridge Whether Weave Net 2 last used the bridge, in which case its current
    *   addresses replace the stored ones.
    */
-  adopt(isLegacyBridge: boolean, check: AddressCheck): void {
+  adopt(isLegacyBridge: boolean, check: AddressConflictChecker): void {
     const { log } = this.#deps.env;
     const { bridge } = this.#bridge.require();
     const stored = isLegacyBridge ? null : this.#options.store.read();
-    const found = this.#deps.twins
+    const found = this.#deps.ipv6Mapping
       .withoutDerived(bridge.addresses)
       .filter((cidr) => !isLinkLocal(cidr))
       .map((cidr) => ({ cidr: formatCidr(cidr), masquerade: true, automatic: false }));
@@ -186,8 +186,8 @@ export class ExposureManager {
     }
     if (isLegacyBridge || (stored === null && found.length > 0))
       this.#options.store.write(this.list());
-    const { ip, netns, twins } = this.#deps;
-    const { stale } = twins.diff(
+    const { ip, netns, ipv6Mapping } = this.#deps;
+    const { stale } = ipv6Mapping.diff(
       bridge.addresses,
       this.list().map(({ cidr }) => parseCidr(cidr)),
     );
@@ -204,7 +204,7 @@ export class ExposureManager {
     await this.#applyRules();
   }
 
-  async expose(text: string, options: Omit<ExposureRecord, 'cidr'>): Promise<void> {
+  async expose(text: string, options: Omit<ExposedAddressRecord, 'cidr'>): Promise<void> {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
     const cidr = parseHostCidr(text);
@@ -244,7 +244,7 @@ export class ExposureManager {
 
   /** Removes an exposed address. This succeeds even if the address is not exposed. */
   async hide(text: string): Promise<void> {
-    const { ip, netns, sysctl, twins } = this.#deps;
+    const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
     const cidr = parseHostCidr(text);
     const { bridge } = this.#bridge.require();
     const others = this.list().filter((one) => one.cidr !== formatCidr(cidr));
@@ -252,14 +252,14 @@ export class ExposureManager {
       others.map((one) => parseCidr(one.cidr)),
       cidr,
     );
-    const leaving = isShared ? [cidr] : twins.withDerived([cidr]);
+    const leaving = isShared ? [cidr] : ipv6Mapping.withDerived([cidr]);
     const present = bridge.addresses.filter((one) =>
       isIpv6(one.address) ? hasAddress(leaving, one) : hasCidr(leaving, one),
     );
     if (present.length > 0) {
       // Set promote_secondaries first, or the kernel would also delete the other addresses in the
       // subnet.
-      sysctl.writeAll(netns.host, neighbourSysctls(bridge.name));
+      sysctl.writeAll(netns.host, buildNeighbourSysctls(bridge.name));
       ip.change(
         netns.host,
         present.map((one) => ({ deleteAddress: one, dev: bridge.name })),
@@ -289,7 +289,7 @@ export class ExposureManager {
    * Restores exposed addresses that another program removed from the bridge, and returns how many
    * were restored.
    */
-  repairAddresses(bridge: LinkState, check: AddressCheck): number {
+  repairAddresses(bridge: LinkState, check: AddressConflictChecker): number {
     const restored = this.#restoreMissing(bridge, check);
     const text =
       'an overlay address of this host was removed from the bridge; restoring it (use "weave hide" to remove it)';
@@ -298,7 +298,7 @@ export class ExposureManager {
   }
 
   /** Adds the missing exposed addresses that pass `check`, and returns the ones that were added. */
-  #restoreMissing(bridge: LinkState, check: AddressCheck): string[] {
+  #restoreMissing(bridge: LinkState, check: AddressConflictChecker): string[] {
     const lost = [...this.#exposures].flatMap(([text, { cidr }]) => {
       const missing = this.#missing(bridge, cidr);
       return missing.length === 0 ? [] : [{ text, cidr, missing }];
@@ -319,14 +319,14 @@ export class ExposureManager {
    * does not allow the same IPv6 address twice on an interface.
    */
   #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
-    return this.#deps.twins
+    return this.#deps.ipv6Mapping
       .withDerived([exposed])
       .filter((cidr) => !(isIpv6(cidr.address) ? hasAddress : hasCidr)(addresses, cidr));
   }
 
   #add({ name }: LinkState, addresses: readonly Cidr[]): void {
     const { ip, netns, sysctl } = this.#deps;
-    sysctl.writeAll(netns.host, neighbourSysctls(name, addresses));
+    sysctl.writeAll(netns.host, buildNeighbourSysctls(name, addresses));
     ip.change(
       netns.host,
       addresses.map((cidr) => ({ addAddress: cidr, dev: name })),
@@ -343,7 +343,7 @@ export class ExposureManager {
     await this.#applyRules();
   }
 
-  async setLans(lans: LanNetworks): Promise<void> {
+  async setLans(lans: RoutedLanSubnets): Promise<void> {
     if (JSON.stringify(lans) === JSON.stringify(this.#lans)) return;
     this.#lans = lans;
     await this.#applyRules();
@@ -408,12 +408,12 @@ export class ExposureManager {
   #scriptFor(links: readonly LinkState[]): string {
     const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
     const { trustedSubnets } = this.#options;
-    const hasKernelPort = links.some(({ name }) => name === KERNEL_PORT_NAME);
-    const containerBridges = dnsClientInterfaces(links, bridge, dockerBridges).slice(1);
+    const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
+    const containerBridges = listDnsClientInterfaces(links, bridge, dockerBridges).slice(1);
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
-    return hostRuleset({
+    return renderHostRuleset({
       bridge,
       apiPorts,
       meshPort,
@@ -452,10 +452,10 @@ export class ExposureManager {
    * Returns the exposed addresses together with their derived IPv6 addresses. Global IPv6 addresses
    * are never masqueraded.
    */
-  #withDerivedIpv6(): readonly Exposure[] {
-    const { twins } = this.#deps;
+  #withDerivedIpv6(): readonly ExposedHostAddress[] {
+    const { ipv6Mapping } = this.#deps;
     return [...this.#exposures.values()].flatMap(({ cidr, masquerade }) =>
-      twins.withDerived([cidr]).map((one) => {
+      ipv6Mapping.withDerived([cidr]).map((one) => {
         return { cidr: one, masquerade: masquerade && !cidrContains(GLOBAL_IPV6, one.address) };
       }),
     );

@@ -10,14 +10,14 @@ import {
   networkOf,
   parseCidr,
 } from '../../core/ip.js';
-import type { HostDeps } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-deps.js';
 import type { RouteState } from '../linux/link-state.js';
-import type { AddressCheck, ExposureRecord } from './exposures.js';
+import type { AddressConflictChecker, ExposedAddressRecord } from './exposures.js';
 import {
   describeAddressConflicts,
+  describeIpRulesShadowingOverlay,
   describeOverlappingRoutes,
-  divertingRouteWarnings,
-  divertingRuleWarnings,
+  describeRoutesShadowingOverlay,
   findSubnetConflict,
   findWiderRouteConflict,
 } from './route-conflicts.js';
@@ -30,24 +30,25 @@ const MAX_ROUTES = 20_000;
  */
 const MAX_PEER_PORTS = 16;
 
-export interface HostRoutesDeps extends Pick<HostDeps, 'ip' | 'netns' | 'twins' | 'env'> {
+export interface HostRouteManagerDeps
+  extends Pick<HostDeps, 'ip' | 'netns' | 'ipv6Mapping' | 'env'> {
   /** Returns this host's overlay addresses. */
-  readonly exposures: () => readonly ExposureRecord[];
+  readonly exposures: () => readonly ExposedAddressRecord[];
   /** Returns the underlay addresses of the other hosts in the mesh. */
   readonly neighbours: () => readonly Ip[];
 }
 
-export class HostRoutes {
+export class HostRouteManager {
   readonly #bridge: string;
   readonly #meshPort: number;
-  readonly #deps: HostRoutesDeps;
+  readonly #deps: HostRouteManagerDeps;
   #hasTooManyRoutes = false;
   /** The remote ports used to dial peers. BOUNDED by MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
 
   constructor(
     { bridge, meshPort }: { readonly bridge: string; readonly meshPort: number },
-    deps: HostRoutesDeps,
+    deps: HostRouteManagerDeps,
   ) {
     this.#bridge = bridge;
     this.#meshPort = meshPort;
@@ -74,10 +75,10 @@ export class HostRoutes {
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
     const exposed = this.#exposed();
     this.#restore(exposed, all);
-    const parts = divertingRouteWarnings(exposed, foreign);
+    const parts = describeRoutesShadowingOverlay(exposed, foreign);
     const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
     const diverted =
-      parts.length > 0 ? parts : divertingRuleWarnings(exposed, this.#bridge, deviceTo);
+      parts.length > 0 ? parts : describeIpRulesShadowingOverlay(exposed, this.#bridge, deviceTo);
     health.set('overlay route conflicts', diverted);
     this.#syncUnderlayRoutes(exposed);
     this.syncReplyRoutes(true);
@@ -181,7 +182,7 @@ export class HostRoutes {
   }
 
   /** Returns a function that checks addresses against a snapshot of the host's current routes. */
-  addressCheck(): AddressCheck {
+  addressCheck(): AddressConflictChecker {
     const { ip, netns, neighbours } = this.#deps;
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
     const local = others.flatMap(({ addresses }) => addresses);
@@ -212,8 +213,8 @@ export class HostRoutes {
   }
 
   #exposed(): readonly Cidr[] {
-    const { twins, exposures } = this.#deps;
-    return twins.withDerived(exposures().map(({ cidr }) => parseCidr(cidr)));
+    const { ipv6Mapping, exposures } = this.#deps;
+    return ipv6Mapping.withDerived(exposures().map(({ cidr }) => parseCidr(cidr)));
   }
 
   #routes(): readonly RouteState[] {

@@ -2,12 +2,12 @@
  * Checks whether this host forwards IPv6 between the overlay and other networks. The router never
  * enables forwarding itself, because the setting affects all of the host's networks.
  */
-import type { HostDeps } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-deps.js';
 import { isDefaultRoute } from '../linux/link-state.js';
 
 const ALL_IPV6 = 'net/ipv6/conf/all/forwarding';
 
-export class Ipv6Forwarding {
+export class Ipv6ForwardingChecker {
   readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl'>;
 
   constructor(deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl'>) {

@@ -1,7 +1,7 @@
 /** Finds conflicts between overlay addresses and the host's other routes. */
 import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, networkOf } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
-import { formatDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
 
 /** Maximum number of conflicting routes to report for each network. */
 const MAX_SHOWN = 5;
@@ -30,7 +30,7 @@ export function describeOverlappingRoutes(
     )
     .map(
       ({ destination, device }) =>
-        `${formatDestination(destination)} ` +
+        `${formatRouteDestination(destination)} ` +
         (device === ''
           ? '(a blackhole or unreachable route; see "ip route")'
           : `over "${device}"`) +
@@ -46,7 +46,7 @@ export function describeAddressConflicts(cidr: Cidr, otherRoutes: readonly Route
     .filter((route) => !isDefaultRoute(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
       const how = device === '' ? 'treats as unreachable' : `reaches over "${device}"`;
-      return `${formatCidr(cidr)} is in ${formatDestination(destination)}, which this host ${how}`;
+      return `${formatCidr(cidr)} is in ${formatRouteDestination(destination)}, which this host ${how}`;
     });
 }
 
@@ -119,7 +119,7 @@ export function findWiderRouteConflict(
   );
   if (wider === undefined) return null;
   const shown = formatCidr(network);
-  return `${shown} is part of this host's route to ${formatDestination(wider.destination)} over "${wider.device}". If ${shown} is unused on that network, run 'weave expose'`;
+  return `${shown} is part of this host's route to ${formatRouteDestination(wider.destination)} over "${wider.device}". If ${shown} is unused on that network, run 'weave expose'`;
 }
 
 /**
@@ -127,7 +127,7 @@ export function findWiderRouteConflict(
  * and Wi-Fi networks can add such routes at any time.
  * @param exposed This host's overlay addresses.
  */
-export function divertingRouteWarnings(
+export function describeRoutesShadowingOverlay(
   exposed: readonly Cidr[],
   otherRoutes: readonly RouteState[],
 ): string[] {
@@ -142,7 +142,7 @@ export function divertingRouteWarnings(
       .slice(0, MAX_SHOWN)
       .map(({ destination, device }) => {
         const routing = device === '' ? 'marked as unreachable' : `routed over "${device}"`;
-        return `${formatDestination(destination)} is part of the overlay network ${shown} but is ${routing}, so this host cannot reach workloads in it`;
+        return `${formatRouteDestination(destination)} is part of the overlay network ${shown} but is ${routing}, so this host cannot reach workloads in it`;
       }),
   );
 }
@@ -152,7 +152,7 @@ export function divertingRouteWarnings(
  * such rules, which take precedence over the main table.
  * @param deviceTo Returns the egress interface for an address.
  */
-export function divertingRuleWarnings(
+export function describeIpRulesShadowingOverlay(
   exposed: readonly Cidr[],
   bridge: string,
   deviceTo: (address: Ip) => string,

@@ -4,18 +4,18 @@
  * stranded (in a range that another peer owns), or outside the allocation range.
  * Source: docs/reference/ipam.md 1, 4.4.
  */
-import { type Cidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { ANONYMOUS_IDENT, type RingEntry, type RingState } from '../interfaces.js';
+import { ANONYMOUS_OWNER_ID, type RingEntry, type RingState } from '../interfaces.js';
 import type { IpamGossipState } from '../peers/codec.js';
 import { MAX_RING_ENTRIES } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
 import type { OwnershipVoteResult } from '../peers/range-claims.js';
 import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
-import { findOwnerInRing, HAND_OVER_INCREMENT, Ring } from '../ring/ring.js';
+import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, Ring } from '../ring/ring.js';
 import {
   breakTieByFreeCount,
-  checkMergeable,
+  checkRingsMergeable,
   mergeRings,
   type RingConflict,
   type RingConflictResolution,
@@ -160,7 +160,7 @@ export class AllocationState {
     return entries.some(({ token, peer, version }) => {
       const old = before.get(token);
       if (peer !== localPeer || old?.peer === localPeer) return false;
-      return version >= (old?.version ?? 0) + HAND_OVER_INCREMENT;
+      return version >= (old?.version ?? 0) + PEER_LEAVE_VERSION_INCREMENT;
     });
   }
 
@@ -189,13 +189,13 @@ export class AllocationState {
   /**
    * Merges a received ring into the local ring.
    * @param isFirstHand Whether the ring came directly from the neighbour that wrote it.
-   * @throws {ProtocolError} If `checkMergeable` rejects the ring. No state is changed in that case.
+   * @throws {ProtocolError} If `checkRingsMergeable` rejects the ring. No state is changed in that case.
    */
   merge(received: ReceivedRing, nowMs: number, isFirstHand = false): RingMergeOutcome {
     this.#isDisputed = false;
     this.#isUndecided = false;
     const { localPeer } = this.#options;
-    checkMergeable(this.ring.state, received);
+    checkRingsMergeable(this.ring.state, received);
     const isNewcomer = isFirstHand && !this.ring.hasOwner(localPeer);
     const isCorrected = isNewcomer && this.#settleDisputes(received);
     const { isHeldBy, outweighs } = this.#deps;
@@ -282,17 +282,17 @@ export class AllocationState {
     return true;
   }
 
-  hold(ident: string, cidr: Cidr, watched: boolean, anycast = false): void {
+  hold(ident: string, cidr: NumericIpv4Cidr, watched: boolean, anycast = false): void {
     this.owned.add(ident, cidr, watched, anycast);
   }
 
   /**
    * Records an address that was found in use on this host, regardless of which peer owns its range.
    */
-  adopt(ident: string, cidr: Cidr, watched: boolean): void {
+  adopt(ident: string, cidr: NumericIpv4Cidr, watched: boolean): void {
     const holder = this.owned.holderOf(cidr.address);
     if (holder === ident && watched) this.owned.watch(holder);
-    if (holder === ident || (holder !== undefined && ident === ANONYMOUS_IDENT)) return;
+    if (holder === ident || (holder !== undefined && ident === ANONYMOUS_OWNER_ID)) return;
     // The observed owner takes precedence over the stored owner, which may be stale.
     if (holder !== undefined) this.release(holder, cidr.address);
     this.owned.add(ident, cidr, watched);

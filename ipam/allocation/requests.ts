@@ -5,21 +5,21 @@
  *    allocate ── local space? ── no ──> ask a peer with space ──> granted: ring update, retry
  *    claim ───── local range? ── no ──> ask the owner          └> denied: ask the next peer
  */
-import type { Timeout } from '../../core/clock.js';
-import { type Cidr, formatCidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
+import type { TimerDeadline } from '../../core/clock.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import {
   type AllocateRequest,
-  ANONYMOUS_IDENT,
+  ANONYMOUS_OWNER_ID,
   type ClaimRequest,
+  type IpamRequestId,
   type IpamResult,
-  type RequestId,
 } from '../interfaces.js';
 import type { IpamActionQueue } from '../outbox.js';
-import { encodeUnicast } from '../peers/codec.js';
+import { encodeIpamUnicast } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
-import type { RangeHandshakes } from '../peers/range-handshake.js';
+import type { RangeHandshakeManager } from '../peers/range-handshake.js';
 import {
   type AddressRange,
   cidrToHostRange,
@@ -28,9 +28,9 @@ import {
   rangeSize,
   rangesOverlap,
 } from '../space/range.js';
-import { TICK_MS } from '../tuning.js';
+import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 import type { AllocationState } from './allocation-state.js';
-import { SpaceSearches } from './space-searches.js';
+import { FreeSpaceRequestTracker } from './space-searches.js';
 
 const MAX_REQUESTS = 20_000;
 /** Number of attempts after which a claim fails if the address's owner is unreachable. */
@@ -41,23 +41,23 @@ const MAX_CLAIM_TRIES = 6;
  */
 const MAX_STRANDED_REQUESTS_PER_TICK = 64;
 
-export interface PendingAllocate {
+export interface PendingAllocationRequest {
   readonly ident: string;
-  readonly subnet: Cidr;
+  readonly subnet: NumericIpv4Cidr;
   readonly watched: boolean;
 }
 
-export interface PendingClaim extends ClaimRequest {
+export interface PendingClaimRequest extends ClaimRequest {
   /** Number of attempts so far, incremented on every tick. */
   tries: number;
   askedAtMs: number;
 }
 
-export interface PendingRequestsDeps {
-  readonly holdings: AllocationState;
+export interface PendingAddressRequestsDeps {
+  readonly allocationState: AllocationState;
   readonly peers: IpamPeerTable;
   readonly outbox: IpamActionQueue;
-  readonly handshakes: RangeHandshakes;
+  readonly handshakes: RangeHandshakeManager;
   readonly random: Random;
   /** Called when a request needs a ring and none exists yet. */
   readonly onRingNeeded: () => void;
@@ -68,19 +68,19 @@ export interface PendingRequestsDeps {
   readonly count: (event: string) => void;
 }
 
-export class PendingRequests {
-  readonly #deps: PendingRequestsDeps;
+export class PendingAddressRequests {
+  readonly #deps: PendingAddressRequestsDeps;
   /**
    * Pending requests, in arrival order. The three collections together are BOUNDED by MAX_REQUESTS.
    */
-  readonly primes = new Set<RequestId>();
-  readonly claims = new Map<RequestId, PendingClaim>();
-  readonly allocates = new Map<RequestId, PendingAllocate>();
-  readonly #searches = new SpaceSearches();
+  readonly primes = new Set<IpamRequestId>();
+  readonly claims = new Map<IpamRequestId, PendingClaimRequest>();
+  readonly allocates = new Map<IpamRequestId, PendingAllocationRequest>();
+  readonly #searches = new FreeSpaceRequestTracker();
   /** The number of addresses in the local ranges when pending requests were last retried. */
   #ownedCount = 0;
 
-  constructor(deps: PendingRequestsDeps) {
+  constructor(deps: PendingAddressRequestsDeps) {
     this.#deps = deps;
   }
 
@@ -92,12 +92,16 @@ export class PendingRequests {
     return this.size >= MAX_REQUESTS;
   }
 
-  allocate(id: RequestId, request: AllocateRequest & { subnet: Cidr }, nowMs: number): void {
+  allocate(
+    id: IpamRequestId,
+    request: AllocateRequest & { subnet: NumericIpv4Cidr },
+    nowMs: number,
+  ): void {
     const { subnet } = request;
-    const { ring } = this.#deps.holdings;
+    const { ring } = this.#deps.allocationState;
     if (!rangesOverlap(cidrToRange(subnet), ring.range)) {
       const universe = formatRangeAsCidr(ring.range);
-      const text = `range ${formatCidr(subnet)} out of bounds: ${universe}`;
+      const text = `range ${formatIpv4Cidr(subnet)} out of bounds: ${universe}`;
       this.#complete(id, { status: 'failed', code: 'ipam-out-of-range', text });
       return;
     }
@@ -105,18 +109,18 @@ export class PendingRequests {
     this.#tryAllocate(id, request, nowMs);
   }
 
-  claim(id: RequestId, request: ClaimRequest, nowMs: number): void {
+  claim(id: IpamRequestId, request: ClaimRequest, nowMs: number): void {
     const pending = { ...request, tries: 1, askedAtMs: Number.NEGATIVE_INFINITY };
     this.claims.set(id, pending);
     this.#tryClaim(id, pending, nowMs);
   }
 
-  prime(id: RequestId): void {
+  prime(id: IpamRequestId): void {
     this.primes.add(id);
     this.#tryPrime(id);
   }
 
-  cancel(id: RequestId): void {
+  cancel(id: IpamRequestId): void {
     const allocate = this.allocates.get(id);
     const claim = this.claims.get(id);
     if (allocate !== undefined) this.#cancelled(id, `Allocate request for ${allocate.ident}`);
@@ -140,7 +144,7 @@ export class PendingRequests {
    * changes.
    */
   retry(nowMs: number): void {
-    const { usedCount, freeCount } = this.#deps.holdings.space;
+    const { usedCount, freeCount } = this.#deps.allocationState.space;
     // If the local ranges have grown, a peer has granted a space request. Reset the searches, so
     // that more space can be requested immediately if necessary.
     if (usedCount + freeCount > this.#ownedCount) this.#searches.clear();
@@ -150,7 +154,7 @@ export class PendingRequests {
     // Once a subnet is exhausted locally, skip the remaining requests for that subnet.
     const exhausted = new Set<string>();
     for (const [id, request] of this.allocates) {
-      const key = formatCidr(request.subnet);
+      const key = formatIpv4Cidr(request.subnet);
       if (exhausted.has(key) && !this.#hasAddress(request)) continue;
       if (!this.#tryAllocate(id, request, nowMs)) exhausted.add(key);
     }
@@ -165,7 +169,7 @@ export class PendingRequests {
   }
 
   /** Returns the next resend time or the allocator's next tick, whichever is earlier. */
-  nextTimeout(tickAtMs: number): Timeout {
+  nextTimeout(tickAtMs: number): TimerDeadline {
     const atMs = this.#searches.nextRepeatMs();
     return atMs < tickAtMs
       ? { atMs, reason: 'ipam-repeat' }
@@ -184,9 +188,9 @@ export class PendingRequests {
   }
 
   handleDenied(range: AddressRange, peer: PeerName, nowMs: number): void {
-    const { holdings } = this.#deps;
+    const { allocationState } = this.#deps;
     this.#searches.handleDenied(range, peer);
-    if (rangeSize(range) === 1 && holdings.ring.ownerOf(range.start) === peer) {
+    if (rangeSize(range) === 1 && allocationState.ring.ownerOf(range.start) === peer) {
       for (const [id, { cidr }] of this.claims) {
         if (cidr.address === range.start) this.#failClaim(id, cidr, peer, '');
       }
@@ -201,15 +205,15 @@ export class PendingRequests {
    * request per address.
    */
   claimStranded(nowMs: number): void {
-    const { holdings, peers, handshakes } = this.#deps;
-    const { stranded } = holdings.owned;
+    const { allocationState, peers, handshakes } = this.#deps;
+    const { stranded } = allocationState.owned;
     if (stranded.size === 0) return;
-    if (holdings.ring.isEmpty) this.#deps.onRingNeeded();
+    if (allocationState.ring.isEmpty) this.#deps.onRingNeeded();
     const v3Owners = new Set<PeerName>();
     let asked = 0;
     for (const [address, { duplicate, askedAtMs }] of stranded) {
-      const owner = holdings.ring.ownerOf(address);
-      const pauseMs = duplicate ? 12 * TICK_MS : TICK_MS;
+      const owner = allocationState.ring.ownerOf(address);
+      const pauseMs = duplicate ? 12 * IPAM_TICK_INTERVAL_MS : IPAM_TICK_INTERVAL_MS;
       if (owner === UNKNOWN_PEER || nowMs - askedAtMs < pauseMs || !peers.isReachable(owner))
         continue;
       if (handshakes.isOn && peers.v3Peers.has(owner)) {
@@ -217,50 +221,50 @@ export class PendingRequests {
         continue;
       }
       if (this.#deps.isHeld() || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
-      holdings.owned.noteAsked(address, nowMs);
+      allocationState.owned.noteAsked(address, nowMs);
       this.#ask(owner, { start: address, end: address + 1 });
       asked++;
     }
     for (const owner of v3Owners) handshakes.remind(owner, nowMs);
   }
 
-  #tryPrime(id: RequestId): void {
-    if (this.#deps.holdings.ring.isEmpty) this.#deps.onRingNeeded();
-    if (this.#deps.holdings.ring.isEmpty || !this.primes.has(id)) return;
+  #tryPrime(id: IpamRequestId): void {
+    if (this.#deps.allocationState.ring.isEmpty) this.#deps.onRingNeeded();
+    if (this.#deps.allocationState.ring.isEmpty || !this.primes.has(id)) return;
     this.#complete(id, { status: 'granted', request: 'prime' });
   }
 
-  #hasAddress({ ident, subnet }: PendingAllocate): boolean {
-    const { owned } = this.#deps.holdings;
-    return ident !== ANONYMOUS_IDENT && owned.find(ident, cidrToRange(subnet)) !== undefined;
+  #hasAddress({ ident, subnet }: PendingAllocationRequest): boolean {
+    const { owned } = this.#deps.allocationState;
+    return ident !== ANONYMOUS_OWNER_ID && owned.find(ident, cidrToRange(subnet)) !== undefined;
   }
 
   /**
    * Tries to fulfil an allocation. Returns false if other requests for the same subnet would also
    * have to wait.
    */
-  #tryAllocate(id: RequestId, request: PendingAllocate, nowMs: number): boolean {
-    const { holdings, outbox } = this.#deps;
+  #tryAllocate(id: IpamRequestId, request: PendingAllocationRequest, nowMs: number): boolean {
+    const { allocationState, outbox } = this.#deps;
     const { ident, subnet, watched } = request;
     const { prefixLength } = subnet;
-    const known = holdings.owned.find(ident, cidrToRange(subnet));
-    if (ident !== ANONYMOUS_IDENT && known !== undefined) {
-      if (watched) holdings.owned.watch(ident);
+    const known = allocationState.owned.find(ident, cidrToRange(subnet));
+    if (ident !== ANONYMOUS_OWNER_ID && known !== undefined) {
+      if (watched) allocationState.owned.watch(ident);
       const cidr = { address: known.address, prefixLength };
       this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: false });
       return true;
     }
-    if (holdings.ring.isEmpty) this.#deps.onRingNeeded();
+    if (allocationState.ring.isEmpty) this.#deps.onRingNeeded();
     // `onRingNeeded` may have reached consensus synchronously and completed this request.
     if (!this.allocates.has(id)) return true;
-    if (holdings.ring.isEmpty || this.#deps.isHeld()) return false;
-    const address = holdings.takeAddress(cidrToHostRange(subnet));
+    if (allocationState.ring.isEmpty || this.#deps.isHeld()) return false;
+    const address = allocationState.takeAddress(cidrToHostRange(subnet));
     if (address === null) {
       this.#search(cidrToRange(subnet), nowMs);
       return false;
     }
     const cidr = { address, prefixLength };
-    holdings.hold(ident, cidr, watched);
+    allocationState.hold(ident, cidr, watched);
     outbox.save();
     this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: true });
     return true;
@@ -268,10 +272,10 @@ export class PendingRequests {
 
   /** Requests space within a subnet from one peer at a time. */
   #search(range: AddressRange, nowMs: number): void {
-    const { holdings, peers, random } = this.#deps;
+    const { allocationState, peers, random } = this.#deps;
     const candidates = {
       isReachable: (peer: PeerName) => peers.isReachable(peer),
-      rank: () => holdings.ring.peersToAsk(range, random),
+      rank: () => allocationState.ring.peersToAsk(range, random),
     };
     const peer = this.#searches.choose(range, candidates, nowMs);
     if (peer !== null) this.#ask(peer, range);
@@ -279,34 +283,34 @@ export class PendingRequests {
 
   #ask(peer: PeerName, range: AddressRange): void {
     this.#deps.count('ipam-space-requests-sent');
-    this.#deps.outbox.unicast(peer, encodeUnicast({ type: 'space-request', range }));
+    this.#deps.outbox.unicast(peer, encodeIpamUnicast({ type: 'space-request', range }));
   }
 
-  #tryClaim(id: RequestId, claim: PendingClaim, nowMs: number): void {
-    const { holdings } = this.#deps;
+  #tryClaim(id: IpamRequestId, claim: PendingClaimRequest, nowMs: number): void {
+    const { allocationState } = this.#deps;
     const { cidr, optimistic } = claim;
     const { address } = cidr;
     if (this.#tryHeld(id, claim)) return;
-    if (!holdings.isInUniverse(address)) {
+    if (!allocationState.isInUniverse(address)) {
       this.#tryOutside(id, claim, nowMs);
       return;
     }
     if (claim.anycast === true) {
-      const universe = formatRangeAsCidr(holdings.ring.range);
-      const text = `cannot use ${formatCidr(cidr)} as an anycast address because it is inside the allocation range ${universe}; choose an address outside that range`;
+      const universe = formatRangeAsCidr(allocationState.ring.range);
+      const text = `cannot use ${formatIpv4Cidr(cidr)} as an anycast address because it is inside the allocation range ${universe}; choose an address outside that range`;
       this.#complete(id, { status: 'failed', code: 'ipam-anycast-in-range', text });
       return;
     }
-    if (holdings.ring.isEmpty) this.#deps.onRingNeeded();
+    if (allocationState.ring.isEmpty) this.#deps.onRingNeeded();
     if (!this.claims.has(id)) return;
-    const owner = holdings.ring.ownerOf(address);
+    const owner = allocationState.ring.ownerOf(address);
     if (owner === UNKNOWN_PEER) {
       if (optimistic) this.#grantOptimistically(id, claim);
-    } else if (!holdings.space.owns(address)) {
+    } else if (!allocationState.space.owns(address)) {
       this.#askForClaim(id, claim, owner, nowMs);
     } else if (this.#deps.isHeld()) {
       return;
-    } else if (holdings.space.claim(address)) {
+    } else if (allocationState.space.claim(address)) {
       this.#grantClaim(id, claim);
     } else {
       const text = `Address ${formatIpv4(address)} is not free to claim`;
@@ -318,7 +322,7 @@ export class PendingRequests {
    * Tries to claim an address outside the allocation range. No peer owns such an address, so all
    * peers are asked whether they use it.
    */
-  #tryOutside(id: RequestId, claim: PendingClaim, nowMs: number): void {
+  #tryOutside(id: IpamRequestId, claim: PendingClaimRequest, nowMs: number): void {
     const { handshakes, peers } = this.#deps;
     const isShared = claim.anycast === true;
     const user = isShared ? null : handshakes.shared.inquire(claim.cidr.address, nowMs);
@@ -329,7 +333,7 @@ export class PendingRequests {
       return;
     }
     const who = peers.describe(user.peer) + (user.ident === '' ? '' : ` by ${user.ident}`);
-    const text = `address ${formatCidr(claim.cidr)} already in use at ${who}; detach it there first, or set the anycast option on both workloads to share it`;
+    const text = `address ${formatIpv4Cidr(claim.cidr)} already in use at ${who}; detach it there first, or set the anycast option on both workloads to share it`;
     this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
   }
 
@@ -337,32 +341,37 @@ export class PendingRequests {
    * Handles a claim for an address that is already allocated on this host. Returns whether the
    * claim was completed.
    */
-  #tryHeld(id: RequestId, { ident, cidr, watched }: PendingClaim): boolean {
-    const { holdings } = this.#deps;
-    const currentOwner = holdings.owned.holderOf(cidr.address);
+  #tryHeld(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
+    const { allocationState } = this.#deps;
+    const currentOwner = allocationState.owned.holderOf(cidr.address);
     if (currentOwner === undefined) return false;
-    const inside = holdings.isInUniverse(cidr.address);
+    const inside = allocationState.isInUniverse(cidr.address);
     const anonymous = currentOwner === formatIpv4(cidr.address);
-    if (currentOwner === ident || ident === ANONYMOUS_IDENT) {
-      if (watched && currentOwner === ident) holdings.owned.watch(ident);
+    if (currentOwner === ident || ident === ANONYMOUS_OWNER_ID) {
+      if (watched && currentOwner === ident) allocationState.owned.watch(ident);
       this.#complete(id, { status: 'granted', request: 'claim', fresh: false });
       return true;
     }
     if (!inside && this.#deps.hasEnded(currentOwner)) {
-      holdings.release(currentOwner, cidr.address);
+      allocationState.release(currentOwner, cidr.address);
       return false;
     }
-    const used = `address ${formatCidr(cidr)} already in use`;
+    const used = `address ${formatIpv4Cidr(cidr)} already in use`;
     const text = !inside
       ? `${used} by ${currentOwner}`
       : anonymous
         ? used
-        : `address ${formatCidr(cidr)} is already owned by ${currentOwner}`;
+        : `address ${formatIpv4Cidr(cidr)} is already owned by ${currentOwner}`;
     this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
     return true;
   }
 
-  #askForClaim(id: RequestId, claim: PendingClaim, owner: PeerName, nowMs: number): void {
+  #askForClaim(
+    id: IpamRequestId,
+    claim: PendingClaimRequest,
+    owner: PeerName,
+    nowMs: number,
+  ): void {
     const { address } = claim.cidr;
     if (!this.#deps.peers.isReachable(owner)) {
       const reason = ` - unknown relay destination: ${formatPeerName(owner)}`;
@@ -370,21 +379,21 @@ export class PendingRequests {
       else if (claim.tries >= MAX_CLAIM_TRIES) this.#failClaim(id, claim.cidr, owner, reason);
       return;
     }
-    if (nowMs - claim.askedAtMs < TICK_MS) return;
+    if (nowMs - claim.askedAtMs < IPAM_TICK_INTERVAL_MS) return;
     claim.askedAtMs = nowMs;
     this.#ask(owner, { start: address, end: address + 1 });
   }
 
-  #failClaim(id: RequestId, cidr: Cidr, owner: PeerName, reason: string): void {
+  #failClaim(id: IpamRequestId, cidr: NumericIpv4Cidr, owner: PeerName, reason: string): void {
     const nickname = this.#deps.peers.nicknames.get(owner);
     const who = formatPeerName(owner) + (nickname === undefined ? '' : ` (${nickname})`);
-    const text = `address ${formatCidr(cidr)} is owned by other peer ${who}${reason}`;
+    const text = `address ${formatIpv4Cidr(cidr)} is owned by other peer ${who}${reason}`;
     const code = reason === '' ? 'ipam-owned-by-peer' : 'ipam-unreachable-owner';
     this.#complete(id, { status: 'failed', code, text });
   }
 
-  #grantClaim(id: RequestId, { ident, cidr, watched, anycast }: PendingClaim): void {
-    this.#deps.holdings.hold(ident, cidr, watched, anycast);
+  #grantClaim(id: IpamRequestId, { ident, cidr, watched, anycast }: PendingClaimRequest): void {
+    this.#deps.allocationState.hold(ident, cidr, watched, anycast);
     this.#deps.outbox.save();
     this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
   }
@@ -393,22 +402,22 @@ export class PendingRequests {
    * Grants a claim before the owner of the address's range has agreed. The address is marked as
    * stranded, so this peer keeps asking the owner to transfer it.
    */
-  #grantOptimistically(id: RequestId, claim: PendingClaim): void {
-    this.#deps.holdings.hold(claim.ident, claim.cidr, claim.watched);
-    this.#deps.holdings.owned.strand(claim.cidr.address);
+  #grantOptimistically(id: IpamRequestId, claim: PendingClaimRequest): void {
+    this.#deps.allocationState.hold(claim.ident, claim.cidr, claim.watched);
+    this.#deps.allocationState.owned.strand(claim.cidr.address);
     this.#deps.outbox.save();
     this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
   }
 
   #noteDuplicate(address: Ipv4, owner: PeerName): void {
-    const { holdings, outbox, peers, count } = this.#deps;
-    const stranded = holdings.owned.stranded.get(address);
+    const { allocationState, outbox, peers, count } = this.#deps;
+    const stranded = allocationState.owned.stranded.get(address);
     if (stranded === undefined || stranded.duplicate) return;
-    holdings.owned.markDuplicate(address);
+    allocationState.owned.markDuplicate(address);
     count('ipam-duplicates');
     outbox.log('warn', 'duplicate address: also in use on another peer', {
       address: formatIpv4(address),
-      ident: holdings.owned.holderOf(address),
+      ident: allocationState.owned.holderOf(address),
       peer: peers.describe(owner),
     });
   }
@@ -421,11 +430,11 @@ export class PendingRequests {
     this.#searches.keep((key) => wanted.has(key));
   }
 
-  #cancelled(id: RequestId, what: string): void {
+  #cancelled(id: IpamRequestId, what: string): void {
     this.#complete(id, { status: 'failed', code: 'ipam-cancelled', text: `${what} cancelled` });
   }
 
-  #complete(id: RequestId, result: IpamResult): void {
+  #complete(id: IpamRequestId, result: IpamResult): void {
     const claim = this.claims.get(id);
     if (claim !== undefined) this.#deps.handshakes.shared.endInquiry(claim.cidr.address);
     this.primes.delete(id);

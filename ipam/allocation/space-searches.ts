@@ -7,7 +7,7 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
-import { TICK_MS } from '../tuning.js';
+import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 
 const FIRST_REPEAT_MS = 500;
 
@@ -23,12 +23,12 @@ interface Search {
   readonly denied: Set<PeerName>;
 }
 
-export interface SpaceSearchCandidates {
+export interface FreeSpaceDonorCandidates {
   isReachable(peer: PeerName): boolean;
   rank(): readonly PeerName[];
 }
 
-export class SpaceSearches {
+export class FreeSpaceRequestTracker {
   /** Searches, keyed by formatted range. BOUNDED by the number of subnets with pending requests. */
   readonly #searches = new Map<string, Search>();
 
@@ -37,7 +37,7 @@ export class SpaceSearches {
    * @param peers `rank` lists the peers with space in the range, best first. It is only called when
    *   a request is due.
    */
-  choose(range: AddressRange, peers: SpaceSearchCandidates, nowMs: number): PeerName | null {
+  choose(range: AddressRange, peers: FreeSpaceDonorCandidates, nowMs: number): PeerName | null {
     const key = formatRangeAsCidr(range);
     const search = this.#searches.get(key) ?? { range, asked: null, denied: new Set() };
     this.#searches.set(key, search);
@@ -48,11 +48,13 @@ export class SpaceSearches {
     if (candidates.length === 0) return null;
     const left = candidates.filter((p) => peers.isReachable(p));
     // Keep asking the same peer until the backoff reaches TICK_MS, then choose again.
-    const again = isThere && asked.pauseMs < TICK_MS && left.includes(asked.peer as PeerName);
+    const again =
+      isThere && asked.pauseMs < IPAM_TICK_INTERVAL_MS && left.includes(asked.peer as PeerName);
     const peer = again ? asked.peer : (left[0] ?? null);
     const isWaiting = asked !== null && nowMs - asked.atMs < asked.pauseMs;
     if (peer === null && asked?.peer === null && isWaiting) return null;
-    const pauseMs = peer === asked?.peer ? Math.min(2 * asked.pauseMs, TICK_MS) : FIRST_REPEAT_MS;
+    const pauseMs =
+      peer === asked?.peer ? Math.min(2 * asked.pauseMs, IPAM_TICK_INTERVAL_MS) : FIRST_REPEAT_MS;
     search.asked = { peer, atMs: nowMs, pauseMs };
     return peer;
   }

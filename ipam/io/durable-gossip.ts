@@ -4,10 +4,14 @@
  * is sent instead, so that peers never depend on a change that a power failure could undo.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { DigestibleState, GossipChannel, GossipData } from '../../mesh/gossip-channel.js';
+import type {
+  DigestComparableState,
+  GossipChannel,
+  GossipData,
+} from '../../mesh/gossip-channel.js';
 
-export class DurableGossip implements GossipChannel {
-  readonly parts: DigestibleState | undefined;
+export class PersistedStateGossipChannel implements GossipChannel {
+  readonly parts: DigestComparableState | undefined;
   readonly #channel: GossipChannel;
   readonly #run: <T>(input: () => T) => T | undefined;
   /** The last persisted state, encoded as gossip. */
@@ -76,9 +80,9 @@ export class DurableGossip implements GossipChannel {
 
 class DurableGossipData implements GossipData {
   readonly #data: GossipData;
-  readonly #gossip: DurableGossip;
+  readonly #gossip: PersistedStateGossipChannel;
 
-  constructor(data: GossipData, gossip: DurableGossip) {
+  constructor(data: GossipData, gossip: PersistedStateGossipChannel) {
     this.#data = data;
     this.#gossip = gossip;
   }

@@ -10,7 +10,7 @@ import { strict as assert } from 'node:assert';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import { expectHostAddress } from '../../core/host-cidr.js';
+import { assertAssignableAddress } from '../../core/host-cidr.js';
 import { type Cidr, type Ip, isIpv6 } from '../../core/ip.js';
 import { formatIpv4, toCidr, toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
 import { Ipv6Mapping } from '../../core/ipv6-mapping.js';
@@ -24,17 +24,17 @@ import type {
   IpamAction,
   IpamChange,
   IpamFinding,
+  IpamRequestId,
   IpamResult,
   IpamSnapshot,
   IpamStateMachine,
   IpamStatus,
   OwnedAddresses,
   PeerRemovalOptions,
-  RequestId,
   StrandedAddressStatus,
 } from '../interfaces.js';
 import { mergeIpamChanges } from '../snapshot.js';
-import { DurableGossip } from './durable-gossip.js';
+import { PersistedStateGossipChannel } from './durable-gossip.js';
 import { type ClockReadings, detectStall } from './stall-detection.js';
 
 /** Maximum duration of a single timer. Longer waits are split into several timers. */
@@ -83,7 +83,7 @@ export interface IpamRunnerDeps {
   /** If omitted, addresses are allocated without probing the network first. */
   readonly prober?: AddressProber;
   /** Maps IPv4 addresses to derived IPv6 addresses. If omitted, only IPv4 is supported. */
-  readonly twins?: Ipv6Mapping;
+  readonly ipv6Mapping?: Ipv6Mapping;
 }
 
 export interface IpamStoreStatus {
@@ -122,12 +122,12 @@ export class IpamRunner {
   /** Called when the address conflict check finishes. See the `arrived` action. */
   onArrived: (strays: readonly StrandedAddressStatus[]) => void = () => {};
   readonly #deps: IpamRunnerDeps;
-  readonly #gossip: DurableGossip;
-  readonly #twins: Ipv6Mapping;
+  readonly #gossip: PersistedStateGossipChannel;
+  readonly #ipv6Mapping: Ipv6Mapping;
   /** In-flight probes of newly allocated addresses. BOUNDED by the allocator's request limit. */
   readonly #probing = new Map<Ip, Promise<boolean>>();
   /** Completion callbacks of pending requests. BOUNDED by the allocator's request limit. */
-  readonly #waiting = new Map<RequestId, (answer: Answer) => void>();
+  readonly #waiting = new Map<IpamRequestId, (answer: Answer) => void>();
   /**
    * Callbacks waiting for all current changes to reach the disk. BOUNDED by the number of API calls
    * in progress.
@@ -163,9 +163,9 @@ export class IpamRunner {
 
   constructor(deps: IpamRunnerDeps) {
     this.#deps = deps;
-    this.#twins = deps.twins ?? new Ipv6Mapping(null);
+    this.#ipv6Mapping = deps.ipv6Mapping ?? new Ipv6Mapping(null);
     this.#clocks = deps.readClocks();
-    this.#gossip = new DurableGossip(deps.machine, (input) => this.#run(input));
+    this.#gossip = new PersistedStateGossipChannel(deps.machine, (input) => this.#run(input));
   }
 
   /** The gossip channel to register with the mesh. Pass the resulting sender to `start`. */
@@ -200,16 +200,18 @@ export class IpamRunner {
     spec: AddressAllocationRequest,
     options: IpamRequestOptions = {},
   ): Promise<GrantedAddress> {
-    const subnet = spec.subnet && toIpv4Cidr(this.#twins.requireIpv4Cidr(spec.subnet));
+    const subnet = spec.subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(spec.subnet));
     const request = { ...spec, subnet };
     const granted = await this.#whileStorable(options, (given) => this.#allocate(request, given));
     const wantsIpv6 = spec.subnet !== null && isIpv6(spec.subnet.address);
-    return wantsIpv6 ? { ...granted, cidr: this.#twins.toIpv6(granted.cidr) as Cidr } : granted;
+    return wantsIpv6
+      ? { ...granted, cidr: this.#ipv6Mapping.toIpv6(granted.cidr) as Cidr }
+      : granted;
   }
 
   async #allocate(request: AllocateRequest, options: IpamRequestOptions): Promise<GrantedAddress> {
     for (;;) {
-      const start = (nowMs: number): RequestId => this.#machine.allocate(request, nowMs);
+      const start = (nowMs: number): IpamRequestId => this.#machine.allocate(request, nowMs);
       const answer = await this.#request(start, options);
       const { result } = answer;
       assert(result.status === 'granted' && result.request === 'allocate');
@@ -287,8 +289,8 @@ export class IpamRunner {
     spec: AddressClaim,
     options: IpamRequestOptions & { readonly isUnused?: boolean } = {},
   ): Promise<boolean> {
-    const request = { ...spec, cidr: this.#twins.requireIpv4Cidr(spec.cidr) };
-    expectHostAddress(request.cidr);
+    const request = { ...spec, cidr: this.#ipv6Mapping.requireIpv4Cidr(spec.cidr) };
+    assertAssignableAddress(request.cidr);
     const fresh = await this.#whileStorable(options, (given) => this.#claim(request, given));
     if (!fresh || options.isUnused !== true) return fresh;
     try {
@@ -303,7 +305,7 @@ export class IpamRunner {
   async #claim(request: AddressClaim, options: IpamRequestOptions): Promise<boolean> {
     const claim = { ...request, cidr: toIpv4Cidr(request.cidr) };
     for (;;) {
-      const start = (nowMs: number): RequestId => this.#machine.claim(claim, nowMs);
+      const start = (nowMs: number): IpamRequestId => this.#machine.claim(claim, nowMs);
       const answer = await this.#request(start, options);
       const { result } = answer;
       assert(result.status === 'granted' && result.request === 'claim');
@@ -335,7 +337,7 @@ export class IpamRunner {
    * @throws {RequestError} `ipam-take-over-refused` if a safety check fails or a peer objects.
    */
   async takeOver(peer: string, options: PeerRemovalOptions): Promise<number> {
-    const start = (nowMs: number): RequestId => this.#machine.takeOver(peer, options, nowMs);
+    const start = (nowMs: number): IpamRequestId => this.#machine.takeOver(peer, options, nowMs);
     const { result } = await this.#request(start, {});
     assert(result.status === 'granted' && result.request === 'take-over');
     return result.addresses;
@@ -346,7 +348,7 @@ export class IpamRunner {
    * @throws {RequestError} `ipam-not-found` if the identifier does not have the address.
    */
   async free(ident: string, address: Ip): Promise<void> {
-    const ipv4 = this.#twins.toIpv4(address) ?? address;
+    const ipv4 = this.#ipv6Mapping.toIpv4(address) ?? address;
     this.#run((nowMs) => this.#machine.free(ident, toIpv4(ipv4), nowMs));
     await this.flush();
   }
@@ -372,7 +374,7 @@ export class IpamRunner {
   /** Rolls back a new allocation. Does nothing if the address has already been released. */
   rollBack(ident: string, cidr: Cidr): void {
     const held = this.holderOf(cidr.address);
-    const { address } = this.#twins.requireIpv4Cidr(cidr);
+    const { address } = this.#ipv6Mapping.requireIpv4Cidr(cidr);
     try {
       this.#run((nowMs) => this.#machine.free(held ?? ident, toIpv4(address), nowMs));
     } catch (error) {
@@ -382,13 +384,13 @@ export class IpamRunner {
 
   /** Returns the identifier that an address is allocated to, or null if it is not allocated. */
   holderOf(address: Ip): string | null {
-    const ipv4 = this.#twins.toIpv4(address);
+    const ipv4 = this.#ipv6Mapping.toIpv4(address);
     return ipv4 && this.#machine.holderOf(toIpv4(ipv4));
   }
 
   /** Returns the identifier's IPv4 addresses within the subnet. */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
-    const ipv4 = subnet && toIpv4Cidr(this.#twins.requireIpv4Cidr(subnet));
+    const ipv4 = subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(subnet));
     return this.#machine.lookup(ident, ipv4).map(toCidr);
   }
 
@@ -499,12 +501,12 @@ export class IpamRunner {
   }
 
   async #request(
-    start: (nowMs: number) => RequestId,
+    start: (nowMs: number) => IpamRequestId,
     options: IpamRequestOptions,
   ): Promise<Answer> {
     const { signal } = options;
     const answer = await new Promise<Answer>((resolve) => {
-      let id: RequestId = 0;
+      let id: IpamRequestId = 0;
       this.#run((nowMs) => {
         id = start(nowMs);
         this.#waiting.set(id, resolve);

@@ -13,7 +13,7 @@ export interface ClockReadings {
   readonly wallMs: number;
 }
 
-export type StallVerdict = 'none' | 'possible' | 'certain';
+export type StallDetectionResult = 'none' | 'possible' | 'certain';
 
 /**
  * The shortest pause that counts as a process stall. Shorter pauses are harmless, because they are
@@ -47,7 +47,7 @@ export function readClocks(): ClockReadings {
  * Returns whether a stall occurred between two clock readings that should be at most a few seconds
  * apart.
  */
-export function detectStall(before: ClockReadings, now: ClockReadings): StallVerdict {
+export function detectStall(before: ClockReadings, now: ClockReadings): StallDetectionResult {
   const passedMs = now.monotonicMs - before.monotonicMs;
   const pausedMs = now.bootMs - before.bootMs - passedMs;
   if (Math.max(passedMs, pausedMs) >= STALL_THRESHOLD_MS) return 'certain';

@@ -5,7 +5,7 @@
  */
 import { DecodeError } from '../../core/errors.js';
 import { GobDecoder, gob } from '../../core/gob/index.js';
-import type { Cidr, Ipv4 } from '../../core/ipv4.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../core/ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import type { IpamSnapshot, RingState } from '../interfaces.js';
 import { decodeRing } from '../peers/codec.js';
@@ -27,7 +27,7 @@ export interface LegacyAllocation {
   readonly ident: string;
   /** Whether the owner is a Docker container, whose addresses are released when it exits. */
   readonly isContainer: boolean;
-  readonly cidrs: readonly Cidr[];
+  readonly cidrs: readonly NumericIpv4Cidr[];
 }
 
 /**

@@ -17,8 +17,8 @@ import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import { truncateText } from '../../core/text.js';
 import type { RingEntry, RingState } from '../interfaces.js';
-import { MAX_VOTERS, type PaxosNodeEntry, type ProposalId } from '../ring/paxos.js';
-import { ADDRESS_LIMIT, type AddressRange } from '../space/range.js';
+import { MAX_PAXOS_VOTERS, type PaxosNodeEntry, type PaxosProposalId } from '../ring/paxos.js';
+import { type AddressRange, IPV4_ADDRESS_COUNT } from '../space/range.js';
 
 /**
  * Maximum number of ring entries, far more than a network of MAX_PEERS peers needs. A full ring
@@ -43,7 +43,7 @@ const MAX_IDENT_LENGTH = 256;
  */
 export const MAX_HANDSHAKE_ENTRIES = 65_536;
 
-const peerList = gob.slice(gob.uint48, 'Value', MAX_VOTERS);
+const peerList = gob.slice(gob.uint48, 'Value', MAX_PAXOS_VOTERS);
 const nodeId = gob.struct('', { Name: gob.uint48, UID: gob.uint64 });
 const proposalId = gob.struct('ProposalID', { Round: gob.uint64, Proposer: nodeId });
 const acceptedValue = gob.struct('AcceptedValue', { Value: peerList, Origin: proposalId });
@@ -100,7 +100,7 @@ const handshake = gob.struct('Handshake', {
 const stateFields = {
   Now: gob.int64,
   Nicknames: gob.map(gob.uint48, gob.string, 'map[mesh.PeerName]string'),
-  Paxos: gob.optional(gob.pairs(nodeId, nodeClaims, 'GossipState', MAX_VOTERS)),
+  Paxos: gob.optional(gob.pairs(nodeId, nodeClaims, 'GossipState', MAX_PAXOS_VOTERS)),
   Ring: gob.optional(ring),
 };
 const plainState = gob.struct('gossipState', stateFields);
@@ -136,7 +136,7 @@ export interface RangeClaim {
    * restarts.
    */
   readonly version: bigint;
-  /** ID of the peer's ring (see `ringId`), or 0 if it has none. */
+  /** ID of the peer's ring (see `computeRingId`), or 0 if it has none. */
   readonly ring: bigint;
   readonly owns: readonly AddressRange[];
 }
@@ -178,7 +178,7 @@ export interface IpamGossipState {
 }
 
 /** An address and the identifier of the workload that uses it. */
-export interface NamedAddress {
+export interface AddressWithOwnerId {
   readonly address: Ipv4;
   readonly ident: string;
 }
@@ -222,12 +222,12 @@ export interface RangeHandshakeMessage {
   /** Addresses outside the allocation range that the sender is about to use. */
   readonly wanted: readonly AddressRange[];
   /** Addresses in use on the sender that the receiver also uses or has asked about. */
-  readonly shared: readonly NamedAddress[];
+  readonly shared: readonly AddressWithOwnerId[];
   /**
    * The last range that the sender transferred to the receiver. Every handshake repeats the range
    * until the receiver acknowledges it.
    */
-  readonly gift: AddressRange | null;
+  readonly transfer: AddressRange | null;
   /** The last range that the receiver transferred to the sender, echoed as an acknowledgement. */
   readonly accepted: AddressRange | null;
 }
@@ -283,7 +283,7 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
 }
 
 /**
- * Decodes a gossip state. The ring's contents are validated later by `checkMergeable`.
+ * Decodes a gossip state. The ring's contents are validated later by `checkRingsMergeable`.
  * @throws {DecodeError} If the state is malformed, or `ipam-state-too-large` if it exceeds a limit.
  */
 export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
@@ -317,7 +317,7 @@ export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
   };
 }
 
-export function encodeUnicast(message: IpamUnicast): Uint8Array {
+export function encodeIpamUnicast(message: IpamUnicast): Uint8Array {
   if (message.type === 'ring-update') {
     return prefixed(TYPE.ringUpdate, encodeIpamState(message.state));
   }
@@ -333,7 +333,7 @@ export function encodeUnicast(message: IpamUnicast): Uint8Array {
  * Decodes a unicast. Returns null if the message is empty or has an unknown type.
  * @throws {DecodeError} If the message is malformed.
  */
-export function decodeUnicast(bytes: Uint8Array): IpamUnicast | null {
+export function decodeIpamUnicast(bytes: Uint8Array): IpamUnicast | null {
   const body = bytes.subarray(1);
   switch (bytes[0]) {
     case TYPE.spaceRequest:
@@ -369,7 +369,7 @@ export function decodeRing(bytes: Uint8Array): RingState & { readonly peer: Peer
 }
 
 /** Encodes the Paxos state that a voter must persist in its snapshot. */
-export function encodeVotes(entries: readonly PaxosNodeEntry[]): Uint8Array {
+export function encodePaxosVotes(entries: readonly PaxosNodeEntry[]): Uint8Array {
   const state = { nowSeconds: 0n, nicknames: new Map(), ring: null, v3: null };
   return encodeIpamState({ ...state, paxos: entries });
 }
@@ -382,7 +382,7 @@ function prefixed(type: number, body: Uint8Array): Uint8Array {
 }
 
 function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
-  const { gift, accepted } = message;
+  const { transfer, accepted } = message;
   return new GobEncoder()
     .encode(handshake, {
       Epoch: message.epoch,
@@ -397,7 +397,7 @@ function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
       Uses: message.uses.map(toRange),
       Wanted: message.wanted.map(toRange),
       Shared: message.shared.map(({ address, ident }) => ({ Address: address, Ident: ident })),
-      Gift: gift === null ? null : toRange(gift),
+      Gift: transfer === null ? null : toRange(transfer),
       Accepted: accepted === null ? null : toRange(accepted),
     })
     .finish();
@@ -432,7 +432,7 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
       address: Address as Ipv4,
       ident: truncateText(Ident, MAX_IDENT_LENGTH),
     })),
-    gift: value.Gift === null ? null : fromRange(value.Gift),
+    transfer: value.Gift === null ? null : fromRange(value.Gift),
     accepted: value.Accepted === null ? null : fromRange(value.Accepted),
   };
 }
@@ -449,7 +449,7 @@ function checkLength({ length }: Uint8Array): void {
 
 const toRange = ({ start, end }: AddressRange): ValueOf<typeof range> => ({
   Start: start,
-  End: end % ADDRESS_LIMIT,
+  End: end % IPV4_ADDRESS_COUNT,
 });
 
 function decodeRange(bytes: Uint8Array): AddressRange {
@@ -461,7 +461,7 @@ function decodeRange(bytes: Uint8Array): AddressRange {
  * @throws {DecodeError} `ipam-range-empty` if the range contains no addresses.
  */
 function fromRange({ Start: start, End: end }: ValueOf<typeof range>): AddressRange {
-  const wide = end === 0 ? ADDRESS_LIMIT : end;
+  const wide = end === 0 ? IPV4_ADDRESS_COUNT : end;
   if (start >= wide)
     throw new DecodeError('ipam-range-empty', `empty address range from ${start} to ${end}`);
   return { start, end: wide };
@@ -494,7 +494,7 @@ const toNode = (node: PaxosNodeEntry['node']): ValueOf<typeof nodeId> => ({
   Name: node.name,
   UID: node.uid,
 });
-const toProposal = (id: ProposalId): WireProposal => ({
+const toProposal = (id: PaxosProposalId): WireProposal => ({
   Round: id.round,
   Proposer: toNode(id.proposer),
 });
@@ -510,13 +510,13 @@ const toClaims = (claims: PaxosNodeEntry['claims']): ValueOf<typeof nodeClaims> 
 function toRing(state: RingState & { readonly peer: PeerName }): ValueOf<typeof ring> {
   return {
     Start: state.start,
-    End: state.end % ADDRESS_LIMIT,
+    End: state.end % IPV4_ADDRESS_COUNT,
     Peer: state.peer,
     Entries: state.entries.map(({ token, peer, version, free }) => ({
       Token: token,
       Peer: peer,
       Version: version,
-      Free: Math.min(free, ADDRESS_LIMIT - 1),
+      Free: Math.min(free, IPV4_ADDRESS_COUNT - 1),
     })),
     Seeds: state.seeds,
   };
@@ -526,7 +526,7 @@ const fromNode = (node: ValueOf<typeof nodeId>): PaxosNodeEntry['node'] => ({
   name: peerNameFromNumber(node.Name),
   uid: node.UID,
 });
-const fromProposal = (id: WireProposal): ProposalId => ({
+const fromProposal = (id: WireProposal): PaxosProposalId => ({
   round: id.Round,
   proposer: fromNode(id.Proposer),
 });
@@ -557,7 +557,7 @@ function fromRing(value: ValueOf<typeof ring>): RingState & { readonly peer: Pee
   }));
   return {
     start: value.Start as Ipv4,
-    end: value.End === 0 ? ADDRESS_LIMIT : value.End,
+    end: value.End === 0 ? IPV4_ADDRESS_COUNT : value.End,
     peer: peerNameFromNumber(value.Peer),
     entries,
     seeds: value.Seeds.map(peerNameFromNumber),

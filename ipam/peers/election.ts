@@ -8,16 +8,16 @@
  * start with different target lists.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { IpamInit } from '../interfaces.js';
-import { MAX_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
-import { decodeIpamState, encodeVotes } from './codec.js';
+import type { IpamInitMode } from '../interfaces.js';
+import { MAX_PAXOS_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
+import { decodeIpamState, encodePaxosVotes } from './codec.js';
 
-export interface ElectionOptions {
+export interface RangeDivisionConsensusOptions {
   readonly localPeer: PeerName;
-  readonly init: IpamInit;
+  readonly init: IpamInitMode;
 }
 
-export interface ElectionDeps {
+export interface RangeDivisionConsensusDeps {
   /** Returns the number of connection targets, from which the peer count is estimated. */
   readonly targetCount: () => number;
   /** Called when the local Paxos claims change. They must be persisted and then broadcast. */
@@ -40,20 +40,20 @@ export interface ElectionDeps {
  */
 const FIRST_REPEAT_MS = 250;
 
-export class InitialSplitElection {
-  readonly #options: ElectionOptions;
-  readonly #deps: ElectionDeps;
+export class RangeDivisionConsensus {
+  readonly #options: RangeDivisionConsensusOptions;
+  readonly #deps: RangeDivisionConsensusDeps;
   /** The Paxos instance, or null if this peer is an observer. */
   #consensus: PaxosNode | null = null;
   #awaiting = false;
-  /** Peers known to take part in the vote. BOUNDED by MAX_VOTERS. */
+  /** Peers known to take part in the vote. BOUNDED by MAX_PAXOS_VOTERS. */
   readonly #electors = new Set<PeerName>();
   /** The largest number of eligible voters seen so far. */
   #electorate = 0;
   #over = false;
   #repeat = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
 
-  constructor(options: ElectionOptions, deps: ElectionDeps) {
+  constructor(options: RangeDivisionConsensusOptions, deps: RangeDivisionConsensusDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -101,7 +101,7 @@ export class InitialSplitElection {
   get votes(): string | null {
     const own = this.#consensus?.ownEntry ?? null;
     if (this.#over || own === null) return null;
-    return Buffer.from(encodeVotes([own])).toString('hex');
+    return Buffer.from(encodePaxosVotes([own])).toString('hex');
   }
 
   /** Starts the vote, unless it is already running or has finished. */
@@ -134,7 +134,7 @@ export class InitialSplitElection {
   handleVotes(entries: readonly PaxosNodeEntry[], from: PeerName): void {
     if (this.#over || this.#consensus === null) return;
     for (const peer of [from, ...entries.map(({ node }) => node.name)]) {
-      if (this.#electors.size < MAX_VOTERS) this.#electors.add(peer);
+      if (this.#electors.size < MAX_PAXOS_VOTERS) this.#electors.add(peer);
     }
     this.#updateQuorum();
     const { learnt, changed } = this.#consensus.merge(entries);

@@ -10,7 +10,7 @@ import type { IpamMeshView } from '../interfaces.js';
  * Minimum delay before an unreachable peer's ranges are taken over automatically. The delay must be
  * well above the one or two minutes that it takes to detect a lost connection.
  */
-export const MIN_RECLAIM_MS = 5 * 60_000;
+export const MIN_AUTO_TAKEOVER_DELAY_MS = 5 * 60_000;
 
 /**
  * How long a ring change is assumed to take to reach all connected peers. This allows for several
@@ -183,7 +183,7 @@ export class IpamPeerTable {
   /** Records a peer's automatic takeover delay. Returns whether it is the shortest seen so far. */
   learnReclaim(afterMs: number | null): boolean {
     if (afterMs === null) return false;
-    const credible = Math.max(afterMs, MIN_RECLAIM_MS);
+    const credible = Math.max(afterMs, MIN_AUTO_TAKEOVER_DELAY_MS);
     if (credible >= (this.#reclaimAfterMs ?? Number.POSITIVE_INFINITY)) return false;
     this.#reclaimAfterMs = credible;
     return true;

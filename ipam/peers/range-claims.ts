@@ -9,8 +9,8 @@ import { chooseRing } from '../ring/choose-ring.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
 import { subtractRanges } from '../space/space.js';
-import type { NamedAddress, RangeClaim, RangeHandshakeMessage } from './codec.js';
-import { MIN_ABSENCE_MS } from './rmpeer-check.js';
+import type { AddressWithOwnerId, RangeClaim, RangeHandshakeMessage } from './codec.js';
+import { MIN_UNREACHABLE_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
 
 /**
  * How long to wait for a peer's first IPAM message. A peer never sends one if it has IPAM disabled,
@@ -75,7 +75,7 @@ interface ReportedState {
   owns: RangeSet;
   uses: RangeSet;
   wanted: readonly AddressRange[];
-  shared: readonly NamedAddress[];
+  shared: readonly AddressWithOwnerId[];
   /** Number of ranges and addresses stored for this peer, counted towards MAX_STORED_RANGES. */
   told: number;
   /**
@@ -130,14 +130,14 @@ interface RangeTransfers {
   /**
    * The last range transferred to the peer, or null once the peer has acknowledged the transfer.
    */
-  gift: AddressRange | null;
+  transfer: AddressRange | null;
   /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
   /** A space request from the peer that has been deferred. */
   request: AddressRange | null;
 }
 
-export interface HandshakePeer
+export interface PeerHandshakeState
   extends ReportedState,
     HandshakeProgress,
     HandshakeTimers,
@@ -156,7 +156,7 @@ export class PeerRangeClaims {
    * The handshake state of each peer. BOUNDED by the peers in the topology, plus up to MAX_PEERS
    * other peers that sent a message recently.
    */
-  readonly #all = new Map<PeerName, HandshakePeer>();
+  readonly #all = new Map<PeerName, PeerHandshakeState>();
   /** Total number of ranges and addresses stored for all peers. BOUNDED by MAX_STORED_RANGES. */
   #storedCount = 0;
   /** The peers in the topology at the last update. */
@@ -190,7 +190,7 @@ export class PeerRangeClaims {
     this.#deps = deps;
   }
 
-  get all(): ReadonlyMap<PeerName, HandshakePeer> {
+  get all(): ReadonlyMap<PeerName, PeerHandshakeState> {
     return this.#all;
   }
 
@@ -198,7 +198,7 @@ export class PeerRangeClaims {
     return this.#known;
   }
 
-  get(peer: PeerName): HandshakePeer | undefined {
+  get(peer: PeerName): PeerHandshakeState | undefined {
     return this.#all.get(peer);
   }
 
@@ -219,8 +219,8 @@ export class PeerRangeClaims {
     return ++this.#sequence;
   }
 
-  add(peer: PeerName, nowMs: number): HandshakePeer {
-    const peerState: HandshakePeer = {
+  add(peer: PeerName, nowMs: number): PeerHandshakeState {
+    const peerState: PeerHandshakeState = {
       uid: 0n,
       version: 0n,
       ring: null,
@@ -248,7 +248,7 @@ export class PeerRangeClaims {
       repeatAtMs: nowMs,
       pauseMs: 0,
       isSilent: false,
-      gift: null,
+      transfer: null,
       accepted: null,
       request: null,
     };
@@ -281,7 +281,8 @@ export class PeerRangeClaims {
 
   #keepLastClaims(before: ReadonlySet<PeerName>, nowMs: number): void {
     for (const [peer, { atMs }] of this.#lastClaims) {
-      const isOver = nowMs - atMs >= MIN_ABSENCE_MS || !this.#deps.isMember(peer);
+      const isOver =
+        nowMs - atMs >= MIN_UNREACHABLE_BEFORE_REMOVAL_MS || !this.#deps.isMember(peer);
       if (isOver) this.#lastClaims.delete(peer);
     }
     for (const peer of before) {
@@ -309,7 +310,7 @@ export class PeerRangeClaims {
    * @param others Number of additional ranges and addresses in the same message.
    */
   storeClaim(
-    peerState: HandshakePeer,
+    peerState: PeerHandshakeState,
     { version, ring, owns }: RangeClaim,
     others: number,
   ): boolean {
@@ -323,7 +324,7 @@ export class PeerRangeClaims {
   }
 
   /** Stores the fields of a handshake other than the range claim. */
-  learnUse(peerState: HandshakePeer, message: RangeHandshakeMessage): void {
+  learnUse(peerState: PeerHandshakeState, message: RangeHandshakeMessage): void {
     peerState.readiness = message.readiness;
     peerState.universe = message.universe;
     peerState.uses = RangeSet.of(message.uses);
@@ -337,7 +338,7 @@ export class PeerRangeClaims {
    * has no ring.
    */
   storeLegacyState(from: PeerName, ring: bigint, universe: AddressRange | null): void {
-    const peerState = this.#all.get(from) as HandshakePeer;
+    const peerState = this.#all.get(from) as PeerHandshakeState;
     peerState.ring = ring;
     peerState.universe = universe;
     const isNew =
@@ -347,7 +348,7 @@ export class PeerRangeClaims {
   }
 
   /** Returns whether the peer's range claim is compatible with the local claim. */
-  isConsistent(peerState: HandshakePeer): boolean {
+  isConsistent(peerState: PeerHandshakeState): boolean {
     const { ring, universe, owns } = this.#deps.word();
     if (peerState.ring === 0n || ring === 0n) return true;
     if (peerState.universe !== null && !isSameRange(peerState.universe, universe)) return true;
@@ -359,7 +360,7 @@ export class PeerRangeClaims {
    * Returns whether the local ring agrees with the peer's range claim. This catches a peer that was
    * restored from a stale disk, even if the current owner of its ranges is unreachable.
    */
-  agrees(peer: PeerName, { ring, owns }: HandshakePeer): boolean {
+  agrees(peer: PeerName, { ring, owns }: PeerHandshakeState): boolean {
     const isSameRing = ring !== 0n && ring === this.#deps.word().ring;
     return !isSameRing || this.#deps.isOwner(peer, owns.ranges);
   }
@@ -368,7 +369,7 @@ export class PeerRangeClaims {
    * Returns the value that confirms the peer's range claim (the peer's epoch), or 0 if the claim
    * cannot be confirmed. By confirming, this peer promises not to allocate from the claimed ranges.
    */
-  confirms(peer: PeerName, peerState: HandshakePeer): bigint {
+  confirms(peer: PeerName, peerState: PeerHandshakeState): bigint {
     const isTrue = this.isConsistent(peerState) && this.agrees(peer, peerState);
     return isTrue && this.#deps.mayConfirm(peer) ? peerState.epoch : 0n;
   }
@@ -377,7 +378,7 @@ export class PeerRangeClaims {
    * Returns whether to request the peer's ring. The ring is needed if it may be newer than the
    * local copy, or if it should replace the local ring.
    */
-  wantsRing(peer: PeerName, peerState: HandshakePeer, nowMs: number): boolean {
+  wantsRing(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): boolean {
     const { ring, universe } = this.#deps.word();
     if (peerState.ring === null || peerState.ring === 0n) return false;
     if (peerState.universe !== null && !isSameRange(peerState.universe, universe)) return false;
@@ -436,11 +437,11 @@ export class PeerRangeClaims {
   }
 
   /** Returns whether the peer has confirmed or rejected the local ranges since they last grew. */
-  hasVoted(peerState: HandshakePeer): boolean {
+  hasVoted(peerState: PeerHandshakeState): boolean {
     return peerState.vote !== null && this.#coversAll(peerState);
   }
 
-  #coversAll({ answered }: HandshakePeer): boolean {
+  #coversAll({ answered }: PeerHandshakeState): boolean {
     return answered > this.#grownAt;
   }
 
@@ -512,7 +513,7 @@ export class PeerRangeClaims {
   isRingAgreed(nowMs: number): boolean {
     const local = this.#deps.word();
     const peerStates = [...this.#all];
-    const mayHaveOther = ([peer, { ring, universe }]: [PeerName, HandshakePeer]): boolean =>
+    const mayHaveOther = ([peer, { ring, universe }]: [PeerName, PeerHandshakeState]): boolean =>
       (ring === null ? this.#deps.isV3Peer(peer) : ring !== 0n && ring !== local.ring) &&
       isSameRange(universe ?? local.universe, local.universe);
     if (!peerStates.some(mayHaveOther)) return true;

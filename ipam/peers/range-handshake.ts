@@ -26,11 +26,14 @@ import { type AddressRange, isSameRange } from '../space/range.js';
 import { MAX_HANDSHAKE_ENTRIES, type RangeClaim, type RangeHandshakeMessage } from './codec.js';
 import {
   FIRST_MESSAGE_TIMEOUT_MS,
-  type HandshakePeer,
+  type PeerHandshakeState,
   PeerRangeClaims,
   type PeerRangeClaimsDeps,
 } from './range-claims.js';
-import { SharedAddresses, type SharedAddressesDeps } from './shared-addresses.js';
+import {
+  RemoteAddressUsageTracker,
+  type RemoteAddressUsageTrackerDeps,
+} from './shared-addresses.js';
 
 /**
  * How long to wait for a v3 peer to confirm the local ranges. A dead peer is removed from the
@@ -57,7 +60,9 @@ const QUIET_MS = 10_000;
  */
 const REFRESH_MS = 10_000;
 
-export interface RangeHandshakesDeps extends PeerRangeClaimsDeps, SharedAddressesDeps {
+export interface RangeHandshakeManagerDeps
+  extends PeerRangeClaimsDeps,
+    RemoteAddressUsageTrackerDeps {
   readonly random: Random;
   /** Returns the owner of an address according to the local ring. */
   readonly ownerOf: (address: number) => PeerName;
@@ -78,8 +83,8 @@ export interface RangeHandshakesDeps extends PeerRangeClaimsDeps, SharedAddresse
 /** The handshake fields that depend on what the peer has reported. */
 type Reply = Pick<RangeHandshakeMessage, 'confirms' | 'wantsRing' | 'shared'>;
 
-export class RangeHandshakes {
-  readonly #deps: RangeHandshakesDeps;
+export class RangeHandshakeManager {
+  readonly #deps: RangeHandshakeManagerDeps;
   readonly #localPeer: PeerName;
   /**
    * Whether handshakes are enabled. If not, the allocator behaves like Weave Net 2 and needs no
@@ -87,7 +92,7 @@ export class RangeHandshakes {
    */
   readonly isOn: boolean;
   readonly claims: PeerRangeClaims;
-  readonly shared: SharedAddresses;
+  readonly shared: RemoteAddressUsageTracker;
   /** Peers whose confirmation is outstanding. BOUNDED by the size of the peer table. */
   readonly #awaited = new Set<PeerName>();
   /**
@@ -103,13 +108,15 @@ export class RangeHandshakes {
   #renewal = { atMs: Number.NEGATIVE_INFINITY, pauseMs: 0, isDue: false };
   #ringAskedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(localPeer: PeerName, isOn: boolean, deps: RangeHandshakesDeps) {
+  constructor(localPeer: PeerName, isOn: boolean, deps: RangeHandshakeManagerDeps) {
     this.#localPeer = localPeer;
     this.isOn = isOn;
     this.#deps = deps;
     this.#epoch = newEpoch(deps.random);
     this.claims = new PeerRangeClaims(localPeer, deps);
-    this.shared = new SharedAddresses(localPeer, this.claims, deps, (nowMs) => this.#askAll(nowMs));
+    this.shared = new RemoteAddressUsageTracker(localPeer, this.claims, deps, (nowMs) =>
+      this.#askAll(nowMs),
+    );
   }
 
   /** Connected peers that have not confirmed the local ranges. */
@@ -302,7 +309,7 @@ export class RangeHandshakes {
       this.renew(nowMs);
     }
     for (const peer of this.#awaited) {
-      const peerState = this.claims.get(peer) as HandshakePeer;
+      const peerState = this.claims.get(peer) as PeerHandshakeState;
       if (this.#hasTimedOut(peer, peerState, nowMs)) {
         peerState.isSilent = peerState.vote === null && this.#isAnswerable(peer);
         this.#awaited.delete(peer);
@@ -330,7 +337,7 @@ export class RangeHandshakes {
     const { isDue, atMs, pauseMs } = this.#renewal;
     let next = isDue ? atMs + pauseMs : Number.POSITIVE_INFINITY;
     for (const peer of this.#awaited) {
-      next = Math.min(next, (this.claims.get(peer) as HandshakePeer).repeatAtMs);
+      next = Math.min(next, (this.claims.get(peer) as PeerHandshakeState).repeatAtMs);
     }
     return next;
   }
@@ -403,9 +410,9 @@ export class RangeHandshakes {
     if (!this.isOn) return true;
     const peerState = this.claims.get(to) ?? this.#add(to, nowMs);
     const { ring } = this.#deps.word();
-    if (peerState.ring === ring && peerState.gift === null) return true;
+    if (peerState.ring === ring && peerState.transfer === null) return true;
     peerState.request = range;
-    if (peerState.gift !== null) this.#deps.sendRing(to);
+    if (peerState.transfer !== null) this.#deps.sendRing(to);
     this.#send(to, peerState, nowMs);
     return false;
   }
@@ -421,7 +428,7 @@ export class RangeHandshakes {
     const { ring } = this.#deps.word();
     const ready: { peer: PeerName; range: AddressRange }[] = [];
     for (const [peer, peerState] of this.claims.all) {
-      if (peerState.request === null || peerState.gift !== null || peerState.ring !== ring)
+      if (peerState.request === null || peerState.transfer !== null || peerState.ring !== ring)
         continue;
       ready.push({ peer, range: peerState.request });
       peerState.request = null;
@@ -431,7 +438,7 @@ export class RangeHandshakes {
 
   noteGiven(to: PeerName, range: AddressRange): void {
     const peerState = this.claims.get(to);
-    if (peerState !== undefined) peerState.gift = range;
+    if (peerState !== undefined) peerState.transfer = range;
   }
 
   /**
@@ -440,23 +447,25 @@ export class RangeHandshakes {
    */
   noteOwner(peer: PeerName, ownerOf: (address: number) => PeerName): void {
     const peerState = this.claims.get(peer);
-    if (peerState?.gift == null || ownerOf(peerState.gift.start) === this.#localPeer) return;
-    peerState.gift = null;
+    if (peerState?.transfer == null || ownerOf(peerState.transfer.start) === this.#localPeer)
+      return;
+    peerState.transfer = null;
   }
 
   #recordTransfer(
     from: PeerName,
-    peerState: HandshakePeer,
-    { gift, accepted }: RangeHandshakeMessage,
+    peerState: PeerHandshakeState,
+    { transfer, accepted }: RangeHandshakeMessage,
   ): void {
-    const isKnown = gift !== null && this.#deps.ownerOf(gift.start) !== from;
-    peerState.accepted = isKnown ? gift : null;
-    if (accepted !== null && peerState.gift?.start === accepted.start) peerState.gift = null;
+    const isKnown = transfer !== null && this.#deps.ownerOf(transfer.start) !== from;
+    peerState.accepted = isKnown ? transfer : null;
+    if (accepted !== null && peerState.transfer?.start === accepted.start)
+      peerState.transfer = null;
   }
 
   // Tracking of outstanding confirmations.
 
-  #add(peer: PeerName, nowMs: number): HandshakePeer {
+  #add(peer: PeerName, nowMs: number): PeerHandshakeState {
     const peerState = this.claims.add(peer, nowMs);
     this.#resetBackoff(peerState);
     this.#await(peer, peerState, nowMs);
@@ -467,7 +476,7 @@ export class RangeHandshakes {
    * Returns the state for the sender of a range claim, resetting it if the sender has restarted.
    * Returns null if the claim is from a previous router process or the peer table is full.
    */
-  #senderState(from: PeerName, claim: RangeClaim, nowMs: number): HandshakePeer | null {
+  #senderState(from: PeerName, claim: RangeClaim, nowMs: number): PeerHandshakeState | null {
     if (!this.claims.acceptsClaim(from, claim)) return null;
     const peerState = this.claims.get(from) ?? this.#add(from, nowMs);
     peerState.heardMs = nowMs;
@@ -482,7 +491,7 @@ export class RangeHandshakes {
    * Pauses allocation until the peer confirms. An attacker can send messages under fake peer names,
    * so all peers outside the topology share a single timeout.
    */
-  #await(peer: PeerName, peerState: HandshakePeer, nowMs: number): void {
+  #await(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
     if (this.#hasTimedOut(peer, peerState, nowMs)) return;
     if (!this.claims.known.has(peer)) {
       const { sinceMs, lastMs } = this.#early;
@@ -497,7 +506,7 @@ export class RangeHandshakes {
    * Returns whether to stop waiting for the peer to confirm the local ranges. The timeout is
    * shorter if the peer cannot reply, or if it rejects ranges that a majority have confirmed.
    */
-  #hasTimedOut(peer: PeerName, { sinceMs, vote }: HandshakePeer, nowMs: number): boolean {
+  #hasTimedOut(peer: PeerName, { sinceMs, vote }: PeerHandshakeState, nowMs: number): boolean {
     const passedMs = nowMs - sinceMs;
     if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < FIRST_MESSAGE_TIMEOUT_MS)
       return passedMs >= CONFIRM_TIMEOUT_MS;
@@ -513,20 +522,20 @@ export class RangeHandshakes {
   // Sending handshakes.
 
   /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
-  #resetBackoff(peerState: HandshakePeer): void {
+  #resetBackoff(peerState: PeerHandshakeState): void {
     peerState.pauseMs = FIRST_PAUSE_MS;
     peerState.summary = '';
   }
 
   /** Sends a handshake, unless an identical one was sent recently. */
-  #sendIfChanged(peer: PeerName, peerState: HandshakePeer, nowMs: number): void {
+  #sendIfChanged(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
     const isRecent = nowMs - peerState.saidMs < peerState.pauseMs / 2;
     const isDuplicate = (): boolean =>
       peerState.summary === this.#summary(peerState, this.#reply(peer, peerState, nowMs));
     if (!isRecent || !isDuplicate()) this.#send(peer, peerState, nowMs);
   }
 
-  #reply(peer: PeerName, peerState: HandshakePeer, nowMs: number): Reply {
+  #reply(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): Reply {
     return {
       shared: this.shared.with(peer, peerState),
       confirms: this.claims.confirms(peer, peerState),
@@ -534,19 +543,22 @@ export class RangeHandshakes {
     };
   }
 
-  #summary({ gift, accepted }: HandshakePeer, { confirms, wantsRing, shared }: Reply): string {
+  #summary(
+    { transfer, accepted }: PeerHandshakeState,
+    { confirms, wantsRing, shared }: Reply,
+  ): string {
     const localState = `${this.claims.localClaim.version} ${startsOf(this.#deps.word().strays)}`;
     const addresses = shared.map(({ address }) => address);
-    const gifts = `${gift?.start} ${accepted?.start}`;
-    return `${this.#epoch} ${confirms} ${wantsRing} ${localState} ${addresses} ${gifts}`;
+    const transfers = `${transfer?.start} ${accepted?.start}`;
+    return `${this.#epoch} ${confirms} ${wantsRing} ${localState} ${addresses} ${transfers}`;
   }
 
-  #hasNewDuplicates(peer: PeerName, peerState: HandshakePeer): boolean {
+  #hasNewDuplicates(peer: PeerName, peerState: PeerHandshakeState): boolean {
     const known = new Set(peerState.shared.map(({ address }) => address));
     return this.shared.with(peer, peerState).some(({ address }) => !known.has(address));
   }
 
-  #send(peer: PeerName, peerState: HandshakePeer, nowMs: number, isRefresh = false): void {
+  #send(peer: PeerName, peerState: PeerHandshakeState, nowMs: number, isRefresh = false): void {
     const { isV3Peer, ping, send, word, used } = this.#deps;
     peerState.repeatAtMs = nowMs + peerState.pauseMs;
     peerState.pauseMs = Math.min(2 * peerState.pauseMs, MAX_PAUSE_MS);
@@ -576,7 +588,7 @@ export class RangeHandshakes {
       wantsClaim: isRefresh || !peerState.confirmed || peerState.request !== null,
       uses: (isKnown ? strays : used()).slice(0, MAX_HANDSHAKE_ENTRIES),
       wanted: this.shared.wanted,
-      gift: peerState.gift,
+      transfer: peerState.transfer,
       accepted: peerState.accepted,
     });
   }

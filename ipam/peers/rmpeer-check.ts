@@ -4,19 +4,19 @@
  * again, because it may be run much later or on a different host.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { type IpamPeerTable, MIN_RECLAIM_MS } from './peers.js';
+import { type IpamPeerTable, MIN_AUTO_TAKEOVER_DELAY_MS } from './peers.js';
 
 /**
  * How long a peer must be unreachable before it can be removed. This allows time for a reboot or a
  * cable swap.
  */
-export const MIN_ABSENCE_MS = MIN_RECLAIM_MS;
+export const MIN_UNREACHABLE_BEFORE_REMOVAL_MS = MIN_AUTO_TAKEOVER_DELAY_MS;
 /**
  * How long a peer must be unreachable before `weave rmpeer` is suggested. This is longer than
- * MIN_ABSENCE_MS, so that the command also succeeds on a host that lost contact with the peer
- * later.
+ * MIN_UNREACHABLE_BEFORE_REMOVAL_MS, so that the command also succeeds on a host that lost contact
+ * with the peer later.
  */
-const ADVISED_ABSENCE_MS = 2 * MIN_ABSENCE_MS;
+const ADVISED_ABSENCE_MS = 2 * MIN_UNREACHABLE_BEFORE_REMOVAL_MS;
 
 export interface PeerRemovalInputs {
   readonly peers: IpamPeerTable;
@@ -24,7 +24,7 @@ export interface PeerRemovalInputs {
   readonly owners: ReadonlySet<PeerName>;
 }
 
-export type RemovalObjection =
+export type PeerRemovalRefusalReason =
   /** No other peer is reachable, so this host is probably the one that is disconnected. */
   | { readonly kind: 'alone' }
   /** The peer has not been unreachable for long enough to be removed. */
@@ -36,11 +36,11 @@ export type RemovalObjection =
   | { readonly kind: 'minority'; readonly reached: number; readonly owners: number };
 
 /** Returns the reason not to suggest removing a peer, or null if removal can be suggested. */
-export function checkPeerRemovalAdvice(
+export function checkPeerRemovalAdvisable(
   target: PeerName,
   view: PeerRemovalInputs,
   nowMs: number,
-): RemovalObjection | null {
+): PeerRemovalRefusalReason | null {
   const absentMs = view.peers.goneMs(target, nowMs);
   const isRecent = absentMs < ADVISED_ABSENCE_MS;
   return isRecent ? { kind: 'recent', absentMs } : checkPeerRemoval(target, view, false, nowMs);
@@ -56,10 +56,10 @@ export function checkPeerRemoval(
   { peers, owners }: PeerRemovalInputs,
   force: boolean,
   nowMs: number,
-): RemovalObjection | null {
+): PeerRemovalRefusalReason | null {
   if (!force && peers.known.size <= 1) return { kind: 'alone' };
   const absentMs = peers.goneMs(target, nowMs);
-  if (absentMs < MIN_ABSENCE_MS) return { kind: 'recent', absentMs };
+  if (absentMs < MIN_UNREACHABLE_BEFORE_REMOVAL_MS) return { kind: 'recent', absentMs };
   const reached = [...owners].filter((peer) => peers.known.has(peer)).length;
   if (force || 2 * reached > owners.size) return null;
   return { kind: 'minority', reached, owners: owners.size };

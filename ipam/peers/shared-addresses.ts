@@ -8,13 +8,13 @@ import type { Ipv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, rangeSize, rangesOverlap } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
-import type { NamedAddress } from './codec.js';
-import type { HandshakePeer, LocalRangeState, PeerRangeClaims } from './range-claims.js';
+import type { AddressWithOwnerId } from './codec.js';
+import type { LocalRangeState, PeerHandshakeState, PeerRangeClaims } from './range-claims.js';
 
 /** How long to wait for peers to report whether they are using an address. */
 const INQUIRY_MS = 2_000;
 
-export interface SharedAddressesDeps {
+export interface RemoteAddressUsageTrackerDeps {
   readonly word: () => LocalRangeState;
   /** Returns all addresses in use on this host. */
   readonly used: () => readonly AddressRange[];
@@ -23,17 +23,17 @@ export interface SharedAddressesDeps {
 }
 
 /** An address that is in use both on this host and on another peer. */
-export interface SharedAddress {
+export interface RemoteAddressUse {
   readonly address: Ipv4;
   readonly peer: PeerName;
   /** Identifier of the remote workload that uses the address, or empty if it is not known yet. */
   readonly ident: string;
 }
 
-export class SharedAddresses {
+export class RemoteAddressUsageTracker {
   readonly #localPeer: PeerName;
   readonly #claims: PeerRangeClaims;
-  readonly #deps: SharedAddressesDeps;
+  readonly #deps: RemoteAddressUsageTrackerDeps;
   /**
    * Asks all v3 peers which addresses they use. Returns the sequence number of the message sent to
    * each peer.
@@ -49,7 +49,7 @@ export class SharedAddresses {
   constructor(
     localPeer: PeerName,
     claims: PeerRangeClaims,
-    deps: SharedAddressesDeps,
+    deps: RemoteAddressUsageTrackerDeps,
     askAll: (nowMs: number) => ReadonlyMap<PeerName, bigint>,
   ) {
     this.#localPeer = localPeer;
@@ -97,7 +97,7 @@ export class SharedAddresses {
   }
 
   /** Returns the addresses that are in use both on this host and on another peer. */
-  list(): SharedAddress[] {
+  list(): RemoteAddressUse[] {
     return [...this.#claims.all].flatMap(([peer, peerState]) => {
       const names = new Map(peerState.shared.map(({ address, ident }) => [address, ident]));
       const found = this.with(peer, peerState, []);
@@ -109,7 +109,11 @@ export class SharedAddresses {
    * Returns the addresses in use on this host that the peer also uses or wants.
    * @param wanted The addresses that the peer is about to use.
    */
-  with(peer: PeerName, peerState: HandshakePeer, wanted = peerState.wanted): NamedAddress[] {
+  with(
+    peer: PeerName,
+    peerState: PeerHandshakeState,
+    wanted = peerState.wanted,
+  ): AddressWithOwnerId[] {
     const { holderOf, used } = this.#deps;
     const found = new Map<Ipv4, string>();
     const { uses } = peerState;
@@ -146,7 +150,7 @@ export class SharedAddresses {
    * workload that use the address, null if it is unused, or undefined while replies are
    * outstanding.
    */
-  inquire(address: Ipv4, nowMs: number): SharedAddress | null | undefined {
+  inquire(address: Ipv4, nowMs: number): RemoteAddressUse | null | undefined {
     let inquiry = this.#inquiries.get(address);
     if (inquiry === undefined) {
       inquiry = { atMs: nowMs, asked: new Map() };

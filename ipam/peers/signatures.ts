@@ -23,15 +23,15 @@ const NOTHING = new Uint8Array(0);
 /** The domain-separation label and the content that a signature covers. */
 type SignedContent = readonly [label: string, content: Uint8Array];
 
-export type SignaturesDeps = Pick<IpamDeps, 'keys' | 'isSigned'>;
+export type IpamSignaturesDeps = Pick<IpamDeps, 'keys' | 'isSigned'>;
 
 export class IpamSignatures {
   readonly #localPeer: PeerName;
-  readonly #deps: SignaturesDeps;
+  readonly #deps: IpamSignaturesDeps;
   readonly #checks = new TokenBucket(CHECKS, 0);
   #last: { readonly claim: RangeClaim; readonly signed: SignedRangeClaim } | null = null;
 
-  constructor(localPeer: PeerName, deps: SignaturesDeps) {
+  constructor(localPeer: PeerName, deps: IpamSignaturesDeps) {
     this.#localPeer = localPeer;
     this.#deps = deps;
   }

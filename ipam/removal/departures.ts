@@ -7,25 +7,29 @@ import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
-import type { PeerRemovalOptions, RequestId } from '../interfaces.js';
+import type { IpamRequestId, PeerRemovalOptions } from '../interfaces.js';
 import type { IpamActionQueue } from '../outbox.js';
 import type { TakeoverMessage } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
-import { checkPeerRemoval, MIN_ABSENCE_MS, type RemovalObjection } from '../peers/rmpeer-check.js';
+import {
+  checkPeerRemoval,
+  MIN_UNREACHABLE_BEFORE_REMOVAL_MS,
+  type PeerRemovalRefusalReason,
+} from '../peers/rmpeer-check.js';
 import type { Ring } from '../ring/ring.js';
-import { HAND_OVER_INCREMENT } from '../ring/ring.js';
+import { PEER_LEAVE_VERSION_INCREMENT } from '../ring/ring.js';
 import { rangeSize } from '../space/range.js';
 import { RangeTakeover } from './take-over-ranges.js';
 
-export interface DeparturesOptions {
+export interface PeerDepartureHandlerOptions {
   readonly localPeer: PeerName;
   /** Amount by which a takeover increments the versions of ring entries. */
   readonly takeOverIncrement: number;
 }
 
-export interface DeparturesDeps {
+export interface PeerDepartureHandlerDeps {
   readonly peers: IpamPeerTable;
-  readonly holdings: AllocationState;
+  readonly allocationState: AllocationState;
   readonly outbox: IpamActionQueue;
   readonly random: Random;
   /** Returns whether the peer has a host key and has not been removed from the network. */
@@ -40,20 +44,20 @@ export interface DeparturesDeps {
   readonly onLeft: () => void;
 }
 
-export class PeerDepartures {
-  readonly #options: DeparturesOptions;
-  readonly #deps: DeparturesDeps;
+export class PeerDepartureHandler {
+  readonly #options: PeerDepartureHandlerOptions;
+  readonly #deps: PeerDepartureHandlerDeps;
   readonly #takeOver: RangeTakeover;
 
-  constructor(options: DeparturesOptions, deps: DeparturesDeps) {
+  constructor(options: PeerDepartureHandlerOptions, deps: PeerDepartureHandlerDeps) {
     this.#options = options;
     this.#deps = deps;
     this.#takeOver = new RangeTakeover(options.localPeer, {
       peers: deps.peers,
       random: deps.random,
       isMember: deps.isMember,
-      owners: () => deps.holdings.ring.owners(),
-      rangesOf: (peer) => deps.holdings.ring.rangesOf(peer),
+      owners: () => deps.allocationState.ring.owners(),
+      rangesOf: (peer) => deps.allocationState.ring.rangesOf(peer),
       send: deps.send,
       onAgreed: (target, request) => this.#takeRanges(target, request),
       onRefused: (target, request, why) => this.#reportRefusal(target, request, why),
@@ -64,10 +68,10 @@ export class PeerDepartures {
    * Starts a takeover requested by the user. `text` is the target's nickname or formatted peer
    * name.
    */
-  takeOver(text: string, request: RequestId, options: PeerRemovalOptions, nowMs: number): void {
-    const { peers, holdings, outbox } = this.#deps;
+  takeOver(text: string, request: IpamRequestId, options: PeerRemovalOptions, nowMs: number): void {
+    const { peers, allocationState, outbox } = this.#deps;
     const { force, isDeleted = false } = options;
-    const found = resolvePeer(text, peers, holdings.ring);
+    const found = resolvePeer(text, peers, allocationState.ring);
     if (found.kind === 'ambiguous') {
       this.#refuse(request, found.text);
       return;
@@ -78,7 +82,7 @@ export class PeerDepartures {
     }
     const { peer } = found;
     const skipsChecks = isDeleted || peers.known.has(peer);
-    const view = { peers, owners: holdings.ring.owners() };
+    const view = { peers, owners: allocationState.ring.owners() };
     const objection = skipsChecks ? null : checkPeerRemoval(peer, view, force, nowMs);
     if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
     else this.#reportRefusal(peer, request, formatObjection(objection, formatPeerName(peer)));
@@ -103,14 +107,14 @@ export class PeerDepartures {
   /** Transfers the local ranges to another peer, if there is one. */
   leave(): void {
     const { localPeer } = this.#options;
-    const { peers, holdings, outbox, onLeft } = this.#deps;
-    const { ring } = holdings;
+    const { peers, allocationState, outbox, onLeft } = this.#deps;
+    const { ring } = allocationState;
     const successor = chooseSuccessor(localPeer, peers, ring);
     // Without a successor, leave the ring unchanged so that this peer can resume if it is started
     // again.
     if (successor === null || !ring.hasOwner(localPeer)) return;
-    ring.transfer(localPeer, successor, HAND_OVER_INCREMENT);
-    holdings.syncWithRing();
+    ring.transfer(localPeer, successor, PEER_LEAVE_VERSION_INCREMENT);
+    allocationState.syncWithRing();
     outbox.save();
     onLeft();
     outbox.broadcast();
@@ -119,13 +123,13 @@ export class PeerDepartures {
     });
   }
 
-  #takeRanges(target: PeerName, request: RequestId | null): void {
-    const { peers, holdings, outbox, onTaken } = this.#deps;
+  #takeRanges(target: PeerName, request: IpamRequestId | null): void {
+    const { peers, allocationState, outbox, onTaken } = this.#deps;
     const { localPeer, takeOverIncrement } = this.#options;
-    const taken = holdings.ring.transfer(target, localPeer, takeOverIncrement);
+    const taken = allocationState.ring.transfer(target, localPeer, takeOverIncrement);
     const addresses = taken.reduce((sum, range) => sum + rangeSize(range), 0);
     if (addresses > 0) {
-      holdings.syncWithRing();
+      allocationState.syncWithRing();
       onTaken();
       outbox.broadcast();
     }
@@ -135,7 +139,7 @@ export class PeerDepartures {
     outbox.complete(request, { status: 'granted', request: 'take-over', addresses });
   }
 
-  #reportRefusal(target: PeerName, request: RequestId | null, why: string): void {
+  #reportRefusal(target: PeerName, request: IpamRequestId | null, why: string): void {
     const { peers, outbox } = this.#deps;
     const peer = peers.describe(target);
     if (request === null)
@@ -143,20 +147,20 @@ export class PeerDepartures {
     else this.#refuse(request, `cannot take over the IP ranges of ${peer}: ${why}`);
   }
 
-  #refuse(request: RequestId, text: string): void {
+  #refuse(request: IpamRequestId, text: string): void {
     const failure = { status: 'failed', code: 'ipam-take-over-refused', text } as const;
     this.#deps.outbox.complete(request, failure);
   }
 }
 
 /** Explains why a peer was not removed, what to do next, and the risk of forcing the removal. */
-function formatObjection(objection: RemovalObjection, name: string): string {
+function formatObjection(objection: PeerRemovalRefusalReason, name: string): string {
   const risk = `If you are sure that the host is permanently down and not just disconnected, run 'weave rmpeer --force ${name}'. If it is still running, this can cause duplicate addresses`;
   switch (objection.kind) {
     case 'alone':
       return `this host cannot reach any other host, so the problem is probably local. Check its link ('ip -br link'), routes ('ip route') and firewall ('weave doctor'). ${risk}`;
     case 'recent':
-      return `the peer has only been unreachable for ${formatDuration(objection.absentMs)} and may come back; a dead host can be removed after ${formatDuration(MIN_ABSENCE_MS)}`;
+      return `the peer has only been unreachable for ${formatDuration(objection.absentMs)} and may come back; a dead host can be removed after ${formatDuration(MIN_UNREACHABLE_BEFORE_REMOVAL_MS)}`;
     case 'minority':
       return `this host can reach only ${objection.reached} of ${objection.owners} range owners, and the others may still be running behind a network partition. Restore connectivity first. ${risk}`;
   }

@@ -10,7 +10,7 @@
  */
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { RequestId } from '../interfaces.js';
+import type { IpamRequestId } from '../interfaces.js';
 import type { TakeoverMessage } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
 import { type AddressRange, rangesOverlap } from '../space/range.js';
@@ -31,7 +31,7 @@ const MAX_PROMISES = 1024;
 interface Attempt {
   readonly round: bigint;
   /** The user's request, or null for an automatic takeover. */
-  readonly request: RequestId | null;
+  readonly request: IpamRequestId | null;
   readonly force: boolean;
   readonly waitingFor: Set<PeerName>;
   readonly agreed: Set<PeerName>;
@@ -45,7 +45,7 @@ interface Promised {
   readonly ranges: readonly AddressRange[];
 }
 
-export interface TakeOverDeps {
+export interface RangeTakeoverDeps {
   readonly peers: IpamPeerTable;
   readonly random: Random;
   readonly isMember: (peer: PeerName) => boolean;
@@ -53,14 +53,14 @@ export interface TakeOverDeps {
   readonly rangesOf: (peer: PeerName) => readonly AddressRange[];
   readonly send: (to: PeerName, ballot: TakeoverMessage) => void;
   /** Called when the takeover is approved and the target's ranges may be transferred. */
-  readonly onAgreed: (target: PeerName, request: RequestId | null) => void;
+  readonly onAgreed: (target: PeerName, request: IpamRequestId | null) => void;
   /** Called when the takeover fails, with a one-sentence reason. */
-  readonly onRefused: (target: PeerName, request: RequestId | null, why: string) => void;
+  readonly onRefused: (target: PeerName, request: IpamRequestId | null, why: string) => void;
 }
 
 export class RangeTakeover {
   readonly #localPeer: PeerName;
-  readonly #deps: TakeOverDeps;
+  readonly #deps: RangeTakeoverDeps;
   /** Takeovers in progress, keyed by target. BOUNDED by the number of range owners. */
   readonly #attempts = new Map<PeerName, Attempt>();
   /**
@@ -74,13 +74,13 @@ export class RangeTakeover {
    */
   readonly #retryAtMs = new Map<PeerName, number>();
 
-  constructor(localPeer: PeerName, deps: TakeOverDeps) {
+  constructor(localPeer: PeerName, deps: RangeTakeoverDeps) {
     this.#localPeer = localPeer;
     this.#deps = deps;
   }
 
   /** Starts a takeover. With `force`, it proceeds even if peers are unreachable or do not reply. */
-  begin(target: PeerName, request: RequestId | null, force: boolean, nowMs: number): void {
+  begin(target: PeerName, request: IpamRequestId | null, force: boolean, nowMs: number): void {
     const why = this.#objection(target, request !== null && !force);
     if (why !== null) {
       this.#deps.onRefused(target, request, why);

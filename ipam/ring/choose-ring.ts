@@ -15,7 +15,7 @@
  * Weights that are summed to score how readily a host would replace its ring with another peer's
  * ring. The score is 0 if other peers own ranges in the host's ring.
  */
-export const RING_YIELD_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
+export const RING_REPLACEMENT_SCORE_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
 
 /**
  * Returns the ID of the ring to keep, or null if no peer has a ring.

@@ -17,45 +17,45 @@ export interface PaxosNodeId {
   readonly uid: bigint;
 }
 
-export interface ProposalId {
+export interface PaxosProposalId {
   /** The round number, or 0 for no proposal. */
   readonly round: bigint;
   readonly proposer: PaxosNodeId;
 }
 
-export interface AcceptedValue {
+export interface PaxosAcceptedValue {
   /** Peers to divide the range among, in any order. */
   readonly value: readonly PeerName[];
   /** The proposal in which this value was first proposed. */
-  readonly origin: ProposalId;
+  readonly origin: PaxosProposalId;
 }
 
 /** A node's latest promise and accepted proposal. */
-export interface PaxosNodeClaims {
-  readonly promise: ProposalId;
-  readonly accepted: ProposalId;
-  readonly acceptedValue: AcceptedValue;
+export interface PaxosAcceptorState {
+  readonly promise: PaxosProposalId;
+  readonly accepted: PaxosProposalId;
+  readonly acceptedValue: PaxosAcceptedValue;
 }
 
 export interface PaxosNodeEntry {
   readonly node: PaxosNodeId;
-  readonly claims: PaxosNodeClaims;
+  readonly claims: PaxosAcceptorState;
 }
 
 /** Maximum number of voters. Any further voters are ignored. */
-export const MAX_VOTERS = 4096;
+export const MAX_PAXOS_VOTERS = 4096;
 const MAX_ROUND = 2n ** 63n;
 
 const NO_NODE: PaxosNodeId = { name: 0 as PeerName, uid: 0n };
-const NO_PROPOSAL: ProposalId = { round: 0n, proposer: NO_NODE };
-const NO_VALUE: AcceptedValue = { value: [], origin: NO_PROPOSAL };
-const NO_CLAIMS: PaxosNodeClaims = {
+const NO_PROPOSAL: PaxosProposalId = { round: 0n, proposer: NO_NODE };
+const NO_VALUE: PaxosAcceptedValue = { value: [], origin: NO_PROPOSAL };
+const NO_CLAIMS: PaxosAcceptorState = {
   promise: NO_PROPOSAL,
   accepted: NO_PROPOSAL,
   acceptedValue: NO_VALUE,
 };
 
-function compare(a: ProposalId, b: ProposalId): number {
+function compare(a: PaxosProposalId, b: PaxosProposalId): number {
   if (a.round !== b.round) return a.round < b.round ? -1 : 1;
   const byName = a.proposer.name - b.proposer.name;
   if (byName !== 0) return byName;
@@ -71,7 +71,7 @@ export class PaxosNode {
   #quorum = 0;
   /**
    * The latest promise and accepted proposal of each node, keyed by name and UID. BOUNDED by
-   * MAX_VOTERS.
+   * MAX_PAXOS_VOTERS.
    */
   readonly #nodes = new Map<string, PaxosNodeEntry>();
 
@@ -129,9 +129,9 @@ export class PaxosNode {
   /**
    * Returns the agreed value, or null if there is no agreement yet or this node has not proposed.
    */
-  agreed(): AcceptedValue | null {
+  agreed(): PaxosAcceptedValue | null {
     if (this.#quorum === 0) return null;
-    const votes = new Map<string, { count: number; value: AcceptedValue }>();
+    const votes = new Map<string, { count: number; value: PaxosAcceptedValue }>();
     for (const { claims } of this.#nodes.values()) {
       if (claims.accepted.round === 0n) continue;
       const { origin } = claims.acceptedValue;
@@ -149,11 +149,11 @@ export class PaxosNode {
     for (const entry of entries) this.#learn(entry, true);
   }
 
-  #own(): PaxosNodeClaims {
+  #own(): PaxosAcceptorState {
     return this.#nodes.get(keyOf(this.#self))?.claims ?? NO_CLAIMS;
   }
 
-  #store(claims: PaxosNodeClaims): void {
+  #store(claims: PaxosAcceptorState): void {
     this.#nodes.set(keyOf(this.#self), { node: this.#self, claims });
   }
 
@@ -166,7 +166,7 @@ export class PaxosNode {
     if (known === undefined) {
       // Ignore claims attributed to this node that it has no record of making.
       if (key === keyOf(this.#self) && !restoring) return false;
-      if (this.#nodes.size >= MAX_VOTERS) return false;
+      if (this.#nodes.size >= MAX_PAXOS_VOTERS) return false;
       this.#nodes.set(key, { node, claims });
       return true;
     }
@@ -210,7 +210,7 @@ export class PaxosNode {
    * Chooses the proposer's value once a quorum has promised: the most recently accepted value, or
    * else the list of known nodes.
    */
-  #chooseValue(claims: PaxosNodeClaims): PaxosNodeClaims {
+  #chooseValue(claims: PaxosAcceptorState): PaxosAcceptorState {
     const { promise } = claims;
     let count = 0;
     let latest = NO_CLAIMS;

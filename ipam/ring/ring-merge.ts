@@ -79,7 +79,7 @@ export function resolveV3Conflict({ kind, ours, theirs }: RingConflict): RingCon
  * Checks that a received ring is valid and compatible with the local ring.
  * @throws {ProtocolError} `ipam-ring-invalid`, `ipam-seeds-differ` or `ipam-range-differs`.
  */
-export function checkMergeable(ours: RingState, theirs: RingState): void {
+export function checkRingsMergeable(ours: RingState, theirs: RingState): void {
   checkRing(theirs);
   const seeded = ours.seeds.length > 0 && theirs.seeds.length > 0;
   const sameSeeds =
@@ -94,7 +94,7 @@ export function checkMergeable(ours: RingState, theirs: RingState): void {
 }
 
 /**
- * Merges two rings without modifying either. `theirs` must have passed `checkMergeable`. Exceptions
+ * Merges two rings without modifying either. `theirs` must have passed `checkRingsMergeable`. Exceptions
  * from the policy propagate to the caller.
  */
 export function mergeRings(

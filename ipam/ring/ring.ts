@@ -11,19 +11,24 @@ import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { RingEntry, RingState } from '../interfaces.js';
-import { type AddressRange, mergeAdjacent, rangeSize, rangesOverlap } from '../space/range.js';
+import {
+  type AddressRange,
+  mergeAdjacentRanges,
+  rangeSize,
+  rangesOverlap,
+} from '../space/range.js';
 
-export const MAX_VERSION = 2 ** 32 - 1;
+export const MAX_RING_ENTRY_VERSION = 2 ** 32 - 1;
 /**
  * The amount by which a takeover increments the version of a ring entry. It is large enough to
  * supersede any updates that the previous owner makes in the meantime.
  */
-export const TAKE_OVER_INCREMENT = 2 ** 20;
+export const TAKEOVER_VERSION_INCREMENT = 2 ** 20;
 /**
  * The amount by which a departing peer increments the versions of its ring entries when it
  * transfers them. Weave Net 2 uses the same value.
  */
-export const HAND_OVER_INCREMENT = 100;
+export const PEER_LEAVE_VERSION_INCREMENT = 100;
 
 /** A range and its owner. A range that wraps around the ring is represented as two. */
 export interface OwnedRange extends AddressRange {
@@ -33,14 +38,14 @@ export interface OwnedRange extends AddressRange {
 
 /** Increments a version, saturating at the 32-bit maximum. */
 export function incrementVersion(version: number, increment = 1): number {
-  return Math.min(version + increment, MAX_VERSION);
+  return Math.min(version + increment, MAX_RING_ENTRY_VERSION);
 }
 
 /**
  * Returns a hash of the allocation range and the seeds, or 0 for an empty ring. Rings with the same
  * ID started from the same initial split and can be merged.
  */
-export function ringId({ start, end, entries, seeds }: RingState): bigint {
+export function computeRingId({ start, end, entries, seeds }: RingState): bigint {
   if (entries.length === 0) return 0n;
   const text = `${start} ${end} ${seeds.join(' ')}`;
   // 64-bit FNV-1a.
@@ -141,7 +146,7 @@ export class Ring {
     return this.#seeds;
   }
 
-  /** The ring's ID, as computed by `ringId`. */
+  /** The ring's ID, as computed by `computeRingId`. */
   get id(): bigint {
     return this.#id;
   }
@@ -164,7 +169,7 @@ export class Ring {
     checkRing({ ...this.state, entries, seeds });
     this.#seeds = seeds;
     this.#replace([...entries]);
-    this.#id = ringId(this.state);
+    this.#id = computeRingId(this.state);
   }
 
   /**
@@ -190,7 +195,7 @@ export class Ring {
     split(this.range.start, rangeSize(this.range), seeds);
     this.#seeds = seeds;
     this.#replace(entries);
-    this.#id = ringId(this.state);
+    this.#id = computeRingId(this.state);
   }
 
   /** Transfers a range to another peer. The whole range must be locally owned. */
@@ -293,7 +298,7 @@ export class Ring {
 
   /** Returns the locally owned ranges, with adjacent ranges merged. */
   localRanges(): readonly AddressRange[] {
-    this.#local ??= mergeAdjacent(this.rangesOf(this.#localPeer));
+    this.#local ??= mergeAdjacentRanges(this.rangesOf(this.#localPeer));
     return this.#local;
   }
 

@@ -3,16 +3,16 @@
  * owner. The table also holds addresses outside the allocation range. Source:
  * docs/reference/ipam.md 2.5.
  */
-import { type Cidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
-import { ANONYMOUS_IDENT, type IpamSnapshot, type OwnedAddresses } from '../interfaces.js';
-import { type AddressRange, mergeAdjacent, rangeContains } from './range.js';
-import { inRanges } from './space.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
+import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type OwnedAddresses } from '../interfaces.js';
+import { type AddressRange, mergeAdjacentRanges, rangeContains } from './range.js';
+import { isAddressInRanges } from './space.js';
 
 type StoredEntry = IpamSnapshot['owned'][number];
 
 interface Allocation {
   watched: boolean;
-  cidrs: Cidr[];
+  cidrs: NumericIpv4Cidr[];
   /** Cached snapshot form of this entry, or null if the entry has changed since it was built. */
   stored: StoredEntry | null;
 }
@@ -51,8 +51,8 @@ export class AllocationTable {
   }
 
   /** Records an allocation. If `ident` is `_`, the address itself is used as the identifier. */
-  add(ident: string, cidr: Cidr, watched: boolean, anycast = false): void {
-    const key = ident === ANONYMOUS_IDENT ? formatIpv4(cidr.address) : ident;
+  add(ident: string, cidr: NumericIpv4Cidr, watched: boolean, anycast = false): void {
+    const key = ident === ANONYMOUS_OWNER_ID ? formatIpv4(cidr.address) : ident;
     const allocation = this.#allocations.get(key) ?? { watched: false, cidrs: [], stored: null };
     // Never reset `watched` to false. Otherwise the addresses allocated earlier would not be
     // released when the workload exits.
@@ -78,7 +78,7 @@ export class AllocationTable {
     return this.#ownerByAddress.get(address);
   }
 
-  cidrsOf(ident: string): readonly Cidr[] {
+  cidrsOf(ident: string): readonly NumericIpv4Cidr[] {
     return this.#allocations.get(ident)?.cidrs ?? [];
   }
 
@@ -96,11 +96,11 @@ export class AllocationTable {
   }
 
   /** Returns the identifier's first address within the range. */
-  find(ident: string, range: AddressRange): Cidr | undefined {
+  find(ident: string, range: AddressRange): NumericIpv4Cidr | undefined {
     return this.cidrsOf(ident).find(({ address }) => rangeContains(range, address));
   }
 
-  cidrOf(address: Ipv4): Cidr | undefined {
+  cidrOf(address: Ipv4): NumericIpv4Cidr | undefined {
     const ident = this.#ownerByAddress.get(address);
     if (ident === undefined) return undefined;
     return this.cidrsOf(ident).find((cidr) => cidr.address === address);
@@ -139,7 +139,7 @@ export class AllocationTable {
   strays(): readonly AddressRange[] {
     if (this.#strays === null) {
       const addresses = [...this.#stranded.keys(), ...this.#outside].sort((a, b) => a - b);
-      this.#strays = mergeAdjacent(addresses.map((start) => ({ start, end: start + 1 })));
+      this.#strays = mergeAdjacentRanges(addresses.map((start) => ({ start, end: start + 1 })));
     }
     return this.#strays;
   }
@@ -147,7 +147,7 @@ export class AllocationTable {
   /** Returns the allocated addresses that are within any of the ranges. */
   heldWithin(ranges: readonly AddressRange[]): Ipv4[] {
     if (ranges.length === 0) return [];
-    return [...this.#ownerByAddress.keys()].filter((address) => inRanges(ranges, address));
+    return [...this.#ownerByAddress.keys()].filter((address) => isAddressInRanges(ranges, address));
   }
 
   strand(address: Ipv4): void {

@@ -5,15 +5,15 @@
 import { RequestError } from '../../core/errors.js';
 import { describeReservedOverlap } from '../../core/host-cidr.js';
 import {
-  type Cidr,
-  formatCidr,
   formatIpv4,
+  formatIpv4Cidr,
   type Ipv4,
-  parseCidr,
+  type NumericIpv4Cidr,
+  parseIpv4Cidr,
   toCidr,
 } from '../../core/ipv4.js';
 
-export const ADDRESS_LIMIT = 2 ** 32;
+export const IPV4_ADDRESS_COUNT = 2 ** 32;
 /**
  * Size of the smallest subnet: the network address, the broadcast address and two host addresses.
  */
@@ -29,17 +29,17 @@ export function rangeSize(range: AddressRange): number {
   return range.end - range.start;
 }
 
-export function cidrSize(cidr: Cidr): number {
+export function cidrSize(cidr: NumericIpv4Cidr): number {
   return 2 ** (32 - cidr.prefixLength);
 }
 
 /** Returns the range of the CIDR's size that starts at its address. Host bits are not masked. */
-export function cidrToRange(cidr: Cidr): AddressRange {
+export function cidrToRange(cidr: NumericIpv4Cidr): AddressRange {
   return { start: cidr.address, end: cidr.address + cidrSize(cidr) };
 }
 
 /** Returns the CIDR's range without the network and broadcast addresses. */
-export function cidrToHostRange(cidr: Cidr): AddressRange {
+export function cidrToHostRange(cidr: NumericIpv4Cidr): AddressRange {
   const { start, end } = cidrToRange(cidr);
   return { start: start + 1, end: Math.max(start + 1, end - 1) };
 }
@@ -65,10 +65,10 @@ export function formatRange(range: AddressRange): string {
 export function formatRangeAsCidr(range: AddressRange): string {
   const bits = Math.log2(rangeSize(range));
   if (!Number.isInteger(bits)) return formatRange(range);
-  return formatCidr({ address: range.start as Ipv4, prefixLength: 32 - bits });
+  return formatIpv4Cidr({ address: range.start as Ipv4, prefixLength: 32 - bits });
 }
 
-export function isSubnet(cidr: Cidr): boolean {
+export function isSubnet(cidr: NumericIpv4Cidr): boolean {
   return cidr.address % cidrSize(cidr) === 0;
 }
 
@@ -78,8 +78,8 @@ export function isSubnet(cidr: Cidr): boolean {
  * @throws {RequestError} `ipam-subnet-invalid` if the subnet is too small, has host bits set or is
  *   reserved.
  */
-export function parseSubnet(text: string): Cidr {
-  const cidr = parseCidr(text);
+export function parseSubnet(text: string): NumericIpv4Cidr {
+  const cidr = parseIpv4Cidr(text);
   const invalid = (why: string): RequestError =>
     new RequestError('ipam-subnet-invalid', `invalid subnet - ${why}: ${text.slice(0, 64)}`);
   if (cidrSize(cidr) < MIN_SUBNET_ADDRESSES) throw invalid('smaller than minimum size 4');
@@ -94,7 +94,7 @@ function powerBelow(value: number): number {
 }
 
 /** Returns the largest CIDR-aligned block within a range. */
-export function largestBlock(range: AddressRange): AddressRange {
+export function findLargestAlignedBlock(range: AddressRange): AddressRange {
   const size = rangeSize(range);
   const most = powerBelow(size);
   const past = range.start % most;
@@ -110,7 +110,7 @@ export function largestBlock(range: AddressRange): AddressRange {
 }
 
 /** Merges adjacent ranges. The input must be sorted and disjoint. */
-export function mergeAdjacent(ranges: readonly AddressRange[]): AddressRange[] {
+export function mergeAdjacentRanges(ranges: readonly AddressRange[]): AddressRange[] {
   const merged: AddressRange[] = [];
   for (const range of ranges) {
     const last = merged.at(-1);

@@ -6,8 +6,8 @@ import { strict as assert } from 'node:assert';
 import type { Ipv4 } from '../../core/ipv4.js';
 import {
   type AddressRange,
-  largestBlock,
-  mergeAdjacent,
+  findLargestAlignedBlock,
+  mergeAdjacentRanges,
   rangeContains,
   rangeSize,
   rangesOverlap,
@@ -102,7 +102,7 @@ export class LocalAddressSpace {
    * free. Returns the ranges that were lost, including any allocated addresses in them.
    */
   setOwned(ranges: readonly AddressRange[]): AddressRange[] {
-    const next = mergeAdjacent(ranges.filter((range) => rangeSize(range) > 0));
+    const next = mergeAdjacentRanges(ranges.filter((range) => rangeSize(range) > 0));
     const lost = subtractRanges(this.#owned.ranges, next);
     const gained = subtractRanges(next, this.#owned.ranges);
     for (const range of lost) {
@@ -174,7 +174,7 @@ export class LocalAddressSpace {
     let best: AddressRange | null = null;
     for (const chunk of this.#free.within(range)) {
       if (best !== null && rangeSize(chunk) < rangeSize(best)) continue;
-      const block = largestBlock(chunk);
+      const block = findLargestAlignedBlock(chunk);
       if (!rangesOverlap(block, useful)) continue;
       if (best === null || rangeSize(block) >= rangeSize(best)) best = block;
     }
@@ -232,6 +232,6 @@ export function subtractRanges(
 }
 
 /** Returns whether an address is in any of the ranges. */
-export function inRanges(ranges: readonly AddressRange[], address: number): boolean {
+export function isAddressInRanges(ranges: readonly AddressRange[], address: number): boolean {
   return ranges.some((range) => rangeContains(range, address));
 }

@@ -8,7 +8,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { formatEndpoint, toIp } from '../../core/ip.js';
 
-export interface ApiAccess {
+export interface ApiServerConnectionConfig {
   readonly server: URL;
   /**
    * Reads the current CA certificate in PEM format. Returns undefined to use Node's default trust
@@ -29,7 +29,9 @@ const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount
  * Determines the API server's address and credentials from environment variables.
  * @throws {WeaveError} `api-access` if the address is not set.
  */
-export function findApiAccess(env: Readonly<Record<string, string | undefined>>): ApiAccess {
+export function loadApiServerConnectionConfig(
+  env: Readonly<Record<string, string | undefined>>,
+): ApiServerConnectionConfig {
   const { KUBE_API, KUBE_CREDENTIALS, KUBERNETES_SERVICE_HOST: host = '' } = env;
   if (KUBE_API) {
     const account = KUBE_CREDENTIALS ? loadServiceAccount(KUBE_CREDENTIALS) : null;
@@ -51,7 +53,7 @@ export function findApiAccess(env: Readonly<Record<string, string | undefined>>)
   return { server, ...loadServiceAccount(SERVICE_ACCOUNT_DIRECTORY) };
 }
 
-function loadServiceAccount(directory: string): Pick<ApiAccess, 'ca' | 'token'> {
+function loadServiceAccount(directory: string): Pick<ApiServerConnectionConfig, 'ca' | 'token'> {
   return {
     ca: () => (existsSync(`${directory}/ca.crt`) ? read(`${directory}/ca.crt`) : undefined),
     token: () => read(`${directory}/token`).trim(),

@@ -7,10 +7,10 @@ import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } fro
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
 import { z } from 'zod';
 import { errorCode, WeaveError } from '../../core/errors.js';
-import { type ApiAccess, findApiAccess } from './access.js';
+import { type ApiServerConnectionConfig, loadApiServerConnectionConfig } from './access.js';
 
 /** Maximum size of a list page or a watch event. etcd stores at most 1.5 MB per object. */
-export const MAX_BODY_BYTES = 64 * 1024 * 1024;
+export const MAX_KUBERNETES_RESPONSE_BYTES = 64 * 1024 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
 
 const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
@@ -50,15 +50,15 @@ export interface KubernetesApiRequest {
 }
 
 export class KubernetesClient {
-  readonly #access: ApiAccess;
+  readonly #access: ApiServerConnectionConfig;
   #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
 
   /**
    * Creates a client from environment variables.
-   * @throws {WeaveError} `api-access`; see `findApiAccess`.
+   * @throws {WeaveError} `api-access`; see `loadApiServerConnectionConfig`.
    */
   constructor(env: Readonly<Record<string, string | undefined>>) {
-    this.#access = findApiAccess(env);
+    this.#access = loadApiServerConnectionConfig(env);
   }
 
   /** The API server's URL, for display. */
@@ -172,8 +172,8 @@ async function readBody(response: IncomingMessage): Promise<string> {
   let bytes = 0;
   for await (const chunk of response) {
     bytes += (chunk as Buffer).length;
-    if (bytes > MAX_BODY_BYTES)
-      throw new Error(`the API server response exceeds ${MAX_BODY_BYTES} bytes`);
+    if (bytes > MAX_KUBERNETES_RESPONSE_BYTES)
+      throw new Error(`the API server response exceeds ${MAX_KUBERNETES_RESPONSE_BYTES} bytes`);
     chunks.push(chunk as Buffer);
   }
   return Buffer.concat(chunks).toString('utf8');

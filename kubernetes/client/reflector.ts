@@ -11,7 +11,7 @@
  * keeps its objects until a list succeeds.
  * Source: Kubernetes API concepts, "Efficient detection of changes".
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 
 /** The fields that all Kubernetes objects share. */
 export interface ApiObject {
@@ -44,7 +44,7 @@ export type ReflectorAction =
   | { readonly kind: 'watch'; readonly resourceVersion: string };
 
 /** The timeout that each watch request asks the API server to apply, in seconds. */
-export const WATCH_SECONDS = 300;
+export const WATCH_TIMEOUT_SECONDS = 300;
 const FIRST_RETRY_MS = 200;
 const MAX_RETRY_MS = 30_000;
 /**
@@ -104,7 +104,7 @@ export class Reflector {
     return this.#synced;
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const state = this.#state;
     return state.kind === 'waiting' ? { atMs: state.atMs, reason: state.next.kind } : null;
   }
@@ -173,7 +173,7 @@ export class Reflector {
 
   /** Handles a watch that the API server closed without an error. */
   handleWatchEnd(nowMs: number): void {
-    if (this.#watchedMs(nowMs) < WATCH_SECONDS * 1000 - HEALTHY_MS) {
+    if (this.#watchedMs(nowMs) < WATCH_TIMEOUT_SECONDS * 1000 - HEALTHY_MS) {
       this.handleFailure('the API server ended the watch early', nowMs);
       return;
     }

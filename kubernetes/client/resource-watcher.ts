@@ -10,8 +10,17 @@ import { z } from 'zod';
 import type { Clock } from '../../core/clock.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import { KubernetesApiError, type KubernetesClient, MAX_BODY_BYTES } from './client.js';
-import { Reflector, type ReflectorAction, type ReflectorSink, WATCH_SECONDS } from './reflector.js';
+import {
+  KubernetesApiError,
+  type KubernetesClient,
+  MAX_KUBERNETES_RESPONSE_BYTES,
+} from './client.js';
+import {
+  Reflector,
+  type ReflectorAction,
+  type ReflectorSink,
+  WATCH_TIMEOUT_SECONDS,
+} from './reflector.js';
 
 const PAGE_SIZE = 500;
 const LIST_TIMEOUT_MS = 60_000;
@@ -134,14 +143,14 @@ export class ResourceWatcher {
       watch: 'true',
       allowWatchBookmarks: 'true',
       resourceVersion: action.resourceVersion,
-      timeoutSeconds: `${WATCH_SECONDS}`,
+      timeoutSeconds: `${WATCH_TIMEOUT_SECONDS}`,
     });
     const response = await this.#client.open({
       method: 'GET',
       path,
       query,
       permission: `watch ${resourceName(path)}`,
-      timeoutMs: (WATCH_SECONDS + 30) * 1000,
+      timeoutMs: (WATCH_TIMEOUT_SECONDS + 30) * 1000,
       signal: this.#aborter.signal,
     });
     reflector.handleWatchOpen(this.#clock.nowMs());
@@ -154,8 +163,8 @@ export class ResourceWatcher {
     response.on('data', (chunk: Buffer) => {
       const end = chunk.lastIndexOf(10);
       sinceLine = end < 0 ? sinceLine + chunk.length : chunk.length - end;
-      if (sinceLine > MAX_BODY_BYTES)
-        response.destroy(new Error(`a watch event exceeds ${MAX_BODY_BYTES} bytes`));
+      if (sinceLine > MAX_KUBERNETES_RESPONSE_BYTES)
+        response.destroy(new Error(`a watch event exceeds ${MAX_KUBERNETES_RESPONSE_BYTES} bytes`));
     });
     const lines = createInterface({ input: response, crlfDelay: Number.POSITIVE_INFINITY });
     // readline swallows errors from its input stream, so capture them here to detect a broken

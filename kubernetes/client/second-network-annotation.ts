@@ -10,7 +10,7 @@ import { z } from 'zod';
  * The annotation key with which a pod requests an interface on the second network. It is also the
  * type of the resulting status condition, which a pod can use as a readiness gate.
  */
-export const POD_NETWORK = 'weave.works/network';
+export const POD_NETWORK_ANNOTATION = 'weave.works/network';
 /** The network's name in policies and in Multus network attachment definitions. */
 export const NETWORK_NAME = 'weave';
 
@@ -33,8 +33,8 @@ export interface PodCondition {
   readonly message?: string | null | undefined;
 }
 
-export const connectedCondition = (interfaces: readonly PodInterface[]): PodCondition => ({
-  type: POD_NETWORK,
+export const buildConnectedCondition = (interfaces: readonly PodInterface[]): PodCondition => ({
+  type: POD_NETWORK_ANNOTATION,
   status: 'True',
   reason: 'Connected',
   message: JSON.stringify(
@@ -46,8 +46,8 @@ export const connectedCondition = (interfaces: readonly PodInterface[]): PodCond
  * Builds the condition for a pod that could not be connected. `problem` is shown to the pod's
  * owner.
  */
-export const notConnectedCondition = (problem: string): PodCondition => ({
-  type: POD_NETWORK,
+export const buildNotConnectedCondition = (problem: string): PodCondition => ({
+  type: POD_NETWORK_ANNOTATION,
   status: 'False',
   reason: 'NotConnected',
   message: problem,
@@ -58,7 +58,7 @@ export const notConnectedCondition = (problem: string): PodCondition => ({
  * connected or the condition is malformed.
  */
 export function parsePodInterfaces(conditions: readonly PodCondition[]): readonly PodInterface[] {
-  const condition = conditions.find(({ type }) => type === POD_NETWORK);
+  const condition = conditions.find(({ type }) => type === POD_NETWORK_ANNOTATION);
   if (condition?.status !== 'True') return [];
   try {
     return interfacesSchema.parse(JSON.parse(condition.message ?? ''));

@@ -17,19 +17,19 @@
  * ranges.
  * Source: docs/reference/kubernetes.md 7.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import {
   type Annotations,
+  addPeerToClusterRecord,
   type ClusterPeer,
   type ClusterRecord,
   decodeClusterRecord,
   encodeClusterRecord,
-  reclaimablePeers,
-  withoutFormerPeer,
-  withoutPeer,
-  withoutReclaimMarker,
-  withPeer,
-  withReclaimMarker,
+  listReclaimablePeers,
+  releaseRangeTakeover,
+  removeFormerPeerFromClusterRecord,
+  removePeerFromClusterRecord,
+  reserveRangeTakeover,
 } from './cluster-record.js';
 
 export interface StoredClusterRecord {
@@ -71,7 +71,7 @@ export type AddressReclaimAction =
    */
   | { readonly kind: 'clear'; readonly peer: string };
 
-export interface AddressReclaimDeps {
+export interface AddressRangeReclaimerDeps {
   /** Returns a random number in [0, 1). */
   readonly random: () => number;
   /** Reports whether a node's Ready condition is true. By default, every node counts as ready. */
@@ -107,7 +107,7 @@ type State =
   | { readonly kind: 'ready'; readonly action: AddressReclaimAction }
   | { readonly kind: 'busy'; readonly action: AddressReclaimAction };
 
-export class AddressReclaim {
+export class AddressRangeReclaimer {
   readonly self: ClusterPeer;
   readonly #random: () => number;
   readonly #isReady: (node: string) => boolean;
@@ -144,7 +144,7 @@ export class AddressReclaim {
   #problem: string | null = null;
   #nameConflict: string | null = null;
 
-  constructor(self: ClusterPeer, deps: AddressReclaimDeps, nowMs: number) {
+  constructor(self: ClusterPeer, deps: AddressRangeReclaimerDeps, nowMs: number) {
     this.self = self;
     this.#random = deps.random;
     this.#isReady = deps.isReady ?? (() => true);
@@ -194,7 +194,7 @@ export class AddressReclaim {
     this.#state = { kind: 'resting', atMs: Math.min(atMs, this.#state.atMs) };
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#state.kind === 'resting'
       ? { atMs: this.#state.atMs, reason: 'read the record' }
       : null;
@@ -264,7 +264,7 @@ export class AddressReclaim {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind !== 'remove') return;
     this.#removed = action.peer;
-    this.#write(withoutPeer(this.#record, action.peer));
+    this.#write(removePeerFromClusterRecord(this.#record, action.peer));
     this.#failures = 0;
     this.#problem = null;
   }
@@ -275,7 +275,8 @@ export class AddressReclaim {
    */
   handleCleared(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
-    if (action.kind === 'clear') this.#write(withoutFormerPeer(this.#record, action.peer));
+    if (action.kind === 'clear')
+      this.#write(removeFormerPeerFromClusterRecord(this.#record, action.peer));
   }
 
   /** Handles a failed action by scheduling a retry. `reason` is reported as the current problem. */
@@ -327,15 +328,16 @@ export class AddressReclaim {
       this.#idle(this.#nameConflict ?? renamed, nowMs, pauseMs);
     } else if (localEntry?.node !== self.node || (this.#isEncrypted && !this.#record.isEncrypted)) {
       const isEncrypted = this.#isEncrypted || this.#record.isEncrypted;
-      this.#write({ ...withPeer(this.#record, self), isEncrypted });
+      this.#write({ ...addPeerToClusterRecord(this.#record, self), isEncrypted });
     } else {
       const returned = this.#findReappeared(nodes);
       // If this node has already taken over the peer's address ranges, remove the peer from the
       // cluster record. Otherwise, only remove the annotation that reserves the takeover for this
       // node.
-      const without = returned?.peer === this.#removed ? withoutPeer : withoutReclaimMarker;
+      const without =
+        returned?.peer === this.#removed ? removePeerFromClusterRecord : releaseRangeTakeover;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
-      else this.#removeNext(reclaimablePeers(this.#record, self, nodes), nowMs);
+      else this.#removeNext(listReclaimablePeers(this.#record, self, nodes), nowMs);
     }
   }
 
@@ -363,12 +365,12 @@ export class AddressReclaim {
       }
       const action: AddressReclaimAction =
         isReservedLocally && this.#removed === peer
-          ? this.#writeAction(withoutPeer(this.#record, peer))
+          ? this.#writeAction(removePeerFromClusterRecord(this.#record, peer))
           : node !== this.self.node && this.#confirmed !== node
             ? { kind: 'look-up', node }
             : isReservedLocally
               ? { kind: 'remove', peer, node }
-              : this.#writeAction(withReclaimMarker(this.#record, peer, this.self.peer));
+              : this.#writeAction(reserveRangeTakeover(this.#record, peer, this.self.peer));
       this.#state = { kind: 'ready', action };
       return;
     }

@@ -39,7 +39,10 @@ const MAX_HEADER_BYTES = 4096;
  * @param program The binary's contents. It is patched in place to avoid copying 100 MB.
  * @param cniBinDirectory The host's `/opt/cni/bin`, as mounted in this container.
  */
-export async function useBundledLibc(program: Buffer, cniBinDirectory: string): Promise<boolean> {
+export async function patchBinaryForBundledLibc(
+  program: Buffer,
+  cniBinDirectory: string,
+): Promise<boolean> {
   const header = program.subarray(0, MAX_HEADER_BYTES);
   const source = SOURCES.find(({ loader }) => header.includes(`${loader}\0`));
   if (source === undefined || !existsSync(join(source.folder, 'libc.so.6'))) return false;

@@ -9,7 +9,7 @@ import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-reclaim.js';
 import type { Annotations } from './cluster-record.js';
-import type { SecretState, StoredPassword } from './mesh-password.js';
+import type { PasswordSecretState, StoredPassword } from './network-password.js';
 
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';
@@ -200,7 +200,7 @@ export class ClusterApi {
   async passwordState(
     secret: PasswordSecret,
     isOld: (password: string) => boolean,
-  ): Promise<SecretState | null> {
+  ): Promise<PasswordSecretState | null> {
     const data = await this.#readSecret(secret);
     if (data === null) return null;
     const encoded = data[secret.key];

@@ -10,13 +10,13 @@
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
-import { AddressReclaim, type AddressReclaimAction } from './address-reclaim.js';
+import { AddressRangeReclaimer, type AddressReclaimAction } from './address-reclaim.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { NodeList, type NodeState } from './node-list.js';
-import { DeletedNodes } from './remove-deleted-nodes.js';
-import type { RouterMembers, RouterPeers } from './router-interface.js';
+import { DeletedNodeTracker } from './remove-deleted-nodes.js';
+import type { RouterMembershipControl, RouterPeerControl } from './router-interface.js';
 
-export interface ClusterMemberOptions {
+export interface ClusterMembershipOptions {
   readonly nodeName: string;
   /**
    * Whether the router connects to the cluster's nodes. If false, its peers are configured
@@ -30,7 +30,7 @@ export interface ClusterMemberOptions {
   readonly otherPeers: readonly string[];
 }
 
-export interface ClusterMemberDeps {
+export interface ClusterMembershipDeps {
   readonly api: ClusterApi;
   /**
    * Called when this node appears in the cluster record under the given peer name. `record` is the
@@ -48,16 +48,16 @@ const TARGETS_DELAY_MS = 1_000;
 const TARGETS_JITTER_MS = 4_000;
 const TARGETS_RETRY_MS = 10_000;
 
-export class ClusterMember {
-  readonly #options: ClusterMemberOptions;
-  readonly #deps: ClusterMemberDeps;
+export class ClusterMembershipController {
+  readonly #options: ClusterMembershipOptions;
+  readonly #deps: ClusterMembershipDeps;
   readonly #nodes: NodeList;
   /** The resource kinds to watch. The watch must be started before `peers` is called. */
   readonly kinds: readonly WatchedResource[];
   /** The running router, or null if it is stopped. */
-  #router: RouterPeers | null = null;
-  #reclaim: AddressReclaim | null = null;
-  #deleted: DeletedNodes | null = null;
+  #router: RouterPeerControl | null = null;
+  #reclaim: AddressRangeReclaimer | null = null;
+  #deleted: DeletedNodeTracker | null = null;
   #timer: NodeJS.Timeout | undefined;
   #targetsTimer: NodeJS.Timeout | undefined;
   #targets: string | null = null;
@@ -65,7 +65,7 @@ export class ClusterMember {
   #lastProblem: string | null = null;
   #listedIn: string | null = null;
 
-  constructor(options: ClusterMemberOptions, deps: ClusterMemberDeps) {
+  constructor(options: ClusterMembershipOptions, deps: ClusterMembershipDeps) {
     this.#options = options;
     this.#deps = deps;
     const { log } = deps.env;
@@ -142,15 +142,19 @@ export class ClusterMember {
    * @param peer The router's peer name, formatted as a MAC address.
    * @param isEncrypted Whether the router has a network password, which the cluster record notes.
    */
-  join(peer: string, router: RouterPeers, isEncrypted: boolean): void {
+  join(peer: string, router: RouterPeerControl, isEncrypted: boolean): void {
     const { clock } = this.#deps.env;
     const random = (): number => this.#deps.env.random.float();
     const self = { peer, node: this.#options.nodeName };
     const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
     this.#router = router;
     this.#listedIn = null;
-    this.#deleted = new DeletedNodes(peer);
-    this.#reclaim = new AddressReclaim(self, { random, isReady, isEncrypted }, clock.nowMs());
+    this.#deleted = new DeletedNodeTracker(peer);
+    this.#reclaim = new AddressRangeReclaimer(
+      self,
+      { random, isReady, isEncrypted },
+      clock.nowMs(),
+    );
     this.#nodesChanged();
   }
 
@@ -173,7 +177,7 @@ export class ClusterMember {
   }
 
   /** Removes the peers of deleted nodes from the mesh, if this node is responsible for doing so. */
-  async removeDeletedNodes(members: RouterMembers): Promise<void> {
+  async removeDeletedNodes(members: RouterMembershipControl): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;
     const [deletedNodes, reclaim] = [this.#deleted, this.#reclaim];
@@ -262,9 +266,9 @@ export class ClusterMember {
   }
 
   async #perform(
-    reclaim: AddressReclaim,
+    reclaim: AddressRangeReclaimer,
     action: AddressReclaimAction,
-    router: RouterPeers,
+    router: RouterPeerControl,
   ): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;
@@ -298,7 +302,7 @@ export class ClusterMember {
     }
   }
 
-  #report(reclaim: AddressReclaim): void {
+  #report(reclaim: AddressRangeReclaimer): void {
     const { onListed } = this.#deps;
     const { log } = this.#deps.env;
     const { problem } = reclaim;

@@ -99,13 +99,16 @@ export function encodeClusterRecord(annotations: Annotations, record: ClusterRec
   return Object.fromEntries([...kept, peers, ...markers, ...former, ...encrypted]);
 }
 
-export const withPeer = (record: ClusterRecord, { peer, node }: ClusterPeer): ClusterRecord => ({
+export const addPeerToClusterRecord = (
+  record: ClusterRecord,
+  { peer, node }: ClusterPeer,
+): ClusterRecord => ({
   ...record,
   peers: [...record.peers.filter((entry) => entry.peer !== peer), { peer, node }],
   former: new Map([...record.former].filter(([one]) => one !== peer)),
 });
 
-export const withReclaimMarker = (
+export const reserveRangeTakeover = (
   record: ClusterRecord,
   removedPeer: string,
   reclaimer: string,
@@ -118,7 +121,10 @@ export const withReclaimMarker = (
  * Moves a peer to the list of former peers. Also releases any address range takeovers that the peer
  * had reserved, so that other nodes can complete them.
  */
-export function withoutPeer(record: ClusterRecord, removedPeer: string): ClusterRecord {
+export function removePeerFromClusterRecord(
+  record: ClusterRecord,
+  removedPeer: string,
+): ClusterRecord {
   const peers = record.peers.filter(({ peer }) => peer !== removedPeer);
   const activeReclaimers = [...record.reclaimers].filter(
     ([peer, reclaimer]) => peer !== removedPeer && reclaimer !== removedPeer,
@@ -135,7 +141,10 @@ export function withoutPeer(record: ClusterRecord, removedPeer: string): Cluster
  * Removes a peer from the list of former peers. Call this once the peer owns no more address
  * ranges.
  */
-export function withoutFormerPeer(record: ClusterRecord, removedPeer: string): ClusterRecord {
+export function removeFormerPeerFromClusterRecord(
+  record: ClusterRecord,
+  removedPeer: string,
+): ClusterRecord {
   return {
     ...record,
     former: new Map([...record.former].filter(([peer]) => peer !== removedPeer)),
@@ -146,7 +155,7 @@ export function withoutFormerPeer(record: ClusterRecord, removedPeer: string): C
  * Releases the reservation on a deleted peer's address ranges, so that another node can take them
  * over.
  */
-export function withoutReclaimMarker(record: ClusterRecord, removedPeer: string): ClusterRecord {
+export function releaseRangeTakeover(record: ClusterRecord, removedPeer: string): ClusterRecord {
   const activeReclaimers = [...record.reclaimers].filter(([peer]) => peer !== removedPeer);
   return { ...record, reclaimers: new Map(activeReclaimers) };
 }
@@ -155,7 +164,7 @@ export function withoutReclaimMarker(record: ClusterRecord, removedPeer: string)
  * Returns the peers whose IP address ranges this node may reclaim. These are the peers on deleted
  * nodes, and any peer that previously ran on this node under a different peer name.
  */
-export function reclaimablePeers(
+export function listReclaimablePeers(
   record: ClusterRecord,
   self: ClusterPeer,
   nodes: ReadonlySet<string>,

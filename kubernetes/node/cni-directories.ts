@@ -10,7 +10,7 @@ import { fromUtf8 } from '../../core/bytes.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { CriClient } from '../runtime/cri-client.js';
-import { findRuntime, resolveInRoot } from '../runtime/find-runtime.js';
+import { findContainerRuntime, resolveInRoot } from '../runtime/find-runtime.js';
 
 export interface CniDirectories {
   readonly plugins: string;
@@ -39,7 +39,7 @@ export async function findCniDirectories(
   sleep: (ms: number) => Promise<void>,
 ): Promise<CniDirectories> {
   try {
-    const runtime = findRuntime(procPath);
+    const runtime = findContainerRuntime(procPath);
     if (runtime === null) return mounted;
     const { root, socketPath } = runtime;
     const status = await withRetries(() => new CriClient(socketPath).status(), sleep);

@@ -6,7 +6,7 @@
  * Source: CNI specification 1.1.0 section 1; containerd; CRI-O.
  */
 import { z } from 'zod';
-import { CONFLIST_FILE, PLUGIN_NAMES } from '../../api/cni-conflist.js';
+import { CNI_PLUGIN_NAMES, CONFLIST_FILE } from '../../api/cni-conflist.js';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;
 /** Matches CNI meta-plugins, which delegate to other CNI configurations such as Weave Net's. */
@@ -33,7 +33,7 @@ export function findOverridingCniConfig(files: readonly CniConfigFile[]): string
     // Another CNI configuration is harmless if it invokes the Weave Net plugin, for example as part
     // of a plugin chain.
     const invokesWeave =
-      META_PLUGINS.test(type) || PLUGIN_NAMES.some((plugin) => text.includes(plugin));
+      META_PLUGINS.test(type) || CNI_PLUGIN_NAMES.some((plugin) => text.includes(plugin));
     return invokesWeave ? null : name;
   }
   return null;
@@ -60,7 +60,7 @@ export const usesMultus = (files: readonly CniConfigFile[]): boolean =>
  * Cilium renames all other CNI configuration files.
  * Source: cilium daemon/cmd/cni/config.go.
  */
-export function multusDisabledWarning(files: readonly CniConfigFile[]): string | null {
+export function getMultusDisabledWarning(files: readonly CniConfigFile[]): string | null {
   const wasMultus = ({ name, text }: CniConfigFile): boolean =>
     name.endsWith('.cilium_bak') && /^multus/.test(firstPlugin(text) ?? '');
   if (usesMultus(files) || !files.some(wasMultus)) return null;

@@ -16,7 +16,7 @@ export interface CpuWeightFile {
  * @param procCgroup The contents of `/proc/self/cgroup`, as seen from the host.
  * @param shares The CPU shares, where 1024 corresponds to one CPU.
  */
-export function cpuWeightFiles(procCgroup: string, shares: number): readonly CpuWeightFile[] {
+export function listCpuWeightFiles(procCgroup: string, shares: number): readonly CpuWeightFile[] {
   const lines = procCgroup.split('\n').map((line) => /^\d+:([^:]*):(\/.*)$/.exec(line));
   const v1Line = lines.find((line) => line?.[1]?.split(',').includes('cpu'));
   const path = (v1Line ?? lines.find((line) => line?.[1] === ''))?.[2] ?? '';

@@ -19,7 +19,7 @@ export interface HostCommandInput {
   readonly stdin?: string;
 }
 
-export class HostCommands {
+export class HostCommandRunner {
   /** The path of the host's root directory inside this container. */
   readonly root: string;
 

@@ -18,7 +18,7 @@ import {
   DEFAULT_BRIDGE_NAME,
   INTERFACE_PREFIX,
   LEGACY_DATABASE_FILES,
-  StateFile,
+  StateFileName,
 } from '../../api/host-resources.js';
 import { createSpoolDirectory } from '../../api/io/cni-spool.js';
 import { WeaveError } from '../../core/errors.js';
@@ -26,7 +26,7 @@ import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { cniConfigLeftover } from '../../host/leftovers.js';
+import { createCniConfigCleanup } from '../../host/leftovers.js';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { Environment } from '../options.js';
 import { type CniDirectories, findCniDirectories } from './cni-directories.js';
@@ -34,11 +34,11 @@ import {
   type CniConfigFile,
   findInvalidCniConfig,
   findOverridingCniConfig,
+  getMultusDisabledWarning,
   hasOtherCniConfig,
-  multusDisabledWarning,
   usesMultus,
 } from './cni-precedence.js';
-import { HostCommands } from './host-commands.js';
+import { HostCommandRunner } from './host-commands.js';
 import { CniPluginDirectory } from './plugin-directory.js';
 import type { NodeConfig } from './router-interface.js';
 import { detachAllPods } from './runtime-attachments.js';
@@ -59,7 +59,7 @@ const listedSchema = z.object({
 });
 export type NodeRegistration = z.infer<typeof listedSchema>;
 
-export interface HostFilesOptions {
+export interface NodeFileManagerOptions {
   /** The directory under which the host's directories are mounted in this container. */
   readonly hostRoot: string;
   readonly runtime: CniDirectories;
@@ -101,16 +101,16 @@ function hasInterfaces(prefix = INTERFACE_PREFIX): boolean {
   return lines.some((line) => line.trimStart().startsWith(prefix));
 }
 
-/** Creates a `HostFiles` that uses the container runtime's actual CNI directories. */
-export async function findHostFiles(
+/** Creates a `NodeFileManager` that uses the container runtime's actual CNI directories. */
+export async function createNodeFileManager(
   { hostRoot: mounted, procPath, dbPrefix, socketPath, kubernetes }: NodeConfig,
   env: Environment,
   log: Logger,
-): Promise<HostFiles> {
+): Promise<NodeFileManager> {
   // When Weave Net is a secondary network, its pod does not mount the CNI directories. Access them
   // through the host's /proc instead.
   const hostRoot = kubernetes?.isSecond ? join(procPath, '1/root') : mounted;
-  return new HostFiles({
+  return new NodeFileManager({
     hostRoot,
     dbPrefix,
     log,
@@ -121,24 +121,24 @@ export async function findHostFiles(
   });
 }
 
-export class HostFiles {
-  readonly #options: HostFilesOptions;
-  readonly #host: HostCommands;
+export class NodeFileManager {
+  readonly #options: NodeFileManagerOptions;
+  readonly #host: HostCommandRunner;
   readonly #plugins: CniPluginDirectory;
   readonly #configDirectory: string;
   readonly #listed: DurableFile<NodeRegistration>;
   readonly #bridge: DurableFile<readonly string[]>;
 
-  constructor(options: HostFilesOptions) {
+  constructor(options: NodeFileManagerOptions) {
     this.#options = options;
     const { hostRoot, runtime, pluginPath, dbPrefix } = options;
-    this.#host = new HostCommands(join(hostRoot, 'proc'));
+    this.#host = new HostCommandRunner(join(hostRoot, 'proc'));
     const usual = mountedDirectories(hostRoot).plugins;
     this.#plugins = new CniPluginDirectory(runtime.plugins, usual, pluginPath, this.#host);
     this.#configDirectory = runtime.configurations;
-    const path = `${dbPrefix}${StateFile.cluster}`;
+    const path = `${dbPrefix}${StateFileName.cluster}`;
     this.#listed = new DurableFile({ path, content: listedSchema }, options);
-    const bridge = `${dbPrefix}${StateFile.bridge}`;
+    const bridge = `${dbPrefix}${StateFileName.bridge}`;
     this.#bridge = new DurableFile({ path: bridge, content: bridgeSchema }, options);
   }
 
@@ -160,7 +160,7 @@ export class HostFiles {
    */
   async installForMultus(): Promise<string | null> {
     const files = await this.#configs();
-    if (!usesMultus(files)) return multusDisabledWarning(files);
+    if (!usesMultus(files)) return getMultusDisabledWarning(files);
     createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install({ withReference: false });
     return null;
@@ -317,7 +317,7 @@ export class HostFiles {
   hasUnusedLegacyDatabase(): boolean {
     const { dbPrefix } = this.#options;
     const hasLegacyDatabase = LEGACY_DATABASE_FILES.some((suffix) => existsSync(dbPrefix + suffix));
-    return hasLegacyDatabase && !existsSync(dbPrefix + StateFile.router) && !this.hasPods();
+    return hasLegacyDatabase && !existsSync(dbPrefix + StateFileName.router) && !this.hasPods();
   }
 
   /**
@@ -326,7 +326,7 @@ export class HostFiles {
    * that an interrupted cleanup is detected and repeated.
    */
   async deleteState(): Promise<void> {
-    const kept = [StateFile.lock, StateFile.cluster];
+    const kept = [StateFileName.lock, StateFileName.cluster];
     const prefix = basename(this.#options.dbPrefix);
     await this.#removeState([SPOOL_DIRECTORY, ...kept.map((name) => prefix + name)]);
     await rm(this.#listed.path, { force: true });
@@ -364,7 +364,7 @@ export class HostFiles {
    * removed.
    */
   async remove(): Promise<string[]> {
-    const configuration = cniConfigLeftover(this.#configDirectory);
+    const configuration = createCniConfigCleanup(this.#configDirectory);
     const isConfigured = existsSync(this.#configuredPath) || configuration.find().length > 0;
     configuration.remove();
     // If Weave Net was only a secondary network, the pods' firewall rules belong to the primary

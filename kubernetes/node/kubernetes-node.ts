@@ -8,12 +8,12 @@
 import { readlinkSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
-import type { Feature } from '../../api/feature.js';
-import { httpTransport } from '../../api/io/http-transport.js';
-import { CHANGE_TIMEOUT_MS } from '../../api/limits.js';
-import type { ReportPodNetwork } from '../../api/report.js';
+import type { RouterFeature } from '../../api/feature.js';
+import { createHttpTransport } from '../../api/io/http-transport.js';
+import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../api/limits.js';
+import type { PodNetworkReport } from '../../api/report.js';
 import { RouterClient } from '../../api/router-client.js';
-import { EXPOSED_TARGET } from '../../api/workloads.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
@@ -26,25 +26,25 @@ import { KubernetesClient } from '../client/client.js';
 import { ResourceWatcher, type WatchedResource } from '../client/resource-watcher.js';
 import type { Environment, KubernetesConfig } from '../options.js';
 import { assertNoClusterOverlap } from '../second-network/cluster-ranges.js';
-import type { PodConnections } from '../second-network/connect-pods.js';
-import { SecondNetwork } from '../second-network/second-network.js';
+import type { PodCniOperations } from '../second-network/connect-pods.js';
+import { SecondNetworkController } from '../second-network/second-network.js';
 import { ClusterApi } from './cluster-api.js';
-import { ClusterMember } from './cluster-member.js';
-import { findHostFiles, type HostFiles } from './host-files.js';
+import { ClusterMembershipController } from './cluster-member.js';
+import { createNodeFileManager, type NodeFileManager } from './host-files.js';
 import { NodeMaintenance } from './maintenance.js';
 import {
   canRejoinWithNewPassword,
-  type PasswordContext,
-  waitForMeshPassword,
-  watchPassword,
+  type PasswordSecretContext,
+  syncPasswordSecret,
+  waitForNetworkPassword,
 } from './provide-password.js';
 import { raiseCpuShare } from './raise-cpu-share.js';
-import { ReadyFile } from './ready-file.js';
-import type { NodeConfig, NodeRouter } from './router-interface.js';
+import { ReadinessFile } from './ready-file.js';
+import type { NodeConfig, NodeRouterServices } from './router-interface.js';
 import { findServiceRangeOverlap } from './service-range-overlap.js';
 import { explainMissingQuorum, setUpNode, setUpSecondNetwork, waitForCondition } from './set-up.js';
 import { StaleStateCheck } from './stale-state-check.js';
-import { Standby, type SuccessorState } from './standby.js';
+import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby.js';
 
 const STARTING = 'the router is starting';
 const READY_INTERVAL_MS = 5_000;
@@ -57,7 +57,7 @@ const PEERS_TIMEOUT_MS = 10_000;
  * How long a terminating pod keeps forwarding traffic while it waits for its replacement. This is
  * less than the pod's 30 s termination grace period, to leave time for the router to shut down.
  */
-export const SUCCESSOR_LIMIT_MS = 20_000;
+export const REPLACEMENT_POD_WAIT_MS = 20_000;
 /** Maximum number of node names in one log line. */
 const MAX_NAMED_NODES = 20;
 
@@ -75,13 +75,13 @@ interface NodeComponents extends NodeDeps {
   readonly config: NodeConfig;
   readonly kubernetes: KubernetesConfig;
   readonly client: KubernetesClient;
-  readonly host: Promise<HostFiles>;
+  readonly host: Promise<NodeFileManager>;
   readonly api: ClusterApi;
-  readonly member: ClusterMember;
-  readonly readyFile: ReadyFile;
-  readonly passwords: PasswordContext;
+  readonly member: ClusterMembershipController;
+  readonly readyFile: ReadinessFile;
+  readonly passwords: PasswordSecretContext;
   /** The second-network controller, or null if Weave Net is the cluster's primary network. */
-  readonly second: SecondNetwork | null;
+  readonly second: SecondNetworkController | null;
   /** The network password, or an empty string if encryption is disabled. It must not be logged. */
   readonly password: string;
   /**
@@ -104,8 +104,8 @@ export async function prepareNode(
   const { nodeName, connectsToNodes, passwordSecret } = kubernetes;
   // A client for the router of another pod on this node, which exists during a rolling update.
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
-  const running = new RouterClient(httpTransport([socket]));
-  const readyFile = new ReadyFile();
+  const running = new RouterClient(createHttpTransport([socket]));
+  const readyFile = new ReadinessFile();
   const wasReady = readyFile.isReady;
   // If the readiness file still says "ready", this pod's router has just crashed. Skip the slow
   // startup checks so that it restarts quickly.
@@ -114,7 +114,7 @@ export async function prepareNode(
   readyFile.write(STARTING);
   await raiseCpuShare(config.procPath, log);
   // Don't await this yet, so that a restart is not blocked by a hung container runtime.
-  const host = findHostFiles(config, processEnv, log);
+  const host = createNodeFileManager(config, processEnv, log);
   // Detect another pod's router through both the state lock and the control socket. The two pods
   // may share only one of the volumes that hold them.
   const lock = new StateLock(config, env);
@@ -127,7 +127,7 @@ export async function prepareNode(
   const client = new KubernetesClient(processEnv);
   const api = new ClusterApi(client);
   const staleStateCheck = new StaleStateCheck(nodeName, { host, api, log });
-  const member = new ClusterMember(
+  const member = new ClusterMembershipController(
     { nodeName, connectsToNodes, otherPeers: config.peers },
     {
       api,
@@ -145,7 +145,8 @@ export async function prepareNode(
   nodeWatcher.start();
   const nodes = () => member.peers(PEERS_TIMEOUT_MS);
   const passwords = { secret: passwordSecret, api, nodes, running, log };
-  const password = processEnv['WEAVE_PASSWORD'] ?? (await waitForMeshPassword(passwords, wasReady));
+  const password =
+    processEnv['WEAVE_PASSWORD'] ?? (await waitForNetworkPassword(passwords, wasReady));
   if (!isRestart && !(await isServed())) await staleStateCheck.check();
   if (!isRestart) {
     const hasOtherRouter = await isServed();
@@ -176,7 +177,7 @@ export async function prepareNode(
     assertNoClusterOverlap(config.ipam.universe, { ...member.ranges(), services });
   }
   const second = kubernetes.isSecond
-    ? new SecondNetwork({ nodeName, procPath: config.procPath }, { client, env })
+    ? new SecondNetworkController({ nodeName, procPath: config.procPath }, { client, env })
     : null;
   second?.listen();
   const variables: Record<string, string> = { WEAVE_PASSWORD: password };
@@ -250,13 +251,13 @@ async function standBy(
   const { clock, log } = env;
   log.info("another pod's router is now serving this node; waiting on standby");
   const lock = new StateLock(config, env);
-  const state = async (): Promise<SuccessorState> => {
+  const state = async (): Promise<ReplacementRouterState> => {
     // The kernel releases the lock whenever the other router exits, even if it crashes.
     if (lock.isFree()) return 'ended';
     if (!(await running.isRunning())) return 'silent';
     return (await running.notReadyReason().catch(errorText)) === null ? 'ready' : 'not-ready';
   };
-  const standby = new Standby(readyFile.isReady, clock.nowMs());
+  const standby = new StandbyFailoverMonitor(readyFile.isReady, clock.nowMs());
   let reason: string | null = null;
   for (; reason === null; reason = standby.handleProbe(await state(), clock.nowMs())) {
     readyFile.standBy();
@@ -265,7 +266,7 @@ async function standBy(
   log.warn('the replacement router failed; restarting the router in this pod', { reason });
 }
 
-function logUnreachableNodes(member: ClusterMember, log: Logger): void {
+function logUnreachableNodes(member: ClusterMembershipController, log: Logger): void {
   const nodes = member.unreachable();
   if (nodes.length === 0) return;
   const text =
@@ -277,14 +278,14 @@ function logUnreachableNodes(member: ClusterMember, log: Logger): void {
 }
 
 interface NodeStartDeps {
-  readonly cni: PodConnections;
+  readonly cni: PodCniOperations;
   /** The router's peer name. */
   readonly name: PeerName;
   readonly env: Env;
 }
 
 interface SetUpContext {
-  readonly router: NodeRouter;
+  readonly router: NodeRouterServices;
   readonly notReadyReason: () => Promise<string | null>;
   readonly pause: (ms: number) => Promise<void>;
   readonly scheduler: Scheduler;
@@ -294,7 +295,7 @@ interface SetUpContext {
 export class KubernetesNode {
   readonly #components: NodeComponents;
   /** The running router, or null while it is starting. */
-  #router: NodeRouter | null = null;
+  #router: NodeRouterServices | null = null;
   #isSetUp = false;
   #isLeaving = false;
   /** Cancels all work that belongs to the current router instance. */
@@ -345,11 +346,11 @@ export class KubernetesNode {
   }
 
   /** Returns the feature that adds `PodNetwork` to the report. It can be used before `start`. */
-  podNetwork(pods: PodConnections): Feature {
+  podNetwork(pods: PodCniOperations): RouterFeature {
     return { report: () => ({ extras: { PodNetwork: this.#reportPods(pods) } }) };
   }
 
-  #reportPods(pods: PodConnections): ReportPodNetwork {
+  #reportPods(pods: PodCniOperations): PodNetworkReport {
     const { second } = this.#components;
     const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId)).size;
     if (second === null) return { Role: 'only', Pods: connected, Waiting: 0, Runtime: '' };
@@ -360,7 +361,10 @@ export class KubernetesNode {
    * Joins the cluster and sets up the node after the router has started. It is called again if the
    * router restarts under another peer name. Returns a feature whose `stop` cancels this work.
    */
-  start(router: NodeRouter, { cni: pods, name, env: { scheduler } }: NodeStartDeps): Feature {
+  start(
+    router: NodeRouterServices,
+    { cni: pods, name, env: { scheduler } }: NodeStartDeps,
+  ): RouterFeature {
     this.#router = router;
     this.#abort = new AbortController();
     const { signal } = this.#abort;
@@ -397,7 +401,7 @@ export class KubernetesNode {
   }
 
   /**
-   * Delays shutdown by `SUCCESSOR_LIMIT_MS` if this pod is being replaced. The DaemonSet controller
+   * Delays shutdown by `REPLACEMENT_POD_WAIT_MS` if this pod is being replaced. The DaemonSet controller
    * deletes an unready pod as soon as it creates the replacement, without waiting for the
    * replacement to start. The delay keeps the network up until the handover.
    */
@@ -410,14 +414,14 @@ export class KubernetesNode {
     // immediately.
     if (!(await api.isReplaced(kubernetes.nodeName).catch(() => false))) return;
     log.info('this pod is being replaced; routing continues until the new pod is up');
-    await sleep(SUCCESSOR_LIMIT_MS);
+    await sleep(REPLACEMENT_POD_WAIT_MS);
   }
 
   /**
    * Removes deleted nodes from the mesh. Also restarts the router if its peers reject it and the
    * Secret holds a newer network password.
    */
-  async #reconcileMembers(router: NodeRouter): Promise<void> {
+  async #reconcileMembers(router: NodeRouterServices): Promise<void> {
     const { member, passwords, env } = this.#components;
     const { log } = env;
     const { members } = router;
@@ -445,8 +449,8 @@ export class KubernetesNode {
   }
 
   async #setUp(
-    router: NodeRouter,
-    pods: PodConnections,
+    router: NodeRouterServices,
+    pods: PodCniOperations,
     scheduler: Scheduler,
     signal: AbortSignal,
   ): Promise<void> {
@@ -471,7 +475,7 @@ export class KubernetesNode {
     await this.#updateReadiness();
     // This point is reached only after the router is ready. A node with a rejected password
     // therefore never writes that password to the Secret.
-    await watchPassword(router.members, passwords, () => member.nodeCount(), pause);
+    await syncPasswordSecret(router.members, passwords, () => member.nodeCount(), pause);
   }
 
   /** Sets up the node with Weave Net as the cluster's primary network. */
@@ -491,7 +495,10 @@ export class KubernetesNode {
       router: {
         notReadyReason,
         expose: async (cidr) => {
-          const limit = AbortSignal.any([signal, AbortSignal.timeout(CHANGE_TIMEOUT_MS)]);
+          const limit = AbortSignal.any([
+            signal,
+            AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS),
+          ]);
           const options = { masquerade: true, signal: limit };
           return await router.attachments
             .expose(cidr === null ? [] : [cidr], options)
@@ -517,7 +524,7 @@ export class KubernetesNode {
         workloadAddresses: async () => {
           const attachments = await router.attachments.list();
           return attachments.flatMap(({ target, cidrs }) =>
-            target === EXPOSED_TARGET ? [] : cidrs,
+            target === EXPOSE_PSEUDO_CONTAINER_ID ? [] : cidrs,
           );
         },
         hide: async (cidr) => void (await router.attachments.hide([cidr])),

@@ -7,15 +7,15 @@ import { existsSync } from 'node:fs';
 import { mkdir, readdir, readFile, readlink, rename, rm, symlink } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import {
-  PLUGIN_FILE_PREFIX,
-  PLUGIN_NAMES,
+  CNI_PLUGIN_FILE_PREFIX,
+  CNI_PLUGIN_NAMES,
   REFERENCE_PLUGIN_PREFIX,
 } from '../../api/cni-conflist.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';
-import { cniPluginsLeftover } from '../../host/leftovers.js';
-import { useBundledLibc } from './bundled-libc.js';
-import type { HostCommands } from './host-commands.js';
+import { createCniPluginCleanup } from '../../host/leftovers.js';
+import { patchBinaryForBundledLibc } from './bundled-libc.js';
+import type { HostCommandRunner } from './host-commands.js';
 
 const DIGEST_CHARS = 16;
 /** The file name suffix of a plugin binary that has been patched to use the bundled glibc. */
@@ -25,7 +25,7 @@ export class CniPluginDirectory {
   readonly folder: string;
   readonly #cniBinDirectory: string;
   readonly #pluginPath: string;
-  readonly #host: HostCommands;
+  readonly #host: HostCommandRunner;
 
   /**
    * Creates an installer. All paths are as seen from this container.
@@ -34,7 +34,12 @@ export class CniPluginDirectory {
    * @param pluginPath The plugin binary in the image. The reference plugins are in `reference/`
    *   next to it.
    */
-  constructor(folder: string, cniBinDirectory: string, pluginPath: string, host: HostCommands) {
+  constructor(
+    folder: string,
+    cniBinDirectory: string,
+    pluginPath: string,
+    host: HostCommandRunner,
+  ) {
     this.folder = folder;
     this.#cniBinDirectory = cniBinDirectory;
     this.#pluginPath = pluginPath;
@@ -51,11 +56,11 @@ export class CniPluginDirectory {
   async install({ withReference } = { withReference: true }): Promise<void> {
     await mkdir(this.folder, { recursive: true, mode: 0o755 });
     const fileName = await this.#copy(
-      `${PLUGIN_FILE_PREFIX}${await shortDigest(this.#pluginPath)}`,
+      `${CNI_PLUGIN_FILE_PREFIX}${await shortDigest(this.#pluginPath)}`,
     );
-    for (const name of PLUGIN_NAMES) await this.#link(name, fileName);
+    for (const name of CNI_PLUGIN_NAMES) await this.#link(name, fileName);
     // Delete the binaries of all other versions, including Weave Net 2.
-    for (const name of await this.#filesWith(PLUGIN_FILE_PREFIX)) {
+    for (const name of await this.#filesWith(CNI_PLUGIN_FILE_PREFIX)) {
       if (name !== fileName) await rm(join(this.folder, name), { force: true });
     }
     if (withReference) await this.#installReferencePlugins();
@@ -63,7 +68,7 @@ export class CniPluginDirectory {
 
   /** Returns the Weave Net plugin names that are missing from the directory. */
   missing(): readonly string[] {
-    return PLUGIN_NAMES.filter((name) => !existsSync(join(this.folder, name)));
+    return CNI_PLUGIN_NAMES.filter((name) => !existsSync(join(this.folder, name)));
   }
 
   /**
@@ -80,7 +85,7 @@ export class CniPluginDirectory {
     }
     // Install the libraries even if the patched binary already exists, because they may have been
     // deleted.
-    const isAdapted = await useBundledLibc(content, this.#cniBinDirectory);
+    const isAdapted = await patchBinaryForBundledLibc(content, this.#cniBinDirectory);
     const path = join(this.folder, `${name}${BUNDLED_LIBC_SUFFIX}`);
     if (isAdapted && !existsSync(path)) await replaceFile(path, content, 0o755);
     const bundledError = isAdapted ? await this.#testRun(path) : 'not available';
@@ -139,7 +144,8 @@ export class CniPluginDirectory {
   }
 
   remove(): void {
-    for (const folder of [this.folder, this.#cniBinDirectory]) cniPluginsLeftover(folder).remove();
+    for (const folder of [this.folder, this.#cniBinDirectory])
+      createCniPluginCleanup(folder).remove();
   }
 }
 

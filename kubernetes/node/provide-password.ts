@@ -7,13 +7,13 @@ import type { RouterClient } from '../../api/router-client.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import type { Logger } from '../../core/log.js';
-import { BASE_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { systemRandom } from '../../sys/random.js';
 import type { PasswordSecret } from '../options.js';
 import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
-import { loadOrGeneratePassword, maintainPasswordSecret } from './mesh-password.js';
-import type { RouterMembers } from './router-interface.js';
+import { loadOrGeneratePassword, maintainPasswordSecret } from './network-password.js';
+import type { RouterMembershipControl } from './router-interface.js';
 
 /**
  * The path of a cached copy of the network password, in the pod's memory-backed volume. The first
@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT_MS = 1_000;
 /** Maximum number of nodes to probe when checking whether any router is running. */
 const MAX_PROBED_NODES = 20;
 
-export interface PasswordContext {
+export interface PasswordSecretContext {
   readonly secret: PasswordSecret | null;
   readonly api: ClusterApi;
   /** Returns the addresses of the other nodes, or null if they are unknown. */
@@ -44,8 +44,8 @@ export interface PasswordContext {
  * @param wasReady Whether this pod's router was ready before, in which case its cached password is
  *   reused.
  */
-export async function waitForMeshPassword(
-  context: PasswordContext,
+export async function waitForNetworkPassword(
+  context: PasswordSecretContext,
   wasReady: boolean,
 ): Promise<string> {
   const { secret, api, log } = context;
@@ -91,9 +91,9 @@ export async function waitForMeshPassword(
  * Keeps the router's current password in the Secret until `sleep` rejects. `count` returns the
  * number of nodes that poll the Secret.
  */
-export async function watchPassword(
-  members: RouterMembers | null,
-  { secret, api, log }: PasswordContext,
+export async function syncPasswordSecret(
+  members: RouterMembershipControl | null,
+  { secret, api, log }: PasswordSecretContext,
   count: () => number,
   sleep: (ms: number) => Promise<void>,
 ): Promise<void> {
@@ -115,15 +115,15 @@ export async function watchPassword(
  * know yet. This happens if the node was removed by mistake or was offline for a long time.
  */
 export async function canRejoinWithNewPassword(
-  members: RouterMembers,
-  { secret, api }: Pick<PasswordContext, 'secret' | 'api'>,
+  members: RouterMembershipControl,
+  { secret, api }: Pick<PasswordSecretContext, 'secret' | 'api'>,
 ): Promise<boolean> {
   if (secret === null || !members.isExcluded()) return false;
   const text = (await api.readPassword(secret))?.password ?? null;
   return text !== null && !members.isKnownPassword(text);
 }
 
-async function anyRouterRuns({ nodes, running }: PasswordContext): Promise<boolean> {
+async function anyRouterRuns({ nodes, running }: PasswordSecretContext): Promise<boolean> {
   if (await running.isRunning()) return true;
   const probes = ((await nodes()) ?? [])
     .slice(0, MAX_PROBED_NODES)
@@ -135,7 +135,7 @@ async function anyRouterRuns({ nodes, running }: PasswordContext): Promise<boole
  * Returns whether a node accepts TCP connections on the router's port.
  * @param address An IPv4 address, or an IPv6 address in brackets, as in a list of peers.
  */
-export function acceptsConnections(address: string, port = BASE_PORT): Promise<boolean> {
+export function acceptsConnections(address: string, port = DEFAULT_MESH_PORT): Promise<boolean> {
   const host = address.replace(/^\[(.*)\]$/, '$1');
   return new Promise((resolve) => {
     const socket = connect({ host, port, timeout: CONNECT_TIMEOUT_MS });

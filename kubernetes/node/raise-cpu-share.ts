@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
-import { cpuWeightFiles } from './cpu-share.js';
+import { listCpuWeightFiles } from './cpu-share.js';
 
 const SHARES = 1024;
 const TIMEOUT_MS = 10_000;
@@ -24,7 +24,7 @@ export async function raiseCpuShare(procPath: string, log: Logger): Promise<void
     // container's cgroup appears as the root.
     const argv = [`--cgroup=${procPath}/1/ns/cgroup`, 'cat', '/proc/self/cgroup'];
     const { stdout } = await promisify(execFile)('nsenter', argv, { timeout: TIMEOUT_MS });
-    for (const { path, value } of cpuWeightFiles(stdout, SHARES)) {
+    for (const { path, value } of listCpuWeightFiles(stdout, SHARES)) {
       const file = join(procPath, '1/root', path);
       if (Number(await readFile(file, 'utf8')) < value) await writeFile(file, `${value}`);
     }

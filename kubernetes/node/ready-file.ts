@@ -24,9 +24,9 @@ const STANDBY = 'standby';
  */
 const VALID_S = 20;
 
-export const READY_INTERVAL_MS = 5_000;
+export const READINESS_REFRESH_INTERVAL_MS = 5_000;
 
-export class ReadyFile {
+export class ReadinessFile {
   readonly #path: string;
   #state: string;
   #isStandby: boolean;

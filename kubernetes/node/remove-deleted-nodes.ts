@@ -29,7 +29,7 @@ export interface DeletedNodePeer {
   readonly node: string;
 }
 
-export class DeletedNodes {
+export class DeletedNodeTracker {
   /** The local peer name. */
   readonly #self: string;
   /**

@@ -1,10 +1,10 @@
 /** Declares the router configuration and services that a Kubernetes node depends on. */
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
-import type { Report } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 import type { AttachControl } from '../../workloads/attach-control.js';
-import type { NamesControl } from '../../workloads/names/names-control.js';
+import type { DnsNameControl } from '../../workloads/names/names-control.js';
 import type { KubernetesConfig } from '../options.js';
 
 export interface NodeConfig {
@@ -19,15 +19,15 @@ export interface NodeConfig {
 }
 
 /** The services of a router that has started. */
-export interface NodeRouter {
-  readonly peers: RouterPeers;
+export interface NodeRouterServices {
+  readonly peers: RouterPeerControl;
   /** The membership service, or null if the network has no password. */
-  readonly members: RouterMembers | null;
+  readonly members: RouterMembershipControl | null;
   readonly attachments: Pick<AttachControl, 'expose' | 'hide' | 'list'>;
   /** The name service, or null if it is disabled. */
-  readonly names: NamesControl | null;
+  readonly names: DnsNameControl | null;
   readonly reporter: {
-    report(): Promise<Report>;
+    report(): Promise<RouterStatusReport>;
     /**
      * Health probes. `ready` returns the result of `/readyz`. `checkLocal` ignores problems that
      * other hosts can cause.
@@ -43,7 +43,7 @@ interface ProbeResult {
   readonly text: string;
 }
 
-export interface RouterPeers {
+export interface RouterPeerControl {
   /**
    * Adds or replaces the peer addresses that the router dials. Returns an error message for each
    * invalid address.
@@ -53,7 +53,7 @@ export interface RouterPeers {
   removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;
 }
 
-export interface RouterMembers {
+export interface RouterMembershipControl {
   change(request: ChangeMembersRequest): Promise<ChangeMembersReply>;
   /**
    * Reports whether a peer is a member of the mesh. The peer name is formatted as a MAC address.

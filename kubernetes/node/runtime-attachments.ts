@@ -8,9 +8,9 @@
 import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { z } from 'zod';
-import { PLUGIN_NAMES } from '../../api/cni-conflist.js';
+import { CNI_PLUGIN_NAMES } from '../../api/cni-conflist.js';
 import { errorText } from '../../core/errors.js';
-import type { HostCommands } from './host-commands.js';
+import type { HostCommandRunner } from './host-commands.js';
 
 /** libcni's result cache, relative to the host's root directory. */
 const CACHE_DIRECTORY = 'var/lib/cni/results';
@@ -48,7 +48,7 @@ const cacheSchema = z.object({
  * @param pluginDirectory The runtime's CNI plugin directory, as mounted in this container.
  */
 export async function detachAllPods(
-  host: HostCommands,
+  host: HostCommandRunner,
   pluginDirectory: string,
 ): Promise<string[]> {
   if (!host.canRun) return [];
@@ -74,12 +74,16 @@ export async function detachAllPods(
 }
 
 /** Runs CNI DEL for one cached attachment. Returns false if it belongs to another network. */
-async function detach(text: string, host: HostCommands, pluginDirectory: string): Promise<boolean> {
+async function detach(
+  text: string,
+  host: HostCommandRunner,
+  pluginDirectory: string,
+): Promise<boolean> {
   const cached = cacheSchema.safeParse(JSON.parse(text));
   if (!cached.success) return false;
   const { config, containerId, ifName, netns, cniArgs, capabilityArgs, result } = cached.data;
   const list = listSchema.safeParse(JSON.parse(Buffer.from(config, 'base64').toString('utf8')));
-  const usesWeave = list.data?.plugins.some(({ type }) => type === PLUGIN_NAMES[0]);
+  const usesWeave = list.data?.plugins.some(({ type }) => type === CNI_PLUGIN_NAMES[0]);
   if (list.data === undefined || usesWeave !== true) return false;
   const { cniVersion, name, plugins } = list.data;
   const env = {
@@ -105,7 +109,7 @@ async function detach(text: string, host: HostCommands, pluginDirectory: string)
  * Deletes the shared iptables chains that portmap leaves behind, unless a pod still has a host
  * port.
  */
-async function removePortmapChains(tool: string, host: HostCommands): Promise<void> {
+async function removePortmapChains(tool: string, host: HostCommandRunner): Promise<void> {
   // If the iptables tools are not installed, portmap cannot have created any chains.
   const saved = await host.run([`${tool}-save`, '-t', 'nat']).catch(() => '');
   const lines = saved.split('\n').filter((line) => line.includes(PORTMAP_CHAIN));
@@ -124,7 +128,7 @@ async function removePortmapChains(tool: string, host: HostCommands): Promise<vo
   await host.run([`${tool}-restore`, '--noflush'], { stdin: script.join('\n') });
 }
 
-async function removePortmapTable(family: string, host: HostCommands): Promise<void> {
+async function removePortmapTable(family: string, host: HostCommandRunner): Promise<void> {
   const table = [family, PORTMAP_TABLE];
   const listed = await host.run(['nft', 'list', 'table', ...table]).catch(() => 'dnat to');
   if (!listed.includes('dnat to')) await host.run(['nft', 'delete', 'table', ...table]);

@@ -6,7 +6,7 @@
  * A failed step is retried until it succeeds. Meanwhile, running pods keep their network and new
  * pods wait.
  */
-import type { ReportIpam } from '../../api/report.js';
+import type { IpamStatusReport } from '../../api/report.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 
@@ -110,7 +110,7 @@ export async function setUpSecondNetwork(
  * initial split of the range needs a majority of all nodes, which may never be reached if Node
  * objects remain for machines that no longer exist.
  */
-export function explainMissingQuorum(ipam: ReportIpam | null): string | null {
+export function explainMissingQuorum(ipam: IpamStatusReport | null): string | null {
   const election = ipam?.Paxos ?? null;
   if (election === null || election.KnownNodes >= election.Quorum) return null;
   return `cannot allocate addresses until Weave Net runs on ${election.Quorum} nodes, a majority of the cluster; it runs on ${election.KnownNodes}. If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;

@@ -8,7 +8,7 @@ import type { Logger } from '../../core/log.js';
 import { KubernetesApiError } from '../client/client.js';
 import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
-import type { HostFiles } from './host-files.js';
+import type { NodeFileManager } from './host-files.js';
 
 /** How long a node without running pods waits for the API server. */
 const API_TIMEOUT_MS = 120_000;
@@ -16,7 +16,7 @@ const API_RETRY_MS = 1_000;
 const FORBIDDEN = 403;
 
 export interface StaleStateCheckDeps {
-  readonly host: Promise<HostFiles>;
+  readonly host: Promise<NodeFileManager>;
   readonly api: ClusterApi;
   readonly log: Logger;
 }

@@ -5,7 +5,7 @@
  */
 
 /** The observed state of the router that took over. `ended` means that no router is running. */
-export type SuccessorState = 'ended' | 'silent' | 'not-ready' | 'ready';
+export type ReplacementRouterState = 'ended' | 'silent' | 'not-ready' | 'ready';
 
 /**
  * How long the new router may be stopped before this pod restarts its router. The timeout allows
@@ -23,7 +23,7 @@ const UNRESPONSIVE_TIMEOUT_MS = 15_000;
  */
 const READY_TIMEOUT_MS = 60_000;
 
-export class Standby {
+export class StandbyFailoverMonitor {
   /**
    * The time at which the new router stopped answering probes, or null if it is responding. This is
    * the time of the first unanswered probe. The time of the last response would be misleading if
@@ -54,7 +54,7 @@ export class Standby {
    * Handles a probe result. Returns the reason for restarting this pod's router, or null to stay on
    * standby.
    */
-  handleProbe(state: SuccessorState, nowMs: number): string | null {
+  handleProbe(state: ReplacementRouterState, nowMs: number): string | null {
     this.#endedSinceMs = state === 'ended' ? (this.#endedSinceMs ?? nowMs) : null;
     this.#silentSinceMs = state === 'silent' ? (this.#silentSinceMs ?? nowMs) : null;
     if (state === 'ready') this.#wasReady = true;

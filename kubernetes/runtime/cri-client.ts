@@ -7,8 +7,8 @@ import { createConnection } from 'node:net';
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import { WeaveError } from '../../core/errors.js';
 import {
-  decodeNetns,
   decodeSandboxes,
+  decodeSandboxNetnsPath,
   encodeListSandboxesRequest,
   encodeRuntimeStatusRequest,
   encodeSandboxStatusRequest,
@@ -43,7 +43,9 @@ export class CriClient {
    * the path is not reported.
    */
   async sandboxNetns(sandboxId: string): Promise<string | null> {
-    return decodeNetns(await this.#call('PodSandboxStatus', encodeSandboxStatusRequest(sandboxId)));
+    return decodeSandboxNetnsPath(
+      await this.#call('PodSandboxStatus', encodeSandboxStatusRequest(sandboxId)),
+    );
   }
 
   /** Returns the runtime's raw status response, which embeds its configuration as JSON. */

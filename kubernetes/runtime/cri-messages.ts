@@ -46,7 +46,7 @@ const infoSchema = z.object({
  * Extracts the network namespace path from a PodSandboxStatus response. Returns null if the pod
  * uses the host network or the runtime omits the path.
  */
-export function decodeNetns(bytes: Uint8Array): string | null {
+export function decodeSandboxNetnsPath(bytes: Uint8Array): string | null {
   const text = new ProtobufMessage(bytes).map(2).get('info') ?? '{}';
   const { data } = infoSchema.safeParse(JSON.parse(text));
   const namespaces = data?.runtimeSpec.linux.namespaces ?? [];

@@ -23,7 +23,7 @@ export interface ContainerRuntimeLocation {
  * its socket. Returns null for any other runtime.
  * @param procPath The mount point of the host's /proc.
  */
-export function findRuntime(procPath: string): ContainerRuntimeLocation | null {
+export function findContainerRuntime(procPath: string): ContainerRuntimeLocation | null {
   for (let pid = readlinkSync(join(procPath, 'self')); Number(pid) > 1; pid = parentPid(pid)) {
     const argv = readFileSync(join(procPath, pid, 'cmdline'), 'utf8').split('\0');
     if (!basename(argv[0] ?? '').startsWith('containerd-shim')) continue;

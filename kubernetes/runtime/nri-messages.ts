@@ -65,7 +65,7 @@ export function encodeRegistration(name: string, index: string): Uint8Array {
  * Decodes a Configure request into the runtime's name and version, and its request timeout (0 if
  * unspecified).
  */
-export function decodeConfigure(payload: Uint8Array) {
+export function decodeConfigureRequest(payload: Uint8Array) {
   const request = new ProtobufMessage(payload);
   return { runtime: `${request.text(2)} ${request.text(3)}`.trim(), limitMs: request.number(5) };
 }
@@ -74,7 +74,7 @@ export const encodeConfigureResponse = (): Uint8Array =>
   encodeProtobuf([2, EVENT_MASK], [3, FAILURE_POLICY]);
 
 /** Decodes a Synchronize request, which carries one chunk of the pod list. */
-export function decodeSynchronize(payload: Uint8Array) {
+export function decodeSynchronizeRequest(payload: Uint8Array) {
   const request = new ProtobufMessage(payload);
   return { pods: request.messages(1).map(decodeSandbox), isMore: request.number(3) !== 0 };
 }

@@ -9,14 +9,14 @@
  * only CreateContainer may fail, because the kubelet retries it.
  * Source: containerd/nri pkg/adaptation/plugin.go.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { errorText } from '../../core/errors.js';
 import {
-  decodeConfigure,
+  decodeConfigureRequest,
   decodePod,
   decodeRpcRequest,
   decodeRpcResponse,
-  decodeSynchronize,
+  decodeSynchronizeRequest,
   encodeConfigureResponse,
   encodeRegistration,
   encodeRpcError,
@@ -104,7 +104,7 @@ export class NriSession {
     return this.#actions.shift() ?? null;
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (this.#isClosed) return null;
     if (this.#readyByMs !== null) return { atMs: this.#readyByMs, reason: 'registration' };
     const [first] = this.#open.values();
@@ -162,7 +162,7 @@ export class NriSession {
     const { method, payload } = decodeRpcRequest(data);
     switch (method) {
       case 'Configure': {
-        const { runtime, limitMs } = decodeConfigure(payload);
+        const { runtime, limitMs } = decodeConfigureRequest(payload);
         this.#runtime = runtime;
         this.#limitMs = (limitMs || DEFAULT_TIMEOUT_MS) * TIMEOUT_FRACTION;
         this.#readyByMs = nowMs + SYNCHRONIZATION_MS;
@@ -193,7 +193,7 @@ export class NriSession {
   }
 
   #synchronize(call: number, payload: Uint8Array): void {
-    const { pods, isMore } = decodeSynchronize(payload);
+    const { pods, isMore } = decodeSynchronizeRequest(payload);
     this.#pods.push(...pods);
     this.#reply(call, encodeRpcResponse(encodeSynchronizeResponse(isMore)));
     if (isMore) return;

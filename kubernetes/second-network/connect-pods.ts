@@ -2,7 +2,7 @@
  * Adds and removes a pod's interface on the second network through the CNI service. Several code
  * paths can discover the same pod, so both operations are idempotent.
  */
-import { CniError, type CniReply, cniAttachmentId } from '../../api/cni.js';
+import { CniError, type CniReply, formatCniAttachmentId } from '../../api/cni.js';
 import type { CniService } from '../../cni/cni-service.js';
 import { MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { SerialQueue } from '../../core/serial-queue.js';
@@ -23,20 +23,20 @@ const CONFIG = {
 /** Interfaces are named net1, net2 and so on, as in Multus. */
 const NAME_PREFIX = 'net';
 
-export type PodConnections = Pick<
+export type PodCniOperations = Pick<
   CniService,
   'run' | 'connectedPods' | 'interfaceNames' | 'lost' | 'discard'
 >;
 
 export class PodConnector {
-  readonly #cni: PodConnections;
+  readonly #cni: PodCniOperations;
   /**
    * Serialises the operations on each sandbox. BOUNDED by the number of pods that start
    * concurrently.
    */
   readonly #queue = new SerialQueue();
 
-  constructor(cni: PodConnections) {
+  constructor(cni: PodCniOperations) {
     this.#cni = cni;
   }
 
@@ -73,7 +73,7 @@ export class PodConnector {
   disconnect(sandboxId: string): Promise<void> {
     return this.#queue.run(sandboxId, async () => {
       for (const { interface: name, network } of this.#interfacesOf(sandboxId)) {
-        await this.#cni.discard(cniAttachmentId(network, sandboxId, name));
+        await this.#cni.discard(formatCniAttachmentId(network, sandboxId, name));
       }
     });
   }

@@ -2,7 +2,7 @@
  * Runs `work` on every item, with at most `limit` calls in progress at a time.
  * @throws The first error, after all items have been processed.
  */
-export async function inParallel<T>(
+export async function runWithConcurrencyLimit<T>(
   items: readonly T[],
   limit: number,
   work: (item: T) => Promise<void>,

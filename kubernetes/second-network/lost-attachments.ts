@@ -7,7 +7,7 @@ import { parseCniAttachmentId } from '../../api/cni.js';
 
 const GRACE_PERIOD_MS = 60_000;
 
-export class LostAttachments {
+export class LeakedAttachmentTracker {
   /**
    * The time at which each attachment was first seen without its pod. BOUNDED by the number of
    * local addresses.

@@ -1,8 +1,12 @@
 /** A cache of this node's pods, fed by a watch on the API server. */
 import { z } from 'zod';
-import { conditionsSchema, podRuntimeUid, STATIC_POD_UID } from '../client/object-parts.js';
+import {
+  conditionsSchema,
+  getPodRuntimeUid,
+  STATIC_POD_UID_ANNOTATION,
+} from '../client/object-parts.js';
 import type { ReflectorSink } from '../client/reflector.js';
-import { POD_NETWORK, type PodCondition } from '../client/second-network-annotation.js';
+import { POD_NETWORK_ANNOTATION, type PodCondition } from '../client/second-network-annotation.js';
 
 const podSchema = z.object({
   metadata: z.object({
@@ -12,7 +16,10 @@ const podSchema = z.object({
     deletionTimestamp: z.string().nullish(),
     labels: z.record(z.string(), z.string()).nullish(),
     annotations: z
-      .object({ [POD_NETWORK]: z.string().optional(), [STATIC_POD_UID]: z.string().optional() })
+      .object({
+        [POD_NETWORK_ANNOTATION]: z.string().optional(),
+        [STATIC_POD_UID_ANNOTATION]: z.string().optional(),
+      })
       .nullish(),
   }),
   spec: z.object({ hostNetwork: z.boolean().nullish() }),
@@ -45,19 +52,19 @@ export interface NodePod {
   readonly condition: PodCondition | null;
 }
 
-export interface NodePodsEvents {
+export interface LocalPodCacheEvents {
   changed(): void;
   /** Reports why the pod list may be stale. A null reason means that it is up to date again. */
   failing(reason: string | null): void;
 }
 
-export class NodePods implements ReflectorSink {
-  readonly #events: NodePodsEvents;
+export class LocalPodCache implements ReflectorSink {
+  readonly #events: LocalPodCacheEvents;
   /** Pods by UID. BOUNDED by the number of pods on the node. */
   #pods = new Map<string, NodePod>();
   #isComplete = false;
 
-  constructor(events: NodePodsEvents) {
+  constructor(events: LocalPodCacheEvents) {
     this.#events = events;
   }
 
@@ -113,14 +120,14 @@ export class NodePods implements ReflectorSink {
       name,
       uid,
       hostNetwork: spec.hostNetwork ?? false,
-      runtimeUid: podRuntimeUid(uid, annotations?.[STATIC_POD_UID]),
-      annotation: annotations?.[POD_NETWORK],
+      runtimeUid: getPodRuntimeUid(uid, annotations?.[STATIC_POD_UID_ANNOTATION]),
+      annotation: annotations?.[POD_NETWORK_ANNOTATION],
       isTerminating:
         /^(Succeeded|Failed)$/.test(phase) || (metadata.deletionTimestamp ?? '') !== '',
       hasStarted: phase === 'Running',
       isReady: conditions.some(({ type, status }) => type === 'Ready' && status === 'True'),
       labels: new Map(Object.entries(metadata.labels ?? {})),
-      condition: conditions.find(({ type }) => type === POD_NETWORK) ?? null,
+      condition: conditions.find(({ type }) => type === POD_NETWORK_ANNOTATION) ?? null,
     });
   }
 }

@@ -2,7 +2,7 @@
  * Parses a pod's second-network annotation. The value is `true`, or any combination of an IP
  * address, a MAC address and an interface name, such as `198.18.0.7, 02:00:00:00:00:07, lan0`.
  */
-import { INTERFACE_NAME } from '../../api/cni.js';
+import { CNI_INTERFACE_NAME_PATTERN } from '../../api/cni.js';
 import { RequestError } from '../../core/errors.js';
 import { toIp } from '../../core/ip.js';
 import { truncateText } from '../../core/text.js';
@@ -44,5 +44,5 @@ export function parseNetworkAnnotation(annotation: string | undefined): PodInter
 function classifyToken(token: string): keyof PodInterfaceRequest | null {
   if (toIp(token) !== null) return 'ip';
   if (MAC.test(token)) return 'mac';
-  return INTERFACE_NAME.test(token) && token !== 'lo' ? 'interfaceName' : null;
+  return CNI_INTERFACE_NAME_PATTERN.test(token) && token !== 'lo' ? 'interfaceName' : null;
 }

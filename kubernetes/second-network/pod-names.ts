@@ -2,22 +2,22 @@
  * Registers pods in Weave Net's DNS as `POD.NAMESPACE.weave.local`, so that hosts and VMs on the
  * network can resolve them.
  */
-import { parseAddress } from '../../dns/record-data.js';
-import type { NamesControl } from '../../workloads/names/names-control.js';
+import { parseAddressRecord } from '../../dns/record-data.js';
+import type { DnsNameControl } from '../../workloads/names/names-control.js';
 import type { ConnectedNodePod } from './pod-tasks.js';
 
 /** The prefix that distinguishes pod UIDs from container IDs in the name table. */
 const PREFIX = 'pod:';
 
-export class PodNames {
-  readonly #names: Pick<NamesControl, 'domain' | 'add' | 'remove' | 'list'>;
+export class PodDnsRegistrar {
+  readonly #names: Pick<DnsNameControl, 'domain' | 'add' | 'remove' | 'list'>;
   /**
    * The addresses that are registered for each pod UID. BOUNDED by the number of pods on the node.
    */
   readonly #registered = new Map<string, string>();
 
   /** Adopts any pod records that a previous run left in the name table. */
-  constructor(names: Pick<NamesControl, 'domain' | 'add' | 'remove' | 'list'>) {
+  constructor(names: Pick<DnsNameControl, 'domain' | 'add' | 'remove' | 'list'>) {
     this.#names = names;
     for (const { containerId } of names.list()) {
       if (containerId.startsWith(PREFIX))
@@ -39,7 +39,7 @@ export class PodNames {
       await this.#names.remove({ containerId: PREFIX + uid });
       const hostname = `${pod.name}.${pod.namespace}.${this.#names.domain}`;
       for (const data of ips) {
-        const record = parseAddress(data);
+        const record = parseAddressRecord(data);
         await this.#names.add(PREFIX + uid, record, hostname, { checkAlive: false });
       }
       this.#registered.set(uid, text);

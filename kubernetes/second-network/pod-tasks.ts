@@ -5,8 +5,8 @@
  */
 import { errorText } from '../../core/errors.js';
 import {
-  connectedCondition,
-  notConnectedCondition,
+  buildConnectedCondition,
+  buildNotConnectedCondition,
   type PodCondition,
   type PodInterface,
 } from '../client/second-network-annotation.js';
@@ -25,7 +25,7 @@ const LOST = "the pod's interface on the second network no longer exists";
 /**
  * An interface and its owning pod, which is identified by its runtime UID or by `NAMESPACE/NAME`.
  */
-export type OwnedPodInterface = PodInterface & { readonly pod: string };
+export type PodInterfaceWithOwner = PodInterface & { readonly pod: string };
 
 /** A local pod together with its interfaces on the second network. */
 export interface ConnectedNodePod {
@@ -33,11 +33,14 @@ export interface ConnectedNodePod {
   readonly interfaces: readonly PodInterface[];
 }
 
-export interface PodTasks {
+export interface PodReconcilePlan {
   readonly connected: readonly ConnectedNodePod[];
   /** The number of pods that have requested an interface but don't have one. */
   readonly waiting: number;
-  readonly connect: readonly { readonly pod: NodePod; readonly wish: PodInterfaceRequest }[];
+  readonly connect: readonly {
+    readonly pod: NodePod;
+    readonly interfaceRequest: PodInterfaceRequest;
+  }[];
   readonly statusUpdates: readonly { readonly pod: NodePod; readonly condition: PodCondition }[];
 }
 
@@ -59,9 +62,9 @@ export class PodReconciler {
   /** Returns the work that is due, given the local pods and all of their existing interfaces. */
   due(
     pods: readonly NodePod[],
-    ownedInterfaces: readonly OwnedPodInterface[],
+    ownedInterfaces: readonly PodInterfaceWithOwner[],
     nowMs: number,
-  ): PodTasks {
+  ): PodReconcilePlan {
     const currentUids = new Set(pods.map(({ uid }) => uid));
     for (const known of [this.#failures, this.#written]) {
       for (const uid of known.keys()) if (!currentUids.has(uid)) known.delete(uid);
@@ -69,28 +72,30 @@ export class PodReconciler {
     // When port security is disabled, the pod that owns an interface may be unknown. In that case,
     // don't report that any pod has lost its interface.
     const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
-    const connect: PodTasks['connect'][number][] = [];
-    const statusUpdates: PodTasks['statusUpdates'][number][] = [];
+    const connect: PodReconcilePlan['connect'][number][] = [];
+    const statusUpdates: PodReconcilePlan['statusUpdates'][number][] = [];
     const connected: ConnectedNodePod[] = [];
     let waiting = 0;
     for (const pod of pods) {
       if (pod.isTerminating) continue;
       const names = [pod.runtimeUid, `${pod.namespace}/${pod.name}`];
       const podInterfaces = ownedInterfaces.filter((one) => names.includes(one.pod));
-      const [wish, fault] = podInterfaces.length > 0 ? [null, null] : validateRequest(pod);
+      const [interfaceRequest, fault] =
+        podInterfaces.length > 0 ? [null, null] : validateRequest(pod);
       if (podInterfaces.length > 0) {
         this.#failures.delete(pod.uid);
         connected.push({ pod, interfaces: podInterfaces });
       }
-      if (wish !== null || fault !== null) waiting += 1;
+      if (interfaceRequest !== null || fault !== null) waiting += 1;
       const failure = this.#failures.get(pod.uid);
-      if (wish !== null && nowMs >= (failure?.untilMs ?? 0)) connect.push({ pod, wish });
-      const isLost = isCertain && wish === null && pod.condition?.status === 'True';
+      if (interfaceRequest !== null && nowMs >= (failure?.untilMs ?? 0))
+        connect.push({ pod, interfaceRequest });
+      const isLost = isCertain && interfaceRequest === null && pod.condition?.status === 'True';
       const failureReason = fault ?? (isLost ? LOST : (failure?.fault ?? null));
       const condition =
         podInterfaces.length > 0
-          ? connectedCondition(podInterfaces)
-          : failureReason && notConnectedCondition(failureReason);
+          ? buildConnectedCondition(podInterfaces)
+          : failureReason && buildNotConnectedCondition(failureReason);
       if (condition && this.#needsUpdate(pod, condition, nowMs))
         statusUpdates.push({ pod, condition });
     }
@@ -129,8 +134,8 @@ function validateRequest({
   hostNetwork,
 }: NodePod): readonly [PodInterfaceRequest | null, string | null] {
   try {
-    const wish = parseNetworkAnnotation(annotation);
-    if (wish === null || !hostNetwork) return [wish, null];
+    const interfaceRequest = parseNetworkAnnotation(annotation);
+    if (interfaceRequest === null || !hostNetwork) return [interfaceRequest, null];
     return [null, 'a pod on the host network cannot have its own interface'];
   } catch (error) {
     return [null, errorText(error)];

@@ -17,24 +17,24 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { SerialQueue } from '../../core/serial-queue.js';
-import type { NamesControl } from '../../workloads/names/names-control.js';
+import type { DnsNameControl } from '../../workloads/names/names-control.js';
 import type { KubernetesClient } from '../client/client.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
-import { POD_NETWORK, type PodInterface } from '../client/second-network-annotation.js';
+import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
 import { CriClient } from '../runtime/cri-client.js';
-import { findRuntime } from '../runtime/find-runtime.js';
+import { findContainerRuntime } from '../runtime/find-runtime.js';
 import { NriClient, type NriListener } from '../runtime/nri-client.js';
 import type { Sandbox } from '../runtime/sandbox.js';
-import { type PodConnections, PodConnector } from './connect-pods.js';
-import { inParallel } from './in-parallel.js';
-import { LostAttachments } from './lost-attachments.js';
-import { type NodePod, NodePods } from './node-pods.js';
+import { type PodCniOperations, PodConnector } from './connect-pods.js';
+import { runWithConcurrencyLimit } from './in-parallel.js';
+import { LeakedAttachmentTracker } from './lost-attachments.js';
+import { LocalPodCache, type NodePod } from './node-pods.js';
 import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
 import { MAX_CONCURRENT_API_REQUESTS, PodApi } from './pod-api.js';
-import { PodNames } from './pod-names.js';
-import { PodReconciler, type PodTasks } from './pod-tasks.js';
-import { AnnotatedServices, buildEndpointSlices } from './service-slices.js';
-import { SliceWriter } from './slice-writer.js';
+import { PodDnsRegistrar } from './pod-names.js';
+import { type PodReconcilePlan, PodReconciler } from './pod-tasks.js';
+import { AnnotatedServiceCache, buildEndpointSlices } from './service-slices.js';
+import { EndpointSliceWriter } from './slice-writer.js';
 
 const RECONCILE_INTERVAL_MS = 500;
 /**
@@ -58,20 +58,20 @@ export interface SecondNetworkDeps {
   readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
 }
 
-export class SecondNetwork implements NriListener {
+export class SecondNetworkController implements NriListener {
   readonly #options: SecondNetworkOptions;
   readonly #deps: SecondNetworkDeps;
   readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
-  readonly #lost = new LostAttachments();
-  readonly pods: NodePods;
+  readonly #lost = new LeakedAttachmentTracker();
+  readonly pods: LocalPodCache;
   /** The resource kinds to watch while the router is running. */
   readonly kinds: readonly WatchedResource[];
-  readonly #services: AnnotatedServices;
-  readonly #slices: SliceWriter;
-  #cni: PodConnections | null = null;
-  #names: PodNames | null = null;
+  readonly #services: AnnotatedServiceCache;
+  readonly #slices: EndpointSliceWriter;
+  #cni: PodCniOperations | null = null;
+  #names: PodDnsRegistrar | null = null;
   #connector: PodConnector | null = null;
   /** The UIDs of the pods that are being attached. BOUNDED by the number of pods on the node. */
   readonly #connecting = new Set<string>();
@@ -98,15 +98,15 @@ export class SecondNetwork implements NriListener {
       deps.env,
       this,
     );
-    this.pods = new NodePods({
+    this.pods = new LocalPodCache({
       changed: () => this.#scheduleReconcile(),
       failing: (reason) => {
         const text = `the list of this node's pods may be stale: ${reason}`;
         deps.env.health.set('local pods', reason && text);
       },
     });
-    this.#slices = new SliceWriter(deps.client, nodeName);
-    this.#services = new AnnotatedServices(
+    this.#slices = new EndpointSliceWriter(deps.client, nodeName);
+    this.#services = new AnnotatedServiceCache(
       () => this.#scheduleReconcile(),
       (reason) => {
         const text = `pod names in cluster DNS may be stale: ${reason}`;
@@ -129,9 +129,9 @@ export class SecondNetwork implements NriListener {
   }
 
   /** Starts attaching pods. Call this once the router can allocate addresses. */
-  begin(cni: PodConnections, names: NamesControl | null, scheduler: Scheduler): void {
+  begin(cni: PodCniOperations, names: DnsNameControl | null, scheduler: Scheduler): void {
     this.#cni = cni;
-    this.#names = names === null ? null : new PodNames(names);
+    this.#names = names === null ? null : new PodDnsRegistrar(names);
     this.#connector = new PodConnector(cni);
     for (const resume of this.#waiting.splice(0)) resume();
     this.#scheduleReconcile();
@@ -171,13 +171,15 @@ export class SecondNetwork implements NriListener {
 
   async handleRun(sandbox: Sandbox): Promise<void> {
     const known = this.pods.find(sandbox.uid);
-    const wish = parseNetworkAnnotation(known?.annotation ?? sandbox.annotations.get(POD_NETWORK));
-    if (wish === null || sandbox.netns === null) return;
+    const interfaceRequest = parseNetworkAnnotation(
+      known?.annotation ?? sandbox.annotations.get(POD_NETWORK_ANNOTATION),
+    );
+    if (interfaceRequest === null || sandbox.netns === null) return;
     if (this.#connector === null) {
       await new Promise<void>((resolve) => this.#waiting.push(resolve));
     }
     const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
-    await this.#connector?.connect(sandbox, wish, signal);
+    await this.#connector?.connect(sandbox, interfaceRequest, signal);
     this.#scheduleReconcile();
   }
 
@@ -231,7 +233,7 @@ export class SecondNetwork implements NriListener {
     }));
   }
 
-  async #writeEndpointSlices(pods: PodTasks['connected']): Promise<void> {
+  async #writeEndpointSlices(pods: PodReconcilePlan['connected']): Promise<void> {
     const services = this.#services.all;
     const node = await this.#slices.node();
     await this.#slices.write(buildEndpointSlices(services, pods, node));
@@ -241,21 +243,21 @@ export class SecondNetwork implements NriListener {
    * Starts attaching the given pods without waiting for them, so that one slow allocation does not
    * delay the others.
    */
-  async #connectAll(tasks: PodTasks['connect']): Promise<void> {
+  async #connectAll(tasks: PodReconcilePlan['connect']): Promise<void> {
     const due = tasks.filter(({ pod }) => !this.#connecting.has(pod.uid));
     if (due.length === 0) return;
     const runtime = this.#findRuntime();
     const running = new Map((await runtime.sandboxes()).map((one) => [one.uid, one]));
-    for (const { pod, wish } of due) {
+    for (const { pod, interfaceRequest } of due) {
       const found = running.get(pod.runtimeUid);
       // If the sandbox is not listed, the runtime is still setting up its primary network.
-      if (found !== undefined) void this.#connect(pod, wish, found, runtime);
+      if (found !== undefined) void this.#connect(pod, interfaceRequest, found, runtime);
     }
   }
 
   async #connect(
     pod: NodePod,
-    wish: PodInterfaceRequest,
+    interfaceRequest: PodInterfaceRequest,
     found: Omit<Sandbox, 'netns'>,
     runtime: CriClient,
   ): Promise<void> {
@@ -265,7 +267,7 @@ export class SecondNetwork implements NriListener {
     try {
       const sandbox = { ...found, netns: await runtime.sandboxNetns(found.id) };
       const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
-      const interfaces = (await this.#connector?.connect(sandbox, wish, signal)) ?? [];
+      const interfaces = (await this.#connector?.connect(sandbox, interfaceRequest, signal)) ?? [];
       if (pod.hasStarted && interfaces.length > 0) this.#recordLateAttach(pod, interfaces);
     } catch (error) {
       const problem = errorText(error);
@@ -277,7 +279,7 @@ export class SecondNetwork implements NriListener {
   }
 
   #findRuntime(): CriClient {
-    const runtime = findRuntime(this.#options.procPath);
+    const runtime = findContainerRuntime(this.#options.procPath);
     const problem =
       "cannot attach pods to the second network: this node's container runtime was not found";
     this.#deps.env.health.set('pod runtime', runtime === null ? problem : null);
@@ -285,13 +287,17 @@ export class SecondNetwork implements NriListener {
     return new CriClient(runtime.socketPath);
   }
 
-  async #writeConditions(tasks: PodTasks['statusUpdates']): Promise<void> {
-    await inParallel(tasks, MAX_CONCURRENT_API_REQUESTS, async ({ pod, condition }) => {
-      await this.#api.setCondition(pod, condition);
-      const { status, message } = condition;
-      if (status === 'False') this.#recordEvent(pod, 'Warning', 'NetworkFailed', message ?? '');
-      this.#reconciler.handleStatusWritten(pod.uid, condition, this.#deps.env.clock.nowMs());
-    });
+  async #writeConditions(tasks: PodReconcilePlan['statusUpdates']): Promise<void> {
+    await runWithConcurrencyLimit(
+      tasks,
+      MAX_CONCURRENT_API_REQUESTS,
+      async ({ pod, condition }) => {
+        await this.#api.setCondition(pod, condition);
+        const { status, message } = condition;
+        if (status === 'False') this.#recordEvent(pod, 'Warning', 'NetworkFailed', message ?? '');
+        this.#reconciler.handleStatusWritten(pod.uid, condition, this.#deps.env.clock.nowMs());
+      },
+    );
   }
 
   #recordLateAttach(pod: NodePod, interfaces: readonly PodInterface[]): void {

@@ -7,7 +7,7 @@
 import { createHash } from 'node:crypto';
 import { z } from 'zod';
 import type { ReflectorSink } from '../client/reflector.js';
-import { POD_NETWORK } from '../client/second-network-annotation.js';
+import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
 import type { ConnectedNodePod } from './pod-tasks.js';
 
 /** The API server's limit on the number of endpoints in one EndpointSlice. */
@@ -19,7 +19,7 @@ const serviceSchema = z.object({
     name: z.string(),
     namespace: z.string(),
     uid: z.string(),
-    annotations: z.object({ [POD_NETWORK]: z.string().optional() }).nullish(),
+    annotations: z.object({ [POD_NETWORK_ANNOTATION]: z.string().optional() }).nullish(),
   }),
   spec: z.object({ publishNotReadyAddresses: z.boolean().nullish() }).nullish(),
 });
@@ -35,7 +35,7 @@ export interface AnnotatedService {
 }
 
 /** A cache of the Services that have the second-network annotation. */
-export class AnnotatedServices implements ReflectorSink {
+export class AnnotatedServiceCache implements ReflectorSink {
   readonly #onChange: () => void;
   /** Services by UID. BOUNDED by the reflector's object limit. */
   #services = new Map<string, AnnotatedService>();
@@ -78,7 +78,7 @@ export class AnnotatedServices implements ReflectorSink {
 /** Parses a Service. Returns an empty array if its annotation is missing or disabled. */
 function parseService(object: unknown): AnnotatedService[] {
   const { data } = serviceSchema.safeParse(object);
-  const text = data?.metadata.annotations?.[POD_NETWORK]?.trim();
+  const text = data?.metadata.annotations?.[POD_NETWORK_ANNOTATION]?.trim();
   if (data === undefined || !text || /^(false|no|off)$/i.test(text)) return [];
   const { namespace, name, uid } = data.metadata;
   const selectors = /^true$/i.test(text) ? [] : text.split(/[\s,]+/);
@@ -97,7 +97,8 @@ const shortHash = (text: string): string =>
  * Returns the `key=value` label that marks a node's EndpointSlices. The node name is hashed because
  * it may be too long for a label value.
  */
-export const nodeLabel = (node: string): string => `${POD_NETWORK}-node=${shortHash(node)}`;
+export const formatNodeSliceLabel = (node: string): string =>
+  `${POD_NETWORK_ANNOTATION}-node=${shortHash(node)}`;
 
 /**
  * Builds the EndpointSlices that this node should have, ready for server-side apply. There is one
@@ -107,7 +108,7 @@ export function buildEndpointSlices(
   services: readonly AnnotatedService[],
   pods: readonly ConnectedNodePod[],
   node: { readonly name: string; readonly uid: string },
-): ServiceSlice[] {
+): ServiceEndpointSlice[] {
   return services.flatMap((service) => {
     const { namespace, labels } = service;
     const members = pods.filter(
@@ -149,7 +150,7 @@ function buildSlice(
   endpoints: ReturnType<typeof buildEndpoint>,
   node: { readonly name: string; readonly uid: string },
 ) {
-  const [label = '', value = ''] = nodeLabel(node.name).split('=');
+  const [label = '', value = ''] = formatNodeSliceLabel(node.name).split('=');
   return {
     apiVersion: 'discovery.k8s.io/v1',
     kind: 'EndpointSlice',
@@ -170,4 +171,4 @@ function buildSlice(
   };
 }
 
-export type ServiceSlice = ReturnType<typeof buildSlice>;
+export type ServiceEndpointSlice = ReturnType<typeof buildSlice>;

@@ -1,9 +1,9 @@
 /** Keeps this node's EndpointSlices on the API server in sync with the desired state. */
 import { z } from 'zod';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
-import { inParallel } from './in-parallel.js';
+import { runWithConcurrencyLimit } from './in-parallel.js';
 import { MAX_CONCURRENT_API_REQUESTS } from './pod-api.js';
-import { nodeLabel, type ServiceSlice } from './service-slices.js';
+import { formatNodeSliceLabel, type ServiceEndpointSlice } from './service-slices.js';
 
 const GROUP = '/apis/discovery.k8s.io/v1';
 const NOT_FOUND = 404;
@@ -20,7 +20,7 @@ const slicePath = ({ namespace, name }: { readonly namespace: string; readonly n
  * Writes and deletes this node's EndpointSlices. A call that fails with an API error can safely be
  * retried.
  */
-export class SliceWriter {
+export class EndpointSliceWriter {
   readonly #client: Pick<KubernetesClient, 'json'>;
   readonly #nodeName: string;
   /**
@@ -47,11 +47,11 @@ export class SliceWriter {
    * Applies the given slices and deletes this node's other slices. A failure in one namespace, such
    * as an exceeded quota, does not block the rest.
    */
-  async write(slices: readonly ServiceSlice[]): Promise<void> {
+  async write(slices: readonly ServiceEndpointSlice[]): Promise<void> {
     const written = await this.#listOwn();
     const wanted = new Map(slices.map((one) => [slicePath(one.metadata), one]));
     const paths = [...new Set([...wanted.keys(), ...written.keys()])];
-    await inParallel(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
+    await runWithConcurrencyLimit(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
       const value = wanted.get(path);
       if (value === undefined) await this.#delete(path);
       else if (written.get(path) !== JSON.stringify(value)) await this.#apply(path, value);
@@ -60,7 +60,7 @@ export class SliceWriter {
     });
   }
 
-  async #apply(path: string, value: ServiceSlice): Promise<void> {
+  async #apply(path: string, value: ServiceEndpointSlice): Promise<void> {
     await this.#client.json({
       method: 'PATCH',
       path,
@@ -83,7 +83,7 @@ export class SliceWriter {
       method: 'GET',
       path: `${GROUP}/endpointslices`,
       permission: 'list endpointslices',
-      query: new URLSearchParams({ labelSelector: nodeLabel(this.#nodeName) }),
+      query: new URLSearchParams({ labelSelector: formatNodeSliceLabel(this.#nodeName) }),
     });
     const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
     this.#written = new Map(paths.map((path) => [path, '']));

@@ -30,20 +30,20 @@
  *   whole     nothing more
  *   others    rest: length u8 ‖ channel each
  */
-import { ByteReader, ByteWriter, concatBytes, fromUtf8, utf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, concatBytes, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { hashNumbers } from '../../core/crypto/digest.js';
 import { DecodeError } from '../../core/errors.js';
-import type { DigestibleState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
+import type { DigestComparableState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /** Feature map key whose value is a space-separated list of supported digest protocol versions. */
-export const DIGESTS_FEATURE = 'Digests';
+export const DIGEST_SYNC_FEATURE_KEY = 'Digests';
 /**
  * The digest protocol version, which also covers the format in topology/changes-codec.ts. Peers
  * without this version receive complete states.
  */
-export const DIGESTS_VERSION = '4';
+export const DIGEST_PROTOCOL_VERSION = '4';
 /** The gossip channel that carries digest messages. */
-export const DIGESTS_CHANNEL = 'digests';
+export const DIGEST_CHANNEL_NAME = 'digests';
 
 const STEPS = ['compare', 'ask', 'want', 'whole', 'others'] as const;
 type Step = (typeof STEPS)[number];
@@ -55,7 +55,7 @@ type Step = (typeof STEPS)[number];
 const PARTS_PER_BUCKET = 16;
 const MAX_BUCKETS = 1024;
 /** Maximum size of a digest message, about three times the size needed for MAX_PEERS parts. */
-export const MAX_DIGESTS_BYTES = 512 * 1024;
+export const MAX_DIGEST_MESSAGE_BYTES = 512 * 1024;
 /** Maximum number of channels compared in one message. */
 const MAX_BATCHED_COMPARES = 16;
 /**
@@ -63,7 +63,7 @@ const MAX_BATCHED_COMPARES = 16;
  * the next comparison.
  */
 const MAX_WANTED = 65_536;
-const NO_PARTS: DigestibleState = { digests: () => new Map(), stateOf: () => null };
+const NO_PARTS: DigestComparableState = { digests: () => new Map(), stateOf: () => null };
 
 interface Message {
   readonly step: Step;
@@ -129,18 +129,18 @@ export const hasStateToCompare = ({ parts }: PartialGossipChannel): boolean =>
   (parts?.digests().size ?? 0) > 0;
 
 /** Creates the `compare` message that starts a comparison. */
-export const createCompareMessage = (channel: PartialGossipChannel, count = 1): GossipData =>
+export const createDigestCompareMessage = (channel: PartialGossipChannel, count = 1): GossipData =>
   toGossipData({ step: 'compare', channel, count, chosen: new Set() });
 
 /**
  * Creates an `others` message, which asks the neighbour to compare every channel not listed in
  * `done`.
  */
-export const createCompareRemainingMessage = (done: readonly string[]): GossipData =>
+export const createCompareRemainingChannelsMessage = (done: readonly string[]): GossipData =>
   toGossipData({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
 
 /** Creates a `want` message, which requests parts that are known to differ at the neighbour. */
-export const createPartsRequest = (
+export const createStatePartsRequest = (
   channel: PartialGossipChannel,
   keys: ReadonlySet<number>,
 ): GossipData => toGossipData({ step: 'want', channel, count: 0, chosen: keys });
@@ -158,7 +158,7 @@ export function respondToDigests(
   payload: Uint8Array,
   channels: ReadonlyMap<string, PartialGossipChannel>,
 ): DigestResponse[] {
-  if (payload.length > MAX_DIGESTS_BYTES) throw invalid(`${payload.length} bytes`);
+  if (payload.length > MAX_DIGEST_MESSAGE_BYTES) throw invalid(`${payload.length} bytes`);
   const reader = new ByteReader(payload);
   const responses: DigestResponse[] = [];
   do {
@@ -183,7 +183,7 @@ function respondToStep(
     const rest = [...channels.values()].filter(
       (one) => hasStateToCompare(one) && !done.has(one.name),
     );
-    const replies = rest.map((one) => createCompareMessage(one));
+    const replies = rest.map((one) => createDigestCompareMessage(one));
     return { ...nothing, reply: replies.reduce<GossipData | null>(merged, null) };
   }
   if (step === 'whole') return { ...nothing, state: channel?.completeState?.() ?? null };
@@ -207,7 +207,7 @@ function respondToStep(
     for (let i = 0; i < count; i++) if (reader.u64be() !== sums[i]) chosen.add(i);
     if (chosen.size === 0) return nothing;
     const buckets = bucketsFor(channel);
-    if (count < buckets) return { ...nothing, reply: createCompareMessage(channel, buckets) };
+    if (count < buckets) return { ...nothing, reply: createDigestCompareMessage(channel, buckets) };
     return { ...nothing, reply: toGossipData({ step: 'ask', channel, count, chosen }) };
   }
   for (let left = reader.u16be(); left > 0; left--) chosen.add(reader.u16be());
@@ -228,7 +228,7 @@ function respondToStep(
   return {
     channel: name,
     state,
-    reply: wanted.size === 0 ? null : createPartsRequest(channel, wanted),
+    reply: wanted.size === 0 ? null : createStatePartsRequest(channel, wanted),
   };
 }
 
@@ -252,12 +252,12 @@ const nameOf = ({ channel }: Message): string =>
 
 function encodeMessage(message: Message): Uint8Array {
   const { step, channel, count, chosen } = message;
-  const name = utf8(nameOf(message));
+  const name = encodeUtf8(nameOf(message));
   const writer = new ByteWriter().u8(STEPS.indexOf(step)).u8(name.length).bytes(name);
   if (step === 'whole') return writer.finish();
   if (step === 'others') {
     for (const other of message.done ?? []) {
-      const bytes = utf8(other);
+      const bytes = encodeUtf8(other);
       writer.u8(bytes.length).bytes(bytes);
     }
     return writer.finish();

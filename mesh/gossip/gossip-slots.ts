@@ -54,7 +54,7 @@ export class GossipSendQueue {
   readonly #isShort: boolean;
   /**
    * Pending data by channel name. BOUNDED by the number of registered channels plus
-   * MAX_SURROGATE_CHANNELS.
+   * MAX_RELAY_ONLY_CHANNELS.
    */
   readonly #channels = new Map<string, ChannelSlots>();
   /** Queued unicasts, oldest first. BOUNDED by MAX_QUEUED_UNICASTS and MAX_UNICAST_BYTES. */

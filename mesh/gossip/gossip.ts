@@ -9,22 +9,22 @@ import { TokenBucket } from '../../core/rate-limit.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import {
-  createCompareMessage,
-  createCompareRemainingMessage,
-  createPartsRequest,
-  DIGESTS_CHANNEL,
+  createCompareRemainingChannelsMessage,
+  createDigestCompareMessage,
+  createStatePartsRequest,
+  DIGEST_CHANNEL_NAME,
   hasStateToCompare,
   respondToDigests,
 } from './digests.js';
 import { GossipSendQueue } from './gossip-slots.js';
-import { LARGE_MESSAGE_BYTES, LargeMessageQueue } from './large-messages.js';
-import { SURROGATE_DEDUP_WINDOW_MS, SurrogateChannel } from './surrogate-channel.js';
+import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-messages.js';
+import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './surrogate-channel.js';
 
 /**
  * Maximum number of unknown gossip channels that this router relays. Real networks have at most two
  * unknown channels.
  */
-export const MAX_SURROGATE_CHANNELS = 32;
+export const MAX_RELAY_ONLY_CHANNELS = 32;
 /** Maximum length of a channel name. Messages with longer names are dropped. */
 const MAX_CHANNEL_NAME_LENGTH = 256;
 /** Memory limit for the pending data of all connections combined (see `shedExcess`). */
@@ -77,8 +77,8 @@ export class Gossip {
   readonly #deps: GossipDeps;
   /** Registered channels by name. BOUNDED by the number of components that use gossip. */
   readonly #channels = new Map<string, PartialGossipChannel>();
-  /** Relay-only channels by name. BOUNDED by MAX_SURROGATE_CHANNELS. */
-  readonly #surrogates = new Map<string, SurrogateChannel>();
+  /** Relay-only channels by name. BOUNDED by MAX_RELAY_ONLY_CHANNELS. */
+  readonly #surrogates = new Map<string, RelayOnlyGossipChannel>();
   /** Outgoing queues by connection ID. BOUNDED by the number of admitted connections. */
   readonly #slots = new Map<number, GossipSendQueue>();
   /** Reply rate limiters for the connections that support digests. BOUNDED like #slots. */
@@ -134,7 +134,7 @@ export class Gossip {
       fetch: (peer, keys) => {
         const connId = this.#deps.connectionTo(peer);
         if (connId === undefined || !this.#comparing.has(connId)) return;
-        this.#offerState(connId, DIGESTS_CHANNEL, createPartsRequest(channel, keys));
+        this.#offerState(connId, DIGEST_CHANNEL_NAME, createStatePartsRequest(channel, keys));
       },
     };
   }
@@ -174,7 +174,11 @@ export class Gossip {
         this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
     }
     if (compares && isInitiator)
-      this.#offerState(connId, DIGESTS_CHANNEL, createCompareRemainingMessage(compared));
+      this.#offerState(
+        connId,
+        DIGEST_CHANNEL_NAME,
+        createCompareRemainingChannelsMessage(compared),
+      );
   }
 
   /**
@@ -203,7 +207,7 @@ export class Gossip {
   /** Processes a received message. Takes ownership of the payload, which may be queued. */
   handleMessage(connId: number, message: GossipMessage, nowMs: number): void {
     const { kind, channel, payload } = message;
-    const isLarge = payload.length >= LARGE_MESSAGE_BYTES && kind !== 'unicast';
+    const isLarge = payload.length >= LARGE_GOSSIP_THRESHOLD_BYTES && kind !== 'unicast';
     const cut = isLarge ? this.#channels.get(channel)?.cut : undefined;
     if (cut === undefined) this.#process(connId, message, () => message, nowMs);
     else if (!this.#large.add(connId, message, cut)) this.#counters['gossip-large-dropped']++;
@@ -242,7 +246,7 @@ export class Gossip {
       this.#counters['gossip-channel-name-too-long']++;
       return;
     }
-    if (channel === DIGESTS_CHANNEL) {
+    if (channel === DIGEST_CHANNEL_NAME) {
       // Only accept digest messages directly from a neighbour. A relayed digest would be mistaken
       // for a digest of the relay's state.
       if (message.kind === 'gossip') this.#handleDigests(connId, payload, nowMs);
@@ -303,7 +307,7 @@ export class Gossip {
     if (channel.parts === undefined) {
       this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
     } else if (hasStateToCompare(channel)) {
-      this.#offerState(connId, DIGESTS_CHANNEL, createCompareMessage(channel));
+      this.#offerState(connId, DIGEST_CHANNEL_NAME, createDigestCompareMessage(channel));
     }
   }
 
@@ -321,7 +325,7 @@ export class Gossip {
     for (const { channel, state, reply } of respondToDigests(payload, this.#channels)) {
       if (state !== null) this.#counters['gossip-digests-different']++;
       this.#offerState(connId, channel, state);
-      this.#offerState(connId, DIGESTS_CHANNEL, reply);
+      this.#offerState(connId, DIGEST_CHANNEL_NAME, reply);
     }
   }
 
@@ -431,19 +435,19 @@ export class Gossip {
   #channel(name: string, nowMs: number): PartialGossipChannel | undefined {
     const channel = this.#channels.get(name);
     if (channel !== undefined) return channel;
-    if (this.#surrogates.size >= MAX_SURROGATE_CHANNELS && !this.#surrogates.has(name)) {
+    if (this.#surrogates.size >= MAX_RELAY_ONLY_CHANNELS && !this.#surrogates.has(name)) {
       // Evict idle relay-only channels, whose duplicate detection state has already expired.
       for (const { name: other, usedMs } of this.#surrogates.values()) {
-        if (nowMs - usedMs > SURROGATE_DEDUP_WINDOW_MS) this.#surrogates.delete(other);
+        if (nowMs - usedMs > RELAY_DEDUP_WINDOW_MS) this.#surrogates.delete(other);
       }
     }
     let surrogate = this.#surrogates.get(name);
     if (surrogate === undefined) {
-      if (this.#surrogates.size >= MAX_SURROGATE_CHANNELS) {
+      if (this.#surrogates.size >= MAX_RELAY_ONLY_CHANNELS) {
         this.#counters['gossip-surrogate-refused']++;
         return undefined;
       }
-      surrogate = new SurrogateChannel(name);
+      surrogate = new RelayOnlyGossipChannel(name);
       this.#surrogates.set(name, surrogate);
     }
     surrogate.usedMs = nowMs;

@@ -10,7 +10,7 @@ import type { PartialGossipChannel } from '../gossip-channel.js';
  * Messages of at least this size are split. Smaller messages take a few milliseconds at most to
  * process.
  */
-export const LARGE_MESSAGE_BYTES = 64 * 1024;
+export const LARGE_GOSSIP_THRESHOLD_BYTES = 64 * 1024;
 /**
  * Maximum total size of all queued messages. If it is exceeded, the newest message in the largest
  * queue is dropped. Periodic gossip resends that data later.

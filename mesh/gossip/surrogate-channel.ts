@@ -12,19 +12,19 @@ import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
  * How long a payload's hash is remembered for duplicate detection. Peers resend their complete
  * state every 30 s, and those repeats must be relayed.
  */
-export const SURROGATE_DEDUP_WINDOW_MS = 30_000;
+export const RELAY_DEDUP_WINDOW_MS = 30_000;
 /** Maximum number of payload hashes remembered. The oldest are evicted first. */
 export const MAX_SEEN_PAYLOAD_HASHES = 4096;
 /** Maximum total size of the payloads in one pending slot. The oldest are dropped first. */
-export const MAX_PENDING_BYTES = 16 * 1024 * 1024;
+export const MAX_SURROGATE_PENDING_BYTES = 16 * 1024 * 1024;
 /** Maximum number of payloads in one pending slot. The oldest are dropped first. */
-export const MAX_PENDING_PAYLOADS = 256;
+export const MAX_PENDING_RELAY_PAYLOADS = 256;
 
 /**
  * A list of opaque payloads, which cannot be merged into one. BOUNDED by MAX_PENDING_BYTES and
- * MAX_PENDING_PAYLOADS.
+ * MAX_PENDING_RELAY_PAYLOADS.
  */
-export class SurrogateData implements GossipData {
+export class OpaqueGossipData implements GossipData {
   readonly #payloads: Uint8Array[];
   #bytes: number;
 
@@ -42,15 +42,16 @@ export class SurrogateData implements GossipData {
   }
 
   /** Returns a new list, because several neighbours' queues may share both inputs. */
-  merge(other: GossipData): SurrogateData {
-    const merged = new SurrogateData(new Uint8Array(0));
+  merge(other: GossipData): OpaqueGossipData {
+    const merged = new OpaqueGossipData(new Uint8Array(0));
     merged.#payloads.pop();
     for (const payload of [...this.#payloads, ...other.encode()]) {
       merged.#payloads.push(payload);
       merged.#bytes += payload.length;
     }
     const full = (): boolean =>
-      merged.#bytes > MAX_PENDING_BYTES || merged.#payloads.length > MAX_PENDING_PAYLOADS;
+      merged.#bytes > MAX_SURROGATE_PENDING_BYTES ||
+      merged.#payloads.length > MAX_PENDING_RELAY_PAYLOADS;
     while (full() && merged.#payloads.length > 1) {
       merged.#bytes -= (merged.#payloads.shift() as Uint8Array).length;
     }
@@ -58,7 +59,7 @@ export class SurrogateData implements GossipData {
   }
 }
 
-export class SurrogateChannel implements PartialGossipChannel {
+export class RelayOnlyGossipChannel implements PartialGossipChannel {
   readonly name: string;
   /** The time at which the last message for this channel arrived. */
   usedMs = 0;
@@ -76,19 +77,19 @@ export class SurrogateChannel implements PartialGossipChannel {
     return this.#remembered.size;
   }
 
-  onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): SurrogateData | null {
+  onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): OpaqueGossipData | null {
     const digest = createHash('sha256').update(payload).digest('base64');
     if (this.#remembered.has(digest)) return null;
     for (const [old, sinceMs] of this.#remembered) {
-      const expired = nowMs - sinceMs > SURROGATE_DEDUP_WINDOW_MS;
+      const expired = nowMs - sinceMs > RELAY_DEDUP_WINDOW_MS;
       if (!expired && this.#remembered.size < MAX_SEEN_PAYLOAD_HASHES) break;
       this.#remembered.delete(old);
     }
     this.#remembered.set(digest, nowMs);
-    return new SurrogateData(compactBytes(payload));
+    return new OpaqueGossipData(compactBytes(payload));
   }
 
-  onGossipBroadcast(payload: Uint8Array): SurrogateData {
-    return new SurrogateData(compactBytes(payload));
+  onGossipBroadcast(payload: Uint8Array): OpaqueGossipData {
+    return new OpaqueGossipData(compactBytes(payload));
   }
 }

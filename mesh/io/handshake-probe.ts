@@ -10,12 +10,16 @@ import { ProtocolError } from '../../core/errors.js';
 import { type Ip, ipFamily, parseEndpoint } from '../../core/ip.js';
 import { UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { handshakeCredentialsFor } from '../members/doorkeeper.js';
+import { createHandshakeCredentials } from '../members/handshake-credentials.js';
 import { describeRangeMismatch } from '../peer/features.js';
 import { Handshake } from '../peer/handshake.js';
 import { InputBuffer } from '../peer/input-buffer.js';
 import type { HandshakeOptions } from '../peer/key-exchange.js';
-import { type Cipher, commonCipher, noCommonCipherMessage } from '../peer/negotiate-cipher.js';
+import {
+  type Cipher,
+  describeCipherMismatch,
+  selectCommonCipher,
+} from '../peer/negotiate-cipher.js';
 
 /** Probe timeout, which allows for three round trips and the key exchange on a busy host. */
 const LIMIT_MS = 5_000;
@@ -47,7 +51,7 @@ export function probeHandshake(
 ): Promise<HandshakeProbeResult> {
   // Use a throwaway key, so that the remote router does not mistake the probe for a known host.
   const hostKey = new HostKey(deps.random.bytes(HOST_SEED_BYTES));
-  const credentials = password === null ? null : handshakeCredentialsFor(hostKey, password);
+  const credentials = password === null ? null : createHandshakeCredentials(hostKey, password);
   const handshake = new Handshake(
     {
       isProbe: true,
@@ -94,9 +98,9 @@ export function probeHandshake(
         flush();
         if (result === null) return;
         const { ciphers: theirs, features } = result.introduction;
-        const isCipherless = ciphers !== null && commonCipher(ciphers, theirs) === null;
+        const isCipherless = ciphers !== null && selectCommonCipher(ciphers, theirs) === null;
         const reason = isCipherless
-          ? noCommonCipherMessage(ciphers, theirs)
+          ? describeCipherMismatch(ciphers, theirs)
           : describeRangeMismatch(extraFeatures, features);
         end(reason === null ? { type: 'accepted' } : { type: 'refused', reason });
       } catch (error) {

@@ -7,7 +7,7 @@
  */
 import type { Socket } from 'node:net';
 
-export const HEAD_START_MS = 250;
+export const CONNECTION_ATTEMPT_DELAY_MS = 250;
 
 /** Ranks errors by how much they reveal about the remote host. Unlisted errors rank highest. */
 const ERROR_RANKS: Readonly<Record<string, number>> = {
@@ -83,7 +83,7 @@ export class HappyEyeballs {
       this.cancel();
       onConnected(socket, address);
     });
-    this.#headStart = setTimeout(() => this.#begin(), HEAD_START_MS);
+    this.#headStart = setTimeout(() => this.#begin(), CONNECTION_ATTEMPT_DELAY_MS);
   }
 
   #handleFailure(socket: Socket, error: Error, address: string): void {

@@ -7,7 +7,7 @@ import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { type Ip, isIpv6, toIp } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { LocalIpv6Address } from '../../core/stable-ipv6.js';
-import { interfaceAddresses } from './own-addresses.js';
+import { listInterfaceAddresses } from './own-addresses.js';
 
 /**
  * An organisation-local IPv4 multicast group (RFC 2365). A TTL of 1 keeps datagrams on the link.
@@ -17,15 +17,15 @@ const GROUP = '239.192.67.83';
 const GROUP6 = 'ff12::8057:6e4c';
 const LAN_PORT = 6785;
 
-export interface LanSocketsDeps {
+export interface LanDiscoverySocketsDeps {
   readonly onDatagram: (bytes: Uint8Array, source: Ip) => void;
   /** Whether an interface belongs to the overlay and must not be used for discovery. */
   readonly isExcluded: (interfaceName: string) => boolean;
   readonly log: Logger;
 }
 
-export class LanSockets {
-  readonly #deps: LanSocketsDeps;
+export class LanDiscoverySockets {
+  readonly #deps: LanDiscoverySocketsDeps;
   /** The IPv4 receiving socket, shared by all interfaces. */
   #receiver: Socket | null = null;
   /**
@@ -36,7 +36,7 @@ export class LanSockets {
   /** Sending sockets by local address. BOUNDED by the number of local addresses. */
   readonly #senders = new Map<Ip, Socket>();
 
-  constructor(deps: LanSocketsDeps) {
+  constructor(deps: LanDiscoverySocketsDeps) {
     this.#deps = deps;
   }
 
@@ -153,7 +153,7 @@ export class LanSockets {
    * the first announcement that they receive.
    */
   #localAddresses(): LocalIpv6Address[] {
-    return interfaceAddresses().filter(({ device }) => !this.#deps.isExcluded(device));
+    return listInterfaceAddresses().filter(({ device }) => !this.#deps.isExcluded(device));
   }
 
   #logFailure(what: string, error: unknown, address?: string): void {

@@ -8,7 +8,7 @@ import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import {
   IPV6_ADDRESSES_FILE,
   type LocalIpv6Address,
-  stableIpv6Addresses,
+  parseStableIpv6Addresses,
 } from '../../core/stable-ipv6.js';
 import { sourceAddress } from '../../sys/udp/udp-pair.js';
 
@@ -22,7 +22,7 @@ const DEFAULT_ROUTE_PROBES = ['192.0.2.1', '2001:db8::1'].map(parseIp);
  * Returns the host's interface addresses, IPv6 first. Temporary and link-local IPv6 addresses are
  * excluded.
  */
-export function interfaceAddresses(): LocalIpv6Address[] {
+export function listInterfaceAddresses(): LocalIpv6Address[] {
   const ipv4 = Object.entries(networkInterfaces()).flatMap(([device, addresses = []]) =>
     addresses
       .filter(({ family, internal }) => family === 'IPv4' && !internal)
@@ -31,7 +31,7 @@ export function interfaceAddresses(): LocalIpv6Address[] {
   // The kernel's list of IPv6 addresses does not exist if IPv6 is disabled.
   const hasIpv6 = existsSync(IPV6_ADDRESSES_FILE);
   const ipv6 = hasIpv6 ? readFileSync(IPV6_ADDRESSES_FILE, 'utf8') : '';
-  return [...stableIpv6Addresses(ipv6), ...ipv4];
+  return [...parseStableIpv6Addresses(ipv6), ...ipv4];
 }
 
 /**
@@ -40,9 +40,9 @@ export function interfaceAddresses(): LocalIpv6Address[] {
  * @param configured The addresses from `--host`, which take precedence if there are any.
  * @param local The local address of the connection.
  */
-export function advertisedAddresses(configured: readonly Ip[], local: Ip): readonly Ip[] {
+export function listAdvertisedAddresses(configured: readonly Ip[], local: Ip): readonly Ip[] {
   if (configured.length > 0) return configured;
-  const all = interfaceAddresses();
+  const all = listInterfaceAddresses();
   const device = all.find(({ ip }) => ip === local)?.device;
   const sameInterface = all.filter((own) => own.device === device).map(({ ip }) => ip);
   return [...new Set([...sameInterface, ...DEFAULT_ROUTE_PROBES.flatMap(sourceFor)])];

@@ -4,10 +4,10 @@ import { setTimeout } from 'node:timers/promises';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
   HOSTS_FILE,
-  managedHostsLines,
+  listManagedHostsLines,
   parseHostsLineNames,
 } from '../../core/etc-hosts-of-host.js';
-import { readIfFile } from '../../core/io/edit-file.js';
+import { readRegularFileOrNull } from '../../core/io/edit-file.js';
 import { type Ip, isIpv6, isLinkLocal, toIp } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { ResolvedTarget } from '../peer/configured-peers.js';
@@ -41,17 +41,17 @@ async function resolveHost(host: string): Promise<readonly Ip[]> {
     const [first = error] = error instanceof AggregateError ? error.errors : [];
     throw new RequestError('target-unresolved', `lookup ${host}: ${lookupText(first)}`);
   });
-  const found = orderAddresses(addresses);
+  const found = sortAddressesForDialling(addresses);
   if (found.length > 0) return found;
   throw new RequestError('target-unresolved', `lookup ${host}: no such host`);
 }
 
 async function lookUp(host: string): Promise<readonly string[]> {
   const name = host.toLowerCase();
-  const text = readIfFile(HOSTS_FILE) ?? '';
+  const text = readRegularFileOrNull(HOSTS_FILE) ?? '';
   const lines = text.includes(name) ? text.split('\n').filter((one) => one.includes(name)) : [];
   const named = lines.filter((line) => parseHostsLineNames(line).includes(name));
-  const overlayAddresses = managedHostsLines(named.join('\n')).map(addressIn);
+  const overlayAddresses = listManagedHostsLines(named.join('\n')).map(addressIn);
   const given = named.map(addressIn).filter((address) => !overlayAddresses.includes(address));
   const directly = async () => (given.length > 0 ? given : await queryNameServers(host));
   if (overlayAddresses.length > 0) {
@@ -78,7 +78,9 @@ const addressIn = (line: string): string => line.trim().split(/\s/)[0] ?? '';
  * Source: resolv.conf(5).
  */
 async function queryNameServers(host: string): Promise<string[]> {
-  const lists = (readIfFile(RESOLVER_FILE) ?? '').match(/(?<=^(search|domain)[ \t]).*/gm);
+  const lists = (readRegularFileOrNull(RESOLVER_FILE) ?? '').match(
+    /(?<=^(search|domain)[ \t]).*/gm,
+  );
   const domains = lists?.at(-1)?.match(/\S+/g)?.slice(0, MAX_DOMAINS) ?? [];
   const longer = domains.map((domain) => `${host}.${domain}`);
   const resolver = new Resolver({ timeout: LOOKUP_TIMEOUT_MS, tries: 2 });
@@ -97,7 +99,7 @@ async function queryNameServers(host: string): Promise<string[]> {
  * resolvers return them in varying order. Link-local IPv6 addresses are dropped, because they are
  * ambiguous without an interface.
  */
-export function orderAddresses(addresses: readonly string[]): readonly Ip[] {
+export function sortAddressesForDialling(addresses: readonly string[]): readonly Ip[] {
   const found = new Set(addresses.map(toIp).filter((ip) => ip !== null));
   const usable = [...found].filter((ip) => !isIpv6(ip) || !isLinkLocal({ address: ip })).sort();
   const [ipv6, ipv4] = [usable.filter(isIpv6), usable.filter((ip) => !isIpv6(ip))];
@@ -118,7 +120,7 @@ function lookupText(error: unknown): string {
 /** Parses a port number, or looks up a TCP service name in /etc/services. */
 function resolvePort(port: string): number {
   if (/^\d+$/.test(port)) return Number(port);
-  const table = readIfFile(SERVICES_FILE) ?? '';
+  const table = readRegularFileOrNull(SERVICES_FILE) ?? '';
   for (const line of table.split('\n')) {
     const [name, value, ...aliases] = line.replace(/#.*/, '').trim().split(/\s+/);
     const [number, protocol] = (value ?? '').split('/');

@@ -38,7 +38,11 @@ export interface SocketFailure {
  * Describes a failed outbound connection.
  * @param localIps The configured source addresses, or an empty list if the kernel chooses.
  */
-export function dialFailure(error: Error, localIps: readonly Ip[], address: string): SocketFailure {
+export function describeDialFailure(
+  error: Error,
+  localIps: readonly Ip[],
+  address: string,
+): SocketFailure {
   const remote = parseEndpoint(address);
   const localIp = localIps.find((ip) => remote !== null && isIpv6(ip) === isIpv6(remote.ip));
   const local = withPort(localIp ?? '', 0);
@@ -47,7 +51,7 @@ export function dialFailure(error: Error, localIps: readonly Ip[], address: stri
 }
 
 /** Creates the error for a listening socket that could not be opened. */
-export function listenFailure(error: Error, ip: Ip | '', port: number): WeaveError {
+export function createListenError(error: Error, ip: Ip | '', port: number): WeaveError {
   const { code, words } = describe(error);
   const hint = code === 'tcp-eaddrinuse' ? ' (is another Weave router running on this host?)' : '';
   return new WeaveError(code, `listen tcp ${withPort(ip, port)}: bind: ${words}${hint}`, {

@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../core/errors.js';
-import { readTcpAckState, unacknowledgedBytes } from '../../sys/tcp-queue.js';
+import { getUnacknowledgedBytes, readTcpAckState } from '../../sys/tcp-queue.js';
 
 /**
  * Maximum size of one socket write. Small writes complete often enough to show that a slow peer is
@@ -20,9 +20,9 @@ const PIECE_BYTES = 4096;
  * Maximum size of the write queue. It has room for the largest message plus the messages that are
  * sent regardless of backpressure.
  */
-export const MAX_PENDING_BYTES = 32 * 1024 * 1024;
+export const MAX_WRITE_QUEUE_BYTES = 32 * 1024 * 1024;
 /** A blocked socket that accepts no data for this long is closed. */
-export const WRITE_STALL_MS = 60_000;
+export const WRITE_STALL_TIMEOUT_MS = 60_000;
 /** Number of unacknowledged retransmissions after which a probed connection is considered dead. */
 const MAX_RETRANSMISSIONS = 2;
 /**
@@ -43,7 +43,7 @@ export interface TcpSessionEvents {
 export interface TcpSessionOptions {
   readonly socket: Socket;
   readonly remoteAddr: string;
-  /** The write stall timeout. Only tests use a value other than WRITE_STALL_MS. */
+  /** The write stall timeout. Only tests use a value other than WRITE_STALL_TIMEOUT_MS. */
   readonly stallMs: number;
 }
 
@@ -89,7 +89,7 @@ export class TcpSession {
     }
     this.#queuedBytes += bytes.length;
     this.#fill();
-    if (this.#queuedBytes > MAX_PENDING_BYTES) {
+    if (this.#queuedBytes > MAX_WRITE_QUEUE_BYTES) {
       this.#fail(
         'write-queue-full',
         `peer ${this.#options.remoteAddr} is reading too slowly: ${this.#queuedBytes} bytes are queued`,
@@ -125,7 +125,7 @@ export class TcpSession {
     // Node.js has no public API for a socket's file descriptor.
     const { _handle: handle } = this.#socket as unknown as { _handle?: { fd?: number } | null };
     const fd = handle?.fd ?? -1;
-    if (fd < 0 || this.#closing || unacknowledgedBytes(fd) === 0) return true;
+    if (fd < 0 || this.#closing || getUnacknowledgedBytes(fd) === 0) return true;
     const { unackedRetransmissions, silentMs } = readTcpAckState(fd);
     if (unackedRetransmissions < MAX_RETRANSMISSIONS && !(isLast && silentMs > SILENT_MS))
       return isLast;

@@ -5,12 +5,12 @@
 import { connect, createServer, type Server, Socket } from 'node:net';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import {
-  endpointIp,
   formatEndpoint,
   type Ip,
   ipFamily,
   isIpv6,
   parseEndpoint,
+  parseEndpointIp,
   parseIp,
   toIp,
 } from '../../core/ip.js';
@@ -19,9 +19,9 @@ import { IPPROTO_TCP, TCP_MAXSEG, trySetIntOption } from '../../sys/socket.js';
 import { sourceAddress } from '../../sys/udp/udp-pair.js';
 import type { DialAction } from '../peer/dial.js';
 import { HappyEyeballs } from './happy-eyeballs.js';
-import { advertisedAddresses } from './own-addresses.js';
-import { dialFailure, listenFailure, type SocketFailure } from './socket-errors.js';
-import { TcpSession, WRITE_STALL_MS } from './tcp-session.js';
+import { listAdvertisedAddresses } from './own-addresses.js';
+import { createListenError, describeDialFailure, type SocketFailure } from './socket-errors.js';
+import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
 
 /**
  * Idle time before the kernel sends TCP keepalive probes. Heartbeats are twice as frequent, so
@@ -39,7 +39,7 @@ const BACKLOG = 128;
  * The TCP MSS for accepted connections, which is small enough for any common tunnel. With a larger
  * MSS, a path that filters ICMP could black-hole full-size segments until the session times out.
  */
-export const MAX_SEGMENT_BYTES = 1200;
+export const TCP_MSS_BYTES = 1200;
 
 const ANY = ['0.0.0.0', '::'].map(parseIp) as [Ip, Ip];
 const NO_IPV6: ReadonlySet<string> = new Set(['EAFNOSUPPORT', 'EADDRNOTAVAIL']);
@@ -137,7 +137,7 @@ export class TcpTransport {
       // Skip the IPv6 listener if IPv6 is unavailable, for example because of `ipv6.disable=1`. The
       // data plane already logs that condition.
       if (ip === ANY[1] && NO_IPV6.has(errorCode(error))) return;
-      throw listenFailure(error as Error, ANY.includes(ip) ? '' : ip, port);
+      throw createListenError(error as Error, ANY.includes(ip) ? '' : ip, port);
     }
     server.removeAllListeners('error');
     limitSegments(server);
@@ -160,7 +160,7 @@ export class TcpTransport {
       },
       onFailed: (error, address) => {
         this.#dialling.delete(attempt);
-        const failure = dialFailure(error, this.#options.addresses, address);
+        const failure = describeDialFailure(error, this.#options.addresses, address);
         this.#handlers?.onDialFailed(target, failure, address);
       },
     });
@@ -292,7 +292,7 @@ export class TcpTransport {
     // A socket without a local address has already been closed.
     const localAddr = localIp === null ? '' : formatEndpoint({ ip: localIp, port: localPort });
     const session = new TcpSession(
-      { socket, remoteAddr, stallMs: this.#options.stallMs ?? WRITE_STALL_MS },
+      { socket, remoteAddr, stallMs: this.#options.stallMs ?? WRITE_STALL_TIMEOUT_MS },
       {
         onBytes: (chunk) => this.#handlers?.onBytes(connId, chunk),
         onWritable: () => this.#handlers?.onWritable(connId),
@@ -304,9 +304,9 @@ export class TcpTransport {
       },
     );
     this.#sessions.set(connId, session);
-    const remoteIp = endpointIp(remoteAddr);
+    const remoteIp = parseEndpointIp(remoteAddr);
     if (remoteIp !== null && localIp !== null) this.#routes.set(connId, { remoteIp, localIp });
-    const own = localIp === null ? [] : advertisedAddresses(this.#options.addresses, localIp);
+    const own = localIp === null ? [] : listAdvertisedAddresses(this.#options.addresses, localIp);
     return { connId, localAddr, remoteAddr, ownAddresses: own };
   }
 }
@@ -324,7 +324,7 @@ function limitSegments(server: Server): void {
   // Node.js has no public API for a socket's file descriptor.
   const { _handle: handle } = server as unknown as { _handle?: { fd?: number } | null };
   if (handle?.fd !== undefined) {
-    trySetIntOption(handle.fd, IPPROTO_TCP, TCP_MAXSEG, MAX_SEGMENT_BYTES);
+    trySetIntOption(handle.fd, IPPROTO_TCP, TCP_MAXSEG, TCP_MSS_BYTES);
   }
 }
 

@@ -18,7 +18,7 @@ import { ByteReader, ByteWriter, concatBytes } from '../../core/bytes.js';
 import { WeaveError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 
-export const ANNOUNCEMENT_BYTES = 54;
+export const LAN_ANNOUNCEMENT_BYTES = 54;
 const MAC_BYTES = 32;
 const MAGIC = 0x57764c41;
 const VERSION = 1;
@@ -37,14 +37,14 @@ export interface LanAnnouncement {
  * Derives the secret 32-byte HMAC key from the network's PSK, which is null if there is no
  * password.
  */
-export function announcementKey(psk: Uint8Array | null): Uint8Array {
+export function deriveLanAnnouncementKey(psk: Uint8Array | null): Uint8Array {
   if (psk === null || psk.length === 0) return new Uint8Array(KEY_BYTES);
   return new Uint8Array(createHmac('sha256', psk).update(SALT).digest());
 }
 
-export function encodeAnnouncement(announcement: LanAnnouncement, key: Uint8Array): Uint8Array {
+export function encodeLanAnnouncement(announcement: LanAnnouncement, key: Uint8Array): Uint8Array {
   const { name, port, atMs } = announcement;
-  const writer = new ByteWriter(ANNOUNCEMENT_BYTES);
+  const writer = new ByteWriter(LAN_ANNOUNCEMENT_BYTES);
   const content = writer.u32be(MAGIC).u8(VERSION).u8(0).u16be(port).u48be(name).u64be(BigInt(atMs));
   const bytes = content.finish();
   return concatBytes(bytes, macOf(bytes, key));
@@ -55,10 +55,12 @@ export function encodeAnnouncement(announcement: LanAnnouncement, key: Uint8Arra
  * @throws {WeaveError} With code `announcement-malformed`, or `announcement-password` if the
  *   sender's password differs or only one side has a password.
  */
-export function decodeAnnouncement(bytes: Uint8Array, key: Uint8Array): LanAnnouncement {
+export function decodeLanAnnouncement(bytes: Uint8Array, key: Uint8Array): LanAnnouncement {
   const malformed = (what: string): WeaveError => new WeaveError('announcement-malformed', what);
-  if (bytes.length !== ANNOUNCEMENT_BYTES) {
-    throw malformed(`announcement is ${bytes.length} bytes long, expected ${ANNOUNCEMENT_BYTES}`);
+  if (bytes.length !== LAN_ANNOUNCEMENT_BYTES) {
+    throw malformed(
+      `announcement is ${bytes.length} bytes long, expected ${LAN_ANNOUNCEMENT_BYTES}`,
+    );
   }
   const reader = new ByteReader(bytes);
   if (reader.u32be() !== MAGIC)
@@ -70,8 +72,8 @@ export function decodeAnnouncement(bytes: Uint8Array, key: Uint8Array): LanAnnou
   const port = reader.u16be();
   const name = reader.u48be() as PeerName;
   const atMs = Number(reader.u64be());
-  const mac = macOf(bytes.subarray(0, ANNOUNCEMENT_BYTES - MAC_BYTES), key);
-  if (!timingSafeEqual(mac, bytes.subarray(ANNOUNCEMENT_BYTES - MAC_BYTES))) {
+  const mac = macOf(bytes.subarray(0, LAN_ANNOUNCEMENT_BYTES - MAC_BYTES), key);
+  if (!timingSafeEqual(mac, bytes.subarray(LAN_ANNOUNCEMENT_BYTES - MAC_BYTES))) {
     throw new WeaveError(
       'announcement-password',
       'the sender of the LAN discovery announcement has a different network password',

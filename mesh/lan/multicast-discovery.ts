@@ -2,29 +2,29 @@
  * Discovers routers on the local network. This sans-IO state machine announces the local router,
  * and has the dialer connect to announced routers until they are in the mesh.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { ResolvedTarget } from '../peer/configured-peers.js';
-import { decodeAnnouncement, encodeAnnouncement } from './lan-announcement.js';
+import { decodeLanAnnouncement, encodeLanAnnouncement } from './lan-announcement.js';
 
-export interface LanOptions {
+export interface MulticastDiscoveryOptions {
   readonly name: PeerName;
   /** TCP port on which this router accepts connections. */
   readonly port: number;
-  /** The secret HMAC key from `announcementKey`. */
+  /** The secret HMAC key from `deriveLanAnnouncementKey`. */
   readonly key: Uint8Array;
 }
 
-export interface LanDeps {
+export interface MulticastDiscoveryDeps {
   readonly random: Random;
   /** Whether a peer is already in the mesh. */
   readonly isKnown: (peer: PeerName) => boolean;
 }
 
-export type LanAction =
+export type MulticastDiscoveryAction =
   | { readonly type: 'announce'; readonly bytes: Uint8Array }
   | { readonly type: 'connect'; readonly item: ResolvedTarget }
   /** Removes the dial target with this `text`. */
@@ -70,14 +70,14 @@ interface Neighbour {
 }
 
 /** Returns true if a target came from multicast discovery. Such targets are not persisted. */
-export const isLanTarget = (text: string): boolean => text.startsWith(PREFIX);
+export const isLanDiscoveredTarget = (text: string): boolean => text.startsWith(PREFIX);
 
 export class MulticastDiscovery {
-  readonly #options: LanOptions;
-  readonly #deps: LanDeps;
+  readonly #options: MulticastDiscoveryOptions;
+  readonly #deps: MulticastDiscoveryDeps;
   /** Discovered routers by peer name. BOUNDED by MAX_NEIGHBOURS. */
   readonly #neighbours = new Map<PeerName, Neighbour>();
-  #actions: LanAction[] = [];
+  #actions: MulticastDiscoveryAction[] = [];
   #announced = 0;
   #announceAtMs: number;
   #second = { startMs: 0, count: 0 };
@@ -90,7 +90,7 @@ export class MulticastDiscovery {
     'lan-too-many': 0,
   };
 
-  constructor(options: LanOptions, deps: LanDeps, nowMs: number) {
+  constructor(options: MulticastDiscoveryOptions, deps: MulticastDiscoveryDeps, nowMs: number) {
     this.#options = options;
     this.#deps = deps;
     this.#announceAtMs = nowMs;
@@ -100,7 +100,7 @@ export class MulticastDiscovery {
     return this.#counters;
   }
 
-  nextTimeout(): Timeout {
+  nextTimeout(): TimerDeadline {
     return { atMs: this.#announceAtMs, reason: 'announce' };
   }
 
@@ -111,7 +111,7 @@ export class MulticastDiscovery {
   handleTimeout(nowMs: number, wallMs: number): void {
     if (nowMs < this.#announceAtMs) return;
     const { name, port, key } = this.#options;
-    const bytes = encodeAnnouncement({ name, port, atMs: Math.floor(wallMs) }, key);
+    const bytes = encodeLanAnnouncement({ name, port, atMs: Math.floor(wallMs) }, key);
     this.#actions.push({ type: 'announce', bytes });
     this.#announced += 1;
     this.#counters['lan-announced'] += 1;
@@ -123,9 +123,9 @@ export class MulticastDiscovery {
   /** Processes a received announcement. A copy arrives from each of the sender's addresses. */
   handleDatagram(bytes: Uint8Array, source: Ip, nowMs: number): void {
     if (!this.#withinRateLimit(nowMs)) return;
-    let announcement: ReturnType<typeof decodeAnnouncement>;
+    let announcement: ReturnType<typeof decodeLanAnnouncement>;
     try {
-      announcement = decodeAnnouncement(bytes, this.#options.key);
+      announcement = decodeLanAnnouncement(bytes, this.#options.key);
     } catch (error) {
       const isOther = errorCode(error) === 'announcement-password';
       this.#counters[isOther ? 'lan-other-password' : 'lan-refused'] += 1;
@@ -168,7 +168,7 @@ export class MulticastDiscovery {
     this.#actions.push({ type: 'connect', item: { text, ips, port: isLocalPort ? null : port } });
   }
 
-  pollAction(): LanAction | null {
+  pollAction(): MulticastDiscoveryAction | null {
     return this.#actions.shift() ?? null;
   }
 

@@ -1,15 +1,15 @@
 /** Decides which key is trusted when several members claim the same peer name. */
 import type { PeerName } from '../../core/peer-name.js';
-import type { Card } from './card.js';
+import type { MemberIdentity } from './member-identity.js';
 
-export interface ChosenKeys {
+export interface TrustedKeySelection {
   /** The trusted identity for each peer name. */
-  readonly byName: Map<PeerName, Card>;
+  readonly byName: Map<PeerName, MemberIdentity>;
   /**
    * Identities that are still trusted although another key for the same name has a higher
    * generation.
    */
-  readonly challenged: readonly Card[];
+  readonly challenged: readonly MemberIdentity[];
   /**
    * The highest generation of any other key that claims the local peer name, or -1 if there is
    * none.
@@ -25,12 +25,12 @@ export interface ChosenKeys {
  * @param members All member identities by host ID, in the order in which they were learned.
  * @param currentKeys The currently trusted identity for each peer name.
  */
-export function chooseKeys(
-  members: ReadonlyMap<string, Card>,
-  self: Card,
-  currentKeys: ReadonlyMap<PeerName, Card>,
-): ChosenKeys {
-  const highest = new Map<PeerName, Card>();
+export function selectTrustedKeys(
+  members: ReadonlyMap<string, MemberIdentity>,
+  self: MemberIdentity,
+  currentKeys: ReadonlyMap<PeerName, MemberIdentity>,
+): TrustedKeySelection {
+  const highest = new Map<PeerName, MemberIdentity>();
   let rivalTurn = -1;
   for (const identity of members.values()) {
     const other = highest.get(identity.name);
@@ -38,7 +38,7 @@ export function chooseKeys(
     const isRival = identity.name === self.name && identity.id !== self.id;
     if (isRival) rivalTurn = Math.max(rivalTurn, identity.turn);
   }
-  const byName = new Map<PeerName, Card>();
+  const byName = new Map<PeerName, MemberIdentity>();
   const localIdentity = members.get(self.id);
   if (localIdentity !== undefined) byName.set(localIdentity.name, localIdentity);
   for (const identity of members.values()) {
@@ -47,6 +47,7 @@ export function chooseKeys(
       continue;
     byName.set(identity.name, identity);
   }
-  const isOutranked = ({ name, turn }: Card): boolean => (highest.get(name)?.turn ?? 0) > turn;
+  const isOutranked = ({ name, turn }: MemberIdentity): boolean =>
+    (highest.get(name)?.turn ?? 0) > turn;
   return { byName, challenged: [...byName.values()].filter(isOutranked), rivalTurn };
 }

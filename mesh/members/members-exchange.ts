@@ -19,24 +19,24 @@
  * A membership list contains the network password, so it is sent only to members and never relayed.
  */
 import { toHex } from '../../core/bytes.js';
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import { type Card, type HostRecord, makeCard } from './card.js';
-import type { Members } from './members.js';
+import { createMemberIdentity, type MemberIdentity, type MemberRecord } from './member-identity.js';
+import type { NetworkMembership } from './members.js';
 import {
-  type Ask,
-  decodeMessage,
-  encodeMessage,
-  isUnknownMessage,
-  MAX_VOTES,
-  type MembersMessage,
-  partOf,
-  partsOf,
-  placeOf,
-  type Refusal,
-  type Tell,
+  computeMemberBucketDigests,
+  computeMemberBucketIndex,
+  decodeMembershipMessage,
+  encodeMembershipMessage,
+  isUnknownMembershipMessage,
+  MAX_VOTES_PER_MESSAGE,
+  type MembershipMessage,
+  type MembershipRefusalReason,
+  type MembershipRequest,
+  type MembershipResponse,
+  parseHostIdPrefix,
 } from './messages.js';
 
 const ADMISSION_TIMEOUT_MS = 5_000;
@@ -64,23 +64,27 @@ const GENERATION_INTERVAL_MS = 2_000;
 const NAME_DEFENCE_TIMEOUT_MS = 5_000;
 
 /** The handshake feature that carries the digest of the sender's membership state. */
-export const MEMBERS_FEATURE = 'Members';
+export const MEMBERSHIP_DIGEST_FEATURE_KEY = 'Members';
 
 /** The reason why a session was refused. `silent` means that the peer did not respond in time. */
-export interface Rejection {
-  readonly reason: Refusal | 'silent';
+export interface MembershipRejection {
+  readonly reason: MembershipRefusalReason | 'silent';
   /** Whether the remote peer, rather than the local host, caused the rejection. */
   readonly byPeer: boolean;
 }
 
-export interface MembersExchangeDeps {
-  readonly members: Members;
+export interface MembershipExchangeDeps {
+  readonly members: NetworkMembership;
   readonly send: (connId: number, payload: Uint8Array) => void;
   /**
    * Called when the admission exchange ends, and when a neighbour stops being a member.
    * @param rejection The reason for refusing the session, or null if the session may start.
    */
-  readonly onDecided: (connId: number, rejection: Rejection | null, nowMs: number) => void;
+  readonly onDecided: (
+    connId: number,
+    rejection: MembershipRejection | null,
+    nowMs: number,
+  ) => void;
   /** Called after the membership state has changed. */
   readonly onChanged: (nowMs: number) => void;
   readonly isReachable: (name: PeerName) => boolean;
@@ -89,7 +93,7 @@ export interface MembersExchangeDeps {
 interface Neighbour {
   readonly connId: number;
   /** The neighbour's member record. The handshake has authenticated its name and key. */
-  self: HostRecord;
+  self: MemberRecord;
   /** The state of the admission exchange, or null once the session has started. */
   admission: AdmissionExchange | null;
   /** The digest of the neighbour's membership state. */
@@ -100,7 +104,7 @@ interface Neighbour {
   /** The time at which the last request was sent to the neighbour. */
   askedMs: number;
   settledDigest: string;
-  /** The cursor at which the neighbour's last response ended (see `Ask.after`). */
+  /** The cursor at which the neighbour's last response ended (see `MembershipRequest.after`). */
   after: number;
   readonly requests: TokenBucket;
   readonly responses: TokenBucket;
@@ -109,15 +113,15 @@ interface Neighbour {
 interface AdmissionExchange {
   /** The deadline for the admission exchange, or Infinity once the exchange has succeeded. */
   endMs: number;
-  ask: Ask | null;
+  ask: MembershipRequest | null;
   hasResponded: boolean;
   hasReceivedResponse: boolean;
   /** Whether the peer has already refused this host once, before it received the local state. */
   isRefused: boolean;
 }
 
-export class MembersExchange {
-  readonly #deps: MembersExchangeDeps;
+export class MembershipExchange {
+  readonly #deps: MembershipExchangeDeps;
   /** Neighbours by connection ID. BOUNDED by the number of sessions. */
   readonly #neighbours = new Map<number, Neighbour>();
   #hasChanged = false;
@@ -138,10 +142,10 @@ export class MembersExchange {
    * Trusted keys that a higher key generation has challenged, each with the time at which it loses
    * its name. BOUNDED by the number of members.
    */
-  #challenges = new Map<PeerName, { readonly trusted: Card; readonly endMs: number }>();
+  #challenges = new Map<PeerName, { readonly trusted: MemberIdentity; readonly endMs: number }>();
   #nextMs = Number.POSITIVE_INFINITY;
 
-  constructor(deps: MembersExchangeDeps) {
+  constructor(deps: MembershipExchangeDeps) {
     this.#deps = deps;
   }
 
@@ -163,7 +167,7 @@ export class MembersExchange {
     digests: { readonly own: string; readonly theirs: string },
     nowMs: number,
   ): boolean {
-    const card = makeCard(host.name, host.publicKey);
+    const card = createMemberIdentity(host.name, host.publicKey);
     const isEqual = digests.own === digests.theirs && this.#deps.members.isMember(card.id);
     const neighbour: Neighbour = {
       connId,
@@ -215,9 +219,9 @@ export class MembersExchange {
    */
   handleMessage(connId: number, payload: Uint8Array, nowMs: number): void {
     const neighbour = this.#neighbours.get(connId);
-    if (neighbour === undefined || isUnknownMessage(payload)) return;
+    if (neighbour === undefined || isUnknownMembershipMessage(payload)) return;
     this.#isDue = true;
-    const message = decodeMessage(payload);
+    const message = decodeMembershipMessage(payload);
     const { admission } = neighbour;
     if (admission === null) this.#handleEstablished(neighbour, message, nowMs);
     else this.#handleAdmission(neighbour, admission, message, nowMs);
@@ -251,7 +255,7 @@ export class MembersExchange {
     this.#nextMs = Math.min(timerMs, this.#nextAdmissionOrRequestMs(nowMs));
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#nextMs === Number.POSITIVE_INFINITY
       ? null
       : { atMs: this.#nextMs, reason: 'membership exchange' };
@@ -260,7 +264,7 @@ export class MembersExchange {
   #handleAdmission(
     from: Neighbour,
     admission: AdmissionExchange,
-    message: MembersMessage,
+    message: MembershipMessage,
     nowMs: number,
   ): void {
     if (message.kind === 'ask' && admission.ask === null) {
@@ -297,7 +301,7 @@ export class MembersExchange {
   #accept(
     from: Neighbour,
     admission: AdmissionExchange,
-    theirs: Refusal | null,
+    theirs: MembershipRefusalReason | null,
     nowMs: number,
   ): void {
     const { onDecided } = this.#deps;
@@ -323,8 +327,11 @@ export class MembersExchange {
    */
   #refuse(
     from: Neighbour,
-    refusal: Refusal,
-    { theirs, isLast }: { readonly theirs: Refusal | null; readonly isLast: boolean },
+    refusal: MembershipRefusalReason,
+    {
+      theirs,
+      isLast,
+    }: { readonly theirs: MembershipRefusalReason | null; readonly isLast: boolean },
     nowMs: number,
   ): void {
     if (theirs === null) this.#send(from, { kind: 'refuse', reason: refusal });
@@ -339,7 +346,7 @@ export class MembersExchange {
     this.#deps.onDecided(from.connId, rejection, nowMs);
   }
 
-  #handleEstablished(from: Neighbour, message: MembersMessage, nowMs: number): void {
+  #handleEstablished(from: Neighbour, message: MembershipMessage, nowMs: number): void {
     const { members, onDecided } = this.#deps;
     switch (message.kind) {
       case 'digest':
@@ -366,9 +373,9 @@ export class MembersExchange {
     }
   }
 
-  #learn(response: Tell, from: Neighbour): void {
+  #learn(response: MembershipResponse, from: Neighbour): void {
     const last = from.admission === null && response.hasMore ? response.hosts.at(-1) : undefined;
-    from.after = last === undefined ? 0 : placeOf(last.card.id);
+    from.after = last === undefined ? 0 : parseHostIdPrefix(last.card.id);
     if (!response.hasMore) from.settledDigest = from.digest;
     this.#deps.members.learn(response, from.self);
   }
@@ -494,34 +501,37 @@ export class MembersExchange {
     to.askedMs = nowMs;
     to.sentDigest = digest;
     to.sentVoteVersion = members.own.vote?.version ?? 0;
-    const parts = partsOf(members.hosts());
+    const parts = computeMemberBucketDigests(members.hosts());
     const { own: self, rosterId: roster } = members;
     this.#send(to, { kind: 'ask', digest, self, roster, after: to.after, parts });
   }
 
-  #buildResponse({ roster: known, after, parts }: Ask, to: Neighbour): Tell {
+  #buildResponse(
+    { roster: known, after, parts }: MembershipRequest,
+    to: Neighbour,
+  ): MembershipResponse {
     const { members } = this.#deps;
     const roster = members.rosterBeyond(known);
     if (to.admission !== null && roster !== null) {
       return { kind: 'tell', hasMore: true, roster, hosts: members.supportingVotes() };
     }
-    const own = partsOf(members.hosts(), parts.length);
+    const own = computeMemberBucketDigests(members.hosts(), parts.length);
     // Omit the local record during admission. The peer adds it itself once it has admitted this
     // host.
     const isIntroduced = to.admission === null;
     const { id: localId } = members.own.card;
     const differing = [...members.hosts().values()].filter(({ card: { id } }) => {
-      const at = partOf(id, own.length);
+      const at = computeMemberBucketIndex(id, own.length);
       const isIncluded = isIntroduced || id !== localId;
-      return own[at] !== parts[at] && placeOf(id) >= after && isIncluded;
+      return own[at] !== parts[at] && parseHostIdPrefix(id) >= after && isIncluded;
     });
     const sorted = differing.sort((a, b) => (a.card.id < b.card.id ? -1 : 1));
-    const hosts = sorted.slice(0, MAX_VOTES);
+    const hosts = sorted.slice(0, MAX_VOTES_PER_MESSAGE);
     return { kind: 'tell', hasMore: sorted.length > hosts.length, roster, hosts };
   }
 
-  #send({ connId }: Neighbour, message: MembersMessage): void {
-    this.#deps.send(connId, encodeMessage(message));
+  #send({ connId }: Neighbour, message: MembershipMessage): void {
+    this.#deps.send(connId, encodeMembershipMessage(message));
   }
 }
 

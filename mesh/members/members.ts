@@ -9,7 +9,7 @@
  * Member records can be merged in any order, so hosts that use the same list converge.
  */
 import { createHash } from 'node:crypto';
-import { equalBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
+import { encodeUtf8, equalBytes, fromHex, toHex } from '../../core/bytes.js';
 import { digest64 } from '../../core/crypto/digest.js';
 import {
   formatFingerprint,
@@ -25,43 +25,43 @@ import {
 import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
+import { selectTrustedKeys, type TrustedKeySelection } from './choose-keys.js';
+import type { HandshakeCredentials } from './handshake-credentials.js';
+import type { MemberKeyring, SignatureVerifier } from './keyring.js';
 import {
-  type Card,
-  type HostRecord,
-  hostFromHex,
-  hostToHex,
-  isVoteOf,
-  MAX_FOLLOWED,
-  makeCard,
-  markOf,
-  mergeCards,
-  signVote,
-  type Vote,
-} from './card.js';
-import { type ChosenKeys, chooseKeys } from './choose-keys.js';
-import type { HandshakeCredentials } from './doorkeeper.js';
-import type { KeyBook, SignatureCheck } from './key-book.js';
-import type { Refusal } from './messages.js';
+  computeAdmissionTag,
+  createMemberIdentity,
+  decodeMemberRecordHex,
+  encodeMemberRecordHex,
+  isVoteSignedBy,
+  MAX_LISTS_PER_VOTE,
+  type MemberIdentity,
+  type MemberRecord,
+  type MembershipVote,
+  mergeMemberIdentities,
+  signMembershipVote,
+} from './member-identity.js';
 import {
-  commonNumber,
-  firstIdOf,
-  firstRoster,
-  isFor,
-  joinRosters,
-  type Roster,
-  type RosterContent,
-  reachesBackTo,
-  readRoster,
-  replacedBy,
-  replaces,
-  writeRoster,
-} from './roster.js';
+  computeInitialListId,
+  createInitialMembershipList,
+  decodeMembershipList,
+  findCommonAncestorNumber,
+  hasAllRemovalsSince,
+  isVoteForList,
+  listSupersededTags,
+  type MembershipList,
+  type MembershipListContent,
+  mergeMembershipLists,
+  signMembershipList,
+  supersedesMembershipList,
+} from './membership-list.js';
+import type { MembershipRefusalReason } from './messages.js';
 
 /**
  * Maximum number of votes that decide between two conflicting membership lists. The voters with the
  * lowest host IDs are used, so that every host counts the same votes.
  */
-export const JURY = 11;
+export const MAX_DECIDING_VOTES = 11;
 /** How long after joining a host is added to the membership list. */
 const LISTING_DELAY_MS = 24 * 3600_000;
 /**
@@ -77,7 +77,7 @@ const MAX_GENERATION_STEP = 2 ** 16;
 const MAX_GENERATION = 2 ** 48 - 1;
 const MEMBERS_DIGEST_BYTES = 16;
 
-export interface Member {
+export interface MemberSummary {
   readonly name: PeerName;
   /** The host ID as 32 hex digits. */
   readonly id: string;
@@ -99,7 +99,7 @@ export interface Member {
 }
 
 /** Describes how far a membership list written by this host has propagated. */
-export interface Change {
+export interface MembershipChangeProgress {
   /** The other members that have confirmed this list or a later one. */
   readonly heard: readonly PeerName[];
   /** The members that have not confirmed the list yet, including offline members. */
@@ -107,7 +107,7 @@ export interface Change {
 }
 
 /** The membership state that is saved to disk. It contains the network's secret. */
-export interface MembersState {
+export interface StoredMembershipState {
   readonly version: 1;
   /** The encoded membership list in hex, or an empty string for the initial list. */
   readonly roster: string;
@@ -117,7 +117,7 @@ export interface MembersState {
 }
 
 interface StoredHost {
-  /** The member record, encoded by `hostToHex`. */
+  /** The member record, encoded by `encodeMemberRecordHex`. */
   readonly record: string;
   readonly seenMs: number;
   /**
@@ -126,7 +126,7 @@ interface StoredHost {
   readonly since: number;
 }
 
-export interface MembersOptions {
+export interface MembershipOptions {
   readonly name: PeerName;
   readonly hostKey: HostKey;
   readonly password: NetworkPassword;
@@ -134,27 +134,27 @@ export interface MembersOptions {
    * The state saved by the previous run. Its membership list is ignored if it belongs to a
    * different network password.
    */
-  readonly state?: MembersState | null;
+  readonly state?: StoredMembershipState | null;
 }
 
-export interface MembersDeps {
+export interface MembershipDeps {
   readonly random: Random;
   readonly wallMs: () => number;
   /**
    * Overrides signature verification. Simulations use this because many hosts verify the same
    * signatures.
    */
-  readonly isSigned?: SignatureCheck;
+  readonly isSigned?: SignatureVerifier;
 }
 
 /** A membership update that one host sends to another. */
-export interface MembersNews {
-  /** The membership list as encoded by `writeRoster`, or null if the receiver already has it. */
+export interface MembershipUpdate {
+  /** The membership list as encoded by `signMembershipList`, or null if the receiver already has it. */
   readonly roster: Uint8Array | null;
-  readonly hosts: readonly HostRecord[];
+  readonly hosts: readonly MemberRecord[];
 }
 
-export interface KnownHost extends HostRecord {
+export interface KnownMemberRecord extends MemberRecord {
   /** A 64-bit digest of the member's identity and vote. */
   readonly digest: bigint;
   /** The wall-clock time at which the member was first seen. */
@@ -162,11 +162,11 @@ export interface KnownHost extends HostRecord {
 }
 
 /** Values that are derived from the membership state and cached. */
-interface DerivedState extends ChosenKeys {
+interface DerivedState extends TrustedKeySelection {
   readonly digest: Uint8Array;
 }
 
-export class Members implements HandshakeCredentials, KeyBook {
+export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   readonly hostKey: HostKey;
   readonly door: Uint8Array;
   /** Whether no saved membership state was available at startup. */
@@ -177,12 +177,12 @@ export class Members implements HandshakeCredentials, KeyBook {
   keyChanges = 0;
   /** Called when the result of `state()` has changed. The owner sets this callback. */
   onChanged: () => void = () => {};
-  readonly #deps: MembersDeps;
+  readonly #deps: MembershipDeps;
   readonly #password: NetworkPassword;
-  #self: Card;
-  #list: Roster;
+  #self: MemberIdentity;
+  #list: MembershipList;
   /** All members, including this host, by host ID. BOUNDED by MAX_PEERS. */
-  readonly #hosts = new Map<string, KnownHost>();
+  readonly #hosts = new Map<string, KnownMemberRecord>();
   /**
    * Maps each host ID to the number of the membership list that was current when the host became
    * known, plus one if the host was not on that list. Entries for removed hosts are kept, because
@@ -201,35 +201,38 @@ export class Members implements HandshakeCredentials, KeyBook {
   #lastWrittenAlias: string | null = null;
   #cachedView: DerivedState | null = null;
   /** The currently trusted identity for each peer name. BOUNDED by the number of members. */
-  #trustedKeys = new Map<PeerName, Card>();
+  #trustedKeys = new Map<PeerName, MemberIdentity>();
 
   /**
    * Creates the membership state, and restores the saved state if there is any.
    * @throws {DecodeError} If the saved state is corrupt.
    */
-  constructor({ name, hostKey, password, state }: MembersOptions, deps: MembersDeps) {
+  constructor({ name, hostKey, password, state }: MembershipOptions, deps: MembershipDeps) {
     this.#deps = deps;
     this.hostKey = hostKey;
     this.door = password.psk;
     this.isNew = (state ?? null) === null;
     this.#password = password;
-    this.#self = makeCard(name, hostKey.publicKey);
+    this.#self = createMemberIdentity(name, hostKey.publicKey);
     this.#tokenJoinerIds = new Set(state?.ownGuests);
-    this.#list = firstRoster(getPasswordSecret(password));
+    this.#list = createInitialMembershipList(getPasswordSecret(password));
     if (state) this.#restore(state);
     this.#vote(this.#hosts.get(this.#self.id)?.vote ?? null);
     this.keepName();
   }
 
-  #restore({ roster, hosts }: MembersState): void {
-    const saved = roster === '' ? null : readRoster(fromHex(roster), () => true);
+  #restore({ roster, hosts }: StoredMembershipState): void {
+    const saved = roster === '' ? null : decodeMembershipList(fromHex(roster), () => true);
     // The saved list may belong to a different network password. In that case, keep the initial
     // list for the configured password.
-    if (saved !== null && (replaces(saved, this.#list) || saved.tag === this.#list.tag)) {
+    if (
+      saved !== null &&
+      (supersedesMembershipList(saved, this.#list) || saved.tag === this.#list.tag)
+    ) {
       this.#list = saved;
     }
     for (const { record, seenMs, since } of hosts) {
-      const host = hostFromHex(record);
+      const host = decodeMemberRecordHex(record);
       this.#knownSince.set(host.card.id, since);
       this.#add(host, seenMs);
     }
@@ -260,7 +263,7 @@ export class Members implements HandshakeCredentials, KeyBook {
    * The trusted identities that a higher key generation has challenged. Their hosts must respond
    * soon to keep their names.
    */
-  get challenged(): readonly Card[] {
+  get challenged(): readonly MemberIdentity[] {
     return this.#view.challenged;
   }
 
@@ -283,7 +286,7 @@ export class Members implements HandshakeCredentials, KeyBook {
   }
 
   /** Returns all members and removed hosts. */
-  list(): readonly Member[] {
+  list(): readonly MemberSummary[] {
     const cards = [...this.#view.byName.values()].filter(({ name }) => this.keyOf(name) !== null);
     const gone = [...this.#list.removed].filter(([id]) => !this.isMember(id));
     return [
@@ -300,7 +303,7 @@ export class Members implements HandshakeCredentials, KeyBook {
     ];
   }
 
-  #describe({ id, name, letInBy }: Card): Member {
+  #describe({ id, name, letInBy }: MemberIdentity): MemberSummary {
     const isEstablished =
       id === this.#self.id || this.#list.members.has(id) || this.#tokenJoinerIds.has(id);
     return {
@@ -325,16 +328,16 @@ export class Members implements HandshakeCredentials, KeyBook {
     return formatNetworkPassword(this.door, secret);
   }
 
-  passwordForOriginals(): Uint8Array {
+  passwordForLegacyPeers(): Uint8Array {
     const password = this.password();
-    return password === null ? this.#password.text : utf8(password);
+    return password === null ? this.#password.text : encodeUtf8(password);
   }
 
   /**
    * Returns whether the given password is the current network password or one of its predecessors.
    */
   knows(password: NetworkPassword): boolean {
-    const { tag } = firstRoster(getPasswordSecret(password));
+    const { tag } = createInitialMembershipList(getPasswordSecret(password));
     const isKnown = this.#list.tag === tag || this.#list.replaced.has(tag);
     return isKnown && equalBytes(password.psk, this.door);
   }
@@ -344,7 +347,7 @@ export class Members implements HandshakeCredentials, KeyBook {
    * network password.
    */
   isOutdated(id: string): boolean {
-    return [...this.#list.replaced.keys()].some((tag) => firstIdOf(tag) === id);
+    return [...this.#list.replaced.keys()].some((tag) => computeInitialListId(tag) === id);
   }
 
   /** An identifier for the current network password. It stays the same across restarts. */
@@ -356,7 +359,7 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Admits a host that has authenticated its key while redeeming a join token issued by this host.
    */
   admit(name: PeerName, publicKey: Uint8Array): void {
-    const card = makeCard(name, publicKey, this.#self.name);
+    const card = createMemberIdentity(name, publicKey, this.#self.name);
     for (const id of this.#tokenJoinerIds) if (!this.isMember(id)) this.#tokenJoinerIds.delete(id);
     this.#tokenJoinerIds.add(card.id);
     this.#admit(card);
@@ -370,7 +373,10 @@ export class Members implements HandshakeCredentials, KeyBook {
    * network password, and the removed hosts never receive it.
    * @param readmitted Previously removed hosts that become members again.
    */
-  remove(names: readonly PeerName[], readmitted: readonly PeerName[] = []): Change {
+  remove(
+    names: readonly PeerName[],
+    readmitted: readonly PeerName[] = [],
+  ): MembershipChangeProgress {
     const { byName } = this.#view;
     const number = this.#list.number + 1;
     const removed = new Map(this.#list.removed);
@@ -385,14 +391,14 @@ export class Members implements HandshakeCredentials, KeyBook {
     for (const [id, { name }] of removed) if (readmitted.includes(name)) members.set(id, name);
     for (const id of members.keys()) removed.delete(id);
     const secret = this.#deps.random.bytes(NETWORK_SECRET_BYTES);
-    this.#write({ number, secret, members, removed, replaced: replacedBy(this.#list) });
+    this.#write({ number, secret, members, removed, replaced: listSupersededTags(this.#list) });
     this.#lastWrittenAlias = this.#list.alias;
     this.onChanged();
-    return this.change() as Change;
+    return this.change() as MembershipChangeProgress;
   }
 
   /** Changes the network password. */
-  rotate(): Change {
+  rotate(): MembershipChangeProgress {
     return this.remove([]);
   }
 
@@ -410,7 +416,7 @@ export class Members implements HandshakeCredentials, KeyBook {
     const listed = due.map(({ card }) => [card.id, card.name] as const);
     const all = new Map([...members, ...listed, [this.#self.id, this.#self.name]]);
     const left = new Map([...removed].filter(([id]) => !all.has(id)));
-    const replaced = replacedBy(this.#list);
+    const replaced = listSupersededTags(this.#list);
     this.#write({ number: number + 1, secret, members: all, removed: left, replaced });
     this.onChanged();
   }
@@ -419,11 +425,11 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Returns the propagation status of the last removal or password change made by this host, or
    * null if it has made none since startup.
    */
-  change(): Change | null {
+  change(): MembershipChangeProgress | null {
     const alias = this.#lastWrittenAlias;
     if (alias === null) return null;
     const others = [...this.#view.byName.values()].filter(({ id }) => id !== this.#self.id);
-    const hasConfirmed = ({ id }: Card): boolean => {
+    const hasConfirmed = ({ id }: MemberIdentity): boolean => {
       const follows = this.#hosts.get(id)?.vote?.follows ?? [];
       return follows.includes(alias) || follows[0] === this.#list.alias;
     };
@@ -433,12 +439,12 @@ export class Members implements HandshakeCredentials, KeyBook {
     };
   }
 
-  state(): MembersState {
+  state(): StoredMembershipState {
     return {
       version: 1,
       roster: toHex(this.#list.bytes),
       hosts: [...this.#hosts.values()].map((host) => ({
-        record: hostToHex(host),
+        record: encodeMemberRecordHex(host),
         seenMs: host.seenMs,
         since: this.#knownSince.get(host.card.id) ?? this.#list.number,
       })),
@@ -454,8 +460,8 @@ export class Members implements HandshakeCredentials, KeyBook {
   }
 
   /** The local member record, with an admission tag for peers that do not know this host yet. */
-  get own(): HostRecord {
-    const mark = markOf(this.#list.secret, this.#self.id);
+  get own(): MemberRecord {
+    const mark = computeAdmissionTag(this.#list.secret, this.#self.id);
     return { card: this.#self, mark, vote: this.#hosts.get(this.#self.id)?.vote ?? null };
   }
 
@@ -463,11 +469,11 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Returns the identities of all members. Each has an admission tag, for receivers that know the
    * secret but do not have the membership list.
    */
-  cards(): readonly HostRecord[] {
+  cards(): readonly MemberRecord[] {
     const { secret } = this.#list;
     return [...this.#hosts.values()].map(({ card }) => ({
       card,
-      mark: markOf(secret, card.id),
+      mark: computeAdmissionTag(secret, card.id),
       vote: null,
     }));
   }
@@ -476,13 +482,13 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Returns the reason for refusing a host, or null if the host may connect. The caller must have
    * authenticated the host's key.
    */
-  refusalOf({ card: { id }, mark }: HostRecord): Refusal | null {
-    if (this.isMember(id) || mark === markOf(this.#list.secret, id)) return null;
+  refusalOf({ card: { id }, mark }: MemberRecord): MembershipRefusalReason | null {
+    if (this.isMember(id) || mark === computeAdmissionTag(this.#list.secret, id)) return null;
     return this.#list.removed.has(id) ? 'removed' : 'new-password';
   }
 
   /** Trusts the key of a member whose session is starting. */
-  welcome(host: HostRecord): void {
+  welcome(host: MemberRecord): void {
     const { card } = host;
     const trusted = this.#view.byName.get(card.name);
     if (trusted?.id === card.id || this.refusalOf(host) !== null) return;
@@ -496,10 +502,10 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Stops trusting the key of a peer that has authenticated as a legacy peer. That host has been
    * downgraded to Weave Net 2 and no longer signs its messages.
    */
-  welcomeOriginal(name: PeerName): void {
+  admitLegacyPeer(name: PeerName): void {
     if (this.keyOf(name) === null || name === this.#self.name) return;
-    const { turn } = this.#view.byName.get(name) as Card;
-    this.#admit(makeCard(name, NO_HOST_KEY, UNKNOWN_PEER, nextGeneration(turn)));
+    const { turn } = this.#view.byName.get(name) as MemberIdentity;
+    this.#admit(createMemberIdentity(name, NO_HOST_KEY, UNKNOWN_PEER, nextGeneration(turn)));
     this.releaseName(name);
     this.onChanged();
   }
@@ -520,7 +526,7 @@ export class Members implements HandshakeCredentials, KeyBook {
   }
 
   /** Returns all members by host ID. */
-  hosts(): ReadonlyMap<string, KnownHost> {
+  hosts(): ReadonlyMap<string, KnownMemberRecord> {
     return this.#hosts;
   }
 
@@ -528,11 +534,12 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Returns the records whose votes a peer needs to choose between its membership list and the
    * local list.
    */
-  supportingVotes(): readonly HostRecord[] {
+  supportingVotes(): readonly MemberRecord[] {
     const others = [...this.#hosts.values()].filter(
-      ({ card, vote }) => card.id !== this.#self.id && vote !== null && isFor(vote, this.#list),
+      ({ card, vote }) =>
+        card.id !== this.#self.id && vote !== null && isVoteForList(vote, this.#list),
     );
-    return others.sort((a, b) => (a.card.id < b.card.id ? -1 : 1)).slice(0, JURY);
+    return others.sort((a, b) => (a.card.id < b.card.id ? -1 : 1)).slice(0, MAX_DECIDING_VOTES);
   }
 
   /**
@@ -540,16 +547,17 @@ export class Members implements HandshakeCredentials, KeyBook {
    * @param from The sender, or null if the records are authenticated only by their admission tags.
    * @throws {DecodeError} If the membership list is invalid.
    */
-  learn({ roster, hosts }: MembersNews, from: HostRecord | null): void {
+  learn({ roster, hosts }: MembershipUpdate, from: MemberRecord | null): void {
     const before = this.digest();
     try {
       const records = (from === null ? hosts : [...hosts, from]).map((host) =>
         this.#verifyVote(host),
       );
-      if (roster !== null) this.#evaluateList(readRoster(roster, this.#deps.isSigned), records);
+      if (roster !== null)
+        this.#evaluateList(decodeMembershipList(roster, this.#deps.isSigned), records);
       if (from !== null && this.refusalOf(from) !== null) return;
       // A sender that is not a member yet is added only when its session starts.
-      const shouldMerge = ({ card }: HostRecord): boolean =>
+      const shouldMerge = ({ card }: MemberRecord): boolean =>
         card.id !== from?.card.id || this.isMember(card.id);
       for (const record of records.filter(shouldMerge)) this.#add(record);
     } finally {
@@ -562,32 +570,33 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Returns the record, with its vote removed if the vote is already known or has an invalid
    * signature.
    */
-  #verifyVote(host: HostRecord): HostRecord {
+  #verifyVote(host: MemberRecord): MemberRecord {
     const { card, vote } = host;
     const known = this.#hosts.get(card.id)?.vote?.version ?? 0;
     if (vote === null) return host;
     const shouldMerge =
-      vote.version > known && isVoteOf(card, vote, this.#deps.isSigned ?? isSignedBy);
+      vote.version > known && isVoteSignedBy(card, vote, this.#deps.isSigned ?? isSignedBy);
     return shouldMerge ? host : { ...host, vote: null };
   }
 
-  #evaluateList(received: Roster, records: readonly HostRecord[]): void {
+  #evaluateList(received: MembershipList, records: readonly MemberRecord[]): void {
     const local = this.#list;
     const isFirst = local.author === '';
     if (
       received.id === local.id ||
-      replaces(local, received) ||
+      supersedesMembershipList(local, received) ||
       received.removed.has(this.#self.id)
     )
       return;
     if (!isFirst && received.number > local.number + MAX_NUMBER_STEP) return;
-    if (replaces(received, local) && !local.removed.has(received.author)) this.#adoptList(received);
+    if (supersedesMembershipList(received, local) && !local.removed.has(received.author))
+      this.#adoptList(received);
     else {
       const first = this.#hasMoreVotes(received, records) ? received : local;
       const second = first === local ? received : local;
       // Merge the lists only if the losing list's author is on the winning list. Otherwise, a
       // removed host may have written it.
-      if (first.members.has(second.author)) this.#write(joinRosters(first, second));
+      if (first.members.has(second.author)) this.#write(mergeMembershipLists(first, second));
       else if (first === received) this.#adoptList(received);
     }
   }
@@ -597,33 +606,38 @@ export class Members implements HandshakeCredentials, KeyBook {
    * that were already known at the two lists' last common ancestor may vote, so an attacker gains
    * no votes by creating keys.
    */
-  #hasMoreVotes(received: Roster, records: readonly HostRecord[]): boolean {
+  #hasMoreVotes(received: MembershipList, records: readonly MemberRecord[]): boolean {
     const local = this.#list;
-    const votes = new Map<string, Vote>();
+    const votes = new Map<string, MembershipVote>();
     for (const { card, vote } of [...this.#hosts.values(), ...records]) {
       const isNamed = [local, received].some(
         ({ members, removed }) => members.has(card.id) || removed.has(card.id),
       );
       if (vote !== null && isNamed) votes.set(card.id, vote);
     }
-    const common = commonNumber(local, received);
+    const common = findCommonAncestorNumber(local, received);
     const since = (id: string): number => this.#knownSince.get(id) ?? Number.POSITIVE_INFINITY;
     const old = [...votes].filter(([id]) => since(id) <= common);
     const voters = (old.length > 0 ? old : [...votes])
-      .filter(([, vote]) => isFor(vote, local) !== isFor(vote, received))
+      .filter(([, vote]) => isVoteForList(vote, local) !== isVoteForList(vote, received))
       .sort(([a], [b]) => (a < b ? -1 : 1))
-      .slice(0, JURY);
-    const lead = voters.reduce((sum, [, vote]) => sum + (isFor(vote, received) ? 1 : -1), 0);
+      .slice(0, MAX_DECIDING_VOTES);
+    const lead = voters.reduce(
+      (sum, [, vote]) => sum + (isVoteForList(vote, received) ? 1 : -1),
+      0,
+    );
     if (lead !== 0) return lead > 0;
     const [longestKnown] = voters.sort(([a], [b]) => since(a) - since(b) || (a < b ? -1 : 1));
-    return longestKnown === undefined ? received.id < local.id : isFor(longestKnown[1], received);
+    return longestKnown === undefined
+      ? received.id < local.id
+      : isVoteForList(longestKnown[1], received);
   }
 
-  #write(content: RosterContent): void {
-    this.#adoptList(writeRoster(content, this.#self.name, this.hostKey));
+  #write(content: MembershipListContent): void {
+    this.#adoptList(signMembershipList(content, this.#self.name, this.hostKey));
   }
 
-  #adoptList(roster: Roster): void {
+  #adoptList(roster: MembershipList): void {
     const { number } = this.#list;
     const tokenJoiners = [...this.#tokenJoinerIds].flatMap((id) => this.#hosts.get(id)?.card ?? []);
     const own = this.#hosts.get(this.#self.id)?.vote ?? null;
@@ -632,12 +646,12 @@ export class Members implements HandshakeCredentials, KeyBook {
     for (const [id, host] of this.#hosts) {
       if (roster.members.has(id)) {
         if (host.mark !== '') this.#hosts.set(id, { ...host, mark: '' });
-      } else if (host.mark !== markOf(roster.secret, id)) this.#hosts.delete(id);
+      } else if (host.mark !== computeAdmissionTag(roster.secret, id)) this.#hosts.delete(id);
     }
     for (const card of tokenJoiners) {
       // Readmit hosts that joined with a local token, because the list's author may not know them
       // yet. Skip any that may have been removed.
-      const isLost = roster.removed.has(card.id) || !reachesBackTo(number, roster.removed);
+      const isLost = roster.removed.has(card.id) || !hasAllRemovalsSince(number, roster.removed);
       if (!this.isMember(card.id) && !isLost) this.#admit(card);
     }
     this.keyChanges++;
@@ -648,27 +662,28 @@ export class Members implements HandshakeCredentials, KeyBook {
    * Updates the local vote to name the current membership list.
    * @param last The previous local vote.
    */
-  #vote(last: Vote | null): void {
+  #vote(last: MembershipVote | null): void {
     const before = last?.follows ?? [];
-    const follows = [...new Set([this.#list.alias, ...before])].slice(0, MAX_FOLLOWED);
+    const follows = [...new Set([this.#list.alias, ...before])].slice(0, MAX_LISTS_PER_VOTE);
     const next = { version: (last?.version ?? 0) + 1, follows };
     const isSame = last !== null && follows.join() === before.join();
-    const vote = isSame ? last : signVote(this.hostKey, this.#self.id, next);
+    const vote = isSame ? last : signMembershipVote(this.hostKey, this.#self.id, next);
     this.#put({ ...this.own, vote }, this.#deps.wallMs());
   }
 
-  #admit(card: Card): void {
-    this.#add({ card, mark: markOf(this.#list.secret, card.id), vote: null });
+  #admit(card: MemberIdentity): void {
+    this.#add({ card, mark: computeAdmissionTag(this.#list.secret, card.id), vote: null });
   }
 
-  #add({ card, mark, vote }: HostRecord, seenMs = this.#deps.wallMs()): void {
+  #add({ card, mark, vote }: MemberRecord, seenMs = this.#deps.wallMs()): void {
     const { id } = card;
     const known = this.#hosts.get(id);
     const isListed = this.#list.members.has(id);
-    const isAdmitted = known !== undefined || isListed || mark === markOf(this.#list.secret, id);
+    const isAdmitted =
+      known !== undefined || isListed || mark === computeAdmissionTag(this.#list.secret, id);
     if (!isAdmitted || (known === undefined && this.#hosts.size >= MAX_PEERS)) return;
     const trusted = this.#trustedKeys.get(card.name)?.turn ?? card.turn;
-    const merged = known === undefined ? card : mergeCards(known.card, card);
+    const merged = known === undefined ? card : mergeMemberIdentities(known.card, card);
     if (merged.turn > trusted + MAX_GENERATION_STEP) return;
     if (id === this.#self.id) this.#addSelf(merged, vote);
     else {
@@ -680,15 +695,15 @@ export class Members implements HandshakeCredentials, KeyBook {
   }
 
   /** Merges a peer's copy of the local member record, which may be newer than the state on disk. */
-  #addSelf(card: Card, vote: Vote | null): void {
+  #addSelf(card: MemberIdentity, vote: MembershipVote | null): void {
     const own = this.#hosts.get(card.id)?.vote ?? null;
-    this.#self = mergeCards(this.#self, card);
+    this.#self = mergeMemberIdentities(this.#self, card);
     this.#put({ ...this.own, vote: own ?? vote }, this.#deps.wallMs());
     if (vote === null || own === null || vote.version <= own.version) return;
     this.#vote({ ...vote, follows: own.follows.slice(1) });
   }
 
-  #put(record: HostRecord, seenMs: number): void {
+  #put(record: MemberRecord, seenMs: number): void {
     const { card, vote } = record;
     const { id, turn, letInBy } = card;
     const known = this.#hosts.get(id);
@@ -720,14 +735,14 @@ export class Members implements HandshakeCredentials, KeyBook {
   }
 
   #makeView(): DerivedState {
-    const cards = new Map<string, Card>();
+    const cards = new Map<string, MemberIdentity>();
     let sum = 0n;
     for (const [id, { card, digest }] of this.#hosts) {
       cards.set(id, card);
       sum ^= digest;
     }
     const hash = createHash('sha256').update(`${this.#list.id} ${sum}`).digest();
-    const keys = chooseKeys(cards, this.#self, this.#trustedKeys);
+    const keys = selectTrustedKeys(cards, this.#self, this.#trustedKeys);
     this.#trustedKeys = keys.byName;
     return { ...keys, digest: new Uint8Array(hash.subarray(0, MEMBERS_DIGEST_BYTES)) };
   }

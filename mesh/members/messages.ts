@@ -13,15 +13,15 @@
 import { ByteReader, ByteWriter, fromHex, toHex } from '../../core/bytes.js';
 import { HOST_ID_BYTES } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
-import { type HostRecord, readHost, writeHost } from './card.js';
+import { type MemberRecord, readMemberRecord, writeMemberRecord } from './member-identity.js';
 
 /**
  * Maximum number of member records per message. It bounds the processing time, which is a few
  * microseconds per record.
  */
-export const MAX_HOSTS = 100;
+export const MAX_MEMBERS_PER_MESSAGE = 100;
 /** Maximum number of votes per message. Verifying a vote takes 0.15 to 0.3 ms. */
-export const MAX_VOTES = 12;
+export const MAX_VOTES_PER_MESSAGE = 12;
 const MAX_BUCKETS = 1024;
 const HOSTS_PER_BUCKET = 4;
 const DIGEST_BYTES = 16;
@@ -30,14 +30,14 @@ const DIGEST_BYTES = 16;
  * The reasons for refusing a peer. `removed` means that the peer was explicitly removed.
  * `new-password` means that it is not listed and does not know the current network password.
  */
-export const REFUSALS = ['removed', 'new-password'] as const;
-export type Refusal = (typeof REFUSALS)[number];
+export const MEMBERSHIP_REFUSAL_REASONS = ['removed', 'new-password'] as const;
+export type MembershipRefusalReason = (typeof MEMBERSHIP_REFUSAL_REASONS)[number];
 
-export interface Ask {
+export interface MembershipRequest {
   readonly kind: 'ask';
   /** The digest of the sender's membership state, in hex. */
   readonly digest: string;
-  readonly self: HostRecord;
+  readonly self: MemberRecord;
   /** The ID of the membership list that the sender uses. */
   readonly roster: string;
   /**
@@ -45,50 +45,50 @@ export interface Ask {
    * beginning.
    */
   readonly after: number;
-  /** The bucket digests of the sender's member records (see `partsOf`). */
+  /** The bucket digests of the sender's member records (see `computeMemberBucketDigests`). */
   readonly parts: readonly bigint[];
 }
 
-export interface Tell {
+export interface MembershipResponse {
   readonly kind: 'tell';
   /** Whether more records remain that did not fit in this message. */
   readonly hasMore: boolean;
-  /** The membership list as encoded by `writeRoster`, or null if the receiver already has it. */
+  /** The membership list as encoded by `signMembershipList`, or null if the receiver already has it. */
   readonly roster: Uint8Array | null;
-  readonly hosts: readonly HostRecord[];
+  readonly hosts: readonly MemberRecord[];
 }
 
-export type MembersMessage =
-  | { readonly kind: 'digest'; readonly digest: string; readonly self: HostRecord | null }
-  | Ask
-  | Tell
-  | { readonly kind: 'refuse'; readonly reason: Refusal };
+export type MembershipMessage =
+  | { readonly kind: 'digest'; readonly digest: string; readonly self: MemberRecord | null }
+  | MembershipRequest
+  | MembershipResponse
+  | { readonly kind: 'refuse'; readonly reason: MembershipRefusalReason };
 
 const KINDS = ['digest', 'ask', 'tell', 'refuse'] as const;
 
 /** Returns whether the message has a type that this version of the router does not know. */
-export const isUnknownMessage = ([code = 0]: Uint8Array): boolean => code >= KINDS.length;
+export const isUnknownMembershipMessage = ([code = 0]: Uint8Array): boolean => code >= KINDS.length;
 
-export function encodeMessage(message: MembersMessage): Uint8Array {
+export function encodeMembershipMessage(message: MembershipMessage): Uint8Array {
   const writer = new ByteWriter().u8(KINDS.indexOf(message.kind));
   switch (message.kind) {
     case 'digest':
       writer.bytes(fromHex(message.digest));
-      if (message.self !== null) writeHost(writer, message.self);
+      if (message.self !== null) writeMemberRecord(writer, message.self);
       return writer.finish();
     case 'ask':
       writer.bytes(fromHex(message.digest));
-      writeHost(writer, message.self);
+      writeMemberRecord(writer, message.self);
       writer.bytes(fromHex(message.roster)).u32be(message.after).u16be(message.parts.length);
       for (const part of message.parts) writer.u64be(part);
       return writer.finish();
     case 'tell':
       writer.u8(message.hasMore ? 1 : 0).u32be(message.roster?.length ?? 0);
       writer.bytes(message.roster ?? new Uint8Array()).u16be(message.hosts.length);
-      for (const host of message.hosts) writeHost(writer, host);
+      for (const host of message.hosts) writeMemberRecord(writer, host);
       return writer.finish();
     case 'refuse':
-      return writer.u8(REFUSALS.indexOf(message.reason)).finish();
+      return writer.u8(MEMBERSHIP_REFUSAL_REASONS.indexOf(message.reason)).finish();
   }
 }
 
@@ -96,20 +96,20 @@ export function encodeMessage(message: MembersMessage): Uint8Array {
  * Decodes a membership message.
  * @throws {DecodeError} If the message is malformed.
  */
-export function decodeMessage(payload: Uint8Array): MembersMessage {
+export function decodeMembershipMessage(payload: Uint8Array): MembershipMessage {
   const reader = new ByteReader(payload);
   const code = reader.u8();
   const kind = KINDS[code];
   switch (kind) {
     case 'digest': {
       const digest = toHex(reader.bytes(DIGEST_BYTES));
-      return { kind, digest, self: reader.remaining > 0 ? readHost(reader) : null };
+      return { kind, digest, self: reader.remaining > 0 ? readMemberRecord(reader) : null };
     }
     case 'ask':
       return {
         kind,
         digest: toHex(reader.bytes(DIGEST_BYTES)),
-        self: readHost(reader),
+        self: readMemberRecord(reader),
         roster: toHex(reader.bytes(HOST_ID_BYTES)),
         after: reader.u32be(),
         parts: repeat(reader.u16be(), MAX_BUCKETS, () => reader.u64be()),
@@ -117,13 +117,13 @@ export function decodeMessage(payload: Uint8Array): MembersMessage {
     case 'tell': {
       const hasMore = reader.u8() === 1;
       const roster = reader.bytes(reader.u32be());
-      const hosts = repeat(reader.u16be(), MAX_HOSTS, () => readHost(reader));
+      const hosts = repeat(reader.u16be(), MAX_MEMBERS_PER_MESSAGE, () => readMemberRecord(reader));
       // Limit the number of votes, because verifying their signatures blocks the main thread.
-      checkCount(hosts.filter(({ vote }) => vote !== null).length, MAX_VOTES);
+      checkCount(hosts.filter(({ vote }) => vote !== null).length, MAX_VOTES_PER_MESSAGE);
       return { kind, hasMore, roster: roster.length === 0 ? null : roster, hosts };
     }
     case 'refuse':
-      return { kind, reason: REFUSALS[reader.u8()] ?? 'new-password' };
+      return { kind, reason: MEMBERSHIP_REFUSAL_REASONS[reader.u8()] ?? 'new-password' };
     default:
       throw new DecodeError('members-message', `unknown membership message type ${code}`);
   }
@@ -133,7 +133,7 @@ export function decodeMessage(payload: Uint8Array): MembersMessage {
  * Divides the members into buckets and returns the digest of each bucket.
  * @param count The number of buckets, or 0 to derive it from the number of members.
  */
-export function partsOf(
+export function computeMemberBucketDigests(
   hosts: ReadonlyMap<string, { readonly digest: bigint }>,
   count = 0,
 ): readonly bigint[] {
@@ -141,16 +141,16 @@ export function partsOf(
   const wanted = Math.max(1, count || fitting);
   const parts = new Array<bigint>(wanted).fill(0n);
   for (const [id, { digest }] of hosts) {
-    const index = partOf(id, wanted);
+    const index = computeMemberBucketIndex(id, wanted);
     parts[index] = (parts[index] ?? 0n) ^ digest;
   }
   return parts;
 }
 
-export const placeOf = (id: string): number => Number.parseInt(id.slice(0, 8), 16);
+export const parseHostIdPrefix = (id: string): number => Number.parseInt(id.slice(0, 8), 16);
 
-export const partOf = (id: string, count: number): number =>
-  Math.floor((placeOf(id) * count) / 2 ** 32);
+export const computeMemberBucketIndex = (id: string, count: number): number =>
+  Math.floor((parseHostIdPrefix(id) * count) / 2 ** 32);
 
 function repeat<T>(count: number, limit: number, read: () => T): T[] {
   checkCount(count, limit);

@@ -16,7 +16,7 @@ import {
   ipFromBytes,
   isIpv6,
   isLinkLocal,
-  isPrivate,
+  isPrivateAddress,
   parseCidr,
 } from '../../core/ip.js';
 
@@ -51,7 +51,7 @@ export interface AddressObservation {
  * Returns this host's candidates, observed addresses first.
  * @param port The router's port, which NATs usually preserve when they can.
  */
-export function localCandidates(
+export function listLocalNatCandidates(
   port: number,
   observations: Iterable<AddressObservation>,
 ): readonly NatCandidate[] {
@@ -70,7 +70,7 @@ export function localCandidates(
   return [...found.values()];
 }
 
-export function writeCandidates(candidates: readonly NatCandidate[]): Uint8Array {
+export function encodeNatCandidates(candidates: readonly NatCandidate[]): Uint8Array {
   const writer = new ByteWriter().u8(candidates.length);
   for (const { ip, port, isObserved } of candidates) {
     writer.u8((isObserved ? OBSERVED : 0) | (isIpv6(ip) ? IPV6 : 0)).bytes(ipBytes(ip));
@@ -83,7 +83,7 @@ export function writeCandidates(candidates: readonly NatCandidate[]): Uint8Array
  * Decodes a list of candidates.
  * @throws {DecodeError} If the list is truncated or too long.
  */
-export function readCandidates(reader: ByteReader): readonly NatCandidate[] {
+export function readNatCandidates(reader: ByteReader): readonly NatCandidate[] {
   const count = reader.u8();
   if (count > MAX_CANDIDATES)
     throw new DecodeError('pair-candidates', `too many NAT traversal candidates (${count})`);
@@ -100,7 +100,7 @@ export function readCandidates(reader: ByteReader): readonly NatCandidate[] {
  * address.
  * @param isOverlayAddress Returns whether an address belongs to the overlay network.
  */
-export function usableCandidates(
+export function filterUsableNatCandidates(
   remoteCandidates: readonly NatCandidate[],
   hostCandidates: readonly NatCandidate[],
   isOverlayAddress: (ip: Ip) => boolean,
@@ -116,7 +116,7 @@ export function usableCandidates(
     const { ip, isObserved } = candidate;
     const count = ports.get(ip) ?? 0;
     ports.set(ip, count + 1);
-    const isReachable = isObserved || isBehindSameNat || !isPrivate(ip);
+    const isReachable = isObserved || isBehindSameNat || !isPrivateAddress(ip);
     return isReachable && isValidRemote(candidate, isOverlayAddress) && count < MAX_PORTS;
   });
 }
@@ -125,7 +125,7 @@ export function usableCandidates(
  * Returns a neighbour's usable endpoints other than the connection's remote address. Private
  * addresses are only included if the remote address is private too.
  */
-export const alternativeEndpoints = (
+export const listAlternativeEndpoints = (
   remote: Ip,
   remoteCandidates: readonly Endpoint[],
   isOverlayAddress: (ip: Ip) => boolean,
@@ -134,7 +134,7 @@ export const alternativeEndpoints = (
     const { ip } = endpoint;
     return (
       ip !== remote &&
-      (isPrivate(remote) || !isPrivate(ip)) &&
+      (isPrivateAddress(remote) || !isPrivateAddress(ip)) &&
       isValidRemote(endpoint, isOverlayAddress)
     );
   });
@@ -142,9 +142,10 @@ export const alternativeEndpoints = (
 /**
  * Returns a neighbour's public IPv4 address for advertising to other peers, or null if it has none.
  */
-export const publicIpv4 = (remoteCandidates: readonly Endpoint[]): Ip | null =>
-  remoteCandidates.find(({ ip }) => !isIpv6(ip) && !isPrivate(ip) && !isLinkLocal({ address: ip }))
-    ?.ip ?? null;
+export const findPublicIpv4 = (remoteCandidates: readonly Endpoint[]): Ip | null =>
+  remoteCandidates.find(
+    ({ ip }) => !isIpv6(ip) && !isPrivateAddress(ip) && !isLinkLocal({ address: ip }),
+  )?.ip ?? null;
 
 function isValidRemote({ ip, port }: Endpoint, isOverlayAddress: (ip: Ip) => boolean): boolean {
   const isNonUnicast = NON_UNICAST_RANGES.some((network) => cidrContains(network, ip));

@@ -20,8 +20,8 @@
  * routes.
  */
 import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
-import { ByteReader, ByteWriter, concatBytes, utf8, wipe } from '../../core/bytes.js';
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { ByteReader, ByteWriter, concatBytes, encodeUtf8, wipeBytes } from '../../core/bytes.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
 import { type Endpoint, type Ip, ipFamily } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -31,16 +31,16 @@ import {
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
 } from '../gossip-channel.js';
-import { OLD_STYLE_OVERLAY } from '../overlay.js';
-import type { OverlaySwitch, OverlaySwitchAction } from '../overlay-switch.js';
-import { isSymmetricNat, type NatCandidate, usableCandidates } from './candidates.js';
-import type { PairKeyResult } from './pair-key-exchange.js';
+import { DEFAULT_TRANSPORT_NAME } from '../overlay.js';
+import type { TransportSelector, TransportSelectorAction } from '../overlay-switch.js';
+import { filterUsableNatCandidates, isSymmetricNat, type NatCandidate } from './candidates.js';
+import type { EndToEndKeyExchangeResult } from './pair-key-exchange.js';
 
 const DIRECT_CHANNEL = 'direct';
 const KIND = { go: 0, control: 1, ready: 2, end: 3 } as const;
 const MAC_BYTES = 16;
 const HEAD_BYTES = 7;
-const SECRETS_INFO = utf8('weave-net 3 direct link');
+const SECRETS_INFO = encodeUtf8('weave-net 3 direct link');
 const SECRET_BYTES = { session: 32, uid: 8, mac: 32 } as const;
 /** How long to wait for the peer's "go" message before starting anyway. */
 const GO_MS = 1_500;
@@ -126,9 +126,9 @@ export interface DirectLinkStatus {
   readonly fault: HolePunchFailure | null;
 }
 
-export interface DirectLinksDeps {
+export interface HolePunchManagerDeps {
   readonly overlays: Pick<
-    OverlaySwitch,
+    TransportSelector,
     'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey'
   >;
   /** Requests a new pair key from the peer. */
@@ -144,12 +144,12 @@ export interface DirectLinksDeps {
   readonly count: (event: string) => void;
 }
 
-export class DirectLinks implements PartialGossipChannel {
+export class HolePunchManager implements PartialGossipChannel {
   readonly name = DIRECT_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #self: PeerName;
-  readonly #deps: DirectLinksDeps;
+  readonly #deps: HolePunchManagerDeps;
   /** State by peer, least recently used first. BOUNDED by MAX_PAIRS. */
   readonly #pairs = new Map<PeerName, Pair>();
   /** Links by connection ID. BOUNDED by MAX_PAIRS. */
@@ -159,7 +159,7 @@ export class DirectLinks implements PartialGossipChannel {
   /** Direct links use negative connection IDs, because sessions use positive ones. */
   #nextId = -1;
 
-  constructor(self: PeerName, deps: DirectLinksDeps) {
+  constructor(self: PeerName, deps: HolePunchManagerDeps) {
     this.#self = self;
     this.#deps = deps;
   }
@@ -185,7 +185,7 @@ export class DirectLinks implements PartialGossipChannel {
     this.#pairs.set(peer, pair);
   }
 
-  handlePaired(paired: PairKeyResult, nowMs: number): void {
+  handlePaired(paired: EndToEndKeyExchangeResult, nowMs: number): void {
     const { peer, epoch, ours, theirs, roundTripMs } = paired;
     if (this.#deps.hasSession(peer)) return;
     const pair = this.#pairWith(peer, nowMs);
@@ -205,7 +205,7 @@ export class DirectLinks implements PartialGossipChannel {
     if (isNew) Object.assign(pair, tried, { failures: 0 });
     else if (nowMs < pair.backoffUntilMs) return;
     const endpoints = inCommonFamilies(
-      usableCandidates(theirs, ours, this.#deps.isOverlayAddress),
+      filterUsableNatCandidates(theirs, ours, this.#deps.isOverlayAddress),
       ours,
     );
     if (endpoints.length === 0) return;
@@ -269,7 +269,7 @@ export class DirectLinks implements PartialGossipChannel {
   }
 
   /** Handles a transport action. Returns false if the action does not belong to a direct link. */
-  handleOverlay(action: OverlaySwitchAction, nowMs: number): boolean {
+  handleOverlay(action: TransportSelectorAction, nowMs: number): boolean {
     if (!('connId' in action) || action.connId >= 0) return false;
     const link = this.#links.get(action.connId);
     if (link === undefined) return true;
@@ -279,8 +279,8 @@ export class DirectLinks implements PartialGossipChannel {
     return true;
   }
 
-  nextTimeout(): Timeout | null {
-    let next: Timeout | null = null;
+  nextTimeout(): TimerDeadline | null {
+    let next: TimerDeadline | null = null;
     for (const { link, requestAtMs, activeMs } of this.#pairs.values()) {
       const atMs = Math.min(
         ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, activeMs + UNUSED_MS],
@@ -312,7 +312,7 @@ export class DirectLinks implements PartialGossipChannel {
     }
   }
 
-  #prepare(paired: PairKeyResult, endpoints: readonly Endpoint[], nowMs: number): Link {
+  #prepare(paired: EndToEndKeyExchangeResult, endpoints: readonly Endpoint[], nowMs: number): Link {
     const { peer, epoch, cipher, roundTripMs } = paired;
     const { sessionKey, connectionUid, macKey } = deriveSecrets(paired.linkKey);
     const connId = this.#nextId--;
@@ -332,9 +332,9 @@ export class DirectLinks implements PartialGossipChannel {
         alternativeEndpoints: others,
         isDirect: true,
       },
-      [OLD_STYLE_OVERLAY],
+      [DEFAULT_TRANSPORT_NAME],
     );
-    wipe(sessionKey);
+    wipeBytes(sessionKey);
     const dueAtMs = nowMs + (roundTripMs === null ? GO_MS : roundTripMs / 2);
     const link: Link = {
       peer,
@@ -406,20 +406,20 @@ export class DirectLinks implements PartialGossipChannel {
     pair.link = null;
     this.#links.delete(link.connId);
     this.#deps.overlays.stop(link.connId);
-    wipe(link.macKey);
+    wipeBytes(link.macKey);
   }
 
   /**
    * Installs a new key for decryption and notifies the peer. Encryption switches over once the peer
    * confirms.
    */
-  #renewKey(link: Link, { linkKey, epoch }: PairKeyResult, nowMs: number): void {
+  #renewKey(link: Link, { linkKey, epoch }: EndToEndKeyExchangeResult, nowMs: number): void {
     const { sessionKey, macKey } = deriveSecrets(linkKey);
     link.dueAtMs = nowMs + RENEW_MS;
     link.newEpoch = epoch;
     this.#deps.overlays.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
-    wipe(sessionKey);
-    wipe(macKey);
+    wipeBytes(sessionKey);
+    wipeBytes(macKey);
     this.#send(link, KIND.ready, epoch, new Uint8Array(0));
   }
 
@@ -485,7 +485,7 @@ function deriveSecrets(key: Uint8Array) {
   const sessionKey = reader.bytes(session).slice();
   const connectionUid = reader.u64be();
   const macKey = reader.rest().slice();
-  wipe(bytes);
+  wipeBytes(bytes);
   return { sessionKey, connectionUid, macKey };
 }
 

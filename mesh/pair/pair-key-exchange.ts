@@ -18,8 +18,8 @@
  * If an encrypted frame is too large for a relay's next hop, the relay notifies the source with 2 ‖
  * MTU u16be ‖ destination u48.
  */
-import { ByteReader, ByteWriter, concatBytes, equalBytes, utf8 } from '../../core/bytes.js';
-import { agreementPublicKey, computeHostId } from '../../core/crypto/host-key.js';
+import { ByteReader, ByteWriter, concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
+import { computeHostId, extractX25519PublicKey } from '../../core/crypto/host-key.js';
 import { KeyPurpose, KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -30,10 +30,10 @@ import {
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
 } from '../gossip-channel.js';
-import type { KeyBook } from '../members/key-book.js';
-import type { PairKey } from '../overlay.js';
+import type { MemberKeyring } from '../members/keyring.js';
+import type { EndToEndKey } from '../overlay.js';
 import type { Cipher } from '../peer/negotiate-cipher.js';
-import { type NatCandidate, readCandidates, writeCandidates } from './candidates.js';
+import { encodeNatCandidates, type NatCandidate, readNatCandidates } from './candidates.js';
 
 const PAIR_CHANNEL = 'pair';
 const KIND = { request: 0, response: 1, mtu: 2 } as const;
@@ -75,12 +75,12 @@ interface KeyRequest {
 }
 
 /** The result of a completed end-to-end key exchange with a peer. */
-export interface PairKeyResult {
+export interface EndToEndKeyExchangeResult {
   readonly peer: PeerName;
   /** The shared secret for a direct link. */
   readonly linkKey: Uint8Array;
   readonly epoch: number;
-  readonly cipher: PairKey['cipher'];
+  readonly cipher: EndToEndKey['cipher'];
   /** The measured RTT, or null if the peer initiated the exchange. */
   readonly roundTripMs: number | null;
   /** The local and remote NAT traversal candidates that were exchanged. */
@@ -103,34 +103,34 @@ interface Exchange {
   readonly answers: TokenBucket;
 }
 
-export interface PairKeyExchangeDeps {
-  readonly keys: KeyBook;
+export interface EndToEndKeyExchangeDeps {
+  readonly keys: MemberKeyring;
   readonly random: Random;
   /** Passes a new key to the data plane, which copies it. */
-  readonly onKey: (peer: PeerName, key: PairKey) => void;
+  readonly onKey: (peer: PeerName, key: EndToEndKey) => void;
   /** Returns this host's NAT traversal candidates. */
   readonly candidates: () => readonly NatCandidate[];
-  readonly onPaired: (paired: PairKeyResult, nowMs: number) => void;
+  readonly onPaired: (paired: EndToEndKeyExchangeResult, nowMs: number) => void;
   /** Called when a relay reports the path MTU to a peer. */
   readonly onMtu: (peer: PeerName, mtu: number) => void;
   /** Increments the counter for an event. */
   readonly count: (name: string) => void;
 }
 
-export class PairKeyExchange implements PartialGossipChannel {
+export class EndToEndKeyExchange implements PartialGossipChannel {
   readonly name = PAIR_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #self: PeerName;
   readonly #hasAegis: boolean;
-  readonly #deps: PairKeyExchangeDeps;
+  readonly #deps: EndToEndKeyExchangeDeps;
   readonly #checks = new TokenBucket(HANDSHAKE_RATE, 0);
   /** Exchange state by peer, least recently used first. BOUNDED by MAX_PEERS. */
   readonly #exchanges = new Map<PeerName, Exchange>();
 
   constructor(
     options: { readonly name: PeerName; readonly ciphers: readonly Cipher[] },
-    deps: PairKeyExchangeDeps,
+    deps: EndToEndKeyExchangeDeps,
   ) {
     this.#self = options.name;
     this.#hasAegis = options.ciphers.includes('aegis-256');
@@ -220,7 +220,10 @@ export class PairKeyExchange implements PartialGossipChannel {
   #createRequest(peer: PeerName, peerKey: Uint8Array, nowMs: number): KeyRequest | null {
     const noise = this.#begin(true, peer, peerKey);
     const candidates = this.#deps.candidates();
-    const payload = concatBytes(Uint8Array.of(this.#hasAegis ? 1 : 0), writeCandidates(candidates));
+    const payload = concatBytes(
+      Uint8Array.of(this.#hasAegis ? 1 : 0),
+      encodeNatCandidates(candidates),
+    );
     try {
       const message = concatBytes(Uint8Array.of(KIND.request), noise.write(payload));
       return { message, noise, candidates, sinceMs: nowMs, sentMs: nowMs };
@@ -255,12 +258,12 @@ export class PairKeyExchange implements PartialGossipChannel {
     const noise = this.#begin(false, peer, peerKey);
     const reader = new ByteReader(noise.read(request.subarray(1)));
     const hasAegis = (reader.u8() & 1) === 1 && this.#hasAegis;
-    const theirs = readCandidates(reader);
+    const theirs = readNatCandidates(reader);
     if (!this.#allows(exchange.answers, nowMs)) return;
     const epoch = (exchange.epoch + 1) & 0xff;
     const cipher = CIPHERS[hasAegis ? 1 : 0];
     const ours = this.#deps.candidates();
-    const payload = concatBytes(Uint8Array.of(hasAegis ? 1 : 0, epoch), writeCandidates(ours));
+    const payload = concatBytes(Uint8Array.of(hasAegis ? 1 : 0, epoch), encodeNatCandidates(ours));
     const response = concatBytes(Uint8Array.of(KIND.response), noise.write(payload));
     exchange.request = null;
     exchange.epoch = epoch;
@@ -287,7 +290,7 @@ export class PairKeyExchange implements PartialGossipChannel {
     const reader = new ByteReader(request.noise.read(response.subarray(1)));
     const cipher = CIPHERS[reader.u8()] ?? CIPHERS[0];
     const epoch = reader.u8();
-    const theirs = readCandidates(reader);
+    const theirs = readNatCandidates(reader);
     exchange.request = null;
     exchange.epoch = epoch;
     count('pair-keys-agreed');
@@ -304,9 +307,9 @@ export class PairKeyExchange implements PartialGossipChannel {
     const ids = [computeHostId(this.#self, hostKey.publicKey), computeHostId(peer, peerKey)];
     return new NoiseHandshake(KK_PATTERN, {
       initiator,
-      prologue: concatBytes(utf8('pair'), ...(initiator ? ids : ids.reverse())),
+      prologue: concatBytes(encodeUtf8('pair'), ...(initiator ? ids : ids.reverse())),
       localStatic: hostKey.agreement,
-      remoteStatic: agreementPublicKey(peerKey),
+      remoteStatic: extractX25519PublicKey(peerKey),
       random,
     });
   }

@@ -9,15 +9,19 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables } from '../overlay.js';
-import type { OverlaySwitch } from '../overlay-switch.js';
+import type { TransportSelector } from '../overlay-switch.js';
 import type { SessionTable } from '../peer/session-table.js';
-import { type AddressObservation, localCandidates, type NatCandidate } from './candidates.js';
-import { DirectLinks } from './direct-links-through-nat.js';
-import { PairKeyExchange } from './pair-key-exchange.js';
+import {
+  type AddressObservation,
+  listLocalNatCandidates,
+  type NatCandidate,
+} from './candidates.js';
+import { HolePunchManager } from './direct-links-through-nat.js';
+import { EndToEndKeyExchange } from './pair-key-exchange.js';
 
-export interface RelayedPeersDeps {
+export interface RelayedPeerManagerDeps {
   readonly random: Random;
-  readonly overlays: OverlaySwitch;
+  readonly overlays: TransportSelector;
   readonly sessions: SessionTable;
   /** Increments the counter for an event. */
   readonly count: (event: string) => void;
@@ -25,13 +29,13 @@ export interface RelayedPeersDeps {
   readonly onUnlinked: (peer: PeerName) => void;
 }
 
-export class RelayedPeers {
+export class RelayedPeerManager {
   /** The pair key exchange, or null if the network has no password and therefore no host keys. */
-  readonly pairing: PairKeyExchange | null;
+  readonly pairing: EndToEndKeyExchange | null;
   /** The hole punching state, or null if there is no password or discovery is disabled. */
-  readonly direct: DirectLinks | null;
+  readonly direct: HolePunchManager | null;
   readonly #options: MeshOptions;
-  readonly #deps: RelayedPeersDeps;
+  readonly #deps: RelayedPeerManagerDeps;
   /** The forwarding tables from the topology, before direct links are added. */
   #forwarding: ForwardingTables | null = null;
   /**
@@ -40,7 +44,7 @@ export class RelayedPeers {
    */
   readonly #lingering = new Set<PeerName>();
 
-  constructor(options: MeshOptions, deps: RelayedPeersDeps) {
+  constructor(options: MeshOptions, deps: RelayedPeerManagerDeps) {
     this.#options = options;
     this.#deps = deps;
     this.pairing = this.#makePairing();
@@ -88,11 +92,11 @@ export class RelayedPeers {
     return isLinked;
   }
 
-  #makePairing(): PairKeyExchange | null {
+  #makePairing(): EndToEndKeyExchange | null {
     const { name, ciphers, members } = this.#options;
     if (members === null) return null;
     const { random, overlays, count } = this.#deps;
-    return new PairKeyExchange(
+    return new EndToEndKeyExchange(
       { name, ciphers },
       {
         keys: members,
@@ -106,10 +110,10 @@ export class RelayedPeers {
     );
   }
 
-  #makeDirectLinks(): DirectLinks {
+  #makeDirectLinks(): HolePunchManager {
     const { name, isOverlayAddress = () => false } = this.#options;
     const { overlays, sessions, count } = this.#deps;
-    return new DirectLinks(name, {
+    return new HolePunchManager(name, {
       overlays,
       want: (peer, nowMs) => this.pairing?.requestKey(peer, nowMs),
       candidates: () => this.#candidates(),
@@ -125,7 +129,7 @@ export class RelayedPeers {
 
   /** Returns this host's NAT traversal candidates. */
   #candidates(): readonly NatCandidate[] {
-    return localCandidates(this.#options.port, this.#observations());
+    return listLocalNatCandidates(this.#options.port, this.#observations());
   }
 
   #observations(): readonly AddressObservation[] {

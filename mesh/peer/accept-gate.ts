@@ -8,11 +8,11 @@
  * header, are buffered until the session starts.
  */
 import { concatBytes } from '../../core/bytes.js';
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { isIpv6, networkOf, parseEndpoint } from '../../core/ip.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 
-export const ACCEPT_BURST = 20;
+export const ACCEPT_RATE_LIMIT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;
 /**
  * Maximum number of inbound connections queued by the rate limiter. A connecting router gives up
@@ -24,7 +24,7 @@ export const MAX_QUEUED_CONNECTIONS = 500;
  * Maximum number of bytes buffered per queued connection. Before it waits for a reply, a router
  * sends 7 bytes and a `weave join` client sends 1,264.
  */
-export const MAX_EARLY_BYTES = 2048;
+export const MAX_QUEUED_CONNECTION_BUFFER_BYTES = 2048;
 
 /** Maximum number of source hosts tracked for round-robin scheduling. */
 const MAX_SERVED = 1_024;
@@ -46,12 +46,15 @@ export interface InboundConnection {
 
 interface Waiting {
   readonly caller: InboundConnection;
-  /** Bytes received while queued. BOUNDED by MAX_EARLY_BYTES. */
+  /** Bytes received while queued. BOUNDED by MAX_QUEUED_CONNECTION_BUFFER_BYTES. */
   early: Uint8Array;
 }
 
 export class AcceptRateLimiter {
-  readonly #bucket = new TokenBucket({ capacity: ACCEPT_BURST, refillMs: ACCEPT_INTERVAL_MS }, 0);
+  readonly #bucket = new TokenBucket(
+    { capacity: ACCEPT_RATE_LIMIT_BURST, refillMs: ACCEPT_INTERVAL_MS },
+    0,
+  );
   /** Queued connections in arrival order. BOUNDED by MAX_QUEUED_CONNECTIONS. */
   readonly #waiting: Waiting[] = [];
   /** Source hosts, least recently served first. BOUNDED by MAX_SERVED. */
@@ -77,13 +80,13 @@ export class AcceptRateLimiter {
     const counts = new Map<string, number>();
     let busiest = '';
     for (const waiting of this.#waiting) {
-      const host = rateLimitKey(waiting.caller.remoteAddr);
+      const host = computeRateLimitKey(waiting.caller.remoteAddr);
       const count = (counts.get(host) ?? 0) + 1;
       counts.set(host, count);
       if (count > (counts.get(busiest) ?? 0)) busiest = host;
     }
     const index = this.#waiting.findIndex(
-      (waiting) => rateLimitKey(waiting.caller.remoteAddr) === busiest,
+      (waiting) => computeRateLimitKey(waiting.caller.remoteAddr) === busiest,
     );
     return this.#waiting.splice(index, 1)[0]?.caller ?? null;
   }
@@ -95,7 +98,7 @@ export class AcceptRateLimiter {
   hold(connId: number, chunk: Uint8Array): boolean {
     const waiting = this.#waiting.find(({ caller }) => caller.connId === connId);
     if (waiting === undefined) return true;
-    if (waiting.early.length + chunk.length > MAX_EARLY_BYTES) return false;
+    if (waiting.early.length + chunk.length > MAX_QUEUED_CONNECTION_BUFFER_BYTES) return false;
     waiting.early = concatBytes(waiting.early, chunk);
     return true;
   }
@@ -118,7 +121,7 @@ export class AcceptRateLimiter {
     const next = this.#useRoundRobin ? this.#nextIndex() : 0;
     const [waiting] = this.#waiting.splice(next, 1);
     if (waiting === undefined) return null;
-    const host = rateLimitKey(waiting.caller.remoteAddr);
+    const host = computeRateLimitKey(waiting.caller.remoteAddr);
     this.#served.delete(host);
     this.#served.add(host);
     const [oldest] = this.#served;
@@ -130,7 +133,7 @@ export class AcceptRateLimiter {
   #nextIndex(): number {
     const first = new Map<string, number>();
     for (const [index, { caller }] of this.#waiting.entries()) {
-      const host = rateLimitKey(caller.remoteAddr);
+      const host = computeRateLimitKey(caller.remoteAddr);
       if (!this.#served.has(host)) return index;
       if (!first.has(host)) first.set(host, index);
     }
@@ -147,13 +150,13 @@ export class AcceptRateLimiter {
       if (nowMs - atMs < REFUND_INTERVAL_MS) break;
       this.#refunded.delete(host);
     }
-    const host = rateLimitKey(remoteAddr);
+    const host = computeRateLimitKey(remoteAddr);
     if (this.#refunded.has(host) || this.#refunded.size >= MAX_REFUNDED) return;
     this.#refunded.set(host, nowMs);
     this.#bucket.refund();
   }
 
-  nextTimeout(nowMs: number): Timeout | null {
+  nextTimeout(nowMs: number): TimerDeadline | null {
     if (this.#waiting.length === 0) return null;
     return { atMs: this.#bucket.nextTokenMs(nowMs), reason: 'accept' };
   }
@@ -163,7 +166,7 @@ export class AcceptRateLimiter {
  * Returns the rate limiting key for a source: its IPv4 address, or its IPv6 /64 prefix. One host or
  * customer usually controls a whole /64.
  */
-export function rateLimitKey(remoteAddr: string): string {
+export function computeRateLimitKey(remoteAddr: string): string {
   const ip = parseEndpoint(remoteAddr)?.ip ?? null;
   if (ip === null || !isIpv6(ip)) return ip ?? remoteAddr;
   return networkOf({ address: ip, prefixLength: 64 }).address;

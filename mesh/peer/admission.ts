@@ -3,17 +3,17 @@
  * connections they compare the same connection UIDs, and so reach the same result.
  * Source: docs/reference/wire-protocol.md 3.10, 3.11.
  */
-import { endpointIp, isIpv6 } from '../../core/ip.js';
+import { isIpv6, parseEndpointIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { excerpt } from '../../core/text.js';
-import { type DataCipher, OLD_STYLE_OVERLAY } from '../overlay.js';
+import { truncateForErrorMessage } from '../../core/text.js';
+import { type DataCipher, DEFAULT_TRANSPORT_NAME } from '../overlay.js';
 import {
+  CLOSE_CODE_CONNECTED_TO_SELF,
+  CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
   type CloseReason,
-  CONNECTED_TO_SELF,
-  LEGACY_PEER_OVER_IPV6,
-  localCloseReason,
+  createLocalCloseReason,
 } from './close-reasons.js';
-import { type Cipher, commonCipher, noCommonCipherMessage } from './negotiate-cipher.js';
+import { type Cipher, describeCipherMismatch, selectCommonCipher } from './negotiate-cipher.js';
 
 /** The properties of the new connection that admission depends on. */
 export interface AdmissionRequest {
@@ -51,7 +51,7 @@ export interface AdmissionRequest {
 }
 
 /** The mesh state that the admission decision depends on. */
-export interface AdmissionView {
+export interface AdmissionMeshState {
   readonly self: { readonly name: PeerName; readonly nickname: string; readonly uid: bigint };
   /** Whether the peer is in the topology or is a remembered neighbour. */
   readonly known: boolean;
@@ -75,7 +75,7 @@ export interface AdmissionView {
   readonly ciphers: readonly Cipher[];
 }
 
-export interface Admission {
+export interface AdmitPeerDecision {
   readonly type: 'admit';
   /**
    * The reason for closing the existing connection to this peer, or null if there is no such
@@ -87,21 +87,28 @@ export interface Admission {
 }
 
 export type AdmissionDecision =
-  | Admission
+  | AdmitPeerDecision
   /**
    * The peer is refused. `closes` is the ID of an existing connection to the same peer that must
    * also be closed.
    */
   | { readonly type: 'refuse'; readonly reason: CloseReason; readonly closes: number | null };
 
-export function decideAdmission(request: AdmissionRequest, view: AdmissionView): AdmissionDecision {
+export function decideAdmission(
+  request: AdmissionRequest,
+  view: AdmissionMeshState,
+): AdmissionDecision {
   const refused =
     refuseIdentity(request, view) ?? refuseLegacyOverIpv6(request) ?? refuseOverlays(request, view);
   if (refused !== null) return { type: 'refuse', reason: refused, closes: null };
-  const cipher = request.inTheClear ? 'none' : commonCipher(view.ciphers, request.ciphers);
+  const cipher = request.inTheClear ? 'none' : selectCommonCipher(view.ciphers, request.ciphers);
   if (cipher === null) {
-    const text = noCommonCipherMessage(view.ciphers, request.ciphers);
-    return { type: 'refuse', reason: localCloseReason('no-common-cipher', text), closes: null };
+    const text = describeCipherMismatch(view.ciphers, request.ciphers);
+    return {
+      type: 'refuse',
+      reason: createLocalCloseReason('no-common-cipher', text),
+      closes: null,
+    };
   }
 
   const { existing } = view;
@@ -109,45 +116,59 @@ export function decideAdmission(request: AdmissionRequest, view: AdmissionView):
     // If the connection UIDs are equal, the two ends cannot agree on which connection to keep, so
     // both connections are closed.
     const closes = request.connectionUid === existing.connectionUid ? existing.connId : null;
-    return { type: 'refuse', reason: duplicateConnectionReason(request), closes };
+    return { type: 'refuse', reason: createDuplicateConnectionReason(request), closes };
   }
   // An older connection to the same peer will be replaced, so it does not count towards the
   // connection limit.
   const remaining = view.connectionCount - (existing === null ? 0 : 1);
   if (view.connLimit > 0 && remaining >= view.connLimit && !view.needsLink) {
     const text = `connection limit reached (${view.connLimit}); traffic to this peer is relayed`;
-    return { type: 'refuse', reason: localCloseReason('connection-limit', text), closes: null };
+    return {
+      type: 'refuse',
+      reason: createLocalCloseReason('connection-limit', text),
+      closes: null,
+    };
   }
   const replaces =
-    existing === null ? null : existing.isLost ? LOST : duplicateConnectionReason(request);
+    existing === null ? null : existing.isLost ? LOST : createDuplicateConnectionReason(request);
   return { type: 'admit', replaces, cipher };
 }
 
-const LOST = localCloseReason('lost-by-peer', 'the peer lost this connection and reconnected');
+const LOST = createLocalCloseReason(
+  'lost-by-peer',
+  'the peer lost this connection and reconnected',
+);
 
 /** Returns the close reason for a duplicate connection. */
-export function duplicateConnectionReason(peer: { name: PeerName; nickname: string }): CloseReason {
-  return localCloseReason(
+export function createDuplicateConnectionReason(peer: {
+  name: PeerName;
+  nickname: string;
+}): CloseReason {
+  return createLocalCloseReason(
     'duplicate-connection',
     `more than one connection to ${describe(peer)}; keeping the one with the lower ID`,
   );
 }
 
-function refuseIdentity(request: AdmissionRequest, view: AdmissionView): CloseReason | null {
+function refuseIdentity(request: AdmissionRequest, view: AdmissionMeshState): CloseReason | null {
   const { self } = view;
   const isLocalName = request.name === self.name;
   if (!isLocalName && !view.known && !request.mayBeUnknown) {
-    return localCloseReason(
+    return createLocalCloseReason(
       'unknown-remote-name',
       `Found unknown remote name: ${formatPeerName(request.name)} at ${request.remoteAddr}`,
     );
   }
   if (isLocalName && request.uid !== self.uid) {
-    return nameCollisionReason(request, `this host (${self.nickname}, ${request.localAddr})`);
+    return createNameCollisionReason(request, `this host (${self.nickname}, ${request.localAddr})`);
   }
-  if (isLocalName) return localCloseReason(CONNECTED_TO_SELF, 'cannot connect to ourself');
+  if (isLocalName)
+    return createLocalCloseReason(CLOSE_CODE_CONNECTED_TO_SELF, 'cannot connect to ourself');
   if (view.topologyFull) {
-    return localCloseReason('too-many-peers', 'the mesh has reached its maximum number of peers');
+    return createLocalCloseReason(
+      'too-many-peers',
+      'the mesh has reached its maximum number of peers',
+    );
   }
   return null;
 }
@@ -157,16 +178,16 @@ function refuseIdentity(request: AdmissionRequest, view: AdmissionView): CloseRe
  * automatically by taking a new name, but a legacy peer does not.
  * @param otherHost A description of the other host with the same name.
  */
-export function nameCollisionReason(
+export function createNameCollisionReason(
   peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'seniorityMs'>,
   otherHost: string,
 ): CloseReason {
   const problem =
-    `${excerpt(peer.nickname)} (${peer.remoteAddr}) has the same peer name as ${otherHost}, ` +
+    `${truncateForErrorMessage(peer.nickname)} (${peer.remoteAddr}) has the same peer name as ${otherHost}, ` +
     formatPeerName(peer.name);
   return peer.seniorityMs === null
-    ? localCloseReason('name-collision', `${problem}; start it with another --name`)
-    : localCloseReason('name-taken', `${problem}; one of the two will take another name`);
+    ? createLocalCloseReason('name-collision', `${problem}; start it with another --name`)
+    : createLocalCloseReason('name-taken', `${problem}; one of the two will take another name`);
 }
 
 /**
@@ -174,22 +195,22 @@ export function nameCollisionReason(
  * supports IPv4.
  */
 function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
-  const ip = endpointIp(request.remoteAddr);
+  const ip = parseEndpointIp(request.remoteAddr);
   if (request.seniorityMs !== null || ip === null || !isIpv6(ip)) return null;
   const text = `${describe(request)} runs Weave Net 2, which requires an IPv4 underlay`;
-  return localCloseReason(LEGACY_PEER_OVER_IPV6, text);
+  return createLocalCloseReason(CLOSE_CODE_LEGACY_PEER_OVER_IPV6, text);
 }
 
-function refuseOverlays(request: AdmissionRequest, view: AdmissionView): CloseReason | null {
-  const peerOverlays = request.overlays ?? [OLD_STYLE_OVERLAY];
+function refuseOverlays(request: AdmissionRequest, view: AdmissionMeshState): CloseReason | null {
+  const peerOverlays = request.overlays ?? [DEFAULT_TRANSPORT_NAME];
   if (peerOverlays.some((name) => view.overlays.includes(name))) return null;
-  const shown = excerpt(peerOverlays.join(' '));
-  return localCloseReason(
+  const shown = truncateForErrorMessage(peerOverlays.join(' '));
+  return createLocalCloseReason(
     'no-common-overlay',
     `no overlays in common with peer (theirs: ${shown}; ours: ${view.overlays.join(' ')})`,
   );
 }
 
 function describe(peer: { readonly name: PeerName; readonly nickname: string }): string {
-  return `${formatPeerName(peer.name)}(${excerpt(peer.nickname)})`;
+  return `${formatPeerName(peer.name)}(${truncateForErrorMessage(peer.nickname)})`;
 }

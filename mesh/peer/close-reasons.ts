@@ -19,10 +19,10 @@ export interface CloseReason {
  * Close code for a connection from this router to itself. This happens if it dials one of its local
  * addresses, or if an attacker reflects the connection.
  */
-export const CONNECTED_TO_SELF = 'connected-to-self';
+export const CLOSE_CODE_CONNECTED_TO_SELF = 'connected-to-self';
 
 /** Close code for a legacy peer reached over IPv6. The dialer falls back to IPv4. */
-export const LEGACY_PEER_OVER_IPV6 = 'original-over-ipv6';
+export const CLOSE_CODE_LEGACY_PEER_OVER_IPV6 = 'original-over-ipv6';
 
 /** The local and remote `ip:port` of a connection, for socket error messages. */
 export interface ConnectionEndpoints {
@@ -31,16 +31,16 @@ export interface ConnectionEndpoints {
 }
 
 /** Creates the reason for a session that this router closes. */
-export function localCloseReason(code: string, text: string): CloseReason {
+export function createLocalCloseReason(code: string, text: string): CloseReason {
   return { code, text, byUs: true };
 }
 
 export function closeReasonFromError(error: unknown): CloseReason {
-  return localCloseReason(errorCode(error), errorText(error));
+  return createLocalCloseReason(errorCode(error), errorText(error));
 }
 
 /** The input that a session was waiting for when it timed out. */
-export type AwaitedInput =
+export type AwaitedSessionInput =
   | 'protocol header'
   | 'handshake'
   | 'password proof'
@@ -54,12 +54,12 @@ export type AwaitedInput =
 const PROOF_HINT =
   '; unless the peer runs Weave Net 2, the handshake may have been altered in transit';
 
-export function timeoutCloseReason(
+export function createTimeoutCloseReason(
   endpoints: ConnectionEndpoints,
-  awaited: AwaitedInput,
+  awaited: AwaitedSessionInput,
 ): CloseReason {
   const hint = awaited === 'password proof' ? PROOF_HINT : '';
-  return localCloseReason(
+  return createLocalCloseReason(
     `${awaited.replace(' ', '-')}-timeout`,
     `read tcp ${endpoints.localAddr}->${endpoints.remoteAddr}: i/o timeout (waiting for ${awaited}${hint})`,
   );
@@ -87,7 +87,7 @@ const HINTS: Readonly<Record<SessionPhase, string>> = {
  * Creates the reason for a connection that the peer or the network closed.
  * @param error The socket error, or null after a clean close.
  */
-export function socketCloseReason(
+export function createSocketCloseReason(
   endpoints: ConnectionEndpoints,
   error: Error | null,
   phase: SessionPhase,

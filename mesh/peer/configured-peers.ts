@@ -4,7 +4,7 @@
  * by the first address.
  */
 import { formatEndpoint, type Ip, parseEndpoint, toIp } from '../../core/ip.js';
-import { BASE_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 
 /** A configured peer whose host name has been resolved. */
 export interface ResolvedTarget {
@@ -54,7 +54,7 @@ export class ConfiguredPeers {
   find(text: string): readonly ResolvedTarget[] {
     const exact = this.#items.get(text);
     if (exact !== undefined) return [exact];
-    const { ip, port } = parseEndpoint(text) ?? { ip: toIp(text), port: BASE_PORT };
+    const { ip, port } = parseEndpoint(text) ?? { ip: toIp(text), port: DEFAULT_MESH_PORT };
     return this.all().filter(
       (peer) => ip !== null && peer.ips.includes(ip) && (peer.port ?? this.#ownPort) === port,
     );

@@ -2,7 +2,7 @@
 import type { PeerName } from '../../core/peer-name.js';
 
 /** Backoff before the second attempt, before jitter is applied. */
-export const INITIAL_BACKOFF_MS = 2_000;
+export const INITIAL_DIAL_BACKOFF_MS = 2_000;
 const INTERVAL_FACTOR = 1.5;
 /** Maximum backoff for hosts that respond but refuse the session. */
 export const MAX_DIAL_BACKOFF_MS = 6 * 60_000;
@@ -28,10 +28,10 @@ export interface DialError {
   readonly text: string;
 }
 
-export type TargetState = 'waiting' | 'attempting' | 'connected' | 'suspended';
+export type DialTargetState = 'waiting' | 'attempting' | 'connected' | 'suspended';
 
 export class DialTarget {
-  state: TargetState = 'waiting';
+  state: DialTargetState = 'waiting';
   /** The peer believed to be at this target, or null if unknown. */
   peer: PeerName | null = null;
   /** The most recently dialled address. */
@@ -46,7 +46,7 @@ export class DialTarget {
    * which the current attempt was due.
    */
   tryAtMs: number;
-  intervalMs = INITIAL_BACKOFF_MS;
+  intervalMs = INITIAL_DIAL_BACKOFF_MS;
   lastError: DialError | null = null;
 
   constructor(address: string, tryAtMs: number) {
@@ -62,7 +62,7 @@ export class DialTarget {
   tryNow(nowMs: number): void {
     this.state = 'waiting';
     this.tryAtMs = nowMs;
-    this.intervalMs = INITIAL_BACKOFF_MS;
+    this.intervalMs = INITIAL_DIAL_BACKOFF_MS;
   }
 
   /**

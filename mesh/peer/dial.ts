@@ -15,26 +15,26 @@
  *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
  *         target at the connection limit), or dropped
  */
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
-import { endpointIp } from '../../core/ip.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
+import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { targetKey } from '../../core/target-address.js';
+import { normalizeTargetAddress } from '../../core/target-address.js';
 import type { PeerState } from '../records/peer-state.js';
 import type { LinkSelection } from '../topology/chosen-links.js';
-import { listeningAddresses } from '../topology/link-address.js';
+import { listDiallableAddresses } from '../topology/link-address.js';
 import type { PeerLink } from '../topology/peer-entry.js';
-import { CONNECTED_TO_SELF, LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
+import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
 import { ConfiguredPeers, type ResolvedTarget } from './configured-peers.js';
 import {
   BACKOFF_RESET_AFTER_MS,
   DIAL_SPACING_MS,
   type DialError,
   DialTarget,
+  type DialTargetState,
   MAX_DIAL_BACKOFF_MS,
   MAX_UNREACHABLE_BACKOFF_MS,
   SELF_DIAL_BACKOFF_MS,
-  type TargetState,
 } from './dial-target-backoff.js';
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
 
@@ -68,7 +68,7 @@ export const MAX_DISCOVERED_TARGETS = 4_096;
  * Maximum number of concurrent attempts to addresses learnt from gossip. Configured peers are
  * exempt.
  */
-export const MAX_DISCOVERED_ATTEMPTS = 64;
+export const MAX_CONCURRENT_DISCOVERY_DIALS = 64;
 /**
  * The dialer pauses between topology scans for one millisecond per this many links. A scan takes up
  * to a microsecond per link, so the pause bounds the CPU cost.
@@ -93,7 +93,7 @@ export interface DialerOptions {
 }
 
 /** The mesh state that the dialer depends on. */
-export interface DialView {
+export interface DialerMeshState {
   /** This router's admitted connections, inbound and outbound. */
   readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
   /** Returns the alternative addresses that a neighbour has advertised. */
@@ -119,7 +119,7 @@ export interface DialView {
 
 export interface DialerDeps {
   readonly random: Random;
-  readonly view: () => DialView;
+  readonly view: () => DialerMeshState;
 }
 
 /**
@@ -139,14 +139,14 @@ export interface DialAction {
   readonly direct: boolean;
 }
 
-export interface TargetStatus {
+export interface DialTargetStatus {
   /** The target's address. If there are several, this is the one that `lastError` refers to. */
   readonly address: string;
   /** The peer that last answered at this address or is advertised there, or null if unknown. */
   readonly peer: PeerName | null;
   /** The peer's nickname from when it was last a neighbour, or an empty string if unknown. */
   readonly nickname: string;
-  readonly state: TargetState;
+  readonly state: DialTargetState;
   readonly direct: boolean;
   /** Whether other peers report links to this address in the topology. */
   readonly isInMesh: boolean;
@@ -163,7 +163,7 @@ export interface TargetStatus {
 export class Dialer {
   readonly #options: DialerOptions;
   readonly #random: Random;
-  readonly #view: () => DialView;
+  readonly #view: () => DialerMeshState;
   readonly #directPeers: ConfiguredPeers;
   readonly #known = new KnownNeighbours();
   /**
@@ -219,7 +219,9 @@ export class Dialer {
     }
     for (const item of items) this.#directPeers.set(item);
     const { connections, connectedPeers, peerState } = this.#view();
-    const connectedIps = new Set([...connections].map(({ remoteAddr }) => endpointIp(remoteAddr)));
+    const connectedIps = new Set(
+      [...connections].map(({ remoteAddr }) => parseEndpointIp(remoteAddr)),
+    );
     const given = new Set(items.map(({ text }) => text));
     for (const { text, ips, target: key } of this.#directPeers.all()) {
       const target = given.has(text) ? this.#targets.get(key) : undefined;
@@ -240,11 +242,12 @@ export class Dialer {
    */
   forget(texts: readonly string[], nowMs: number): PeerName[] {
     const absent: PeerName[] = [];
-    for (const text of texts.map(targetKey)) {
+    for (const text of texts.map(normalizeTargetAddress)) {
       const named = this.#directPeers.find(text);
       for (const peer of named) this.#directPeers.delete(peer.text);
       // Neighbours that were not configured are identified by their address.
-      const ips = named.length > 0 ? named.flatMap(({ ips }) => ips) : [endpointIp(text) ?? text];
+      const ips =
+        named.length > 0 ? named.flatMap(({ ips }) => ips) : [parseEndpointIp(text) ?? text];
       absent.push(...this.#known.forgetAt(ips));
     }
     this.#scan(nowMs);
@@ -342,11 +345,12 @@ export class Dialer {
       target.peer = peer ?? target.peer;
       target.lastAddress = address;
       const isUseless =
-        target.state === 'attempting' && (peer === null || reason.code === LEGACY_PEER_OVER_IPV6);
+        target.state === 'attempting' &&
+        (peer === null || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
       if (isUseless) target.useless.add(address);
       // The connection reached this router itself. Keep retrying slowly, because an on-path
       // attacker may have reflected it.
-      if (reason.code === CONNECTED_TO_SELF) {
+      if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {
         target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
       }
       if (isUseless && this.#usableAddresses(key, target).length > 0) {
@@ -372,7 +376,7 @@ export class Dialer {
     else if (this.#wakeAtMs !== null && nowMs >= this.#wakeAtMs) this.#reconcile(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const redial = this.#wakeAtMs === null ? null : { atMs: this.#wakeAtMs, reason: 'redial' };
     if (this.#scanAtMs === Number.POSITIVE_INFINITY) return redial;
     return earliestTimeout(redial, { atMs: this.#scanAtMs, reason: 'scan for dial targets' });
@@ -383,12 +387,12 @@ export class Dialer {
   }
 
   /** Returns the status of all targets, sorted by address. */
-  targets(): TargetStatus[] {
+  targets(): DialTargetStatus[] {
     const isDirect = this.#directPeers.targets();
     const known = new Map(
       this.#known.list().map(({ name, address }) => [this.#directPeers.targetOf(address), name]),
     );
-    const statuses = [...this.#targets].map(([key, target]): TargetStatus => {
+    const statuses = [...this.#targets].map(([key, target]): DialTargetStatus => {
       const { state, lastError, lastAddress: address } = target;
       const tryAtMs = target.isBusy ? null : target.tryAtMs;
       const peer = target.peer ?? known.get(key) ?? this.#discovered.get(key) ?? null;
@@ -408,7 +412,7 @@ export class Dialer {
   /** Returns the number of configured peers, excluding any that turned out to be this host. */
   remoteTargetCount(): number {
     const isSelf = (key: string): boolean =>
-      this.#targets.get(key)?.lastError?.code === CONNECTED_TO_SELF;
+      this.#targets.get(key)?.lastError?.code === CLOSE_CODE_CONNECTED_TO_SELF;
     return [...this.#directPeers.targets().keys()].filter((key) => !isSelf(key)).length;
   }
 
@@ -459,7 +463,7 @@ export class Dialer {
       }
       if (nowMs >= target.tryAtMs) {
         // This function runs again after each attempt, so waiting targets need no timer.
-        if (!isDirect && discoveredAttempts >= MAX_DISCOVERED_ATTEMPTS) continue;
+        if (!isDirect && discoveredAttempts >= MAX_CONCURRENT_DISCOVERY_DIALS) continue;
         this.#attempt(address, target, isDirect);
         if (target.isBusy && !isDirect) discoveredAttempts++;
       }
@@ -488,11 +492,11 @@ export class Dialer {
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, otherAddresses }: DialView,
+    { peers, otherAddresses }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
-      const [address] = listeningAddresses(link, this.#options.ownPort);
+      const [address] = listDiallableAddresses(link, this.#options.ownPort);
       if (address === undefined) continue;
       present.add(remotePeer);
       const others = otherAddresses?.(remotePeer) ?? [];
@@ -500,7 +504,7 @@ export class Dialer {
     }
   }
 
-  #forgetLeft(present: ReadonlySet<PeerName>, view: DialView, nowMs: number): void {
+  #forgetLeft(present: ReadonlySet<PeerName>, view: DialerMeshState, nowMs: number): void {
     const isAlone = view.connectionCount === 0;
     for (const { name, address } of this.#known.review(present, isAlone, view.peerState, nowMs)) {
       const target = this.#targets.get(this.#directPeers.targetOf(address));
@@ -509,7 +513,7 @@ export class Dialer {
   }
 
   /** Drops configured peers that have been removed from the network with `weave rmpeer`. */
-  #dropRemoved(present: ReadonlySet<PeerName>, { peerState }: DialView): void {
+  #dropRemoved(present: ReadonlySet<PeerName>, { peerState }: DialerMeshState): void {
     for (const { text, target } of this.#directPeers.all()) {
       const peer = this.#peerAt(target);
       if (peer === null || present.has(peer) || peerState(peer) !== 'removed') continue;
@@ -521,12 +525,12 @@ export class Dialer {
    * Returns the addresses to dial, each with the delay before its first attempt.
    * @param present The peers that are in the mesh.
    */
-  #wantedAddresses(view: DialView, present: Set<PeerName>): Map<string, number> {
+  #wantedAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, number> {
     const connected = new Set<string>();
     const inboundIps = new Set<string | null>();
     for (const { remoteAddr, outbound } of view.connections) {
       connected.add(this.#directPeers.targetOf(remoteAddr));
-      if (!outbound) inboundIps.add(endpointIp(remoteAddr));
+      if (!outbound) inboundIps.add(parseEndpointIp(remoteAddr));
     }
     const wanted = new Map<string, number>();
     const { chosen } = view;
@@ -573,7 +577,7 @@ export class Dialer {
    * Returns the advertised addresses of the selected peers that are not connected. As a side
    * effect, it records which peer is at each configured address.
    */
-  #discoveredAddresses(view: DialView, present: Set<PeerName>): Map<string, PeerName> {
+  #discoveredAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();
     const { chosen, self, connectedPeers } = view;
     const unidentified = new Set(
@@ -585,7 +589,7 @@ export class Dialer {
         const { remotePeer } = link;
         const isWanted = chosen.all || chosen.peers.has(remotePeer);
         if (remotePeer === self || !(isWanted || unidentified.size > 0)) continue;
-        const keys = listeningAddresses(link, this.#options.ownPort).map((address) =>
+        const keys = listDiallableAddresses(link, this.#options.ownPort).map((address) =>
           this.#directPeers.targetOf(address),
         );
         for (const key of keys) {
@@ -610,7 +614,7 @@ export class Dialer {
   }
 }
 
-function firstWaitMs(peer: PeerName, view: DialView): number {
+function firstWaitMs(peer: PeerName, view: DialerMeshState): number {
   if (view.peers.size <= FEW_PEERS) return 0;
   const { peers, busy } = view.chosen;
   const waitMs = busy.has(peer) ? 0 : peers.has(peer) ? CHOSEN_WAIT_MS : REST_WAIT_MS;

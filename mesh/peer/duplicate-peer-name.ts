@@ -29,17 +29,17 @@ import {
   ByteReader,
   ByteWriter,
   concatBytes,
+  encodeUtf8,
   equalBytes,
   fromUtf8,
-  utf8,
 } from '../../core/bytes.js';
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import { truncateText } from '../../core/text.js';
-import { SurrogateChannel, type SurrogateData } from '../gossip/surrogate-channel.js';
+import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/surrogate-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
 
@@ -47,12 +47,12 @@ import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
  * Feature map key for the router's seniority: its priority in peer name collisions, which is based
  * on its uptime in milliseconds.
  */
-export const SENIORITY_FEATURE = 'Seniority';
+export const NAME_PRIORITY_FEATURE_KEY = 'Seniority';
 const NAMES_CHANNEL = 'peer-names';
 const PROOF_LABEL = 'weave-net 3 name';
 const NO_PROOF = new Uint8Array(SIGNATURE_BYTES);
 /** How long to wait for the name's owner to reply, allowing for a busy host and a slow network. */
-export const NAME_QUERY_TIMEOUT_MS = 2_000;
+export const PEER_NAME_QUERY_TIMEOUT_MS = 2_000;
 /**
  * How long the UID of a terminated router is remembered, because its entry may linger in the
  * topology.
@@ -126,8 +126,8 @@ export interface PeerNameMessage extends PeerNameClaim {
  * Encodes a message as `kind u8 ‖ name u48 ‖ uid u64 ‖ seniority u64 ‖ about u64 ‖ proof 64 ‖
  * nickname`.
  */
-export function encodeNameMessage(message: PeerNameMessage): Uint8Array {
-  return concatBytes(encodeClaim(message), message.proof, utf8(message.nickname));
+export function encodePeerNameMessage(message: PeerNameMessage): Uint8Array {
+  return concatBytes(encodeClaim(message), message.proof, encodeUtf8(message.nickname));
 }
 
 type SignedClaim = Omit<PeerNameMessage, 'proof' | 'nickname'>;
@@ -144,7 +144,7 @@ function encodeClaim({ kind, name, uid, seniorityMs, about }: SignedClaim): Uint
  * Decodes a message on the `peer-names` channel.
  * @throws {DecodeError} If the message is malformed.
  */
-export function decodeNameMessage(payload: Uint8Array): PeerNameMessage {
+export function decodePeerNameMessage(payload: Uint8Array): PeerNameMessage {
   const reader = new ByteReader(payload);
   const code = reader.u8();
   const kind = KINDS[code];
@@ -165,15 +165,15 @@ export function decodeNameMessage(payload: Uint8Array): PeerNameMessage {
  * @param address The address of the name's owner, or an empty string if unknown.
  * @param answer The owner's reply, unmodified.
  */
-export function encodeNameRefusal(address: string, answer: Uint8Array): Uint8Array {
-  const bytes = utf8(address).subarray(0, 255);
+export function encodeNameTakenRefusal(address: string, answer: Uint8Array): Uint8Array {
+  const bytes = encodeUtf8(address).subarray(0, 255);
   return concatBytes(Uint8Array.of(bytes.length), bytes, answer);
 }
 
 /**
  * Parses the `Seniority` feature. Returns null if it is invalid or missing, as with legacy peers.
  */
-export const parseSeniority = (feature: string | undefined): number | null =>
+export const parseNamePriorityFeature = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
 
 /** Returns whether the host with claim `own` must give up the name to `other`. */
@@ -183,12 +183,12 @@ function yieldsTo(own: PeerNameClaim, other: PeerNameClaim): boolean {
   return Math.abs(ours - theirs) > TIE_MS ? ours < theirs : own.uid > other.uid;
 }
 
-export interface NameClaimsOptions {
+export interface PeerNameConflictResolverOptions {
   readonly name: PeerName;
   readonly nickname: string;
 }
 
-export interface NameClaimsDeps {
+export interface PeerNameConflictResolverDeps {
   /** The key for signing claims, or null if there is no password and claims are unsigned. */
   readonly hostKey: HostKey | null;
   readonly uid: () => bigint;
@@ -209,14 +209,14 @@ export interface NameClaimsDeps {
   readonly onLost: (holder: PeerNameOwner) => void;
 }
 
-export class NameClaims implements PartialGossipChannel {
+export class PeerNameConflictResolver implements PartialGossipChannel {
   readonly name = NAMES_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender | null = null;
-  readonly #options: NameClaimsOptions;
-  readonly #deps: NameClaimsDeps;
+  readonly #options: PeerNameConflictResolverOptions;
+  readonly #deps: PeerNameConflictResolverDeps;
   /** Deduplicates relayed messages, so that queries do not loop. */
-  readonly #relay = new SurrogateChannel(NAMES_CHANNEL);
+  readonly #relay = new RelayOnlyGossipChannel(NAMES_CHANNEL);
   /**
    * The query deadline for each waiting newcomer, by UID. BOUNDED by the number of sessions in the
    * handshake.
@@ -247,7 +247,7 @@ export class NameClaims implements PartialGossipChannel {
    */
   readonly #rival = { sinceMs: 0, lastMs: Number.NEGATIVE_INFINITY };
 
-  constructor(options: NameClaimsOptions, deps: NameClaimsDeps) {
+  constructor(options: PeerNameConflictResolverOptions, deps: PeerNameConflictResolverDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -278,7 +278,7 @@ export class NameClaims implements PartialGossipChannel {
 
   /** Returns the feature map entry that announces this router's priority in name collisions. */
   introduce(nowMs: number): Record<string, string> {
-    return { [SENIORITY_FEATURE]: `${this.own(nowMs).seniorityMs}` };
+    return { [NAME_PRIORITY_FEATURE_KEY]: `${this.own(nowMs).seniorityMs}` };
   }
 
   /** Records that the router with this UID has terminated. */
@@ -297,14 +297,14 @@ export class NameClaims implements PartialGossipChannel {
   queryOwner(newcomer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'>, nowMs: number): boolean {
     const { uid } = newcomer;
     if (this.#pendingQueries.has(uid)) return true;
-    const question = encodeNameMessage({
+    const question = encodePeerNameMessage({
       ...newcomer,
       kind: 'question',
       about: 0n,
       proof: NO_PROOF,
     });
     if (this.sender?.unicast(newcomer.name, question) !== true) return false;
-    this.#pendingQueries.set(uid, nowMs + NAME_QUERY_TIMEOUT_MS);
+    this.#pendingQueries.set(uid, nowMs + PEER_NAME_QUERY_TIMEOUT_MS);
     return true;
   }
 
@@ -322,7 +322,7 @@ export class NameClaims implements PartialGossipChannel {
     this.#pendingQueries.delete(uid);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const atMs = Math.min(...this.#pendingQueries.values());
     return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'peer name query timeout' };
   }
@@ -334,7 +334,7 @@ export class NameClaims implements PartialGossipChannel {
    */
   isInDoubt(hasLegacyPeers: boolean, nowMs: number): boolean {
     const isStart = this.#askedMs - this.#startedMs < GONE_MEMORY_MS;
-    return nowMs - this.#askedMs < NAME_QUERY_TIMEOUT_MS && (hasLegacyPeers || !isStart);
+    return nowMs - this.#askedMs < PEER_NAME_QUERY_TIMEOUT_MS && (hasLegacyPeers || !isStart);
   }
 
   /**
@@ -385,8 +385,8 @@ export class NameClaims implements PartialGossipChannel {
     this.#spread(this.#signedMessage('question', 0n, nowMs), nowMs);
   }
 
-  onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): SurrogateData | null {
-    const message = decodeNameMessage(payload);
+  onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): OpaqueGossipData | null {
+    const message = decodePeerNameMessage(payload);
     const relayed = this.#relay.onGossip(payload, sender, nowMs);
     if (relayed === null || message.name !== this.#options.name) return relayed;
     const own = this.own(nowMs);
@@ -408,7 +408,7 @@ export class NameClaims implements PartialGossipChannel {
    * this router sent.
    */
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
-    const message = decodeNameMessage(payload);
+    const message = decodePeerNameMessage(payload);
     if (message.kind !== 'question') {
       const key = this.#deps.keyOf(message.name);
       if (!this.#pendingQueries.has(message.about) || (key !== null && !isFrom(key, message)))
@@ -426,7 +426,10 @@ export class NameClaims implements PartialGossipChannel {
     const hasKey = this.#deps.hostKey !== null;
     const isLost = !isSame && !hasKey && !this.#keeps(own, message, nowMs);
     const kind = isSame || isLost ? 'released' : 'kept';
-    this.sender?.unicast(source, encodeNameMessage(this.#signedMessage(kind, message.uid, nowMs)));
+    this.sender?.unicast(
+      source,
+      encodePeerNameMessage(this.#signedMessage(kind, message.uid, nowMs)),
+    );
     if (isLost) this.#deps.onLost({ nickname: message.nickname, address: '' });
   }
 
@@ -457,7 +460,7 @@ export class NameClaims implements PartialGossipChannel {
   handleRefusal(refusal: Uint8Array, nowMs: number): void {
     const reader = new ByteReader(refusal);
     const address = fromUtf8(reader.bytes(reader.u8()));
-    const message = decodeNameMessage(reader.rest());
+    const message = decodePeerNameMessage(reader.rest());
     // Ignore clones while connected. Otherwise an attacker with a copy of the disk could evict this
     // host.
     const isClone = this.#isSettled && this.#isFromClone(message);
@@ -467,7 +470,10 @@ export class NameClaims implements PartialGossipChannel {
 
   /** Returns the refusal to send to a host that connects with the local peer name. */
   refusalFor(uid: bigint, nowMs: number): Uint8Array {
-    return encodeNameRefusal('', encodeNameMessage(this.#signedMessage('kept', uid, nowMs)));
+    return encodeNameTakenRefusal(
+      '',
+      encodePeerNameMessage(this.#signedMessage('kept', uid, nowMs)),
+    );
   }
 
   /**
@@ -535,7 +541,7 @@ export class NameClaims implements PartialGossipChannel {
 
   #spread(message: PeerNameMessage, nowMs: number): void {
     // Record the message as seen, so that it is not relayed again when it comes back.
-    const data = this.#relay.onGossip(encodeNameMessage(message), message.name, nowMs);
+    const data = this.#relay.onGossip(encodePeerNameMessage(message), message.name, nowMs);
     if (data !== null) this.sender?.neighbours(data);
   }
 }

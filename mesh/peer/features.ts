@@ -19,12 +19,20 @@ import {
   parsePeerName,
   UNKNOWN_PEER,
 } from '../../core/peer-name.js';
-import { excerpt } from '../../core/text.js';
-import { DIGESTS_FEATURE, DIGESTS_VERSION } from '../gossip/digests.js';
-import { EAGER_FEATURE, parseEager } from '../topology/chosen-links.js';
-import { parseSeniority, SENIORITY_FEATURE } from './duplicate-peer-name.js';
-import { announceCiphers, CIPHERS_FEATURE, type Cipher, parseCiphers } from './negotiate-cipher.js';
-import { CONNECTIONS_FEATURE, parseConnections } from './open-connections.js';
+import { truncateForErrorMessage } from '../../core/text.js';
+import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/digests.js';
+import {
+  FULL_MESH_LIMIT_FEATURE_KEY,
+  parseFullMeshLimitFeature,
+} from '../topology/chosen-links.js';
+import { NAME_PRIORITY_FEATURE_KEY, parseNamePriorityFeature } from './duplicate-peer-name.js';
+import {
+  CIPHERS_FEATURE_KEY,
+  type Cipher,
+  formatCiphersFeature,
+  parseCiphers,
+} from './negotiate-cipher.js';
+import { OPEN_CONNECTIONS_FEATURE_KEY, parseOpenConnectionsFeature } from './open-connections.js';
 
 /** How this router identifies itself to all peers. */
 export interface LocalIdentity {
@@ -34,7 +42,7 @@ export interface LocalIdentity {
   readonly shortId: number | null;
 }
 
-export interface FeatureOptions {
+export interface HandshakeFeatureOptions {
   readonly identity: LocalIdentity;
   /** A random ID, generated for each connection. */
   readonly connectionId: bigint;
@@ -48,7 +56,7 @@ export interface FeatureOptions {
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
 
-export interface ParsedFeatures {
+export interface ParsedHandshakeFeatures {
   readonly name: PeerName;
   readonly nickname: string;
   readonly uid: bigint;
@@ -82,24 +90,24 @@ export interface ParsedFeatures {
   readonly connectionId: bigint;
 }
 
-export type FeatureMap = ReadonlyMap<string, string>;
+export type HandshakeFeatureMap = ReadonlyMap<string, string>;
 
 /**
  * Feature map key for the IPv6 range. Hosts with different ranges cannot reach each other over
  * IPv6.
  */
-export const IPV6_RANGE_FEATURE = 'IPv6Range';
+export const IPV6_RANGE_FEATURE_KEY = 'IPv6Range';
 /** Feature map key for the IPv4 allocation range, which must be the same on all hosts. */
-export const IPV4_RANGE_FEATURE = 'IPv4Range';
+export const IPV4_RANGE_FEATURE_KEY = 'IPv4Range';
 
 const PEER_NAME_FLAVOUR = 'mac';
 const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] as const;
-/** The keys that protocol 1 exchanges, apart from PUBLIC_KEY_FEATURE. */
+/** The keys that protocol 1 exchanges, apart from PUBLIC_KEY_FEATURE_NAME. */
 const PROTOCOL_1_KEYS: readonly string[] = REQUIRED_KEYS;
 const ADDRESSES_FEATURE = 'Addresses';
 const MAX_ADDRESSES = 8;
 /** Feature map key for the hex-encoded public key, used by protocol 1 with a password. */
-export const PUBLIC_KEY_FEATURE = 'PublicKey';
+export const PUBLIC_KEY_FEATURE_NAME = 'PublicKey';
 
 const MAX_UINT64 = 2n ** 64n - 1n;
 const MAX_SHORT_ID = 0xfffn;
@@ -109,7 +117,7 @@ const FALSE_TEXTS: readonly string[] = ['0', 'f', 'F', 'FALSE', 'false', 'False'
 export const featureMapSchema = gob.map(gob.string, gob.string);
 
 /** Builds the local feature map, with its keys sorted. */
-export function buildFeatures(options: FeatureOptions): FeatureMap {
+export function buildHandshakeFeatureMap(options: HandshakeFeatureOptions): HandshakeFeatureMap {
   const { identity } = options;
   const features: Record<string, string> = {
     ...options.extraFeatures,
@@ -122,18 +130,18 @@ export function buildFeatures(options: FeatureOptions): FeatureMap {
     UID: identity.uid.toString(),
   };
   if (identity.shortId !== null) features['ShortID'] = identity.shortId.toString();
-  const ciphers = announceCiphers(options.ciphers);
-  if (ciphers !== null) features[CIPHERS_FEATURE] = ciphers;
-  if (options.digests) features[DIGESTS_FEATURE] = DIGESTS_VERSION;
+  const ciphers = formatCiphersFeature(options.ciphers);
+  if (ciphers !== null) features[CIPHERS_FEATURE_KEY] = ciphers;
+  if (options.digests) features[DIGEST_SYNC_FEATURE_KEY] = DIGEST_PROTOCOL_VERSION;
   return new Map(Object.entries(features).sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 
 /** Returns only the features that protocol 1 supports. */
-export function reduceToProtocol1(features: FeatureMap): Map<string, string> {
+export function keepProtocol1Features(features: HandshakeFeatureMap): Map<string, string> {
   return new Map([...features].filter(([key]) => PROTOCOL_1_KEYS.includes(key)));
 }
 
-export function encodeFeatures(features: FeatureMap): Uint8Array {
+export function encodeFeatures(features: HandshakeFeatureMap): Uint8Array {
   return new GobEncoder().encode(featureMapSchema, features).finish();
 }
 
@@ -141,7 +149,7 @@ export function encodeFeatures(features: FeatureMap): Uint8Array {
  * Decodes a gob-encoded feature map.
  * @throws {DecodeError} If the encoding is malformed.
  */
-export function decodeFeatures(bytes: Uint8Array): FeatureMap {
+export function decodeFeatures(bytes: Uint8Array): HandshakeFeatureMap {
   return new GobDecoder(bytes).next(featureMapSchema);
 }
 
@@ -151,7 +159,7 @@ export function decodeFeatures(bytes: Uint8Array): FeatureMap {
 export function decodeFeaturesMessage(
   decoder: GobMessageDecoder,
   message: Uint8Array,
-): FeatureMap | undefined {
+): HandshakeFeatureMap | undefined {
   return decoder.decode(message, featureMapSchema);
 }
 
@@ -159,7 +167,7 @@ export function decodeFeaturesMessage(
  * Parses and validates a feature map, checking fields in the same order as Weave Net 2.
  * @throws {ProtocolError} For the first invalid field, with a code that starts with `feature-`.
  */
-export function parseFeatures(features: FeatureMap): ParsedFeatures {
+export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFeatures {
   for (const key of REQUIRED_KEYS) {
     if (!features.has(key)) throw new ProtocolError('feature-missing', `field ${key} is missing`);
   }
@@ -167,7 +175,7 @@ export function parseFeatures(features: FeatureMap): ParsedFeatures {
   if (flavour !== PEER_NAME_FLAVOUR) {
     throw new ProtocolError(
       'feature-flavour',
-      `Peer name flavour mismatch (ours: '${PEER_NAME_FLAVOUR}', theirs: '${excerpt(flavour ?? '')}')`,
+      `Peer name flavour mismatch (ours: '${PEER_NAME_FLAVOUR}', theirs: '${truncateForErrorMessage(flavour ?? '')}')`,
     );
   }
   const name = parseName(features.get('Name') as string);
@@ -186,19 +194,20 @@ export function parseFeatures(features: FeatureMap): ParsedFeatures {
     shortId,
     trustsUs,
     overlays: overlays?.filter((overlay) => overlay !== '') ?? null,
-    ciphers: parseCiphers(features.get(CIPHERS_FEATURE)),
-    digests: features.get(DIGESTS_FEATURE)?.split(' ').includes(DIGESTS_VERSION) ?? false,
-    eager: parseEager(features.get(EAGER_FEATURE)),
-    connections: parseConnections(features.get(CONNECTIONS_FEATURE)),
-    seniorityMs: parseSeniority(features.get(SENIORITY_FEATURE)),
+    ciphers: parseCiphers(features.get(CIPHERS_FEATURE_KEY)),
+    digests:
+      features.get(DIGEST_SYNC_FEATURE_KEY)?.split(' ').includes(DIGEST_PROTOCOL_VERSION) ?? false,
+    eager: parseFullMeshLimitFeature(features.get(FULL_MESH_LIMIT_FEATURE_KEY)),
+    connections: parseOpenConnectionsFeature(features.get(OPEN_CONNECTIONS_FEATURE_KEY)),
+    seniorityMs: parseNamePriorityFeature(features.get(NAME_PRIORITY_FEATURE_KEY)),
     addresses: parseAddresses(features.get(ADDRESSES_FEATURE)),
-    ipv6Range: parseRange(features.get(IPV6_RANGE_FEATURE)),
+    ipv6Range: parseRange(features.get(IPV6_RANGE_FEATURE_KEY)),
     connectionId,
   };
 }
 
 /** Returns the feature map entry that advertises this host's addresses. */
-export function announceAddresses(ips: readonly Ip[], port: number): Record<string, string> {
+export function buildAddressesFeature(ips: readonly Ip[], port: number): Record<string, string> {
   const texts = ips.slice(0, MAX_ADDRESSES).map((ip) => formatEndpoint({ ip, port }));
   return texts.length === 0 ? {} : { [ADDRESSES_FEATURE]: texts.join(' ') };
 }
@@ -215,12 +224,12 @@ const parseAddresses = (text = ''): readonly Endpoint[] =>
  */
 export function describeRangeMismatch(
   localFeatures: Readonly<Record<string, string>>,
-  peerFeatures: FeatureMap,
+  peerFeatures: HandshakeFeatureMap,
 ): string | null {
-  for (const key of [IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE]) {
+  for (const key of [IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY]) {
     const [localRange, peerRange] = [localFeatures[key], peerFeatures.get(key)];
     if (localRange === undefined || peerRange === undefined || localRange === peerRange) continue;
-    return `address range mismatch: ${localRange} on this host, ${excerpt(peerRange)} on the peer`;
+    return `address range mismatch: ${localRange} on this host, ${truncateForErrorMessage(peerRange)} on the peer`;
   }
   return null;
 }
@@ -255,7 +264,7 @@ function parseUint(key: string, text: string, max: bigint): bigint {
   if (value === null || value > max) {
     throw new ProtocolError(
       'feature-number',
-      `feature ${key}: "${excerpt(text)}" is not a number from 0 to ${max}`,
+      `feature ${key}: "${truncateForErrorMessage(text)}" is not a number from 0 to ${max}`,
     );
   }
   return value;
@@ -266,6 +275,6 @@ function parseBool(key: string, text: string): boolean {
   if (FALSE_TEXTS.includes(text)) return false;
   throw new ProtocolError(
     'feature-bool',
-    `feature ${key}: "${excerpt(text)}" is not true or false`,
+    `feature ${key}: "${truncateForErrorMessage(text)}" is not true or false`,
   );
 }

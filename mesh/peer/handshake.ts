@@ -7,7 +7,7 @@
  * The key exchange then continues in `key-exchange-v3.ts` or `legacy/key-exchange.ts`.
  * Source: docs/reference/wire-protocol.md 3.2.
  */
-import { concatBytes, equalBytes, utf8 } from '../../core/bytes.js';
+import { concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
 import type { InputBuffer } from './input-buffer.js';
@@ -22,12 +22,12 @@ import { V3KeyExchange } from './key-exchange-v3.js';
 import { LegacyKeyExchange } from './legacy/key-exchange.js';
 
 /** The range of protocol versions that a router offers. */
-export interface VersionRange {
+export interface ProtocolVersionRange {
   readonly min: ProtocolVersion;
   readonly max: ProtocolVersion;
 }
 
-const IDENTIFIER = utf8('weave');
+const IDENTIFIER = encodeUtf8('weave');
 const HEADER_BYTES = IDENTIFIER.length + 2;
 
 /**
@@ -35,9 +35,9 @@ const HEADER_BYTES = IDENTIFIER.length + 2;
  * protocol 3 is excluded if it has none. If `maxVersion` is below 3, the router behaves exactly
  * like Weave Net 2.
  */
-export function versionRange(
+export function selectProtocolVersionRange(
   options: Pick<HandshakeOptions, 'credentials' | 'minVersion' | 'maxVersion'>,
-): VersionRange {
+): ProtocolVersionRange {
   const { credentials, minVersion, maxVersion } = options;
   if (maxVersion < 3) return { min: minVersion, max: maxVersion };
   if (credentials === null) return { min: minVersion === 1 ? 1 : 2, max: 2 };
@@ -48,7 +48,7 @@ export function versionRange(
 export class Handshake {
   readonly #options: HandshakeOptions;
   readonly #deps: KeyExchangeDeps;
-  readonly #range: VersionRange;
+  readonly #range: ProtocolVersionRange;
   readonly #connectionId: bigint;
   /** Pending writes. BOUNDED because a handshake has at most four writes. */
   readonly #writes: Uint8Array[] = [];
@@ -58,7 +58,7 @@ export class Handshake {
   constructor(options: HandshakeOptions, { random }: { readonly random: Random }) {
     this.#options = options;
     this.#deps = { random, write: (bytes) => void this.#writes.push(bytes) };
-    this.#range = versionRange(options);
+    this.#range = selectProtocolVersionRange(options);
     this.#connectionId = random.uint64();
   }
 
@@ -120,7 +120,7 @@ export class Handshake {
       const headers = { own: this.#localHeader, theirs };
       return new V3KeyExchange({ ...options, credentials }, headers, this.#deps);
     }
-    const password = credentials?.passwordForOriginals() ?? null;
+    const password = credentials?.passwordForLegacyPeers() ?? null;
     const waitsForProof = this.#range.max === 3;
     return new LegacyKeyExchange(
       { ...options, version: version === 1 ? 1 : 2, password, waitsForProof },

@@ -5,7 +5,7 @@
  * arriving.
  * Source: docs/reference/wire-protocol.md 3.2, 3.9, 14 C19.
  */
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 
 const HEADER_TIMEOUT_MS = 10_000;
 /** Timeout for the handshake after the protocol header, and for each later message. */
@@ -65,7 +65,7 @@ export class Keepalive {
     return true;
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return earliestTimeout(
       wakeUp(this.#readDeadlineMs, 'read deadline'),
       wakeUp(this.#heartbeatAtMs, 'heartbeat'),
@@ -73,6 +73,6 @@ export class Keepalive {
   }
 }
 
-function wakeUp(atMs: number, reason: string): Timeout | null {
+function wakeUp(atMs: number, reason: string): TimerDeadline | null {
   return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason };
 }

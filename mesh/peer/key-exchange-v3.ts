@@ -22,26 +22,31 @@
  *
  * Source: docs/protocol.md 4.4.
  */
-import { ByteReader, ByteWriter, concatBytes, utf8 } from '../../core/bytes.js';
-import { Cpace, cpaceGenerator, deriveKey } from '../../core/crypto/cpace.js';
+import { ByteReader, ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
+import { Cpace, deriveCpaceGenerator, deriveKey } from '../../core/crypto/cpace.js';
 import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
 import { isGuessablePsk } from '../../core/crypto/network-password.js';
-import { HELLO_BYTES, KeyPurpose, NoiseHandshake, XX_PATTERN } from '../../core/crypto/noise.js';
+import {
+  KeyPurpose,
+  NoiseHandshake,
+  XX_FIRST_MESSAGE_BYTES,
+  XX_PATTERN,
+} from '../../core/crypto/noise.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
-import type { HandshakeCredentials } from '../members/doorkeeper.js';
+import type { HandshakeCredentials } from '../members/handshake-credentials.js';
 import { decodeFeatures, encodeFeatures, parseFeatures } from './features.js';
-import { FrameCodec, wrongPasswordError } from './framing.js';
+import { createWrongPasswordError, FrameCodec } from './framing.js';
 import type { InputBuffer } from './input-buffer.js';
 import {
+  buildLocalFeatureMap,
   type HandshakeOptions,
   type HandshakeResult,
   type KeyExchange,
   type KeyExchangeDeps,
-  localFeatures,
 } from './key-exchange.js';
 
-const CHANNEL = utf8('weave-net 3');
+const CHANNEL = encodeUtf8('weave-net 3');
 const NOTHING = new Uint8Array(0);
 const GREETING_BYTES = 32;
 const LENGTH_BYTES = 2;
@@ -55,11 +60,11 @@ const generators = new WeakMap<HandshakeCredentials, Uint8Array>();
  * Computes and caches the CPace generator. Call this before the first peer connects, to avoid a
  * timing side channel. Returns null if the PSK is random and CPace is not needed.
  */
-export function prepareHandshakes(credentials: HandshakeCredentials): Uint8Array | null {
+export function precomputeCpaceGenerator(credentials: HandshakeCredentials): Uint8Array | null {
   if (!isGuessablePsk(credentials.door)) return null;
   let generator = generators.get(credentials);
   if (generator === undefined) {
-    generator = cpaceGenerator(credentials.door, CHANNEL);
+    generator = deriveCpaceGenerator(credentials.door, CHANNEL);
     generators.set(credentials, generator);
   }
   return generator;
@@ -97,7 +102,7 @@ export class V3KeyExchange implements KeyExchange {
     this.#headers = headers;
     this.#deps = deps;
     this.#awaitsHello = !initiator;
-    const generator = prepareHandshakes(credentials);
+    const generator = precomputeCpaceGenerator(credentials);
     const scalar = deps.random.bytes(GREETING_BYTES);
     this.#cpace = generator && new Cpace({ generator, initiator, scalar, data: NOTHING });
     this.#greeting = this.#cpace?.share ?? scalar;
@@ -113,7 +118,7 @@ export class V3KeyExchange implements KeyExchange {
       this.#noise = this.#begin(input.take(GREETING_BYTES));
     }
     if (this.#awaitsHello) {
-      const hello = this.#takeMessage(input, HELLO_BYTES + 1);
+      const hello = this.#takeMessage(input, XX_FIRST_MESSAGE_BYTES + 1);
       if (hello === null) return null;
       this.#awaitsHello = false;
       this.#respond(this.#noise, hello);
@@ -154,7 +159,7 @@ export class V3KeyExchange implements KeyExchange {
     const requestType = openHello(noise, hello);
     if (requestType === null) {
       this.#deps.write(WRONG_PSK_REPLY);
-      throw wrongPasswordError();
+      throw createWrongPasswordError();
     }
     this.#write(noise, this.#encodeIntroduction());
     if (requestType === REQUEST_TYPE.trial) {
@@ -164,7 +169,7 @@ export class V3KeyExchange implements KeyExchange {
   }
 
   #finish(noise: NoiseHandshake, introduction: Uint8Array): HandshakeResult {
-    if (introduction.length === 0) throw wrongPasswordError();
+    if (introduction.length === 0) throw createWrongPasswordError();
     const reader = new ByteReader(noise.read(introduction));
     const hostKey = concatBytes(reader.bytes(SIGNING_KEY_BYTES), noise.remoteStaticKey);
     const features = decodeFeatures(reader.rest());
@@ -185,7 +190,9 @@ export class V3KeyExchange implements KeyExchange {
   }
 
   #encodeIntroduction(): Uint8Array {
-    const features = encodeFeatures(localFeatures(this.#options, this.#options.connectionId));
+    const features = encodeFeatures(
+      buildLocalFeatureMap(this.#options, this.#options.connectionId),
+    );
     const { publicKey } = this.#options.credentials.hostKey;
     return concatBytes(publicKey.subarray(0, SIGNING_KEY_BYTES), features);
   }
@@ -205,7 +212,7 @@ export class V3KeyExchange implements KeyExchange {
     if (high === undefined || low === undefined) return null;
     const length = high * 256 + low;
     // Reject a wrong length immediately, instead of buffering data from an unauthenticated client.
-    if (expectedBytes !== null && length !== expectedBytes) throw wrongPasswordError();
+    if (expectedBytes !== null && length !== expectedBytes) throw createWrongPasswordError();
     if (input.length < LENGTH_BYTES + length) return null;
     return input.take(LENGTH_BYTES + length).slice(LENGTH_BYTES);
   }

@@ -4,19 +4,20 @@
  */
 import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
-import type { HandshakeCredentials } from '../members/doorkeeper.js';
+import type { HandshakeCredentials } from '../members/handshake-credentials.js';
 import {
-  buildFeatures,
-  type FeatureMap,
-  type FeatureOptions,
-  type ParsedFeatures,
+  buildHandshakeFeatureMap,
+  type HandshakeFeatureMap,
+  type HandshakeFeatureOptions,
+  type ParsedHandshakeFeatures,
 } from './features.js';
 import type { MessageCodec } from './framing.js';
 import type { InputBuffer } from './input-buffer.js';
 
 export type ProtocolVersion = 1 | 2 | 3;
 
-export interface HandshakeOptions extends Omit<FeatureOptions, 'connectionId' | 'digests'> {
+export interface HandshakeOptions
+  extends Omit<HandshakeFeatureOptions, 'connectionId' | 'digests'> {
   readonly outbound: boolean;
   /** The handshake credentials, or null if the network has no password. */
   readonly credentials: HandshakeCredentials | null;
@@ -32,9 +33,9 @@ export interface HandshakeOptions extends Omit<FeatureOptions, 'connectionId' | 
 }
 
 /** The peer's identity and features, and the parameters negotiated in the handshake. */
-export interface PeerHandshakeInfo extends Omit<ParsedFeatures, 'connectionId'> {
+export interface PeerHandshakeInfo extends Omit<ParsedHandshakeFeatures, 'connectionId'> {
   /** The feature map as received, including unknown keys. */
-  readonly features: FeatureMap;
+  readonly features: HandshakeFeatureMap;
   readonly version: ProtocolVersion;
   /** The connection UID, which is the same at both ends. */
   readonly connectionUid: bigint;
@@ -77,19 +78,19 @@ export interface KeyExchangeDeps {
   readonly write: (bytes: Uint8Array) => void;
 }
 
-export const FLAG_PLAIN = 0;
-export const FLAG_ENCRYPTED = 1;
+export const ENCRYPTION_FLAG_OFF = 0;
+export const ENCRYPTION_FLAG_ON = 1;
 /**
  * Maximum feature map size, which limits the memory that an unauthenticated peer can use. Real maps
  * are about 300 bytes.
  */
-export const MAX_FEATURES_BYTES = 64 * 1024;
+export const MAX_FEATURE_MAP_BYTES = 64 * 1024;
 
 /**
  * Checks that either both ends or neither end has a password.
  * @throws {ProtocolError} With code `password-only-ours` or `password-only-theirs`.
  */
-export function checkBothEncrypt(weEncrypt: boolean, theyEncrypt: boolean): void {
+export function assertEncryptionMatches(weEncrypt: boolean, theyEncrypt: boolean): void {
   if (weEncrypt && !theyEncrypt) {
     throw new ProtocolError(
       'password-only-ours',
@@ -109,12 +110,16 @@ export function checkBothEncrypt(weEncrypt: boolean, theyEncrypt: boolean): void
  * @throws {ProtocolError} With code `encryption-flag` if the value is invalid.
  */
 export function parseEncryptionFlag(flag: number | undefined): boolean {
-  if (flag === FLAG_PLAIN || flag === FLAG_ENCRYPTED) return flag === FLAG_ENCRYPTED;
+  if (flag === ENCRYPTION_FLAG_OFF || flag === ENCRYPTION_FLAG_ON)
+    return flag === ENCRYPTION_FLAG_ON;
   throw new ProtocolError('encryption-flag', `peer sent an invalid encryption flag: ${flag}`);
 }
 
-export function localFeatures(options: HandshakeOptions, connectionId: bigint): FeatureMap {
-  return buildFeatures({
+export function buildLocalFeatureMap(
+  options: HandshakeOptions,
+  connectionId: bigint,
+): HandshakeFeatureMap {
+  return buildHandshakeFeatureMap({
     ...options,
     digests: options.maxVersion >= 3,
     connectionId,

@@ -2,7 +2,7 @@
  * Remembers current and former neighbours and their addresses, also across restarts. This lets a
  * host that has lost all its connections redial its neighbours.
  */
-import { endpointIp } from '../../core/ip.js';
+import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { PeerState } from '../records/peer-state.js';
 
@@ -12,7 +12,7 @@ const MAX_NEIGHBOURS = 256;
  * How long an absent neighbour is remembered. The time only counts while this host has other
  * connections.
  */
-export const FORGET_AFTER_MS = 24 * 3600_000;
+export const ABSENT_NEIGHBOUR_EXPIRY_MS = 24 * 3600_000;
 
 /** A neighbour and the address at which it can be dialled. */
 export interface KnownPeer {
@@ -112,10 +112,13 @@ export class KnownNeighbours {
       const state = known.isAbsent ? peerState(name) : 'here';
       const hasLeft = state === 'left' || state === 'removed';
       if (hasLeft) left.push({ name, address: known.address });
-      const isGone = hasLeft || nowMs - (known.absentSinceMs ?? nowMs) > FORGET_AFTER_MS;
+      const isGone = hasLeft || nowMs - (known.absentSinceMs ?? nowMs) > ABSENT_NEIGHBOUR_EXPIRY_MS;
       if (isGone || this.#all.size > MAX_NEIGHBOURS) this.#all.delete(name);
       else if (known.absentSinceMs !== null) {
-        this.#forgetAtMs = Math.min(this.#forgetAtMs, known.absentSinceMs + FORGET_AFTER_MS);
+        this.#forgetAtMs = Math.min(
+          this.#forgetAtMs,
+          known.absentSinceMs + ABSENT_NEIGHBOUR_EXPIRY_MS,
+        );
       }
     }
     return left;
@@ -125,7 +128,7 @@ export class KnownNeighbours {
   forgetAt(ips: readonly string[]): PeerName[] {
     const absent: PeerName[] = [];
     for (const [name, { address, isAbsent }] of this.#all) {
-      if (!ips.some((ip) => ip === endpointIp(address))) continue;
+      if (!ips.some((ip) => ip === parseEndpointIp(address))) continue;
       this.#all.delete(name);
       if (isAbsent) absent.push(name);
     }

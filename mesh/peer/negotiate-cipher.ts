@@ -6,7 +6,7 @@
  * Protocols 2 and 3 encrypt the feature map, which prevents cipher downgrade attacks. Protocol 1
  * sends features in plaintext and omits this one, so it always uses NaCl.
  */
-import { excerpt } from '../../core/text.js';
+import { truncateForErrorMessage } from '../../core/text.js';
 import type { DataCipher } from '../overlay.js';
 
 export type Cipher = Exclude<DataCipher, 'none'>;
@@ -14,7 +14,7 @@ export type Cipher = Exclude<DataCipher, 'none'>;
 /** All supported ciphers, in order of preference. */
 export const CIPHERS: readonly Cipher[] = ['aegis-256', 'aes-256-gcm', 'nacl'];
 /** Feature map key whose value is a space-separated list of ciphers in order of preference. */
-export const CIPHERS_FEATURE = 'Ciphers';
+export const CIPHERS_FEATURE_KEY = 'Ciphers';
 
 const LEGACY_CIPHERS: readonly string[] = ['nacl'];
 
@@ -22,7 +22,7 @@ const LEGACY_CIPHERS: readonly string[] = ['nacl'];
  * Returns the value of the `Ciphers` feature, or null if only NaCl is supported and the feature is
  * omitted.
  */
-export function announceCiphers(ciphers: readonly Cipher[]): string | null {
+export function formatCiphersFeature(ciphers: readonly Cipher[]): string | null {
   const text = ciphers.join(' ');
   return text === LEGACY_CIPHERS.join(' ') ? null : text;
 }
@@ -36,7 +36,7 @@ export function parseCiphers(feature: string | undefined): readonly string[] | n
  * Returns the best cipher that both ends accept, or null if there is none.
  * @param peerCiphers The peer's ciphers, or null if it announced none.
  */
-export function commonCipher(
+export function selectCommonCipher(
   localCiphers: readonly Cipher[],
   peerCiphers: readonly string[] | null,
 ): Cipher | null {
@@ -45,10 +45,10 @@ export function commonCipher(
 }
 
 /** Returns the error message for peers that have no cipher in common. */
-export function noCommonCipherMessage(
+export function describeCipherMismatch(
   localCiphers: readonly Cipher[],
   peerCiphers: readonly string[] | null,
 ): string {
-  const accepted = excerpt((peerCiphers ?? LEGACY_CIPHERS).join(' ')) || 'none';
+  const accepted = truncateForErrorMessage((peerCiphers ?? LEGACY_CIPHERS).join(' ')) || 'none';
   return `no cipher in common with peer (theirs: ${accepted}; ours: ${localCiphers.join(' ')})`;
 }

@@ -6,7 +6,7 @@
 /**
  * Feature map key whose value is a space-separated list of the low 32 bits of each connection UID.
  */
-export const CONNECTIONS_FEATURE = 'Connections';
+export const OPEN_CONNECTIONS_FEATURE_KEY = 'Connections';
 /**
  * Maximum number of connections to list in the handshake. A router with more connections omits the
  * feature, as legacy peers do.
@@ -16,14 +16,17 @@ const MAX_ANNOUNCED = 256;
 const shortUid = (connectionUid: bigint): string => BigInt.asUintN(32, connectionUid).toString(16);
 
 /** Returns the feature map entry that lists the given connection UIDs. */
-export function announceConnections(connectionUids: readonly bigint[]): Record<string, string> {
+export function buildOpenConnectionsFeature(
+  connectionUids: readonly bigint[],
+): Record<string, string> {
   if (connectionUids.length > MAX_ANNOUNCED) return {};
-  return { [CONNECTIONS_FEATURE]: connectionUids.map(shortUid).join(' ') };
+  return { [OPEN_CONNECTIONS_FEATURE_KEY]: connectionUids.map(shortUid).join(' ') };
 }
 
 /** Parses the `Connections` feature. Returns null if the feature is missing. */
-export const parseConnections = (feature: string | undefined): ReadonlySet<string> | null =>
-  feature === undefined ? null : new Set(feature.split(' '));
+export const parseOpenConnectionsFeature = (
+  feature: string | undefined,
+): ReadonlySet<string> | null => (feature === undefined ? null : new Set(feature.split(' ')));
 
 /**
  * Returns whether the initiator of a new connection has lost its existing connection to this
@@ -32,7 +35,7 @@ export const parseConnections = (feature: string | undefined): ReadonlySet<strin
  * @param acceptedMs The time at which the new connection was accepted. The initiator built its list
  *   later, so the list includes every live connection that was established before then.
  */
-export function isLostByInitiator(
+export function hasInitiatorLostConnection(
   existing: { readonly connectionUid: bigint; readonly establishedMs: number | null },
   connections: ReadonlySet<string> | null,
   acceptedMs: number,

@@ -4,7 +4,7 @@
  */
 
 /** Maximum number of source addresses remembered. The oldest is evicted first. */
-export const MAX_REFUSALS = 64;
+export const MAX_REMEMBERED_REFUSALS = 64;
 export const REFUSAL_RETENTION_MS = 5 * 60_000;
 
 export interface RefusedConnection {
@@ -14,14 +14,14 @@ export interface RefusedConnection {
   readonly text: string;
 }
 
-export class RecentRefusals {
+export class RefusedConnectionLog {
   /** Refusals by source address or IPv6 /64 prefix, oldest first. BOUNDED by MAX_REFUSALS. */
   readonly #bySource = new Map<string, RefusedConnection & { readonly atMs: number }>();
 
   note(source: string, refusal: RefusedConnection, nowMs: number): void {
     this.#bySource.delete(source);
     this.#bySource.set(source, { ...refusal, atMs: nowMs });
-    if (this.#bySource.size > MAX_REFUSALS)
+    if (this.#bySource.size > MAX_REMEMBERED_REFUSALS)
       this.#bySource.delete(this.#bySource.keys().next().value as string);
   }
 

@@ -13,8 +13,8 @@
  * keys immediately after the last message shown above. No message or datagram therefore arrives
  * before its key.
  */
-import { ByteWriter, concatBytes, utf8 } from '../../core/bytes.js';
-import type { Timeout } from '../../core/clock.js';
+import { ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import {
   KeyPurpose,
   KK_PATTERN,
@@ -45,22 +45,22 @@ export type RekeyAction =
   /** The peer can now decrypt with the new key, so datagrams should be encrypted with it. */
   | { readonly type: 'use-new-key' };
 
-export interface RekeyingOptions extends Omit<NoiseOptions, 'prologue' | 'psks'> {
+export interface SessionRekeyerOptions extends Omit<NoiseOptions, 'prologue' | 'psks'> {
   /** Hash of the session's handshake. */
   readonly binding: Uint8Array;
   /** The cipher state for control messages, which is updated in place. */
   readonly seals: SessionCiphers;
 }
 
-export interface RekeyingDeps {
+export interface SessionRekeyerDeps {
   /** Encrypts and sends a rekey control message. */
   readonly send: (payload: Uint8Array) => void;
   readonly onAction: (action: RekeyAction) => void;
 }
 
-export class Rekeying {
-  readonly #options: RekeyingOptions;
-  readonly #deps: RekeyingDeps;
+export class SessionRekeyer {
+  readonly #options: SessionRekeyerOptions;
+  readonly #deps: SessionRekeyerDeps;
   /** The rekey state. Only the initiator uses `asked`, and only the responder uses `answered`. */
   #state: 'idle' | 'asked' | 'preparing' | 'answered' = 'idle';
   /** The epoch of the newest keys that both ends have. */
@@ -76,14 +76,14 @@ export class Rekeying {
    */
   #dueAtMs: number;
 
-  constructor(options: RekeyingOptions, deps: RekeyingDeps, nowMs: number) {
+  constructor(options: SessionRekeyerOptions, deps: SessionRekeyerDeps, nowMs: number) {
     this.#options = options;
     this.#deps = deps;
     this.#binding = options.binding;
     this.#dueAtMs = options.initiator ? nowMs + REKEY_INTERVAL_MS : nowMs;
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (!this.#options.initiator || this.#state !== 'idle') return null;
     return { atMs: this.#dueAtMs, reason: 'session rekey' };
   }
@@ -142,7 +142,7 @@ export class Rekeying {
   }
 
   #begin(): NoiseHandshake {
-    const prologue = concatBytes(utf8('renew'), this.#binding);
+    const prologue = concatBytes(encodeUtf8('renew'), this.#binding);
     this.#noise = new NoiseHandshake(KK_PATTERN, { ...this.#options, prologue });
     return this.#noise;
   }

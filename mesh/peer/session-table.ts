@@ -2,7 +2,7 @@
  * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
  * sessions share.
  */
-import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Endpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Connection, PeerHandshakeInfo } from './connection.js';
@@ -76,7 +76,7 @@ export class SessionTable {
   readonly #byId = new Map<number, Session>();
   /** Admitted sessions by peer name. BOUNDED like #byId. */
   readonly #byPeer = new Map<PeerName, AdmittedSession>();
-  #deadline: Timeout | null = null;
+  #deadline: TimerDeadline | null = null;
   #deadlineStale = false;
   #heldBytes = 0;
 
@@ -116,7 +116,7 @@ export class SessionTable {
    * of sessions after every chunk would be expensive. Received bytes can only postpone a deadline,
    * so the cache is refreshed only when a session starts or is admitted, or the deadline passes.
    */
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     if (this.#deadlineStale) {
       this.#deadlineStale = false;
       this.#deadline = null;

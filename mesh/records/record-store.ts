@@ -10,21 +10,22 @@
  */
 import { strict as assert } from 'node:assert';
 import { equalBytes, toHex } from '../../core/bytes.js';
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import { isSignedBy, NO_HOST_KEY } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import {
-  type DigestibleState,
+  type DigestComparableState,
   type GossipChannel,
   type GossipData,
   type GossipSender,
   NOOP_GOSSIP_SENDER,
 } from '../gossip-channel.js';
-import type { KeyBook, SignatureCheck } from '../members/key-book.js';
+import type { MemberKeyring, SignatureVerifier } from '../members/keyring.js';
 import {
+  computeRecordDigest,
   decodeSignedRecords,
   encodeSignedRecords,
   FIRST_PERSISTENT_RECORD_TYPE,
@@ -34,7 +35,6 @@ import {
   MAX_RECORDS_PER_MESSAGE,
   type RecordPubSub,
   type RecordSubscriber,
-  recordDigest,
   type SignedRecord,
   signRecord,
 } from './record.js';
@@ -80,8 +80,8 @@ const RECORD_OVERHEAD_BYTES = 400;
 export interface RecordStoreDeps {
   readonly self: PeerName;
   /** Host keys for signing and verification, or null if records are unsigned and always trusted. */
-  readonly keys: KeyBook | null;
-  readonly isSigned?: SignatureCheck | undefined;
+  readonly keys: MemberKeyring | null;
+  readonly isSigned?: SignatureVerifier | undefined;
   /** Whether the host is in the topology. */
   readonly isPresent: (host: PeerName) => boolean;
   readonly nowMs: () => number;
@@ -122,7 +122,7 @@ interface Waiting {
 export class RecordStore implements GossipChannel, RecordPubSub {
   readonly name = 'book';
   /** Exposes one digest per origin for state comparison. */
-  readonly parts: DigestibleState = {
+  readonly parts: DigestComparableState = {
     digests: () =>
       new Map([...this.#origins].flatMap(([name, { digest }]) => (digest ? [[name, digest]] : []))),
     stateOf: (origins) => toUpdate([...origins].flatMap((name) => this.#slotsOf(name as PeerName))),
@@ -192,7 +192,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (this.#waiting.size > 0) this.#reviewBy(nowMs + REVIEW_MS);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const atMs = Math.min(this.#repeatAtMs ?? Infinity, this.#reviewAtMs ?? Infinity);
     return atMs === Infinity ? null : { atMs, reason: 'record store maintenance' };
   }
@@ -282,7 +282,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (known === undefined || record.version !== known.record.version) {
       return record.version > (known?.record.version ?? -1);
     }
-    return recordDigest(record) > known.digest;
+    return computeRecordDigest(record) > known.digest;
   }
 
   /**
@@ -326,7 +326,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const slot = origin.slots.get(at) ?? { record, digest: 0n, value: null };
     const before = origin.slots.has(at) ? sizeOf(slot.record) : 0;
     origin.digest ^= slot.digest;
-    Object.assign(slot, { record, digest: recordDigest(record), value: this.#decode(record) });
+    Object.assign(slot, {
+      record,
+      digest: computeRecordDigest(record),
+      value: this.#decode(record),
+    });
     origin.digest ^= slot.digest;
     origin.slots.set(at, slot);
     origin.bytes += sizeOf(record) - before;
@@ -434,7 +438,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #enqueue(waiting: Waiting): void {
     const { record } = waiting;
-    const id = `${recordDigest(record)} ${toHex(record.signature ?? NO_HOST_KEY)}`;
+    const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? NO_HOST_KEY)}`;
     if (this.#waiting.has(id)) return;
     this.#waiting.set(id, waiting);
     this.#waitingBytes += sizeOf(record);

@@ -134,7 +134,7 @@ export const isRecordSignedBy = (
   record.signature !== null && isSigned(publicKey, record.signature, LABEL, unsigned(record));
 
 /** Returns the digest that neighbours use to compare their copies of a record. */
-export const recordDigest = (record: UnsignedRecord): bigint => digest64(unsigned(record));
+export const computeRecordDigest = (record: UnsignedRecord): bigint => digest64(unsigned(record));
 
 function unsigned(record: UnsignedRecord): Uint8Array {
   const writer = new ByteWriter();

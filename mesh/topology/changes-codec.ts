@@ -16,12 +16,12 @@
  * The sum is a checksum of the whole entry, so the receiver can detect a delta applied to the wrong
  * base. Versions, counts and indexes are LEB128. Strings have a u16 length prefix.
  */
-import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatEndpoint, ipBytes, ipFromBytes, isIpv6, parseEndpoint } from '../../core/ip.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { BASE_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { truncateText } from '../../core/text.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 import {
@@ -32,13 +32,13 @@ import {
 } from './topology-codec.js';
 
 /** An update that contains a peer's complete entry. */
-export interface CompleteEntry {
+export interface CompleteTopologyEntry {
   readonly kind: 'complete';
   readonly entry: PeerEntry;
 }
 
 /** A delta that brings an entry from version `since` or later up to `version`. */
-export interface EntryDelta extends Pick<PeerEntry, 'name' | 'version'> {
+export interface TopologyEntryDelta extends Pick<PeerEntry, 'name' | 'version'> {
   readonly kind: 'changes';
   /** The low 16 bits of the entry's UID. */
   readonly uidMark: number;
@@ -49,17 +49,17 @@ export interface EntryDelta extends Pick<PeerEntry, 'name' | 'version'> {
   readonly sum: number;
 }
 
-export type EntryUpdate = CompleteEntry | EntryDelta;
-export type DecodedEntryUpdate =
+export type TopologyEntryUpdate = CompleteTopologyEntry | TopologyEntryDelta;
+export type DecodedTopologyEntryUpdate =
   | { readonly kind: 'complete'; readonly entry: DecodedPeer }
-  | EntryDelta;
+  | TopologyEntryDelta;
 
 /** The header fields of an entry, which precede its links. */
-export type EntryHeader = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId'>;
+export type TopologyEntryHeader = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId'>;
 
-export type ReceivedEntryHeader = (
-  | (EntryHeader & { readonly kind: 'complete' })
-  | Pick<EntryDelta, 'kind' | 'name' | 'version' | 'uidMark'>
+export type ReceivedTopologyEntryHeader = (
+  | (TopologyEntryHeader & { readonly kind: 'complete' })
+  | Pick<TopologyEntryDelta, 'kind' | 'name' | 'version' | 'uidMark'>
 ) & {
   /**
    * Whether the origin sent this update to this router first. Its other neighbours receive the
@@ -72,9 +72,9 @@ export type ReceivedEntryHeader = (
  * Target size of one chunk of a topology update. A chunk takes 1 to 2 ms to process. The last entry
  * may exceed this size.
  */
-export const UPDATE_CHUNK_BYTES = 12 * 1024;
+export const TOPOLOGY_UPDATE_CHUNK_BYTES = 12 * 1024;
 /** Maximum number of links in one chunk. Each link takes at least two bytes. */
-const MAX_PART_LINKS = UPDATE_CHUNK_BYTES / 2 + MAX_CONNECTIONS_PER_PEER;
+const MAX_PART_LINKS = TOPOLOGY_UPDATE_CHUNK_BYTES / 2 + MAX_CONNECTIONS_PER_PEER;
 const MARK = 0;
 const MAX_UINT64 = 2n ** 64n - 1n;
 const MAX_SAFE = BigInt(Number.MAX_SAFE_INTEGER);
@@ -91,7 +91,7 @@ export const truncateUid = (uid: bigint): number => Number(BigInt.asUintN(16, ui
  * Returns a checksum of an entry. It detects accidental divergence, but is not secure against
  * forgery.
  */
-export function entryChecksum(
+export function computeTopologyEntryChecksum(
   entry: Pick<PeerEntry, 'uid' | 'shortId'> & {
     readonly connections: ReadonlyMap<PeerName, PeerLink>;
   },
@@ -111,9 +111,9 @@ export function entryChecksum(
 const mix = (low: number, high: number, factor: number): number =>
   Math.imul(low ^ Math.imul(high + 1, 0x9e3779b1), factor);
 
-export const isChangesPayload = (payload: Uint8Array): boolean => payload[0] === MARK;
+export const isCompactTopologyUpdate = (payload: Uint8Array): boolean => payload[0] === MARK;
 
-export class ChangesWriter {
+export class CompactTopologyWriter {
   readonly #bytes = new ByteWriter().u8(MARK);
   /** The 1-based index of each name written so far. */
   readonly #indexes = new Map<PeerName, number>();
@@ -124,7 +124,7 @@ export class ChangesWriter {
     return this.#bytes.length;
   }
 
-  write(update: EntryUpdate, isEarly = false): this {
+  write(update: TopologyEntryUpdate, isEarly = false): this {
     const { name, version } = update.kind === 'complete' ? update.entry : update;
     const common = isEarly ? FLAG.early : 0;
     if (update.kind === 'complete') {
@@ -178,20 +178,20 @@ export class ChangesWriter {
         (outbound ? LINK_FLAG.outbound : 0) +
           (established ? LINK_FLAG.established : 0) +
           (isKnown ? 0 : LINK_FLAG.host + (isIpv4 ? LINK_FLAG.ipv4 : 0)) +
-          (port === BASE_PORT ? 0 : LINK_FLAG.port),
+          (port === DEFAULT_MESH_PORT ? 0 : LINK_FLAG.port),
       );
       if (!isKnown) {
         this.#hosts[nameIndex] = host;
         if (isIpv4) this.#bytes.u32be(host);
         else writeText(this.#bytes, host);
       }
-      if (port !== BASE_PORT) this.#bytes.u16be(port);
+      if (port !== DEFAULT_MESH_PORT) this.#bytes.u16be(port);
     }
   }
 }
 
-export function encodeChanges(updates: Iterable<EntryUpdate>): Uint8Array {
-  const writer = new ChangesWriter();
+export function encodeCompactTopology(updates: Iterable<TopologyEntryUpdate>): Uint8Array {
+  const writer = new CompactTopologyWriter();
   for (const update of updates) writer.write(update);
   return writer.finish();
 }
@@ -203,12 +203,12 @@ export function encodeChanges(updates: Iterable<EntryUpdate>): Uint8Array {
  * @throws {DecodeError} With code `truncated`, `too-many-peers`, `too-many-connections`,
  *   `place-unknown` or `number-too-large`.
  */
-export function decodeChanges(
+export function decodeCompactTopology(
   payload: Uint8Array,
-  isKnown: (head: ReceivedEntryHeader) => boolean = () => false,
-): DecodedEntryUpdate[] {
+  isKnown: (head: ReceivedTopologyEntryHeader) => boolean = () => false,
+): DecodedTopologyEntryUpdate[] {
   const reader = new ChangesReader(payload);
-  const updates: DecodedEntryUpdate[] = [];
+  const updates: DecodedTopologyEntryUpdate[] = [];
   for (let count = 0; reader.remaining > 0; count++) {
     if (count >= MAX_PEERS) {
       throw new DecodeError('too-many-peers', `topology update has more than ${MAX_PEERS} peers`);
@@ -235,7 +235,7 @@ class ChangesReader {
   }
 
   /** Reads the next entry. Returns null if the entry is already known. */
-  read(isKnown: (head: ReceivedEntryHeader) => boolean): DecodedEntryUpdate | null {
+  read(isKnown: (head: ReceivedTopologyEntryHeader) => boolean): DecodedTopologyEntryUpdate | null {
     const bytes = this.#bytes;
     const flags = bytes.u8();
     const name = this.#names[this.#readNameIndex()] as PeerName;
@@ -302,7 +302,7 @@ class ChangesReader {
             ? truncateText(fromUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
             : bytes.u32be();
       }
-      const port = (flags & LINK_FLAG.port) === 0 ? BASE_PORT : bytes.u16be();
+      const port = (flags & LINK_FLAG.port) === 0 ? DEFAULT_MESH_PORT : bytes.u16be();
       take?.({
         remotePeer: this.#names[nameIndex] as PeerName,
         remoteTcpAddr: joinAddress(this.#hosts[nameIndex] ?? '', port),
@@ -340,7 +340,7 @@ function readLeb128(reader: ByteReader): bigint {
 }
 
 function writeText(writer: ByteWriter, text: string): void {
-  const bytes = utf8(text);
+  const bytes = encodeUtf8(text);
   writer.u16be(bytes.length).bytes(bytes);
 }
 

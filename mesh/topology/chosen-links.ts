@@ -16,7 +16,7 @@
  * connection, even if the other end wants it. This keeps the mesh connected regardless of the limit
  * and the join order.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { PeerEntry } from './peer-entry.js';
@@ -52,12 +52,12 @@ const REVIEW_INTERVAL_MS = 10_000;
 const OVER_LIMIT_INTERVAL_MS = 2_000;
 
 /** Feature map key for the largest network size at which a router wants a full mesh. */
-export const EAGER_FEATURE = 'Eager';
+export const FULL_MESH_LIMIT_FEATURE_KEY = 'Eager';
 
 /**
  * Parses the `Eager` feature. Returns Infinity if it is missing or invalid, as with legacy peers.
  */
-export const parseEager = (feature: string | undefined): number =>
+export const parseFullMeshLimitFeature = (feature: string | undefined): number =>
   feature !== undefined && /^\d{1,6}$/.test(feature) ? Number(feature) : Number.POSITIVE_INFINITY;
 
 type Peers = ReadonlyMap<PeerName, PeerEntry>;
@@ -175,7 +175,7 @@ export class LinkSelector {
   }
 
   /** Returns the time at which `review` is next due. */
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#reviewAtMs === null
       ? null
       : { atMs: this.#reviewAtMs, reason: 'review unneeded links' };
@@ -202,7 +202,7 @@ export class LinkSelector {
     // too few hash ring links.
     if ((chosen.all && !isOver) || !hasEnoughLinks(this.#self)) return [];
     // Check all hash rings, because neighbours may use more rings than this router does.
-    const others = isOver ? chosen.ring : ringNeighbours(this.#self, peers.keys());
+    const others = isOver ? chosen.ring : findHashRingNeighbours(this.#self, peers.keys());
     for (const neighbour of links.keys()) {
       const isWanted =
         others.has(neighbour) || (!isOver && peers.size <= eagerOf(neighbour) * MARGIN);
@@ -266,7 +266,7 @@ export class LinkSelector {
   }
 
   #ringOf(name: PeerName, peers: Peers): Set<PeerName> {
-    return ringNeighbours(name, peers.keys(), this.#rings);
+    return findHashRingNeighbours(name, peers.keys(), this.#rings);
   }
 }
 
@@ -277,14 +277,14 @@ const linksOf = (name: PeerName, peers: Peers): PeerEntry['connections'] =>
  * Returns the neighbours that have few links. They are sent every update, because random gossip
  * could miss them.
  */
-export function poorlyConnectedNeighbours(self: PeerEntry, peers: Peers): PeerName[] {
+export function listPoorlyConnectedNeighbours(self: PeerEntry, peers: Peers): PeerName[] {
   return [...self.connections.keys()].filter(
     (name) => (peers.get(name)?.connections.size ?? 0) < ENOUGH_LINKS,
   );
 }
 
 /** Returns a peer's predecessor and successor in each ring. `names` may include `self`. */
-export function ringNeighbours(
+export function findHashRingNeighbours(
   self: PeerName,
   names: Iterable<PeerName>,
   rings = MAX_RINGS,
@@ -316,7 +316,7 @@ export function ringNeighbours(
 
 /**
  * Precomputed hash rings for looking up the neighbours of many peers. Construction costs about as
- * much as five `ringNeighbours` calls, and each lookup is then a binary search.
+ * much as five `findHashRingNeighbours` calls, and each lookup is then a binary search.
  */
 export class HashRings {
   readonly #names: readonly PeerName[];

@@ -3,7 +3,12 @@
  * instead of the complete entry.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { type EntryDelta, type EntryUpdate, entryChecksum, truncateUid } from './changes-codec.js';
+import {
+  computeTopologyEntryChecksum,
+  type TopologyEntryDelta,
+  type TopologyEntryUpdate,
+  truncateUid,
+} from './changes-codec.js';
 import type { PeerEntry } from './peer-entry.js';
 import type { DecodedPeer } from './topology-codec.js';
 
@@ -33,10 +38,10 @@ interface Change {
 /** A cached update, with the entry state and base announcement that it was computed from. */
 interface CachedUpdate extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
   readonly oldest: Round;
-  readonly update: EntryUpdate;
+  readonly update: TopologyEntryUpdate;
 }
 
-export class EntryHistory {
+export class TopologyEntryHistory {
   /** Recent announcements, oldest first. BOUNDED by MAX_ROUNDS. */
   readonly #rounds: Round[] = [];
   /** Recent link changes, oldest first. BOUNDED by MAX_LINKS. */
@@ -82,7 +87,7 @@ export class EntryHistory {
   }
 
   /** Returns the update to send: a delta if possible, and otherwise the complete entry. */
-  updateFor(entry: PeerEntry): EntryUpdate {
+  updateFor(entry: PeerEntry): TopologyEntryUpdate {
     const [oldest] = this.#rounds;
     if (oldest === undefined || this.isNew) return { kind: 'complete', entry };
     const { uid, version, shortId } = entry;
@@ -101,7 +106,7 @@ export class EntryHistory {
   #updateSince(
     { version: baseVersion, shortId: baseShortId }: Round,
     entry: PeerEntry,
-  ): EntryUpdate {
+  ): TopologyEntryUpdate {
     const { name, uid, version, shortId, connections } = entry;
     const since = baseVersion > this.#since ? baseVersion : this.#since;
     const changes = this.#changes.filter((change) => change.version > since);
@@ -111,12 +116,22 @@ export class EntryHistory {
     const links = names.flatMap((peer) => connections.get(peer) ?? []);
     const gone = names.filter((peer) => !connections.has(peer));
     const head = { name, version, uidMark: truncateUid(uid) };
-    return { kind: 'changes', ...head, since, links, gone, sum: entryChecksum(entry) };
+    return {
+      kind: 'changes',
+      ...head,
+      since,
+      links,
+      gone,
+      sum: computeTopologyEntryChecksum(entry),
+    };
   }
 }
 
 /** Applies a delta to an entry. Returns null if the entry is not a valid base for the delta. */
-export function applyChanges(known: PeerEntry, changes: EntryDelta): DecodedPeer | null {
+export function applyTopologyDelta(
+  known: PeerEntry,
+  changes: TopologyEntryDelta,
+): DecodedPeer | null {
   const { version, since, links, gone, sum } = changes;
   if (truncateUid(known.uid) !== changes.uidMark || known.version < since) return null;
   const connections = new Map(known.connections);
@@ -124,13 +139,13 @@ export function applyChanges(known: PeerEntry, changes: EntryDelta): DecodedPeer
   for (const link of links) connections.set(link.remotePeer, link);
   const { name, uid, shortId, nickname } = known;
   const changed = { name, uid, version, shortId, nickname, connections };
-  return entryChecksum(changed) === sum ? changed : null;
+  return computeTopologyEntryChecksum(changed) === sum ? changed : null;
 }
 
 /**
  * Returns the remote peers of the links that were added, changed or removed between two versions.
  */
-export function changedLinks(before: PeerEntry, after: PeerEntry): PeerName[] {
+export function listChangedLinkPeers(before: PeerEntry, after: PeerEntry): PeerName[] {
   const names: PeerName[] = [];
   for (const link of after.connections.values()) {
     const old = before.connections.get(link.remotePeer);

@@ -35,7 +35,7 @@ export function toLinkAddress(
  * Decodes a link address for display. The source port of an inbound IPv6 connection is not
  * available.
  */
-export function showLinkAddress({ remoteTcpAddr, outbound }: LinkAddress): {
+export function formatLinkAddress({ remoteTcpAddr, outbound }: LinkAddress): {
   readonly address: string;
   readonly outbound: boolean;
 } {
@@ -52,7 +52,7 @@ export function showLinkAddress({ remoteTcpAddr, outbound }: LinkAddress): {
  * legacy peers.
  * @param usualPort The port to assume for inbound links, whose source port is ephemeral.
  */
-export function listeningAddresses(
+export function listDiallableAddresses(
   { remoteTcpAddr, outbound }: LinkAddress,
   usualPort: number,
 ): string[] {
@@ -79,7 +79,7 @@ export function findPeerAddress(name: PeerName, peers: Iterable<PeerEntry>): str
   for (const { connections } of peers) {
     const link = connections.get(name);
     if (link === undefined) continue;
-    const shown = showLinkAddress(link);
+    const shown = formatLinkAddress(link);
     if (shown.outbound) return shown.address;
     address = shown.address;
   }

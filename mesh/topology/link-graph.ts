@@ -6,7 +6,7 @@
 import type { PeerName } from '../../core/peer-name.js';
 
 /** The part of a peer's entry that routing needs. */
-export interface RoutedPeer {
+export interface PeerRoutingInput {
   /**
    * The peer's links. The map must be replaced on every change, except that the local router's map
    * may change in place.
@@ -18,7 +18,7 @@ export interface RoutedPeer {
 }
 
 export interface TopologyView {
-  readonly peers: ReadonlyMap<PeerName, RoutedPeer>;
+  readonly peers: ReadonlyMap<PeerName, PeerRoutingInput>;
   /**
    * Returns the peers whose links have changed since the last call, or null if peers were added or
    * removed. Only one reader may call this. If it is omitted, every peer is reread.
@@ -55,7 +55,7 @@ interface CachedPeer {
   readonly number: number;
   /** The sequence number of the last full read of the topology that included this peer. */
   reading: number;
-  connections: RoutedPeer['connections'] | null;
+  connections: PeerRoutingInput['connections'] | null;
   /** The remote peers' numbers, encoded as −1 − number if the link is not established. */
   links: Int32Array;
 }
@@ -65,7 +65,7 @@ const ABSENT = -1;
 /** Number of departed peers that may stay in the cache before it is rebuilt. */
 const MAX_GONE = 1_000;
 
-export class LinkReader {
+export class LinkGraphBuilder {
   /** The cache, by peer name. BOUNDED by the peers and links of the last read, plus MAX_GONE. */
   #known = new Map<PeerName, CachedPeer>();
   /**
@@ -116,7 +116,7 @@ export class LinkReader {
   }
 
   /** Rereads one peer's links. Returns true if they have changed. */
-  #reread(known: CachedPeer, connections: RoutedPeer['connections']): boolean {
+  #reread(known: CachedPeer, connections: PeerRoutingInput['connections']): boolean {
     const before = known.links;
     known.connections = connections;
     known.links = this.#readLinks(connections);
@@ -185,7 +185,7 @@ export class LinkReader {
     return known;
   }
 
-  #readLinks(connections: RoutedPeer['connections']): Int32Array {
+  #readLinks(connections: PeerRoutingInput['connections']): Int32Array {
     const links = new Int32Array(connections.size);
     let length = 0;
     for (const { remotePeer, established } of connections.values()) {

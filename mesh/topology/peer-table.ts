@@ -12,26 +12,26 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { truncateText } from '../../core/text.js';
 import {
-  ChangesWriter,
-  type DecodedEntryUpdate,
-  decodeChanges,
-  type EntryHeader,
-  isChangesPayload,
-  type ReceivedEntryHeader,
+  CompactTopologyWriter,
+  type DecodedTopologyEntryUpdate,
+  decodeCompactTopology,
+  isCompactTopologyUpdate,
+  type ReceivedTopologyEntryHeader,
+  type TopologyEntryHeader,
   truncateUid,
 } from './changes-codec.js';
-import { applyChanges, changedLinks, EntryHistory } from './entry-history.js';
+import { applyTopologyDelta, listChangedLinkPeers, TopologyEntryHistory } from './entry-history.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
-import { ShortIds } from './short-ids.js';
+import { ShortIdRegistry } from './short-ids.js';
 import {
   type DecodedPeer,
   decodeTopology,
   encodeTopology,
+  estimateMaxEncodedBytes,
   MAX_NICKNAME_LENGTH,
   MAX_TOTAL_LINKS,
-  maxEncodedBytes,
 } from './topology-codec.js';
-import type { VersionLimits } from './version-limits.js';
+import type { TopologyVersionLimits } from './version-limits.js';
 
 export type { PeerEntry, PeerLink } from './peer-entry.js';
 
@@ -48,18 +48,18 @@ export interface PeerTableOptions {
 export interface PeerTableDeps {
   readonly random: Random;
   /** The signed version limits. Without a password there are none, and all entries are trusted. */
-  readonly members?: VersionLimits | null;
+  readonly members?: TopologyVersionLimits | null;
 }
 
 /** The side effects of a change, which the caller must handle. */
-export interface TopologyEffects {
+export interface TopologyChangeEffects {
   /** Whether the local entry has changed and must be announced to neighbours. */
   readonly selfChanged: boolean;
   /** Whether a short ID (a peer's ID in VXLAN headers) has moved to a different peer. */
   readonly mappingChanged: boolean;
 }
 
-export interface UpdateResult extends TopologyEffects {
+export interface TopologyUpdateResult extends TopologyChangeEffects {
   /** The peers in the update. For a broadcast, these entries are relayed. */
   readonly received: ReadonlySet<PeerName>;
   /** The peers whose entries were new or newer. For plain gossip, these entries are relayed. */
@@ -87,7 +87,7 @@ export interface UpdateResult extends TopologyEffects {
   readonly rival: Pick<PeerEntry, 'uid' | 'nickname'> | null;
 }
 
-export interface AddPeerResult extends TopologyEffects {
+export interface AddPeerResult extends TopologyChangeEffects {
   readonly entry: PeerEntry;
   readonly created: boolean;
   /**
@@ -97,7 +97,7 @@ export interface AddPeerResult extends TopologyEffects {
   readonly restarted: boolean;
 }
 
-export interface GarbageCollectionResult extends TopologyEffects {
+export interface GarbageCollectionResult extends TopologyChangeEffects {
   readonly removed: readonly PeerName[];
 }
 
@@ -116,7 +116,7 @@ interface MutableEntry extends PeerEntry {
   version: bigint;
   shortId: number | null;
   connections: Map<PeerName, PeerLink>;
-  history: EntryHistory;
+  history: TopologyEntryHistory;
 }
 
 interface MutableEffects {
@@ -126,7 +126,7 @@ interface MutableEffects {
 
 export class PeerTable {
   readonly self: PeerEntry;
-  readonly shortIds = new ShortIds();
+  readonly shortIds = new ShortIdRegistry();
   readonly #self: MutableEntry;
   readonly #random: Random;
   readonly #members: PeerTableDeps['members'];
@@ -279,7 +279,7 @@ export class PeerTable {
    * @throws {DecodeError} If the update is malformed or exceeds a limit. The table is unchanged in
    *   that case.
    */
-  applyUpdate(payload: Uint8Array): UpdateResult {
+  applyUpdate(payload: Uint8Array): TopologyUpdateResult {
     let update: readonly DecodedPeer[];
     let refused: ReadonlySet<PeerName>;
     const missing = new Set<PeerName>();
@@ -287,7 +287,7 @@ export class PeerTable {
     const early = new Set<PeerName>();
     let stale = 0;
     try {
-      const isKnown = (head: ReceivedEntryHeader): boolean => {
+      const isKnown = (head: ReceivedTopologyEntryHeader): boolean => {
         if (head.isEarly) early.add(head.name);
         const known = this.#peers.get(head.name);
         if (known === undefined || !isStale(head, known) || !this.#isVersionAllowed(known))
@@ -296,8 +296,8 @@ export class PeerTable {
         stale++;
         return true;
       };
-      const incoming = isChangesPayload(payload)
-        ? decodeChanges(payload, isKnown)
+      const incoming = isCompactTopologyUpdate(payload)
+        ? decodeCompactTopology(payload, isKnown)
         : decodeTopology(payload).map((entry) => ({ kind: 'complete', entry }) as const);
       update = this.#withPremature(this.#expandAndValidate(incoming, missing));
       refused = this.#excessKeylessPeers(update);
@@ -356,7 +356,7 @@ export class PeerTable {
   ): Uint8Array {
     const { maxBytes = Number.POSITIVE_INFINITY, isEarly = false } = options;
     const rest = names[Symbol.iterator]();
-    const writer = new ChangesWriter();
+    const writer = new CompactTopologyWriter();
     while (writer.length < maxBytes) {
       const { done, value: name } = rest.next();
       if (done) break;
@@ -408,7 +408,7 @@ export class PeerTable {
     for (const name of names) {
       const entry = this.#peers.get(name);
       if (entry === undefined) continue;
-      const size = maxEncodedBytes(entry);
+      const size = estimateMaxEncodedBytes(entry);
       if (batch.length > 0 && bytes + size > maxBytes) {
         yield batch;
         batch = [];
@@ -483,7 +483,7 @@ export class PeerTable {
    * @param missing Receives the peers whose deltas could not be applied.
    */
   #expandAndValidate(
-    incoming: readonly DecodedEntryUpdate[],
+    incoming: readonly DecodedTopologyEntryUpdate[],
     missing: Set<PeerName>,
   ): DecodedPeer[] {
     const peers: DecodedPeer[] = [];
@@ -491,7 +491,11 @@ export class PeerTable {
       const isComplete = one.kind === 'complete';
       const { name } = isComplete ? one.entry : one;
       const known = this.#peers.get(name);
-      const peer = isComplete ? one.entry : known === undefined ? null : applyChanges(known, one);
+      const peer = isComplete
+        ? one.entry
+        : known === undefined
+          ? null
+          : applyTopologyDelta(known, one);
       if (peer === null) missing.add(name);
       else if (this.#isVersionAllowed(peer)) peers.push(peer);
       else this.#counters['topology-entries-forged'] += 1;
@@ -503,7 +507,7 @@ export class PeerTable {
    * Returns true if the entry's version is within its host's signed limit. A stored entry can fail
    * this check if it arrived before the host's key.
    */
-  #isVersionAllowed({ name, version }: EntryHeader): boolean {
+  #isVersionAllowed({ name, version }: TopologyEntryHeader): boolean {
     return this.#members?.allows(name, version) ?? true;
   }
 
@@ -599,7 +603,7 @@ export class PeerTable {
   repeat(): void {
     const self = this.#self;
     advance(self);
-    self.history = new EntryHistory(self.version);
+    self.history = new TopologyEntryHistory(self.version);
     this.#noteChange(self);
   }
 
@@ -620,8 +624,8 @@ export class PeerTable {
       if (!peer.connections.has(remote)) this.#mayHaveGarbage = true;
     }
     if (entry.uid === peer.uid && entry.version <= peer.version)
-      entry.history.noteLinks(peer.version, changedLinks(entry, peer));
-    else entry.history = new EntryHistory(peer.version);
+      entry.history.noteLinks(peer.version, listChangedLinkPeers(entry, peer));
+    else entry.history = new TopologyEntryHistory(peer.version);
     this.#linkCount += peer.connections.size - entry.connections.size;
     entry.version = peer.version;
     entry.uid = peer.uid;
@@ -694,7 +698,7 @@ export class PeerTable {
 
 function emptyEntry(name: PeerName): MutableEntry {
   const nothing = { nickname: '', uid: 0n, version: 0n, shortId: null, connections: new Map() };
-  return { name, ...nothing, history: new EntryHistory(0n) };
+  return { name, ...nothing, history: new TopologyEntryHistory(0n) };
 }
 
 /**
@@ -725,17 +729,17 @@ function isPlaceholder(entry: PeerEntry): boolean {
  * Returns true if an update adds nothing to the known entry. A delta for the same version but a
  * different UID is not stale, because only the complete entry shows which UID wins.
  */
-function isStale(head: ReceivedEntryHeader, known: PeerEntry): boolean {
+function isStale(head: ReceivedTopologyEntryHeader, known: PeerEntry): boolean {
   if (head.kind === 'complete') return !isNewer(head, known);
   return head.version < known.version || isSameVersion(head, known);
 }
 
-function isSameVersion(head: ReceivedEntryHeader, { uid, version }: PeerEntry): boolean {
+function isSameVersion(head: ReceivedTopologyEntryHeader, { uid, version }: PeerEntry): boolean {
   const isSame = head.kind === 'complete' ? head.uid === uid : head.uidMark === truncateUid(uid);
   return isSame && head.version === version;
 }
 
-function isNewer(peer: EntryHeader, known: PeerEntry): boolean {
+function isNewer(peer: TopologyEntryHeader, known: PeerEntry): boolean {
   if (peer.version !== known.version) return peer.version > known.version;
   if (peer.uid !== known.uid) return peer.uid > known.uid;
   // The protocol 1 handshake has no short ID, so the ID arrives later by gossip.

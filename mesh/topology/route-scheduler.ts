@@ -3,15 +3,15 @@
  * (docs/reference/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
  * an immediate recalculation.
  */
-import type { Clock, Timeout } from '../../core/clock.js';
+import type { Clock, TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { GossipRoutes } from '../gossip/gossip.js';
 import type { ForwardingTables } from '../overlay.js';
-import { type LinkGraphs, LinkReader } from './link-graph.js';
+import { LinkGraphBuilder, type LinkGraphs } from './link-graph.js';
 import { Routes, type TopologyView } from './routes.js';
 
-export const RECALCULATION_DELAY_MS = 100;
+export const ROUTE_RECALCULATION_DELAY_MS = 100;
 /**
  * The debounce delay for changes to other peers' links is one millisecond per this many units of
  * `Routes.cost`. That gives 0.3 s for 200 hosts with ten links each.
@@ -62,7 +62,7 @@ export interface RouteSchedulerDeps {
 export class RouteScheduler {
   readonly #localPeer: PeerName;
   readonly #deps: RouteSchedulerDeps;
-  readonly #reader = new LinkReader();
+  readonly #reader = new LinkGraphBuilder();
   #graphs: LinkGraphs;
   #routes: Routes;
   #dueMs: number | null = null;
@@ -101,7 +101,7 @@ export class RouteScheduler {
    * @param isUrgent Whether the change may affect the path of local traffic.
    */
   request(nowMs: number, isUrgent = true): void {
-    const delayMs = isUrgent ? RECALCULATION_DELAY_MS : this.#debounceMs();
+    const delayMs = isUrgent ? ROUTE_RECALCULATION_DELAY_MS : this.#debounceMs();
     const dueMs = Math.max(nowMs + delayMs, this.#lastMs + this.#gapMs());
     this.#dueMs = Math.min(this.#dueMs ?? dueMs, dueMs);
   }
@@ -138,7 +138,7 @@ export class RouteScheduler {
     if (this.#dueMs !== null && nowMs >= this.#dueMs) this.#recalculate(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     return this.#dueMs === null ? null : { atMs: this.#dueMs, reason: 'route recalculation' };
   }
 
@@ -166,7 +166,7 @@ export class RouteScheduler {
 
   #debounceMs(): number {
     const delayMs = Math.min(this.#routes.cost / COST_PER_DELAY_MS, MAX_DELAY_MS);
-    return Math.max(Math.floor(delayMs), RECALCULATION_DELAY_MS);
+    return Math.max(Math.floor(delayMs), ROUTE_RECALCULATION_DELAY_MS);
   }
 
   #gapMs(): number {

@@ -9,12 +9,12 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import {
   type AdjacencyGraph,
+  LinkGraphBuilder,
   type LinkGraphs,
-  LinkReader,
   type TopologyView,
 } from './link-graph.js';
 
-export type { RoutedPeer, TopologyView } from './link-graph.js';
+export type { PeerRoutingInput, TopologyView } from './link-graph.js';
 
 const UNREACHED = -1;
 
@@ -25,7 +25,7 @@ const NEIGHBOURS_AT_ONCE = 31;
 export function computeRoutes(
   view: TopologyView,
   self: PeerName,
-  reader: LinkReader = new LinkReader(),
+  reader: LinkGraphBuilder = new LinkGraphBuilder(),
 ): Routes {
   return new Routes(reader.read(view, self), self);
 }

@@ -26,7 +26,7 @@ function isUsableShortId(shortId: number | null): shortId is number {
   return shortId !== null && shortId < SHORT_ID_COUNT;
 }
 
-export class ShortIds {
+export class ShortIdRegistry {
   /** The peers that announce each ID. BOUNDED by SHORT_ID_COUNT. */
   readonly #claimants = new Map<number, Claimants>();
   /** The cached result of `owners`, or null if it must be recomputed. */

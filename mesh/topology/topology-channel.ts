@@ -6,9 +6,9 @@
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { splitGobValues } from '../../core/gob/split.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { DigestibleState, GossipChannel, GossipData } from '../gossip-channel.js';
-import { isChangesPayload, UPDATE_CHUNK_BYTES } from './changes-codec.js';
-import type { PeerTable, UpdateResult } from './peer-table.js';
+import type { DigestComparableState, GossipChannel, GossipData } from '../gossip-channel.js';
+import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './changes-codec.js';
+import type { PeerTable, TopologyUpdateResult } from './peer-table.js';
 
 export const TOPOLOGY_CHANNEL = 'topology';
 
@@ -31,7 +31,7 @@ const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
 
 /** For each topology entry, the neighbours from which its current version has been received. */
-export type SendersByEntry = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
+export type NeighboursByTopologyEntry = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
 
 /**
  * A pending topology update, stored as a set of peer names. BOUNDED by the number of known peers.
@@ -50,13 +50,13 @@ class TopologyUpdate implements GossipData {
   #encodedRevision = -1;
   /** Whether to send complete entries instead of deltas. */
   #isComplete: boolean;
-  readonly #receivedFrom: SendersByEntry;
+  readonly #receivedFrom: NeighboursByTopologyEntry;
 
   constructor(
     topology: PeerTable,
     names: ReadonlySet<PeerName>,
     isComplete: boolean,
-    receivedFrom: SendersByEntry = new Map(),
+    receivedFrom: NeighboursByTopologyEntry = new Map(),
   ) {
     this.#topology = topology;
     this.#names = names;
@@ -81,7 +81,7 @@ class TopologyUpdate implements GossipData {
   *encodeShort(): Iterable<Uint8Array> {
     const names = this.#names.values();
     for (;;) {
-      const options = { maxBytes: UPDATE_CHUNK_BYTES, isEarly: this.isEarly };
+      const options = { maxBytes: TOPOLOGY_UPDATE_CHUNK_BYTES, isEarly: this.isEarly };
       const payload = this.#topology.encodeCompact(names, this.#isComplete, options);
       if (payload.length === 0) return;
       yield payload;
@@ -147,14 +147,14 @@ export interface TopologyChannelDeps {
    * Called after each update is merged and before it is relayed.
    * @param sender The neighbour that sent the update, or the origin of a broadcast.
    */
-  readonly onUpdate: (result: UpdateResult, sender: PeerName, nowMs: number) => void;
+  readonly onUpdate: (result: TopologyUpdateResult, sender: PeerName, nowMs: number) => void;
 }
 
 export class TopologyChannel implements GossipChannel {
   readonly name = TOPOLOGY_CHANNEL;
   readonly startsOwnComparison = true;
   /** Exposes one digest per peer for state comparison. */
-  readonly parts: DigestibleState;
+  readonly parts: DigestComparableState;
   readonly #deps: TopologyChannelDeps;
 
   constructor(deps: TopologyChannelDeps) {
@@ -169,7 +169,10 @@ export class TopologyChannel implements GossipChannel {
   }
 
   /** Returns an update with the recent changes to these peers, or null if `names` is empty. */
-  deltaUpdate(names: ReadonlySet<PeerName>, receivedFrom?: SendersByEntry): GossipData | null {
+  deltaUpdate(
+    names: ReadonlySet<PeerName>,
+    receivedFrom?: NeighboursByTopologyEntry,
+  ): GossipData | null {
     return names.size === 0
       ? null
       : new TopologyUpdate(this.#deps.topology, names, false, receivedFrom);
@@ -189,7 +192,9 @@ export class TopologyChannel implements GossipChannel {
   cut(payload: Uint8Array): Iterable<Uint8Array> {
     // A gob update has two values per peer: a summary and its links. Compact updates are already
     // chunked.
-    return isChangesPayload(payload) ? [payload] : splitGobValues(payload, LEGACY_CHUNK_BYTES, 2);
+    return isCompactTopologyUpdate(payload)
+      ? [payload]
+      : splitGobValues(payload, LEGACY_CHUNK_BYTES, 2);
   }
 
   /**
@@ -230,8 +235,8 @@ export class TopologyChannel implements GossipChannel {
     return names.size === 0 ? null : new TopologyUpdate(this.#deps.topology, names, true);
   }
 
-  #apply(payload: Uint8Array, sender: PeerName, nowMs: number): UpdateResult {
-    if (isChangesPayload(payload) && payload.length > MAX_CHANGES_BYTES) {
+  #apply(payload: Uint8Array, sender: PeerName, nowMs: number): TopologyUpdateResult {
+    if (isCompactTopologyUpdate(payload) && payload.length > MAX_CHANGES_BYTES) {
       throw new DecodeError(
         'topology-too-large',
         `topology update is too large (${payload.length} bytes)`,

@@ -90,7 +90,7 @@ export function encodeTopology(peers: Iterable<PeerEntry>): Uint8Array {
 }
 
 /** Returns an upper bound on an entry's encoded size, excluding gob type definitions. */
-export function maxEncodedBytes(peer: PeerEntry): number {
+export function estimateMaxEncodedBytes(peer: PeerEntry): number {
   let bytes = 64 + 3 * peer.nickname.length;
   for (const { remoteTcpAddr } of peer.connections.values()) bytes += 24 + 3 * remoteTcpAddr.length;
   return bytes;

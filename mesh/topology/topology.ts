@@ -8,7 +8,7 @@
  *
  * Changes arrive in bursts, so most of this work is debounced.
  */
-import { type Clock, earliestTimeout, type Timeout } from '../../core/clock.js';
+import { type Clock, earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
@@ -18,13 +18,13 @@ import {
   PeerTable,
   type PeerTableDeps,
   type PeerTableOptions,
-  type UpdateResult,
+  type TopologyUpdateResult,
 } from './peer-table.js';
 import { RouteScheduler } from './route-scheduler.js';
 import { TopologyChannel } from './topology-channel.js';
 
 /** Debounce delay before changes to the local entry are announced. */
-export const UPDATE_DELAY_MS = 1_000;
+export const TOPOLOGY_ANNOUNCEMENT_DELAY_MS = 1_000;
 /** The shorter announcement delay that applies when a link stops carrying frames. */
 const LOSS_DELAY_MS = 20;
 /**
@@ -58,10 +58,10 @@ const INBOUND_SYNC_DELAY_MS = 500;
  * How long to delay relaying an update that its origin sent to this router first. The origin
  * normally announces it to all its neighbours within this time.
  */
-const EARLY_MS = UPDATE_DELAY_MS + 2 * RELAY_DELAY_MS;
+const EARLY_MS = TOPOLOGY_ANNOUNCEMENT_DELAY_MS + 2 * RELAY_DELAY_MS;
 const COLLECTION_DELAY_MS = 1_000;
 /** How long to keep topology entries that arrived before any link to their peer. */
-const PREMATURE_MS = 2 * UPDATE_DELAY_MS;
+const PREMATURE_MS = 2 * TOPOLOGY_ANNOUNCEMENT_DELAY_MS;
 const MAX_COLLECTION_DELAY_MS = 10_000;
 /**
  * The pause between garbage collections is one millisecond per this many links. A collection visits
@@ -70,7 +70,7 @@ const MAX_COLLECTION_DELAY_MS = 10_000;
 const LINKS_PER_COLLECTION_PAUSE_MS = 5_000;
 
 /** A neighbour as described in its handshake, and the TCP connection to it. */
-export interface NewLink {
+export interface NewNeighbourLink {
   readonly name: PeerName;
   readonly nickname: string;
   readonly uid: bigint;
@@ -94,7 +94,7 @@ export interface TopologyDeps extends PeerTableDeps {
    * Called when an entry with the local peer name arrives from this router's previous run or from
    * another host.
    */
-  readonly onRival: (rival: NonNullable<UpdateResult['rival']>, nowMs: number) => void;
+  readonly onRival: (rival: NonNullable<TopologyUpdateResult['rival']>, nowMs: number) => void;
   /** Called when a peer is removed from the table because it is no longer reachable. */
   readonly onPeerRemoved: (name: PeerName) => void;
 }
@@ -192,7 +192,7 @@ export class Topology {
    * need the complete state of all channels.
    * @throws {ProtocolError} With code `too-many-peers`. The topology is unchanged in that case.
    */
-  linkAdded(link: NewLink, nowMs: number): boolean {
+  linkAdded(link: NewNeighbourLink, nowMs: number): boolean {
     const { name, nickname, uid, shortId, outbound, comparesDigests } = link;
     const replaces = this.table.self.connections.has(name);
     // If up-to-date routes are not available, assume that the neighbour needs the complete state.
@@ -290,7 +290,7 @@ export class Topology {
     this.routes.handleTimeout(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const update = wakeUp(this.#updateAtMs, 'topology update');
     const collection = wakeUp(this.#collectAtMs, 'garbage collection');
     const fetch = wakeUp(this.#fetchAtMs, 'fetch missing topology entries');
@@ -318,7 +318,7 @@ export class Topology {
     for (const name of [this.table.self.name, ...others]) {
       this.#changed.set(name, new Set());
     }
-    this.#localAnnouncementAtMs ??= nowMs + UPDATE_DELAY_MS;
+    this.#localAnnouncementAtMs ??= nowMs + TOPOLOGY_ANNOUNCEMENT_DELAY_MS;
     this.#updateAtMs ??= this.#localAnnouncementAtMs;
   }
 
@@ -348,7 +348,7 @@ export class Topology {
   }
 
   /** Schedules the follow-up work after a received update has been merged into the table. */
-  #handleUpdate(result: UpdateResult, sender: PeerName, nowMs: number): void {
+  #handleUpdate(result: TopologyUpdateResult, sender: PeerName, nowMs: number): void {
     const { improved, selfChanged, missing, linked, shared, early } = result;
     for (const name of missing) this.#missing.set(name, sender);
     for (const name of linked) this.#linked.set(name, sender);
@@ -447,6 +447,6 @@ export class Topology {
   }
 }
 
-function wakeUp(atMs: number | null, reason: string): Timeout | null {
+function wakeUp(atMs: number | null, reason: string): TimerDeadline | null {
   return atMs === null ? null : { atMs, reason };
 }

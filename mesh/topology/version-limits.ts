@@ -22,7 +22,7 @@ const HEADROOM = 2n ** 32n;
 const MAX_SUPERSEDED_VERSION = 2n ** 63n;
 const MAX_VERSION = 2n ** 64n - 1n;
 
-export interface VersionLimitsDeps {
+export interface TopologyVersionLimitsDeps {
   readonly self: PeerName;
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   readonly hasKey: (host: PeerName) => boolean;
@@ -30,12 +30,12 @@ export interface VersionLimitsDeps {
   readonly onRaised: () => void;
 }
 
-export class VersionLimits {
-  readonly #deps: VersionLimitsDeps;
+export class TopologyVersionLimits {
+  readonly #deps: TopologyVersionLimitsDeps;
   /** Published limits by host. BOUNDED by the number of origins in the record store. */
   readonly #limits = new Map<PeerName, bigint>();
 
-  constructor(deps: VersionLimitsDeps) {
+  constructor(deps: TopologyVersionLimitsDeps) {
     this.#deps = deps;
     deps.records.subscribe(HOST_RECORD_TYPE.versionLimit, {
       decode: (content) => new ByteReader(content).u64be(),

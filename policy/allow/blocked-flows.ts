@@ -2,9 +2,9 @@
  * Summarises the connections that `weave allow` rules recently blocked on this host, from the
  * packets that the kernel logs.
  */
-import type { ReportRules } from '../../api/rules.js';
+import type { AllowRulesReport } from '../../api/rules.js';
 import { toUnicastIp } from '../../core/host-cidr.js';
-import { isProbe } from '../../host/firewall/probe-packet.js';
+import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
 import { parseFlow } from '../parse-flow.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 import { SPOOFED_LOG_PREFIX } from './rule-tables.js';
@@ -12,13 +12,18 @@ import { SPOOFED_LOG_PREFIX } from './rule-tables.js';
 const MAX_LINES = 20;
 const RETENTION_MS = 3600_000;
 
-export class BlockedFlows {
+export class BlockedFlowHistory {
   /** Packet counts by flow description, least recently seen first. BOUNDED by MAX_LINES. */
   readonly #lines = new Map<string, { readonly packets: number; readonly atMs: number }>();
 
   handlePacket(payload: Buffer, prefix: string, evaluator: RuleEvaluator, nowMs: number): void {
     const flow = parseFlow(payload);
-    if (flow === null || isProbe(payload) || (!flow.opens && prefix !== SPOOFED_LOG_PREFIX)) return;
+    if (
+      flow === null ||
+      isFirewallProbePacket(payload) ||
+      (!flow.opens && prefix !== SPOOFED_LOG_PREFIX)
+    )
+      return;
     const { source, destination, protocol, destinationPort: port } = flow;
     if (toUnicastIp(destination) === null) return;
     const from = evaluator.displayName(source);
@@ -32,7 +37,7 @@ export class BlockedFlows {
     if (this.#lines.size > MAX_LINES) this.#lines.delete(oldest);
   }
 
-  list(nowMs: number): ReportRules['Denied'] {
+  list(nowMs: number): AllowRulesReport['Denied'] {
     const recent = [...this.#lines].filter(([, { atMs }]) => nowMs - atMs < RETENTION_MS);
     return recent.reverse().map(([text, { packets }]) => ({ Text: text, Packets: packets }));
   }

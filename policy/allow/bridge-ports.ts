@@ -2,11 +2,11 @@
  * Identifies the workload or VM behind each bridge port, using only facts that a workload cannot
  * change.
  */
-import { ATTACHMENT_PREFIX } from '../../api/cni.js';
-import type { AttachmentView } from '../../api/workloads.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
+import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { isContainerId } from '../../core/containers.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
-import { isWeavePort, isWorkloadPort } from '../../host/linux/interface-names.js';
+import { isWeaveBridgePort, isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { isSelfAssignedName, type RuleEvaluator } from './rule-evaluator.js';
 import type { AllowBridgeState, BridgePort } from './rule-tables.js';
@@ -17,20 +17,20 @@ import type { AllowBridgeState, BridgePort } from './rule-tables.js';
  */
 const NAME_TIMEOUT_MS = 30_000;
 
-export interface BridgePortSources {
+export interface BridgePortIdentitySources {
   /** The interfaces that are attached to the bridge. */
   readonly links: readonly LinkState[];
   /** Workload IDs by port name. */
   readonly workloadIds: ReadonlyMap<string, string>;
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
-  readonly machines: readonly AttachmentView[];
+  readonly machines: readonly WorkloadAttachmentInfo[];
   readonly portOf: (mac: string) => number | null;
   /** Returns the DNS names that are registered for the VM with the given MAC address. */
   readonly namesOf: (mac: string) => readonly string[];
   readonly isLocal: (origin: number) => boolean;
 }
 
-export class BridgePorts {
+export class BridgePortTracker {
   /**
    * The time at which each bridge port was first seen, keyed by ifindex. The value is -Infinity
    * once the workload's DNS names are known. BOUNDED by the number of ports.
@@ -56,32 +56,32 @@ export class BridgePorts {
    */
   handleNamed(
     id: string,
-    { links, workloadIds: holders }: Pick<BridgePortSources, 'links' | 'workloadIds'>,
+    { links, workloadIds: holders }: Pick<BridgePortIdentitySources, 'links' | 'workloadIds'>,
   ): void {
     const workloadLinks = links.filter((link) => workloadId(link, holders) === id);
     for (const { index } of workloadLinks) this.#seenMs.set(index, -Infinity);
   }
 
   identifyPorts(
-    sources: BridgePortSources,
+    sources: BridgePortIdentitySources,
     evaluator: RuleEvaluator,
     nowMs: number,
   ): Pick<AllowBridgeState, 'ports' | 'machines'> {
     const { links, workloadIds: holders, addressesOf } = sources;
     this.#seenMs = new Map(links.map(({ index }) => [index, this.#seenMs.get(index) ?? nowMs]));
     const workloads = links
-      .filter(({ name }) => isWorkloadPort(name))
+      .filter(({ name }) => isWorkloadBridgePort(name))
       .map((link): BridgePort => {
         const { index, name, alias } = link;
         // A CNI attachment can be unblocked as soon as its port is up. It registers no DNS names,
         // and its addresses are already known by then.
         const isNamed =
-          (alias.startsWith(ATTACHMENT_PREFIX) && link.up) ||
+          (alias.startsWith(CNI_ATTACHMENT_ID_PREFIX) && link.up) ||
           nowMs - (this.#seenMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
         const addresses = addressesOf(workloadId(link, holders), name);
         return { index, kind: isNamed ? 'workload' : 'new', addresses, labels: [] };
       });
-    const foreign = links.filter(({ name }) => !isWeavePort(name));
+    const foreign = links.filter(({ name }) => !isWeaveBridgePort(name));
     const machines = this.#machines(sources, foreign, evaluator);
     const others = foreign.map(({ index }): BridgePort => {
       const portVms = machines.filter(({ port }) => port === index);
@@ -91,7 +91,11 @@ export class BridgePorts {
     return { ports: [...workloads, ...others], machines };
   }
 
-  #machines(sources: BridgePortSources, foreign: readonly LinkState[], evaluator: RuleEvaluator) {
+  #machines(
+    sources: BridgePortIdentitySources,
+    foreign: readonly LinkState[],
+    evaluator: RuleEvaluator,
+  ) {
     const { machines, namesOf, isLocal } = sources;
     if (machines.length === 0) return [];
     const portOf = (nicMac: string): number | undefined =>
@@ -119,5 +123,5 @@ export class BridgePorts {
  */
 const workloadId = (
   { name, alias }: LinkState,
-  holders: BridgePortSources['workloadIds'],
+  holders: BridgePortIdentitySources['workloadIds'],
 ): string => holders.get(name) ?? (isContainerId(alias) ? alias : '');

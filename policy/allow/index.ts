@@ -1,6 +1,6 @@
 /** The entry point of `weave allow`: access rules between named workloads and hosts. */
-import type { Feature } from '../../api/feature.js';
-import { allowRoutes } from './routes.js';
+import type { RouterFeature } from '../../api/feature.js';
+import { createAllowRuleRoutes } from './routes.js';
 import { RuleService, type RuleServiceDeps } from './rule-service.js';
 
 export interface AllowRulesConfig {
@@ -23,7 +23,9 @@ export interface AllowRulesConfig {
  * frame is forwarded. `connect` unblocks them, subject to the rules, once the name service and the
  * mesh are available.
  */
-export interface AllowRules extends Feature, Pick<RuleService, 'start' | 'connect' | 'admit'> {
+export interface AllowRules
+  extends RouterFeature,
+    Pick<RuleService, 'start' | 'connect' | 'admit'> {
   stop(): Promise<void>;
 }
 
@@ -32,7 +34,7 @@ export function createAllowRules(config: AllowRulesConfig, deps: RuleServiceDeps
   const dnsPort = dns?.listen.clientPort ?? null;
   const service = new RuleService({ bridge, dnsPort, exemption: exemptionReason(config) }, deps);
   return {
-    routes: allowRoutes(service),
+    routes: createAllowRuleRoutes(service),
     report: () => {
       const rules = service.report();
       return rules === null ? {} : { extras: { Rules: rules } };

@@ -9,27 +9,27 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
-import { NameTable } from '../../dns/name-table.js';
+import { DnsNameTable } from '../../dns/name-table.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
-import type { ManagedTables } from '../../host/firewall/firewall-writer.js';
-import { diffTablesScript, type NftTableSpec } from '../../host/firewall/table-change.js';
+import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
+import { type NftTableSpec, renderTableDiffScript } from '../../host/firewall/table-change.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { toDnsLabel } from '../../workloads/names/host-names.js';
 import type { NameService } from '../../workloads/names/name-service.js';
-import { bridgePorts } from '../../workloads/registry/bridge-ports.js';
+import { listBridgePortNames } from '../../workloads/registry/bridge-ports.js';
 import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
 import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
 import type { VmService } from '../../workloads/vms/vm-service.js';
-import { LOG_GROUP } from '../compiler/render.js';
-import { DropWatch } from '../drop-watch.js';
+import { DROP_NFLOG_GROUP } from '../compiler/render.js';
+import { DroppedPacketReader } from '../drop-watch.js';
 import { ConntrackFlusher } from '../flush-conntrack.js';
-import { PACKET_COPY_BYTES } from '../parse-flow.js';
-import { BlockedFlows } from './blocked-flows.js';
-import { BridgePorts } from './bridge-ports.js';
-import { type AllowRule, shortName } from './rule.js';
-import { type KnownNames, RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
+import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
+import { BlockedFlowHistory } from './blocked-flows.js';
+import { BridgePortTracker } from './bridge-ports.js';
+import { type AllowRule, stripDnsDomain } from './rule.js';
+import { type DnsNameLookup, RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
 import { type BridgePort, compileAllowTables, RULE_TABLES } from './rule-tables.js';
 
 /** Debounce delay for recompiling, because the names of many workloads often change together. */
@@ -53,28 +53,28 @@ export interface EnforcerDeps {
 }
 
 /** The sources of identity for the local host and its workloads and VMs. */
-export interface LocalIdentities {
-  readonly names: KnownNames & Pick<NameService, 'table' | 'onNamed'>;
+export interface LocalIdentitySources {
+  readonly names: DnsNameLookup & Pick<NameService, 'table' | 'onNamed'>;
   readonly workloads: WorkloadRegistryRunner['registry'];
   readonly machines: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
 }
 
-export class RuleEnforcer {
-  readonly refusals = new BlockedFlows();
+export class AllowRuleEnforcer {
+  readonly refusals = new BlockedFlowHistory();
   readonly #options: EnforcerOptions;
   readonly #deps: EnforcerDeps;
-  readonly #managedTables: ManagedTables<readonly NftTableSpec[]>;
+  readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
-  readonly #ports: BridgePorts;
-  readonly #drops: DropWatch;
+  readonly #ports: BridgePortTracker;
+  readonly #drops: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
   #rules: readonly AllowRule[];
   /**
    * The sources of workload and host identities. Null while the router is starting, in which case
    * all bridge ports stay blocked.
    */
-  #identities: LocalIdentities | null = null;
+  #identities: LocalIdentitySources | null = null;
   #lastPorts: readonly BridgePort[] = [];
   #lastSnapshot = '';
   #idleChecks = 0;
@@ -85,11 +85,11 @@ export class RuleEnforcer {
     this.#options = options;
     this.#deps = deps;
     this.#rules = rules;
-    this.#ports = new BridgePorts(this.#links());
+    this.#ports = new BridgePortTracker(this.#links());
     this.#conntrackFlusher = new ConntrackFlusher(env);
     this.#netfilter = new BridgeNetfilter(options.bridge, hostDeps);
     this.#netfilter.check();
-    this.#drops = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
+    this.#drops = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
       onPacket: ({ payload, prefix }) =>
         this.refusals.handlePacket(payload, prefix, this.#createEvaluator(), clock.nowMs()),
@@ -103,8 +103,8 @@ export class RuleEnforcer {
       rules: {
         start: compile,
         compile,
-        renderAll: (tables) => diffTablesScript(null, tables),
-        renderChange: (before, after) => diffTablesScript(before, after) || null,
+        renderAll: (tables) => renderTableDiffScript(null, tables),
+        renderChange: (before, after) => renderTableDiffScript(before, after) || null,
       },
       observer: {
         failed: ({ error }) => log.warn('failed to apply nftables rules; retrying', { error }),
@@ -134,7 +134,7 @@ export class RuleEnforcer {
     this.#managedTables.handleSynced();
   }
 
-  update(rules: readonly AllowRule[], identities: LocalIdentities | null): void {
+  update(rules: readonly AllowRule[], identities: LocalIdentitySources | null): void {
     this.#rules = rules;
     this.#identities = identities;
     this.#managedTables.handleChange();
@@ -161,7 +161,11 @@ export class RuleEnforcer {
   check(): void {
     this.#drops.poll();
     this.#netfilter.check();
-    const snapshot = JSON.stringify([bridgePorts(this.#options.bridge), this.self(), this.fault]);
+    const snapshot = JSON.stringify([
+      listBridgePortNames(this.#options.bridge),
+      this.self(),
+      this.fault,
+    ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
     if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
     this.#lastSnapshot = snapshot;
@@ -177,12 +181,12 @@ export class RuleEnforcer {
   }
 
   self(): RuleSubject | null {
-    return this.#identities && localHostSubject(this.#deps, this.#identities);
+    return this.#identities && getLocalHostSubject(this.#deps, this.#identities);
   }
 
   #createEvaluator(): RuleEvaluator {
-    const names = this.#identities?.names ?? { table: new NameTable(), domain: '.' };
-    return new RuleEvaluator(this.#rules, names, this.#deps.hostDeps.twins);
+    const names = this.#identities?.names ?? { table: new DnsNameTable(), domain: '.' };
+    return new RuleEvaluator(this.#rules, names, this.#deps.hostDeps.ipv6Mapping);
   }
 
   #links(): LinkState[] {
@@ -196,7 +200,7 @@ export class RuleEnforcer {
     const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
     const requestedAddresses = (id: string): Ip[] =>
-      hostDeps.twins
+      hostDeps.ipv6Mapping
         .withDerivedStrings(identities?.workloads.getSpec(id)?.cidrs ?? [])
         .flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
     const found = this.#ports.identifyPorts(
@@ -214,7 +218,7 @@ export class RuleEnforcer {
         portOf: (mac) => identities?.machines?.portOf(parseMac(mac)) ?? null,
         namesOf: (mac) =>
           entriesOf(vmIdForMac(parseMac(mac))).map(({ hostname }) =>
-            shortName(hostname, identities?.names.domain ?? '.'),
+            stripDnsDomain(hostname, identities?.names.domain ?? '.'),
           ),
         isLocal: (origin) => origin === identities?.names.table.localPeer,
       },
@@ -243,11 +247,11 @@ export class RuleEnforcer {
  * Returns the local host's identity. Rules match the host by its nickname even before that name is
  * registered in DNS.
  */
-export function localHostSubject(
+export function getLocalHostSubject(
   { host, hostDeps }: EnforcerDeps,
-  { nickname }: LocalIdentities,
+  { nickname }: LocalIdentitySources,
 ): RuleSubject {
   const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
-  const addresses = hostDeps.twins.withDerived(exposed).map(({ address }) => address);
+  const addresses = hostDeps.ipv6Mapping.withDerived(exposed).map(({ address }) => address);
   return { addresses, labels: [toDnsLabel(nickname()) ?? ''] };
 }

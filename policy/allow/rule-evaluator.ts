@@ -7,12 +7,18 @@
  */
 import { type Cidr, cidrContains, type Ip, toIp } from '../../core/ip.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
-import type { NameEntry } from '../../dns/name-entry.js';
-import type { NameTable } from '../../dns/name-table.js';
-import { reverseName } from '../../dns/record-data.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
+import type { DnsNameTable } from '../../dns/name-table.js';
+import { toReverseLookupName } from '../../dns/record-data.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
 import type { ConnectionAttempt } from '../compiler/model.js';
-import { type AllowRule, ANY, NOBODY, parseEndpointCidr, shortName } from './rule.js';
+import {
+  type AllowRule,
+  ANY_SOURCE,
+  NOBODY_SOURCE,
+  parseEndpointCidr,
+  stripDnsDomain,
+} from './rule.js';
 
 /** The identity of a workload, VM or host, for matching against rules. */
 export interface RuleSubject {
@@ -25,8 +31,8 @@ export interface RuleSubject {
   readonly labels: readonly string[];
 }
 
-export interface KnownNames {
-  readonly table: Pick<NameTable, 'lookUp' | 'lookUpReverse' | 'entriesOf' | 'localPeer'>;
+export interface DnsNameLookup {
+  readonly table: Pick<DnsNameTable, 'lookUp' | 'lookUpReverse' | 'entriesOf' | 'localPeer'>;
   readonly domain: string;
 }
 
@@ -40,20 +46,20 @@ const MAX_ALIASES = 4;
 export class RuleEvaluator {
   readonly rules: readonly AllowRule[];
   readonly targets: readonly string[];
-  readonly #names: KnownNames;
+  readonly #names: DnsNameLookup;
   readonly #derivedIpv6: Ipv6Mapping;
   /** A cache of trusted addresses by name. BOUNDED by the number of rules. */
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
 
-  constructor(rules: readonly AllowRule[], names: KnownNames, twins: Ipv6Mapping) {
+  constructor(rules: readonly AllowRule[], names: DnsNameLookup, ipv6Mapping: Ipv6Mapping) {
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
     this.#names = names;
-    this.#derivedIpv6 = twins;
+    this.#derivedIpv6 = ipv6Mapping;
   }
 
   /** Returns the A and AAAA records for a name, following CNAMEs. */
-  entriesOf(name: string): readonly NameEntry[] {
+  entriesOf(name: string): readonly DnsNameEntry[] {
     const { table, domain } = this.#names;
     const found = new Set(table.lookUp(`${name}.${domain}`));
     let aliases = 0;
@@ -69,7 +75,7 @@ export class RuleEvaluator {
    * Returns the addresses in the given records, including the IPv6 address derived from each IPv4
    * address.
    */
-  addressesOf(entries: readonly NameEntry[]): Ip[] {
+  addressesOf(entries: readonly DnsNameEntry[]): Ip[] {
     const all = entries.flatMap(({ data }) => toIp(data) ?? []);
     const cidrs = this.#derivedIpv6.withDerived(
       all.map((address) => ({ address, prefixLength: 0 })),
@@ -99,7 +105,7 @@ export class RuleEvaluator {
   }
 
   has(endpoint: string, address: Ip): boolean {
-    if (endpoint === ANY || endpoint === NOBODY) return endpoint === ANY;
+    if (endpoint === ANY_SOURCE || endpoint === NOBODY_SOURCE) return endpoint === ANY_SOURCE;
     if (!endpoint.includes('/')) return this.trustedAddresses(endpoint).has(address);
     return this.networksOf(endpoint).some((network) => cidrContains(network, address));
   }
@@ -146,7 +152,7 @@ export class RuleEvaluator {
     const selfAssigned = siblings.length > 0 ? [] : entries.filter(isSelfAssignedName);
     return {
       addresses: [address, ...this.addressesOf(siblings)],
-      labels: selfAssigned.map(({ hostname }) => shortName(hostname, this.#names.domain)),
+      labels: selfAssigned.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain)),
     };
   }
 
@@ -156,17 +162,17 @@ export class RuleEvaluator {
    */
   displayName(address: Ip): string {
     const names = this.#entriesAt(address).map((one) =>
-      shortName(one.hostname, this.#names.domain),
+      stripDnsDomain(one.hostname, this.#names.domain),
     );
     return names.find((name) => this.targets.includes(name)) ?? names[0] ?? address;
   }
 
-  #entriesAt(address: Ip): NameEntry[] {
+  #entriesAt(address: Ip): DnsNameEntry[] {
     const data = this.#derivedIpv6.toIpv4(address) ?? address;
     const type = data.includes(':') ? 'AAAA' : 'A';
-    return [...this.#names.table.lookUpReverse(reverseName({ type, data }))];
+    return [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data }))];
   }
 }
 
 /** Reports whether a name record was chosen by a VM for itself, and is therefore untrusted. */
-export const isSelfAssignedName = ({ containerId }: NameEntry): boolean => isVmId(containerId);
+export const isSelfAssignedName = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);

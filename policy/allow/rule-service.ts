@@ -4,33 +4,37 @@
  * reason in the mesh's record store.
  */
 
-import type { ExplainReply } from '../../api/policies.js';
+import type { PolicyExplanationReply } from '../../api/policies.js';
 import { parsePort } from '../../api/policies.js';
-import type { ReportRules, RuleReply, RuleRequest } from '../../api/rules.js';
-import { HOST_IDENT } from '../../api/workloads.js';
-import { fromUtf8, utf8 } from '../../core/bytes.js';
+import type {
+  AllowRuleChangeReply,
+  AllowRuleChangeRequest,
+  AllowRulesReport,
+} from '../../api/rules.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { RequestError } from '../../core/errors.js';
 import { type Ip, parseCidr, toIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { escapeUnprintable, truncateText } from '../../core/text.js';
-import { isLive, type NameEntry } from '../../dns/name-entry.js';
-import { deleteTables } from '../../host/firewall/table-change.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
+import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { type AllowRule, formatAllowRule, isNamedEndpoint, parseRule } from './rule.js';
 import {
+  AllowRuleEnforcer,
   type EnforcerDeps,
   type EnforcerOptions,
-  type LocalIdentities,
-  localHostSubject,
-  RuleEnforcer,
+  getLocalHostSubject,
+  type LocalIdentitySources,
 } from './rule-enforcer.js';
 import { RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
 import { RULE_TABLES } from './rule-tables.js';
-import { activeRules, type RuleRecord, SharedRules } from './shared-rules.js';
+import { AllowRuleReplicator, listActiveRules, type RuleRecord } from './shared-rules.js';
 import type { AllowRulesState } from './state.js';
-import { incomingConnections } from './tcp-connections.js';
+import { listIncomingTcpConnections } from './tcp-connections.js';
 
 const MAX_TEXT_CHARS = 300;
 
@@ -47,7 +51,7 @@ export interface RuleServiceDeps extends EnforcerDeps {
 
 interface Network {
   readonly mesh: Mesh;
-  readonly shared: SharedRules;
+  readonly shared: AllowRuleReplicator;
   /**
    * Reports whether the DNS records of other hosts have been received. Also returns true if no
    * records are expected.
@@ -70,8 +74,8 @@ export class RuleService {
    * The sources of workload and host identities. Null until `connect` is called, or if DNS is
    * disabled.
    */
-  #identities: LocalIdentities | null = null;
-  #enforcer: RuleEnforcer | null = null;
+  #identities: LocalIdentitySources | null = null;
+  #enforcer: AllowRuleEnforcer | null = null;
   /** Serialises the starting and stopping of the enforcer. */
   #enforcerSync: Promise<void> = Promise.resolve();
   #hasTables = false;
@@ -92,7 +96,7 @@ export class RuleService {
     const isRuleTable = ({ table }: { table: string }): boolean => table === RULE_TABLES[0].name;
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
-    this.#rules = activeRules(store.state.rules);
+    this.#rules = listActiveRules(store.state.rules);
     await this.#syncEnforcer();
     if (isFresh) await this.#enforcer?.settle();
   }
@@ -101,20 +105,24 @@ export class RuleService {
    * Subscribes to allow rules from other hosts and to changes in the DNS name table. Call this
    * before the mesh starts.
    */
-  connect(mesh: Mesh, identities: LocalIdentities | null, hasRemoteNames: () => boolean): void {
+  connect(
+    mesh: Mesh,
+    identities: LocalIdentitySources | null,
+    hasRemoteNames: () => boolean,
+  ): void {
     const { store } = this.#deps;
     const { clock, scheduler } = this.#deps.env;
-    const { records: book, topology } = mesh;
+    const { records: recordStore, topology } = mesh;
     const self = topology.self.name;
-    const shared = new SharedRules(store.state.rules, {
+    const shared = new AllowRuleReplicator(store.state.rules, {
       self,
-      book,
+      recordStore,
       rank: () =>
-        [...topology.peers.keys()].filter((one) => one < self && book.isOrigin(one)).length,
+        [...topology.peers.keys()].filter((one) => one < self && recordStore.isOrigin(one)).length,
       wallMs: () => clock.wallMs(),
       onChange: (records) => this.#applyRecords(records),
     });
-    book.subscribe(HOST_RECORD_TYPE.ruleFault, {
+    recordStore.subscribe(HOST_RECORD_TYPE.ruleFault, {
       decode: (content) => escapeUnprintable(truncateText(fromUtf8(content), MAX_TEXT_CHARS)),
       onRecords: (host, [text]) =>
         text ? this.#remoteProblems.set(host, text) : this.#remoteProblems.delete(host),
@@ -151,7 +159,7 @@ export class RuleService {
     const { log } = this.#deps.env;
     store.update({ rules: [...records] });
     const before = new Set(this.#rules.map(formatAllowRule));
-    this.#rules = activeRules(records);
+    this.#rules = listActiveRules(records);
     const added = this.#rules.map(formatAllowRule).filter((text) => !before.delete(text));
     const [addedText, removedText] = [added, [...before]].map((all) =>
       truncateText(all.join(', '), MAX_TEXT_CHARS),
@@ -181,7 +189,11 @@ export class RuleService {
     const fault = this.#hasRules ? (this.#options.exemption ?? localResult ?? '') : '';
     if (fault === this.#publishedProblem) return;
     this.#publishedProblem = fault;
-    mesh.records.publish(HOST_RECORD_TYPE.ruleFault, 0, utf8(truncateText(fault, MAX_TEXT_CHARS)));
+    mesh.records.publish(
+      HOST_RECORD_TYPE.ruleFault,
+      0,
+      encodeUtf8(truncateText(fault, MAX_TEXT_CHARS)),
+    );
   }
 
   #syncEnforcer(): Promise<void> {
@@ -190,7 +202,7 @@ export class RuleService {
     const work = async (): Promise<void> => {
       if (this.#isStopped) return;
       if (this.#rules.length > 0 && exemption === null) {
-        this.#enforcer ??= new RuleEnforcer(this.#options, this.#deps, this.#rules);
+        this.#enforcer ??= new AllowRuleEnforcer(this.#options, this.#deps, this.#rules);
         this.#enforcer.update(this.#rules, this.#identities);
         if (!this.#hasTables) this.#enforcer.enforce();
         this.#hasTables = true;
@@ -198,7 +210,7 @@ export class RuleService {
         const last = this.#enforcer;
         this.#enforcer = null;
         await last?.stop();
-        await host.filter.apply(deleteTables(RULE_TABLES));
+        await host.filter.apply(renderDeleteTablesScript(RULE_TABLES));
         const filter = { setBridge: bridge, filtersPackets: false };
         if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
         this.#hasTables = false;
@@ -212,7 +224,12 @@ export class RuleService {
    * Adds or removes a rule, and reports the effect. A dry run only reports the effect.
    * @throws {RequestError} If the rule is invalid, DNS is disabled, or the change cannot be saved.
    */
-  async change({ from, to, action, isDryRun = false }: RuleRequest): Promise<RuleReply> {
+  async change({
+    from,
+    to,
+    action,
+    isDryRun = false,
+  }: AllowRuleChangeRequest): Promise<AllowRuleChangeReply> {
     const { store } = this.#deps;
     const identities = this.#identities;
     if (identities === null) {
@@ -244,7 +261,7 @@ export class RuleService {
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isLocalHost = localHostSubject(this.#deps, identities).labels.includes(rule.to);
+    const isLocalHost = getLocalHostSubject(this.#deps, identities).labels.includes(rule.to);
     const unknown = [
       ...(before.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
       ...(isLocalHost || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
@@ -264,13 +281,13 @@ export class RuleService {
   async #effect(
     isNarrowed: (identity: RuleSubject) => boolean,
     after: RuleEvaluator,
-    identities: LocalIdentities,
+    identities: LocalIdentitySources,
   ) {
     const { host, hostDeps } = this.#deps;
     const { table } = identities.names;
-    const self = localHostSubject(this.#deps, identities);
+    const self = getLocalHostSubject(this.#deps, identities);
     const blockedConnections = (path: string | null, identity: RuleSubject): string[] =>
-      (isNarrowed(identity) ? incomingConnections(path, hostDeps.netns) : [])
+      (isNarrowed(identity) ? listIncomingTcpConnections(path, hostDeps.netns) : [])
         .filter(({ from, to }) => from !== to)
         // Skip connections that don't use the overlay, because the rules don't apply to them.
         .filter(({ from, to }) =>
@@ -303,7 +320,7 @@ export class RuleService {
    * @param port The destination port, in the syntax of `parsePort`.
    * @throws {RequestError} If an endpoint or the port is invalid.
    */
-  explain(from: string, to: string, port: string): ExplainReply | null {
+  explain(from: string, to: string, port: string): PolicyExplanationReply | null {
     const identities = this.#identities;
     if (identities === null || !this.#hasRules) return null;
     // The verdict is unknown if this version cannot parse some rule, because that rule could allow
@@ -329,7 +346,7 @@ export class RuleService {
     return { allowed: isAllowed, lines };
   }
 
-  #addressOf(end: string, identities: LocalIdentities): Ip {
+  #addressOf(end: string, identities: LocalIdentitySources): Ip {
     const host = hostEntries(identities).find(({ origin }) => formatPeerName(origin) === end);
     const address = toIp(host?.data ?? end);
     if (address !== null) return address;
@@ -340,13 +357,13 @@ export class RuleService {
   }
 
   /** Builds the rules section of the status report. Returns null if there are no rules. */
-  report(): ReportRules | null {
+  report(): AllowRulesReport | null {
     if (this.#network === null || !this.#hasRules) return null;
-    const { records: book, topology } = this.#network.mesh;
+    const { records: recordStore, topology } = this.#network.mesh;
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
       const published =
         name === topology.self.name ? this.#publishedProblem : this.#remoteProblems.get(name);
-      const fault = book.isOrigin(name) ? published : 'Weave Net 2';
+      const fault = recordStore.isOrigin(name) ? published : 'Weave Net 2';
       return fault ? `${nickname} (${fault})` : [];
     });
     return {
@@ -356,12 +373,15 @@ export class RuleService {
     };
   }
 
-  #createEvaluator({ names }: LocalIdentities, rules = this.#rules): RuleEvaluator {
-    return new RuleEvaluator(rules, names, this.#deps.hostDeps.twins);
+  #createEvaluator({ names }: LocalIdentitySources, rules = this.#rules): RuleEvaluator {
+    return new RuleEvaluator(rules, names, this.#deps.hostDeps.ipv6Mapping);
   }
 }
 
-const hostEntries = ({ names }: LocalIdentities): NameEntry[] =>
+const hostEntries = ({ names }: LocalIdentitySources): DnsNameEntry[] =>
   [...names.table.all()].filter(
-    (entry) => entry.containerId === HOST_IDENT && entry.type === 'A' && isLive(entry),
+    (entry) =>
+      entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID &&
+      entry.type === 'A' &&
+      isLiveNameEntry(entry),
   );

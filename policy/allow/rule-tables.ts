@@ -13,19 +13,22 @@
  * to open connections. The connection must have a verified source; otherwise an attacker could
  * spoof a request from the target and have its own packets pass as replies.
  */
-import { INTERFACE_PREFIX, RULE_TABLE } from '../../api/host-resources.js';
+import { ALLOW_RULES_NFT_TABLE, INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
 import type { NftTableSpec } from '../../host/firewall/table-change.js';
-import { HOST_PORT_GROUP, HOST_PORT_PREFIX } from '../../host/linux/interface-names.js';
-import { nftNameHash } from '../compiler/policy-rules.js';
-import { LOG_GROUP, renderChainRules } from '../compiler/render.js';
+import {
+  OVERLAY_INTERFACE_GROUP,
+  OVERLAY_INTERFACE_NAME_PREFIX,
+} from '../../host/linux/interface-names.js';
+import { hashForNftName } from '../compiler/policy-rules.js';
+import { DROP_NFLOG_GROUP, renderChainRules } from '../compiler/render.js';
 import type { Rule } from '../compiler/ruleset.js';
-import { type AllowRule, ANY, isNamedEndpoint } from './rule.js';
+import { type AllowRule, ANY_SOURCE, isNamedEndpoint } from './rule.js';
 import { isSelfAssignedName, type RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
 
 export const RULE_TABLES = [
-  { family: 'inet', name: RULE_TABLE },
-  { family: 'bridge', name: RULE_TABLE },
+  { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
+  { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
 ] as const;
 /** The log prefix for packets with a spoofed source address. */
 export const SPOOFED_LOG_PREFIX = 'forged';
@@ -65,7 +68,7 @@ const REPLY = '574e:4e70';
  */
 const VERIFIED_MARK = '0x1000';
 const IS_REPLY = [`ct direction reply ct mark & ${VERIFIED_MARK} != 0`, 'ct state related'];
-const LOG = `limit rate 50/second log group ${LOG_GROUP}`;
+const LOG = `limit rate 50/second log group ${DROP_NFLOG_GROUP}`;
 
 /** nftables rules for the traffic that a target always accepts. */
 const ALWAYS = [
@@ -83,7 +86,7 @@ const ipKeyword = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
 /** Generates one nftables rule for each IP family. */
 const perFamily = (rule: (ip: string, family: Family) => string): string[] =>
   FAMILIES.map((family) => rule(ipKeyword(family), family));
-const shortHash = (end: string): string => nftNameHash(end).slice(0, 12);
+const shortHash = (end: string): string => hashForNftName(end).slice(0, 12);
 
 type Sets = NftTableSpec['sets'];
 type Chains = NftTableSpec['chains'];
@@ -197,7 +200,7 @@ function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
     ports: ports && [[ports.first, ports.last] as const],
     endpoints: null,
   };
-  if (from === ANY) return [{ family: null, peer: null, ...rest }];
+  if (from === ANY_SOURCE) return [{ family: null, peer: null, ...rest }];
   if (isNamedEndpoint(from)) {
     const setOf = (family: Family): string => `from-${shortHash(from)}-${family}`;
     return FAMILIES.map((family) => ({
@@ -227,7 +230,8 @@ function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
   const ownedAddresses = self?.addresses ?? [];
   const isSource = evaluator.rules.some(
     (rule) =>
-      rule.from !== ANY && ownedAddresses.some((address) => evaluator.has(rule.from, address)),
+      rule.from !== ANY_SOURCE &&
+      ownedAddresses.some((address) => evaluator.has(rule.from, address)),
   );
   const dnsRules = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
   const tagReplies = IS_REPLY.map((match) => `${match} meta priority set ${REPLY}`);
@@ -362,14 +366,14 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
         // Run after the `weave-ports` table, which records the addresses that each port uses.
         hook: 'type filter hook prerouting priority -240;',
         rules: [
-          `meta iifgroup ${HOST_PORT_GROUP} accept`,
+          `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
           ...perFamily(
             (ip, f) =>
               `${matchProtocol(ip)} iif . ${ip} saddr @port-addresses${f} meta priority set ${VERIFIED} accept`,
           ),
           // This hook also sees the host's other bridges, whose traffic must not be filtered.
           `iif != @known iifname != "${INTERFACE_PREFIX}*" accept`,
-          `iifname "${HOST_PORT_PREFIX}*" accept`,
+          `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           'meta priority set none',
           ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),
           // Drop double-tagged frames whose outer VLAN ID is 0. Two tags hide the packet from these
@@ -383,7 +387,7 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
         hook: 'type filter hook postrouting priority -240;',
         rules: [
           'oif vmap @ports',
-          `oifname "${HOST_PORT_PREFIX}*" accept`,
+          `oifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           `oifname "${INTERFACE_PREFIX}*" goto closed`,
           // Match VMs by IP address, because a VM may start while no router is running. Any other
           // port that is not in the `ports` map belongs to another bridge.

@@ -6,11 +6,11 @@ import { parseHostName, ROOT_DOMAIN } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
 import { isUnicastNetwork } from '../../core/host-cidr.js';
 import { addressBits, type Cidr, formatCidr, networkOf, parseCidr, toIp } from '../../core/ip.js';
-import { canParse, excerpt } from '../../core/text.js';
+import { canParse, truncateForErrorMessage } from '../../core/text.js';
 import type { Protocol } from '../compiler/objects.js';
 
-export const ANY = 'any';
-export const NOBODY = 'nobody';
+export const ANY_SOURCE = 'any';
+export const NOBODY_SOURCE = 'nobody';
 /**
  * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
  */
@@ -32,7 +32,7 @@ export interface AllowRule {
 const invalid = (text: string): RequestError => new RequestError('rule-invalid', text);
 
 export const isNamedEndpoint = (endpoint: string): boolean =>
-  !endpoint.includes('/') && endpoint !== ANY && endpoint !== NOBODY;
+  !endpoint.includes('/') && endpoint !== ANY_SOURCE && endpoint !== NOBODY_SOURCE;
 
 /** Parses a rule's source or target as a CIDR. Returns null if it is a name. */
 export const parseEndpointCidr = (endpoint: string): Cidr | null =>
@@ -49,10 +49,10 @@ export function parseRule(source: string, target: string, domain = ROOT_DOMAIN):
   const [, host = target, port] =
     /^\[(.*)\](?::(.*))?$/.exec(target) ?? /^([^:]*):([^:]*)$/.exec(target) ?? [];
   const [from, to] = [parseRuleEndpoint(source, domain), parseRuleEndpoint(host, domain)];
-  if (to === ANY || to === NOBODY) {
+  if (to === ANY_SOURCE || to === NOBODY_SOURCE) {
     throw invalid(`"${to}" can't be a target: name the workload, host or network to protect`);
   }
-  if (from === NOBODY && port !== undefined) {
+  if (from === NOBODY_SOURCE && port !== undefined) {
     throw invalid(
       `rules cannot block individual ports; allow the ports that ${to} needs, and all others are blocked`,
     );
@@ -69,13 +69,15 @@ function parseRuleEndpoint(text: string, domain: string): string {
       throw invalid(`${text} is not a valid unicast address or network`);
     if (network.prefixLength > 0) return formatCidr(network);
     throw invalid(
-      `${text} matches every address; use "${ANY}" as the source, or specify a smaller network`,
+      `${text} matches every address; use "${ANY_SOURCE}" as the source, or specify a smaller network`,
     );
   }
-  const name = shortName(text, domain);
+  const name = stripDnsDomain(text, domain);
   const isValid = name.length <= MAX_NAME_CHARS && /^(?![\d.]+$)\w[\w.-]*$/.test(name);
   if (!isValid || !canParse(parseHostName)(text)) {
-    throw invalid(`expected a name, an address or a network, got "${excerpt(text)}"`);
+    throw invalid(
+      `expected a name, an address or a network, got "${truncateForErrorMessage(text)}"`,
+    );
   }
   return name;
 }
@@ -84,7 +86,7 @@ function parseRuleEndpoint(text: string, domain: string): string {
  * Lower-cases a name and strips the domain, so `DB.weave.local.` becomes `db`. `domain` must be in
  * canonical form.
  */
-export function shortName(name: string, domain: string): string {
+export function stripDnsDomain(name: string, domain: string): string {
   const full = name.toLowerCase().replace(/\.?$/, ROOT_DOMAIN);
   return full.slice(0, full.endsWith(`.${domain}`) ? -domain.length - 1 : -1);
 }
@@ -96,21 +98,23 @@ function parsePorts(text: string, target: string): AllowRule['ports'] {
   if (first > 0 && first <= last && last < 65_536) {
     return { protocol: protocol.toUpperCase() as Protocol, first, last };
   }
-  throw invalid(`expected a port like 5432, 53/udp or 8000-8010 in "${excerpt(target)}"`);
+  throw invalid(
+    `expected a port like 5432, 53/udp or 8000-8010 in "${truncateForErrorMessage(target)}"`,
+  );
 }
 
 const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): string =>
   first === last ? `${first}` : `${first}-${last}`;
 
 /** Returns a rule's canonical text, such as `web [db]:5432/TCP`. Equal rules have the same text. */
-export const canonicalRuleText = ({ from, to, ports }: AllowRule): string =>
+export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
   `${from} [${to}]${ports === null ? '' : `:${formatPortRange(ports)}/${ports.protocol}`}`;
 
 /** Parses a rule's canonical text. Returns null if the text is invalid or not canonical. */
 export function parseCanonicalRule(text: string): AllowRule | null {
   const [source = '', target = ''] = text.split(' ');
   const rule = canParse(() => parseRule(source, target))(text) ? parseRule(source, target) : null;
-  return rule !== null && canonicalRuleText(rule) === text ? rule : null;
+  return rule !== null && formatCanonicalRule(rule) === text ? rule : null;
 }
 
 /** Formats a rule for display, such as `web -> db tcp/5432`. */

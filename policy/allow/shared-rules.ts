@@ -9,11 +9,11 @@
  * The edition is a version number: for the same rule text, the higher edition wins. Hosts that have
  * received the same records therefore have the same rules, regardless of the order of arrival.
  */
-import { ByteReader, ByteWriter, equalBytes, fromUtf8, utf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, encodeUtf8, equalBytes, fromUtf8 } from '../../core/bytes.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
-import { type AllowRule, canonicalRuleText, parseCanonicalRule } from './rule.js';
+import { type AllowRule, formatCanonicalRule, parseCanonicalRule } from './rule.js';
 
 export interface RuleRecord {
   /** The rule's canonical text. */
@@ -45,9 +45,9 @@ const MAX_AHEAD_MS = 100 * 365 * 24 * 3600_000;
  */
 const REPUBLISH_STEP_MS = 2000;
 
-export interface SharedRulesDeps {
+export interface AllowRuleReplicatorDeps {
   readonly self: PeerName;
-  readonly book: Pick<RecordPubSub, 'subscribe' | 'publish'>;
+  readonly recordStore: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   /** Returns the number of connected v3 peers whose peer name is lower than the local peer name. */
   readonly rank: () => number;
   readonly wallMs: () => number;
@@ -55,8 +55,8 @@ export interface SharedRulesDeps {
   readonly onChange: (records: readonly RuleRecord[]) => void;
 }
 
-export class SharedRules {
-  readonly #deps: SharedRulesDeps;
+export class AllowRuleReplicator {
+  readonly #deps: AllowRuleReplicatorDeps;
   /** Records by rule text. BOUNDED by MAX_RECORDS. */
   #records = new Map<string, RuleRecord>();
   /** The records that each other host publishes. BOUNDED by the record store's limits. */
@@ -76,10 +76,10 @@ export class SharedRules {
   #orphanedMs: number | null = null;
   #isDue = true;
 
-  constructor(stored: readonly RuleRecord[], deps: SharedRulesDeps) {
+  constructor(stored: readonly RuleRecord[], deps: AllowRuleReplicatorDeps) {
     this.#deps = deps;
     this.#merge(stored.filter(({ text }) => parseCanonicalRule(text) !== null));
-    deps.book.subscribe(HOST_RECORD_TYPE.rules, {
+    deps.recordStore.subscribe(HOST_RECORD_TYPE.rules, {
       decode: decodeBatch,
       onRecords: (host, batches) => {
         if (batches.length === 0) this.#remoteRecords.delete(host);
@@ -107,12 +107,16 @@ export class SharedRules {
    * @throws {RequestError} `rule-unknown`, `too-many-rules`
    */
   set(rule: AllowRule, isOn: boolean): void {
-    const text = canonicalRuleText(rule);
+    const text = formatCanonicalRule(rule);
     const known = this.#records.get(text);
     if (!isOn && known?.isOn !== true) {
       throw new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");
     }
-    if (isOn && known?.isOn !== true && activeRules(this.#records.values()).length >= MAX_RULES) {
+    if (
+      isOn &&
+      known?.isOn !== true &&
+      listActiveRules(this.#records.values()).length >= MAX_RULES
+    ) {
       const advice = 'give several workloads the same DNS name, and write one rule for that name';
       throw new RequestError(
         'too-many-rules',
@@ -196,17 +200,17 @@ export class SharedRules {
     );
     for (const [number, batch] of this.#batches.entries()) {
       const isSame = number < before.length && equalBytes(batch, before[number] as Uint8Array);
-      if (!isSame) this.#deps.book.publish(HOST_RECORD_TYPE.rules, number, batch);
+      if (!isSame) this.#deps.recordStore.publish(HOST_RECORD_TYPE.rules, number, batch);
     }
   }
 }
 
 /** Returns the active rules in the given records, sorted by target. */
-export const activeRules = (records: Iterable<RuleRecord>): AllowRule[] =>
+export const listActiveRules = (records: Iterable<RuleRecord>): AllowRule[] =>
   [...records]
     .flatMap(({ text, isOn }) => (isOn ? (parseCanonicalRule(text) ?? []) : []))
     .sort((a, b) =>
-      `${a.to} ${canonicalRuleText(a)}` < `${b.to} ${canonicalRuleText(b)}` ? -1 : 1,
+      `${a.to} ${formatCanonicalRule(a)}` < `${b.to} ${formatCanonicalRule(b)}` ? -1 : 1,
     );
 
 const isNewer = (a: RuleRecord, b: RuleRecord): boolean =>
@@ -224,7 +228,7 @@ const byRetentionPriority = (a: RuleRecord, b: RuleRecord): number =>
 export function encodeRuleRecords(records: readonly RuleRecord[]): Uint8Array {
   const writer = new ByteWriter();
   for (const { text, edition, isOn } of records) {
-    writer.u48be(edition).u8(Number(isOn)).u8(text.length).bytes(utf8(text));
+    writer.u48be(edition).u8(Number(isOn)).u8(text.length).bytes(encodeUtf8(text));
   }
   return writer.finish();
 }

@@ -10,9 +10,9 @@ const ruleRecord = z.object({
   isOn: z.boolean(),
 });
 
-export const allowRulesState = z.object({
+export const allowRulesStateSchema = z.object({
   /** The rules of the whole network, including removed ones. See shared-rules.ts. */
   rules: z.array(ruleRecord).default([]),
 });
 
-export type AllowRulesState = z.infer<typeof allowRulesState>;
+export type AllowRulesState = z.infer<typeof allowRulesStateSchema>;

@@ -5,8 +5,8 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { endianness } from 'node:os';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
-import type { NetnsTool } from '../../host/linux/host-modules.js';
-import { insideNetns } from '../../host/linux/inside-netns.js';
+import type { NetnsTool } from '../../host/linux/host-deps.js';
+import { runInsideNetns } from '../../host/linux/inside-netns.js';
 
 const FILES = ['tcp', 'tcp6'].map((name) => `/proc/thread-self/net/${name}`);
 const [ESTABLISHED, LISTENING] = ['01', '0A'];
@@ -15,7 +15,7 @@ const [ESTABLISHED, LISTENING] = ['01', '0A'];
  * Returns the established connections to listening ports in a network namespace.
  * @param path The namespace's path, or null for the host's namespace.
  */
-export function incomingConnections(
+export function listIncomingTcpConnections(
   path: string | null,
   netns: NetnsTool,
 ): { from: Ip; to: Ip; port: number }[] {
@@ -40,7 +40,7 @@ export function incomingConnections(
 function readTables(path: string | null, netns: NetnsTool): string[] {
   const read = (): string[] => FILES.filter(existsSync).map((file) => readFileSync(file, 'latin1'));
   try {
-    return insideNetns({ ...netns.host, path: path ?? netns.host.path }, read);
+    return runInsideNetns({ ...netns.host, path: path ?? netns.host.path }, read);
   } catch {
     // The namespace has disappeared because the workload just exited.
     return [];

@@ -17,13 +17,18 @@ import {
   type Policy,
   selectorMatches,
 } from './objects.js';
-import { type CompiledPolicy, compilePolicy, nftNameHash, type SetSource } from './policy-rules.js';
 import {
+  type CompiledPolicy,
+  compilePolicy,
+  hashForNftName,
+  type NftSetDefinition,
+} from './policy-rules.js';
+import {
+  type BridgePortFilterSets,
   type Chain,
   DIRECTIONS,
   type Direction,
   type NamedSet,
-  type PortRules,
   type Rule,
   type Ruleset,
 } from './ruleset.js';
@@ -57,8 +62,11 @@ interface NamespaceResult {
   readonly selected: ReadonlyMap<Policy, readonly Ip[]>;
   /** The policies that select at least one local pod, with those pods' addresses. */
   readonly active: readonly { readonly policy: Policy; readonly addresses: readonly Ip[] }[];
-  /** Cached nftables set elements, keyed by `SetSource.podsKey`. */
-  readonly elements: Map<string, { readonly source: SetSource; readonly elements: Elements }>;
+  /** Cached nftables set elements, keyed by `NftSetDefinition.podsKey`. */
+  readonly elements: Map<
+    string,
+    { readonly source: NftSetDefinition; readonly elements: Elements }
+  >;
   /** The cached result of `#isolated` for each direction, or null until it is computed. */
   readonly isolated: { [D in Direction]: ReadonlyMap<Ip, string> | null };
 }
@@ -86,7 +94,7 @@ export class PolicyCompiler {
    */
   #results = new Map<string, NamespaceResult>();
   #sets = new Map<string, CachedSet>();
-  /** The cache keys (`SetSource.podsKey`) of all sets that the last compilation used. */
+  /** The cache keys (`NftSetDefinition.podsKey`) of all sets that the last compilation used. */
   #podsKeys: ReadonlySet<string> = new Set();
   #groups = new Map<string, Chain>();
   /**
@@ -102,12 +110,12 @@ export class PolicyCompiler {
   #selected = new Map<string, readonly string[]>();
   #selectedRevision = -1;
   /**
-   * A cache of the elements of node address sets, keyed by `SetSource.hash`. It is cleared when any
+   * A cache of the elements of node address sets, keyed by `NftSetDefinition.hash`. It is cleared when any
    * node changes.
    */
   #nodeElementCache = new Map<string, Elements>();
   #nodesRevision = -1;
-  #previousPortRules: PortRules | null = null;
+  #previousPortRules: BridgePortFilterSets | null = null;
 
   constructor(cluster: ClusterState, node: string, options: CompileOptions) {
     this.#cluster = cluster;
@@ -118,7 +126,7 @@ export class PolicyCompiler {
   /** Compiles the ruleset for the current cluster state. */
   compile(): Ruleset {
     this.#refresh();
-    const sources = new Map<string, SetSource>();
+    const sources = new Map<string, NftSetDefinition>();
     const chains = new Map<string, Chain>();
     const groups = new Map<string, Chain>();
     const orphanedPorts = this.#orphanedPorts();
@@ -189,7 +197,7 @@ export class PolicyCompiler {
     );
   }
 
-  #portRules(subjects: IsolationMaps, ports: readonly PodPort[]): PortRules {
+  #portRules(subjects: IsolationMaps, ports: readonly PodPort[]): BridgePortFilterSets {
     const rules = {
       isolated: { ingress: new Set<string>(), egress: new Set<string>() },
       own: { 4: new Set<string>(), 6: new Set<string>() },
@@ -323,11 +331,11 @@ export class PolicyCompiler {
 
   #newGroup(direction: Direction, policies: readonly string[]): readonly [string, Chain] {
     const sorted = [...new Set(policies)].sort();
-    const name = `${direction}-group-${nftNameHash(sorted.join(' '))}`;
+    const name = `${direction}-group-${hashForNftName(sorted.join(' '))}`;
     return [name, this.#groups.get(name) ?? { kind: 'group', direction, policies: sorted }];
   }
 
-  #fill(sources: ReadonlyMap<string, SetSource>): Map<string, NamedSet> {
+  #fill(sources: ReadonlyMap<string, NftSetDefinition>): Map<string, NamedSet> {
     const cached = new Map<string, CachedSet>();
     const sets = new Map<string, NamedSet>();
     for (const [hash, source] of sources) {
@@ -349,7 +357,7 @@ export class PolicyCompiler {
     return sets;
   }
 
-  #nodeElements(source: SetSource): Elements {
+  #nodeElements(source: NftSetDefinition): Elements {
     const { nodes, nodesRevision } = this.#cluster;
     if (this.#nodesRevision !== nodesRevision) this.#nodeElementCache = new Map();
     this.#nodesRevision = nodesRevision;
@@ -362,7 +370,7 @@ export class PolicyCompiler {
     return elements;
   }
 
-  #namespacesOf({ namespaces }: SetSource): readonly string[] {
+  #namespacesOf({ namespaces }: NftSetDefinition): readonly string[] {
     if (typeof namespaces === 'string') return [namespaces];
     return namespaces === null ? [...this.#results.keys()] : this.#namespaceNames(namespaces);
   }
@@ -378,7 +386,7 @@ export class PolicyCompiler {
     return names;
   }
 
-  #elements(namespace: string, source: SetSource): Elements {
+  #elements(namespace: string, source: NftSetDefinition): Elements {
     const result = this.#results.get(namespace);
     if (result === undefined) return NOTHING;
     const known = result.elements.get(source.podsKey)?.elements;
@@ -460,7 +468,7 @@ const isUnconditional = ({ family, peer, protocol, ports, endpoints }: Rule): bo
   [family, peer, protocol, ports, endpoints].every((condition) => condition === null);
 
 function buildCachedSet(
-  { type }: SetSource,
+  { type }: NftSetDefinition,
   parts: readonly Elements[],
   old: CachedSet | undefined,
 ): CachedSet {

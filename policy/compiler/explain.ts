@@ -7,7 +7,7 @@ import type { ClusterState } from './cluster.js';
 import { compileNodeRuleset } from './compiler.js';
 import { type ConnectionAttempt, ruleMatches } from './model.js';
 import { isSubjectToPolicies, namespacedName, type Pod } from './objects.js';
-import { NODES_SET } from './policy-rules.js';
+import { NODE_SET_NAME_PREFIX } from './policy-rules.js';
 import type { Direction, Rule, Ruleset } from './ruleset.js';
 
 export interface PolicyExplanation {
@@ -80,7 +80,9 @@ function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   const parts: string[] = [];
   if (peer === null) parts.push('any peer');
   else if (peer.kind === 'set')
-    parts.push(peer.set.startsWith(NODES_SET) ? 'a node in an ipBlock' : 'a selected pod');
+    parts.push(
+      peer.set.startsWith(NODE_SET_NAME_PREFIX) ? 'a node in an ipBlock' : 'a selected pod',
+    );
   else {
     const except =
       peer.except.length === 0 ? '' : ` except ${peer.except.map(formatCidr).join(', ')}`;

@@ -12,10 +12,10 @@
  */
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { FAMILIES } from '../../core/ip.js';
-import { DIRECTIONS, type PortRules, type Ruleset } from './ruleset.js';
+import { type BridgePortFilterSets, DIRECTIONS, type Ruleset } from './ruleset.js';
 
-export const FRAME_TABLE = 'weave-npc';
-const TABLE = `bridge ${FRAME_TABLE}`;
+export const BRIDGE_FILTER_TABLE_NAME = 'weave-npc';
+const TABLE = `bridge ${BRIDGE_FILTER_TABLE_NAME}`;
 
 const ARP =
   'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 arp operation { request, reply } ' +
@@ -33,7 +33,7 @@ export const MULTICAST_REPORT_MATCHES = {
 /**
  * Deletes the bridge table. Adding it first makes the deletion succeed even if it does not exist.
  */
-export const DELETE_FRAME_TABLE = `add table ${TABLE}\ndelete table ${TABLE}`;
+export const DELETE_BRIDGE_TABLE_SCRIPT = `add table ${TABLE}\ndelete table ${TABLE}`;
 
 /** Runs after br_netfilter (priority 0), which passes bridged packets through the `inet` table. */
 const FORWARD = 'type filter hook forward priority 10; policy accept;';
@@ -82,7 +82,10 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
 }
 
 /** Returns the elements of each set in the bridge table, keyed by set name. */
-function frameSets({ isolated, own }: PortRules): ReadonlyMap<string, ReadonlySet<string>> {
+function frameSets({
+  isolated,
+  own,
+}: BridgePortFilterSets): ReadonlyMap<string, ReadonlySet<string>> {
   return new Map([
     ...DIRECTIONS.map((direction) => [direction, isolated[direction]] as const),
     ...FAMILIES.map((family) => [`port-addresses${family}`, own[family]] as const),
@@ -93,19 +96,24 @@ function frameSets({ isolated, own }: PortRules): ReadonlyMap<string, ReadonlySe
  * Reports whether the bridge table is needed. It is omitted while no port is isolated, because it
  * adds a cost to every frame.
  */
-export const needsFrameTable = (ports: PortRules | null): ports is PortRules =>
+export const needsBridgeFilterTable = (
+  ports: BridgePortFilterSets | null,
+): ports is BridgePortFilterSets =>
   ports !== null && ports.isolated.ingress.size + ports.isolated.egress.size > 0;
 
 /**
  * Renders the nft commands that recreate the bridge table. Returns no commands if bridge ports are
  * not tracked, because the kernel may not support the nftables bridge family.
  */
-export function renderFrameTable({ ports, allowMulticast }: Ruleset): string[] {
+export function renderBridgeFilterTable({ ports, allowMulticast }: Ruleset): string[] {
   if (ports === null) return [];
-  return [DELETE_FRAME_TABLE, ...(needsFrameTable(ports) ? newTable(ports, allowMulticast) : [])];
+  return [
+    DELETE_BRIDGE_TABLE_SCRIPT,
+    ...(needsBridgeFilterTable(ports) ? newTable(ports, allowMulticast) : []),
+  ];
 }
 
-function newTable(ports: PortRules, allowMulticast: boolean): string[] {
+function newTable(ports: BridgePortFilterSets, allowMulticast: boolean): string[] {
   const chains = frameChains(allowMulticast);
   return [
     `add table ${TABLE}`,
@@ -123,19 +131,23 @@ function newTable(ports: PortRules, allowMulticast: boolean): string[] {
   ];
 }
 
-export function renderFrameChange(
-  before: PortRules,
-  after: PortRules,
+export function renderBridgeFilterChange(
+  before: BridgePortFilterSets,
+  after: BridgePortFilterSets,
   allowMulticast: boolean,
 ): string[] {
   if (before === after) return [];
-  if (!needsFrameTable(after)) return needsFrameTable(before) ? [DELETE_FRAME_TABLE] : [];
-  if (needsFrameTable(before)) return elementChanges(before, after);
-  return [DELETE_FRAME_TABLE, ...newTable(after, allowMulticast)];
+  if (!needsBridgeFilterTable(after))
+    return needsBridgeFilterTable(before) ? [DELETE_BRIDGE_TABLE_SCRIPT] : [];
+  if (needsBridgeFilterTable(before)) return elementChanges(before, after);
+  return [DELETE_BRIDGE_TABLE_SCRIPT, ...newTable(after, allowMulticast)];
 }
 
 /** Renders the set updates between two states. A null `before` means that the sets are empty. */
-function elementChanges(before: PortRules | null, after: PortRules): string[] {
+function elementChanges(
+  before: BridgePortFilterSets | null,
+  after: BridgePortFilterSets,
+): string[] {
   const lines: string[] = [];
   const old = before === null ? null : frameSets(before);
   for (const [name, elements] of frameSets(after)) {

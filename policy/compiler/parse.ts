@@ -6,10 +6,13 @@ import { z } from 'zod';
 import { addressBits, type Ip, toIp } from '../../core/ip.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../kubernetes/client/bridge-address.js';
-import { podRuntimeUid, STATIC_POD_UID } from '../../kubernetes/client/object-parts.js';
+import {
+  getPodRuntimeUid,
+  STATIC_POD_UID_ANNOTATION,
+} from '../../kubernetes/client/object-parts.js';
 import {
   NETWORK_NAME,
-  POD_NETWORK,
+  POD_NETWORK_ANNOTATION,
   parsePodInterfaces,
 } from '../../kubernetes/client/second-network-annotation.js';
 import type {
@@ -56,7 +59,7 @@ const conditionSchema = z.object({
 
 const podSchema = z.object({
   metadata: metadataSchema.extend({
-    annotations: z.object({ [STATIC_POD_UID]: z.unknown().optional() }).nullish(),
+    annotations: z.object({ [STATIC_POD_UID_ANNOTATION]: z.unknown().optional() }).nullish(),
   }),
   spec: z
     .object({
@@ -74,7 +77,7 @@ const podSchema = z.object({
       // Keep only the status condition for the second network. The other conditions are unused and
       // would double the memory needed for each pod.
       conditions: boundedListSchema(conditionSchema).transform((all) =>
-        all?.filter(({ type }) => type === POD_NETWORK),
+        all?.filter(({ type }) => type === POD_NETWORK_ANNOTATION),
       ),
     })
     .nullish(),
@@ -195,7 +198,7 @@ function parsePodWith(
       namespace: meta.namespace ?? 'default',
       name: meta.name,
       uid: meta.uid ?? '',
-      runtimeUid: podRuntimeUid(meta.uid ?? '', meta.annotations?.[STATIC_POD_UID]),
+      runtimeUid: getPodRuntimeUid(meta.uid ?? '', meta.annotations?.[STATIC_POD_UID_ANNOTATION]),
       labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: [...addresses],
       interfaces: [],

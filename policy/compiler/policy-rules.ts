@@ -6,9 +6,9 @@ import { createHash } from 'node:crypto';
 import {
   addressBits,
   type Cidr,
-  cidrBounds,
   FAMILIES,
   type Family,
+  getCidrBounds,
   type Ip,
   ipFamily,
 } from '../../core/ip.js';
@@ -29,14 +29,14 @@ const ofFamily = (addresses: readonly Ip[], family: Family): readonly Ip[] =>
   addresses.filter((address) => ipFamily(address) === family);
 
 /** The name prefix of sets that hold node bridge addresses. */
-export const NODES_SET = 'nodes';
+export const NODE_SET_NAME_PREFIX = 'nodes';
 
 /** Returns a truncated SHA-256 hash that is short enough for nftables object names. */
-export const nftNameHash = (text: string): string =>
+export const hashForNftName = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, 20);
 
 /** Describes how to compute the elements of a pair of sets, one for each IP family. */
-export interface SetSource {
+export interface NftSetDefinition {
   readonly hash: string;
   readonly type: NamedSet['type'];
   /** The namespaces to search: a single name, a label selector, or null for all namespaces. */
@@ -54,7 +54,7 @@ export interface SetSource {
 export interface CompiledPolicy {
   readonly name: string;
   readonly chain: Chain;
-  readonly sources: readonly SetSource[];
+  readonly sources: readonly NftSetDefinition[];
 }
 
 /**
@@ -72,10 +72,10 @@ export function compilePolicy(policy: Policy, direction: Direction): CompiledPol
   const rules = policy[direction];
   if (rules === null) return null;
   const key = namespacedName(policy);
-  const sources = new Map<string, SetSource>();
+  const sources = new Map<string, NftSetDefinition>();
   const compiled = rules.flatMap((rule) => compilePolicyRule(policy.namespace, rule, sources));
   return {
-    name: `${direction}-policy-${nftNameHash(key)}`,
+    name: `${direction}-policy-${hashForNftName(key)}`,
     chain: { kind: 'policy', direction, policy: key, rules: compiled },
     sources: [...sources.values()],
   };
@@ -88,7 +88,7 @@ export function compilePolicy(policy: Policy, direction: Direction): CompiledPol
 export function compilePolicyRule(
   namespace: string,
   { peers, ports }: PolicyRule,
-  sources: Map<string, SetSource>,
+  sources: Map<string, NftSetDefinition>,
 ): Rule[] {
   const anyPeer: PeerMatch[] = [{ family: null, peer: null }];
   const from =
@@ -105,14 +105,14 @@ export function compilePolicyRule(
 function combine(
   peer: PeerMatch,
   { names, protocol, ports }: PortMatch,
-  sources: Map<string, SetSource>,
+  sources: Map<string, NftSetDefinition>,
 ): Rule[] {
   if (names === null || protocol === null) return [{ ...peer, protocol, ports, endpoints: null }];
   // Each destination pod defines its own named ports, so build a set of address and port pairs from
   // all pods.
-  const hash = nftNameHash(`${protocol} ${names.join(' ')}`);
+  const hash = hashForNftName(`${protocol} ${names.join(' ')}`);
   const wanted = new Set(names);
-  const source: SetSource = {
+  const source: NftSetDefinition = {
     hash,
     type: 'endpoint',
     namespaces: null,
@@ -134,7 +134,7 @@ function combine(
 function matchPeer(
   namespace: string,
   peer: PolicyPeer,
-  sources: Map<string, SetSource>,
+  sources: Map<string, NftSetDefinition>,
 ): PeerMatch[] {
   if (peer.kind === 'block') {
     const { cidr } = peer;
@@ -147,8 +147,8 @@ function matchPeer(
   }
   const { namespaces, pods } = peer;
   const scope = namespaces === null ? ['own', namespace] : ['all', namespaces.key];
-  const hash = nftNameHash(JSON.stringify([...scope, pods.key]));
-  const source: SetSource = {
+  const hash = hashForNftName(JSON.stringify([...scope, pods.key]));
+  const source: NftSetDefinition = {
     hash,
     type: 'address',
     namespaces: namespaces ?? namespace,
@@ -173,7 +173,10 @@ const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
  * traffic from another node has that node's bridge address as its source, but administrators write
  * ipBlocks with node addresses.
  */
-function matchNodes(peers: readonly PolicyPeer[], sources: Map<string, SetSource>): PeerMatch[] {
+function matchNodes(
+  peers: readonly PolicyPeer[],
+  sources: Map<string, NftSetDefinition>,
+): PeerMatch[] {
   return FAMILIES.flatMap((family) => {
     const blocks = peers.filter(
       (peer): peer is Block => peer.kind === 'block' && ipFamily(peer.cidr.address) === family,
@@ -191,28 +194,28 @@ function matchNodes(peers: readonly PolicyPeer[], sources: Map<string, SetSource
 function nodeSet(
   family: Family,
   blocks: readonly Block[],
-  sources: Map<string, SetSource>,
+  sources: Map<string, NftSetDefinition>,
 ): string {
-  const hash = nftNameHash(JSON.stringify(blocks.map(({ cidr, except }) => [cidr, except])));
+  const hash = hashForNftName(JSON.stringify(blocks.map(({ cidr, except }) => [cidr, except])));
   const spans = blocks.map(({ cidr, except }) => ({
-    span: cidrBounds(cidr),
-    except: except.filter(({ address }) => ipFamily(address) === family).map(cidrBounds),
+    span: getCidrBounds(cidr),
+    except: except.filter(({ address }) => ipFamily(address) === family).map(getCidrBounds),
   }));
   const contains = ([first, last]: readonly [bigint, bigint], address: bigint): boolean =>
     first <= address && address <= last;
   const isIn = (ip: Ip): boolean => {
-    const [address] = cidrBounds({ address: ip, prefixLength: addressBits(ip) });
+    const [address] = getCidrBounds({ address: ip, prefixLength: addressBits(ip) });
     return spans.some(
       ({ span, except }) =>
         contains(span, address) && !except.some((one) => contains(one, address)),
     );
   };
-  const source: SetSource = {
+  const source: NftSetDefinition = {
     hash,
     type: 'address',
     namespaces: null,
     podsKey: `nodes ${hash}`,
-    nameOf: (one) => `${NODES_SET}${one}-${hash}`,
+    nameOf: (one) => `${NODE_SET_NAME_PREFIX}${one}-${hash}`,
     elementsOf: () => [],
     elementsOfNode: ({ addresses, bridges }, one) =>
       one === family && ofFamily(addresses, family).some(isIn) ? ofFamily(bridges, family) : [],
@@ -257,9 +260,9 @@ function mergeRanges(ranges: readonly (readonly [number, number])[]): [number, n
  * intervals. Returns null if an entry covers the whole block.
  */
 function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null {
-  const [first, last] = cidrBounds(cidr);
+  const [first, last] = getCidrBounds(cidr);
   const same = except.filter(({ address }) => ipFamily(address) === ipFamily(cidr.address));
-  const spans = same.map((one) => ({ one, span: cidrBounds(one) }));
+  const spans = same.map((one) => ({ one, span: getCidrBounds(one) }));
   if (spans.some(({ span }) => span[0] <= first && span[1] >= last)) return null;
   const inside = spans.filter(({ span }) => span[0] >= first && span[1] <= last);
   // Sort by start address with the largest range first, so that nested ranges follow the range that

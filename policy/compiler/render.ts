@@ -6,31 +6,31 @@
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import { FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
 import {
-  DELETE_FRAME_TABLE,
-  FRAME_TABLE,
+  BRIDGE_FILTER_TABLE_NAME,
+  DELETE_BRIDGE_TABLE_SCRIPT,
   MULTICAST_REPORT_MATCHES,
-  renderFrameChange,
-  renderFrameTable,
+  renderBridgeFilterChange,
+  renderBridgeFilterTable,
 } from './frame-rules.js';
 import {
   type Chain,
   type Direction,
+  EMPTY_RULESET_FIELDS,
   type LocalPacketMatch,
   type NamedSet,
-  NO_RULES,
   type Rule,
   type Ruleset,
 } from './ruleset.js';
 
 const TABLE = `inet ${NPC_NFT_TABLE}`;
-export const NPC_TABLES = [
+export const NETWORK_POLICY_TABLES = [
   { family: 'inet', name: NPC_NFT_TABLE },
-  { family: 'bridge', name: FRAME_TABLE },
+  { family: 'bridge', name: BRIDGE_FILTER_TABLE_NAME },
 ] as const;
 /** A script that deletes both tables, and succeeds even if they don't exist. */
-export const DELETE_TABLES = `add table ${TABLE}\ndelete table ${TABLE}\n${DELETE_FRAME_TABLE}\n`;
+export const DELETE_POLICY_TABLES_SCRIPT = `add table ${TABLE}\ndelete table ${TABLE}\n${DELETE_BRIDGE_TABLE_SCRIPT}\n`;
 /** The NFLOG group for dropped packets. Weave Net 2 used the same group. */
-export const LOG_GROUP = 86;
+export const DROP_NFLOG_GROUP = 86;
 
 /** An nftables verdict map from the local pod addresses of one IP family to their chains. */
 export interface VerdictMap {
@@ -90,11 +90,11 @@ export function renderRuleset(ruleset: Ruleset): string {
         `add set ${TABLE} ${name} { type ipv${family}_addr . ipv${family}_addr; }`,
     ),
   ];
-  const empty = { ...ruleset, ...NO_RULES };
-  const fixed = Object.entries(fixedChains(ruleset));
+  const empty = { ...ruleset, ...EMPTY_RULESET_FIELDS };
+  const fixed = Object.entries(buildStaticChains(ruleset));
   for (const [name] of fixed) lines.push(`add chain ${TABLE} ${name}${hookClause(name, ruleset)}`);
   for (const [name, rules] of fixed) lines.push(...ruleLines(name, rules));
-  return text([...lines, ...changeLines(empty, ruleset), ...renderFrameTable(ruleset)]);
+  return text([...lines, ...changeLines(empty, ruleset), ...renderBridgeFilterTable(ruleset)]);
 }
 
 /**
@@ -107,15 +107,15 @@ export function renderRulesetChange(before: Ruleset, after: Ruleset): string {
     before.ownPackets === after.ownPackets &&
     before.closedBridge === after.closedBridge;
   if (before.ports !== null && after.ports === null) {
-    return `${renderRuleset(after)}${DELETE_FRAME_TABLE}\n`;
+    return `${renderRuleset(after)}${DELETE_BRIDGE_TABLE_SCRIPT}\n`;
   }
   if (!sameBase || (before.ports === null) !== (after.ports === null)) return renderRuleset(after);
   const frames =
     before.ports === null || after.ports === null
       ? []
-      : renderFrameChange(before.ports, after.ports, after.allowMulticast);
+      : renderBridgeFilterChange(before.ports, after.ports, after.allowMulticast);
   // A chain's hook cannot be changed in place, so recreate the chain.
-  const hooks = Object.entries(fixedChains(after)).flatMap(([name, rules]) =>
+  const hooks = Object.entries(buildStaticChains(after)).flatMap(([name, rules]) =>
     hookClause(name, before) === hookClause(name, after)
       ? []
       : [
@@ -164,7 +164,7 @@ function hookClause(chain: string, ruleset: Ruleset): string {
  * `accept`, which would skip ingress. Instead it tags the packet in the priority field, which pod
  * traffic doesn't use.
  */
-export function fixedChains(ruleset: Ruleset): Readonly<
+export function buildStaticChains(ruleset: Ruleset): Readonly<
   Record<'forward' | Direction, readonly string[]>
 > & {
   readonly output?: readonly string[];
@@ -320,7 +320,7 @@ export function renderChainRules(chain: Chain): string[] {
   const { kind, direction } = chain;
   const allow = ALLOW[direction];
   if (kind === 'policy') return chain.rules.map((rule) => ruleBody(rule, direction, allow));
-  const log = `log prefix "${direction}" group ${LOG_GROUP}`;
+  const log = `log prefix "${direction}" group ${DROP_NFLOG_GROUP}`;
   const jumps = chain.policies.map((policy) => `jump ${policy}`);
   const end = direction === 'egress' ? [`${IS_ALLOWED} return`] : [];
   return [...jumps, ...end, log, 'drop'];

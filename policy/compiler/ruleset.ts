@@ -60,7 +60,7 @@ export type Chain =
  * The set elements for filtering by bridge port; see frame-rules.ts. Port names are already quoted
  * for nftables.
  */
-export interface PortRules {
+export interface BridgePortFilterSets {
   /** The bridge ports of the isolated local pods, by direction. */
   readonly isolated: { readonly [D in Direction]: ReadonlySet<string> };
   /**
@@ -97,12 +97,12 @@ export interface Ruleset {
   readonly ingress: ReadonlyMap<Ip, string>;
   readonly egress: ReadonlyMap<Ip, string>;
   /** The rules for filtering by bridge port, or null if the router does not track ports. */
-  readonly ports: PortRules | null;
+  readonly ports: BridgePortFilterSets | null;
   /** The blocked bridge ports that can be unblocked once this ruleset has been applied. */
   readonly toOpen: readonly PodPort[];
 }
 
-export const NO_RULES: Pick<Ruleset, 'sets' | 'chains' | Direction> = {
+export const EMPTY_RULESET_FIELDS: Pick<Ruleset, 'sets' | 'chains' | Direction> = {
   sets: new Map(),
   chains: new Map(),
   ingress: new Map(),
@@ -114,13 +114,13 @@ export const NO_RULES: Pick<Ruleset, 'sets' | 'chains' | Direction> = {
  * bridge, and allows outgoing and established connections. This matches the documented default of
  * Weave Net 2.
  */
-export function startupRuleset(options: {
+export function buildStartupRuleset(options: {
   readonly bridge: string;
   readonly allowMulticast: boolean;
   readonly ownPackets?: LocalPacketMatch | null;
 }): Ruleset {
   return {
-    ...NO_RULES,
+    ...EMPTY_RULESET_FIELDS,
     allowMulticast: options.allowMulticast,
     ownPackets: options.ownPackets ?? null,
     closedBridge: options.bridge,

@@ -19,27 +19,27 @@ import {
 import type { Parsed } from '../compiler/parse-parts.js';
 
 interface ObjectSource<T> extends Pick<WatchedResource, 'path' | 'isOptional'> {
-  readonly parse: (raw: unknown, twins: Ipv6Mapping) => Parsed<T>;
+  readonly parse: (raw: unknown, ipv6Mapping: Ipv6Mapping) => Parsed<T>;
   /** Strips unused fields to save memory. It is set for kinds with many large objects. */
   readonly trim?: (raw: unknown) => unknown;
   /** Reports whether an object is relevant. By default, all objects are. */
   readonly concerns?: (raw: unknown) => boolean;
 }
 
-export type ClusterSources = {
+export type WatchedClusterResources = {
   readonly [K in ClusterObjectKind]: ObjectSource<ClusterObjectTypes[K]>;
 };
 
-export const CLUSTER_NETWORK: ClusterSources = {
+export const PRIMARY_NETWORK_RESOURCES: WatchedClusterResources = {
   namespaces: { path: '/api/v1/namespaces', parse: parseNamespace },
   nodes: { path: '/api/v1/nodes', parse: parseNode, trim: trimNode },
   pods: { path: '/api/v1/pods', parse: parsePod, trim: trimPod },
   policies: { path: '/apis/networking.k8s.io/v1/networkpolicies', parse: parsePolicy },
 };
 
-export const SECOND_NETWORK: ClusterSources = {
-  ...CLUSTER_NETWORK,
-  pods: { ...CLUSTER_NETWORK.pods, parse: parseSecondNetworkPod },
+export const SECOND_NETWORK_RESOURCES: WatchedClusterResources = {
+  ...PRIMARY_NETWORK_RESOURCES,
+  pods: { ...PRIMARY_NETWORK_RESOURCES.pods, parse: parseSecondNetworkPod },
   policies: {
     path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
     isOptional: true,

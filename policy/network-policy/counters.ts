@@ -4,7 +4,9 @@
  * The bucket upper bounds, in seconds, of the enforcement delay histogram. The delay is the time
  * from a cluster change until the kernel accepts the new rules.
  */
-export const DELAY_BUCKETS_S = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10] as const;
+export const ENFORCEMENT_DELAY_BUCKETS_SECONDS = [
+  0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10,
+] as const;
 /**
  * Maximum number of distinct error codes to count. The codes come from external programs, so their
  * number is not otherwise limited. Additional codes are counted as `other`.
@@ -12,7 +14,7 @@ export const DELAY_BUCKETS_S = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10] a
 const MAX_CODES = 64;
 const OTHER_CODE = 'other';
 
-export class NpcCounters {
+export class NetworkPolicyCounters {
   fullApplies = 0;
   changeApplies = 0;
   repairs = 0;
@@ -23,7 +25,7 @@ export class NpcCounters {
   /** The number of invalid Kubernetes objects that have been skipped or corrected since startup. */
   objectProblems = 0;
   #delaySum = 0;
-  readonly #delays = new Array<number>(DELAY_BUCKETS_S.length + 1).fill(0);
+  readonly #delays = new Array<number>(ENFORCEMENT_DELAY_BUCKETS_SECONDS.length + 1).fill(0);
   /** Failure counts by error code. BOUNDED by MAX_CODES. */
   readonly #failures = new Map<string, number>();
 
@@ -31,8 +33,8 @@ export class NpcCounters {
     if (full) this.fullApplies += 1;
     else this.changeApplies += 1;
     const seconds = waitedMs / 1000;
-    const slot = DELAY_BUCKETS_S.findIndex((end) => seconds <= end);
-    const index = slot < 0 ? DELAY_BUCKETS_S.length : slot;
+    const slot = ENFORCEMENT_DELAY_BUCKETS_SECONDS.findIndex((end) => seconds <= end);
+    const index = slot < 0 ? ENFORCEMENT_DELAY_BUCKETS_SECONDS.length : slot;
     this.#delays[index] = (this.#delays[index] ?? 0) + 1;
     this.#delaySum += seconds;
   }

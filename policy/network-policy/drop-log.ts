@@ -10,7 +10,7 @@ import { TokenBucket } from '../../core/rate-limit.js';
 import { type PacketFlow, parseFlow } from '../parse-flow.js';
 
 /** The endpoints of a dropped flow, and the policies that caused the drop. */
-export interface DropReasons {
+export interface DroppedFlowDetails {
   /**
    * The source pod as `namespace/pod`, or the source node's name. Null if the address is unknown.
    */
@@ -22,9 +22,9 @@ export interface DropReasons {
   readonly policies: readonly string[];
 }
 
-export interface DropDeps {
+export interface DropLogDeps {
   readonly log: Logger;
-  readonly explain: (flow: PacketFlow, prefix: string) => DropReasons;
+  readonly explain: (flow: PacketFlow, prefix: string) => DroppedFlowDetails;
 }
 
 /** Minimum interval between log lines for the same flow. */
@@ -41,7 +41,7 @@ const MAX_POLICIES = 3;
 const MAX_SERIES = 512;
 const OTHER_PORTS = 'other';
 
-export interface BlockedCount {
+export interface BlockedConnectionCount {
   readonly protocol: string;
   readonly port: string;
   readonly count: number;
@@ -55,7 +55,7 @@ const isLinkLocalIcmpv6 = ({ protocol, destination }: PacketFlow): boolean =>
   protocol === 'ICMPv6' && destination.startsWith('ff02:');
 
 export class DropLog {
-  readonly #deps: DropDeps;
+  readonly #deps: DropLogDeps;
   readonly #bucket: TokenBucket;
   /** The rate-limit state of each flow. BOUNDED by MAX_FLOWS; the oldest entry is evicted first. */
   readonly #flows = new Map<string, { nextMs: number; suppressed: number }>();
@@ -67,7 +67,7 @@ export class DropLog {
   #suppressed = 0;
   #malformed = 0;
 
-  constructor(deps: DropDeps, nowMs: number) {
+  constructor(deps: DropLogDeps, nowMs: number) {
     this.#deps = deps;
     this.#bucket = new TokenBucket({ capacity: BURST, refillMs: REFILL_INTERVAL_MS }, nowMs);
   }
@@ -82,7 +82,7 @@ export class DropLog {
     return this.#malformed;
   }
 
-  blocked(): readonly BlockedCount[] {
+  blocked(): readonly BlockedConnectionCount[] {
     return [...this.#blocked.values()];
   }
 

@@ -2,13 +2,13 @@
  * The entry point of Kubernetes network policies. The implementation is imported on demand, so a
  * host that doesn't enforce policies doesn't spend memory on it.
  */
-import type { Feature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/feature.js';
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
-import { DELETE_TABLES } from '../compiler/render.js';
-import type { PolicyHost, PolicyService, PolicySource } from './policy-service.js';
-import { type FindEndpoint, policyRoutes } from './routes.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import { DELETE_POLICY_TABLES_SCRIPT } from '../compiler/render.js';
+import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
+import { createPolicyRoutes, type FindEndpoint } from './routes.js';
 
 export type { FindEndpoint };
 
@@ -24,7 +24,7 @@ export interface NetworkPoliciesDeps {
   readonly env: Env;
   readonly version: string;
   readonly processEnv: Readonly<Record<string, string | undefined>>;
-  readonly host: PolicyHost['network'];
+  readonly host: PolicyHostServices['network'];
   readonly hostDeps: HostDeps;
   readonly findEndpoint: FindEndpoint;
 }
@@ -34,13 +34,13 @@ export interface NetworkPoliciesDeps {
  * null. The router reports that it is not ready while there is such a reason.
  */
 export interface NetworkPolicies
-  extends Feature,
+  extends RouterFeature,
     Pick<PolicyService, 'kinds' | 'fault' | 'podAddresses'> {
   /**
    * Starts enforcement. Call this after `source` has started watching `kinds`, and before pods can
    * be added.
    */
-  start(source: PolicySource): Promise<void>;
+  start(source: PolicyClusterWatch): Promise<void>;
   stop(): Promise<void>;
 }
 
@@ -57,11 +57,11 @@ export async function createNetworkPolicies(
   const nodeName = processEnv['HOSTNAME'] || nickname;
   const isSecond = kubernetes?.isSecond ?? false;
   const service = new PolicyService(
-    { version, nodeName, bridge, allowMulticast, isSecond, twins: hostDeps.twins },
+    { version, nodeName, bridge, allowMulticast, isSecond, ipv6Mapping: hostDeps.ipv6Mapping },
     { env },
   );
   return {
-    routes: policyRoutes(service, findEndpoint),
+    routes: createPolicyRoutes(service, findEndpoint),
     kinds: service.kinds,
     fault: () => service.fault(),
     podAddresses: (pod) => service.podAddresses(pod),
@@ -79,5 +79,5 @@ export async function createNetworkPolicies(
  */
 async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
   const exists = nft.listChains(netns.host).some(({ table }) => table === NPC_NFT_TABLE);
-  if (exists) await nft.apply(netns.host, DELETE_TABLES);
+  if (exists) await nft.apply(netns.host, DELETE_POLICY_TABLES_SCRIPT);
 }

@@ -9,15 +9,15 @@ import type { ReflectorSink } from '../../kubernetes/client/reflector.js';
 import type { ClusterObjectKind, ClusterObjectTypes, ClusterState } from '../compiler/cluster.js';
 import { parseResourceVersion } from '../compiler/parse.js';
 import type { Parsed } from '../compiler/parse-parts.js';
-import type { ClusterSources } from './cluster-sources.js';
-import type { NpcCounters } from './counters.js';
+import type { WatchedClusterResources } from './cluster-sources.js';
+import type { NetworkPolicyCounters } from './counters.js';
 import type { ObjectProblem } from './report.js';
 
 export interface ClusterObjectIntakeDeps {
-  readonly sources: ClusterSources;
+  readonly sources: WatchedClusterResources;
   readonly cluster: ClusterState;
-  readonly twins: Ipv6Mapping;
-  readonly counters: NpcCounters;
+  readonly ipv6Mapping: Ipv6Mapping;
+  readonly counters: NetworkPolicyCounters;
   readonly env: Env;
   /** Called when the cluster state may have changed. */
   readonly onChange: () => void;
@@ -66,7 +66,7 @@ export class ClusterObjectIntake {
   }
 
   #replaceAll<K extends ClusterObjectKind>(kind: K, raws: readonly unknown[]): void {
-    const { cluster, twins, onChange, sources } = this.#deps;
+    const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
     const { parse, concerns = () => true } = sources[kind];
     for (const [key, problem] of this.#problems) {
       if (problem.kind === kind) this.#problems.delete(key);
@@ -74,7 +74,7 @@ export class ClusterObjectIntake {
     const objects: ClusterObjectTypes[K][] = [];
     let lines = 0;
     for (const raw of raws.filter(concerns)) {
-      const parsed = parse(raw, twins);
+      const parsed = parse(raw, ipv6Mapping);
       if (parsed.ok) objects.push(parsed.value);
       if (this.#recordProblem(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
     }
@@ -83,13 +83,13 @@ export class ClusterObjectIntake {
   }
 
   #set<K extends ClusterObjectKind>(kind: K, raw: unknown): void {
-    const { cluster, twins, onChange, sources } = this.#deps;
+    const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
     const { parse, concerns } = sources[kind];
     if (concerns?.(raw) === false) {
       this.#remove(kind, raw);
       return;
     }
-    const parsed = parse(raw, twins);
+    const parsed = parse(raw, ipv6Mapping);
     this.#recordProblem(kind, raw, parsed, true);
     const isChanged = parsed.ok ? cluster.set(kind, parsed.value) : this.#removeFrom(kind, raw);
     if (isChanged) onChange();

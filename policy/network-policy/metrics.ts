@@ -12,10 +12,10 @@ import {
   renderMetrics,
   samplesByLabel,
 } from '../../core/metrics.js';
-import { DELAY_BUCKETS_S } from './counters.js';
-import type { NpcReport } from './report.js';
+import { ENFORCEMENT_DELAY_BUCKETS_SECONDS } from './counters.js';
+import type { NetworkPolicyReport } from './report.js';
 
-const FAMILIES: readonly MetricFamily<NpcReport>[] = [
+const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
   counter(
     'weavenpc_blocked_connections_total',
     'Connection attempts blocked by policy controller.',
@@ -86,9 +86,10 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
     'histogram',
     'weavenpc_enforcement_delay_seconds',
     'Time from a cluster change until its nftables rules are applied.',
-    ({ rules: { delays } }) => histogram(DELAY_BUCKETS_S, delays.counts, delays.sum),
+    ({ rules: { delays } }) =>
+      histogram(ENFORCEMENT_DELAY_BUCKETS_SECONDS, delays.counts, delays.sum),
   ],
 ];
 
-export const policyMetrics = (report: NpcReport): Promise<string> =>
+export const renderPolicyMetrics = (report: NetworkPolicyReport): Promise<string> =>
   renderMetrics(FAMILIES, report);

@@ -15,33 +15,37 @@ import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
-import type { ManagedTables } from '../../host/firewall/firewall-writer.js';
-import { linkLocalAddress, type PodPort } from '../../host/firewall/port-elements.js';
+import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
+import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
 import { type ClusterObjectKind, ClusterState } from '../compiler/cluster.js';
 import { PolicyCompiler } from '../compiler/compiler.js';
-import { DELETE_FRAME_TABLE } from '../compiler/frame-rules.js';
+import { DELETE_BRIDGE_TABLE_SCRIPT } from '../compiler/frame-rules.js';
 import type { PodPort as PolicyPort } from '../compiler/objects.js';
 import {
+  DROP_NFLOG_GROUP,
   FIB_SUPPORT_PROBE,
-  LOG_GROUP,
-  NPC_TABLES,
+  NETWORK_POLICY_TABLES,
   renderRuleset,
   renderRulesetChange,
 } from '../compiler/render.js';
-import { type LocalPacketMatch, type Ruleset, startupRuleset } from '../compiler/ruleset.js';
-import { DropWatch } from '../drop-watch.js';
+import { buildStartupRuleset, type LocalPacketMatch, type Ruleset } from '../compiler/ruleset.js';
+import { DroppedPacketReader } from '../drop-watch.js';
 import { ConntrackFlusher } from '../flush-conntrack.js';
-import { PACKET_COPY_BYTES } from '../parse-flow.js';
-import { CLUSTER_NETWORK, SECOND_NETWORK } from './cluster-sources.js';
-import { NpcCounters } from './counters.js';
+import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
+import { PRIMARY_NETWORK_RESOURCES, SECOND_NETWORK_RESOURCES } from './cluster-sources.js';
+import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
 import { ClusterObjectIntake } from './intake.js';
-import { policyMetrics } from './metrics.js';
-import { formatNpcReport, type NpcReport, notEnforcingReason } from './report.js';
-import { explainByNames, explainDrop } from './verdicts.js';
+import { renderPolicyMetrics } from './metrics.js';
+import {
+  explainWhyNotEnforcing,
+  formatNetworkPolicyReport,
+  type NetworkPolicyReport,
+} from './report.js';
+import { explainConnectionBetweenEndpoints, explainDrop } from './verdicts.js';
 
 /** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
 const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
@@ -52,7 +56,7 @@ export interface PolicyOptions {
   readonly nodeName: string;
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  readonly twins: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv6Mapping;
   /**
    * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
    * objects instead of NetworkPolicy objects.
@@ -61,13 +65,13 @@ export interface PolicyOptions {
 }
 
 /** The host services that are needed to enforce policies. */
-export interface PolicyHost {
+export interface PolicyHostServices {
   readonly network: Pick<HostNetwork, 'filter' | 'portSecurity' | 'policyProblem'>;
   readonly hostDeps: Pick<HostDeps, 'sysctl' | 'netns'>;
 }
 
 /** The API server watch that supplies the cluster's objects. */
-export interface PolicySource {
+export interface PolicyClusterWatch {
   readonly server: string;
   /** Reports whether every watched resource kind has been listed at least once. */
   readonly isSynced: () => boolean;
@@ -83,17 +87,17 @@ export class PolicyService {
   readonly #options: PolicyOptions;
   readonly #env: Env;
   readonly #cluster = new ClusterState();
-  readonly #counters = new NpcCounters();
+  readonly #counters = new NetworkPolicyCounters();
   readonly #intake: ClusterObjectIntake;
   readonly #drops: DropLog;
-  readonly #dropWatch: DropWatch;
+  readonly #dropWatch: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
   /** The host's networking services, or null until `start` is called. */
-  #host: PolicyHost | null = null;
-  #source: PolicySource | null = null;
-  #managedTables: ManagedTables<Ruleset> | null = null;
+  #host: PolicyHostServices | null = null;
+  #source: PolicyClusterWatch | null = null;
+  #managedTables: ManagedNftTables<Ruleset> | null = null;
   /** Maps each of the router's pod ports to the compiler's representation of it. */
-  #ports: ReadonlyMap<PodPort, PolicyPort> = new Map();
+  #ports: ReadonlyMap<PodBridgePort, PolicyPort> = new Map();
   #ownPackets: LocalPacketMatch | null = null;
   /** Whether the cluster's policies have been applied at least once since `start`. */
   #isEnforcing = false;
@@ -103,11 +107,11 @@ export class PolicyService {
     const { log, clock } = env;
     this.#options = options;
     this.#env = env;
-    const sources = options.isSecond ? SECOND_NETWORK : CLUSTER_NETWORK;
+    const sources = options.isSecond ? SECOND_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
     this.#intake = new ClusterObjectIntake({
       sources,
       cluster: this.#cluster,
-      twins: options.twins,
+      ipv6Mapping: options.ipv6Mapping,
       counters: this.#counters,
       env,
       onChange: () => this.#handleChange(),
@@ -118,14 +122,14 @@ export class PolicyService {
     });
     const explain = explainDrop.bind(null, this.#cluster);
     this.#drops = new DropLog({ log, explain }, clock.nowMs());
-    this.#dropWatch = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
+    this.#dropWatch = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
       onPacket: ({ payload, prefix }) => this.#drops.handlePacket(payload, prefix, clock.nowMs()),
       onLost: (what) => this.#counters.addLost(what),
     });
     this.#conntrackFlusher = new ConntrackFlusher(env);
     this.metrics = cacheResult(
-      async () => policyMetrics(this.report()),
+      async () => renderPolicyMetrics(this.report()),
       METRICS_CACHE_TTL_MS,
       clock,
     );
@@ -134,7 +138,7 @@ export class PolicyService {
   /**
    * Starts enforcement. Call this after the host's network is set up, and before pods can be added.
    */
-  async start(host: PolicyHost, source: PolicySource): Promise<void> {
+  async start(host: PolicyHostServices, source: PolicyClusterWatch): Promise<void> {
     const { nodeName, bridge, allowMulticast } = this.#options;
     const { log } = this.#env;
     const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast });
@@ -142,9 +146,9 @@ export class PolicyService {
     this.#source = source;
     await this.#checkIpvs();
     this.#managedTables = host.network.filter.keep<Ruleset>({
-      tables: NPC_TABLES,
+      tables: NETWORK_POLICY_TABLES,
       rules: {
-        start: () => startupRuleset({ bridge, allowMulticast, ownPackets: this.#ownPackets }),
+        start: () => buildStartupRuleset({ bridge, allowMulticast, ownPackets: this.#ownPackets }),
         compile: () => ({ ...compiler.compile(), ownPackets: this.#ownPackets }),
         renderAll: renderRuleset,
         renderChange: (before, after) => renderRulesetChange(before, after) || null,
@@ -170,7 +174,7 @@ export class PolicyService {
     if (this.#cluster.ports === null) {
       // Delete any bridge table from an earlier run, because its port names may now belong to other
       // pods. Ignore errors, because some kernels lack the bridge family.
-      await host.network.filter.apply(DELETE_FRAME_TABLE).catch(() => {});
+      await host.network.filter.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
     }
     this.#managedTables.start();
     this.#handleChange();
@@ -197,12 +201,12 @@ export class PolicyService {
 
   /** Returns the reason why policies are not being enforced, or null if they are. */
   fault(): string | null {
-    return notEnforcingReason({ ...this.#state(), lastError: this.#lastError });
+    return explainWhyNotEnforcing({ ...this.#state(), lastError: this.#lastError });
   }
 
   /** Returns the output of `weave status npc`. */
   page(): string {
-    return formatNpcReport(this.report());
+    return formatNetworkPolicyReport(this.report());
   }
 
   podAddresses(pod: string): readonly Ip[] {
@@ -215,8 +219,12 @@ export class PolicyService {
    * @param port The destination port, such as `80/tcp`. It may be empty.
    * @throws {RequestError} If a pod is unknown or the port is invalid.
    */
-  explain(from: string, to: string, port: string): ReturnType<typeof explainByNames> {
-    return explainByNames(this.#cluster, from, to, port);
+  explain(
+    from: string,
+    to: string,
+    port: string,
+  ): ReturnType<typeof explainConnectionBetweenEndpoints> {
+    return explainConnectionBetweenEndpoints(this.#cluster, from, to, port);
   }
 
   /** Schedules a recompilation of the rules after the cluster state has changed. */
@@ -277,7 +285,7 @@ export class PolicyService {
     this.#env.health.set('network policy rules', error === null ? null : text);
   }
 
-  #state(): Pick<NpcReport, 'phase' | 'settled' | 'fault'> {
+  #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'fault'> {
     return {
       phase: this.#isEnforcing
         ? 'enforcing'
@@ -289,7 +297,7 @@ export class PolicyService {
     };
   }
 
-  report(): NpcReport {
+  report(): NetworkPolicyReport {
     const { pods, namespaces, policies } = this.#cluster;
     const { version, nodeName } = this.#options;
     const counters = this.#counters;
@@ -329,10 +337,10 @@ export class PolicyService {
   }
 }
 
-const policyPort = ({ name, pod, mac, addresses, isClosed }: PodPort): PolicyPort => ({
+const policyPort = ({ name, pod, mac, addresses, isClosed }: PodBridgePort): PolicyPort => ({
   name,
   pod,
   isClosed,
   addresses,
-  linkLocal: ipFromBytes(linkLocalAddress(mac)),
+  linkLocal: ipFromBytes(deriveLinkLocalAddress(mac)),
 });

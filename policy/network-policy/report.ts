@@ -1,7 +1,7 @@
 /** Defines the network policy status report, and formats it for `weave status npc`. */
-import type { BlockedCount } from './drop-log.js';
+import type { BlockedConnectionCount } from './drop-log.js';
 
-export interface NpcReport {
+export interface NetworkPolicyReport {
   readonly version: string;
   readonly node: string;
   readonly phase: 'starting' | 'waiting' | 'enforcing';
@@ -35,7 +35,7 @@ export interface NpcReport {
   /** The invalid Kubernetes objects that are currently being skipped or used with corrections. */
   readonly problems: readonly ObjectProblem[];
   readonly problemsSinceStart: number;
-  readonly blocked: readonly BlockedCount[];
+  readonly blocked: readonly BlockedConnectionCount[];
   /** The number of dropped connections that were not logged because of rate limiting. */
   readonly linesSuppressed: number;
   /** The numbers of NFLOG queue overflows and of malformed NFLOG messages. */
@@ -57,7 +57,7 @@ export interface ObjectProblem {
 
 const MAX_SHOWN = 20;
 
-export function formatNpcReport(report: NpcReport): string {
+export function formatNetworkPolicyReport(report: NetworkPolicyReport): string {
   const { objects, api, rules, problems, lost } = report;
   const blocked = report.blocked.reduce((sum, { count }) => sum + count, 0);
   const rows: [string, string][] = [
@@ -96,23 +96,25 @@ export function formatNpcReport(report: NpcReport): string {
 }
 
 /** Returns the reason why policies are not being enforced, or null if they are. */
-export function notEnforcingReason({
+export function explainWhyNotEnforcing({
   phase,
   fault,
   lastError,
-}: Pick<NpcReport, 'phase' | 'fault'> & Pick<NpcReport['rules'], 'lastError'>): string | null {
+}: Pick<NetworkPolicyReport, 'phase' | 'fault'> & Pick<NetworkPolicyReport['rules'], 'lastError'>):
+  | string
+  | null {
   if (fault !== null) return fault;
   if (phase !== 'enforcing') return 'the cluster state has not been synced yet';
   return lastError === null ? null : `the rules could not be applied: ${lastError}`;
 }
 
-function statusText({ phase, settled, fault }: NpcReport): string {
+function statusText({ phase, settled, fault }: NetworkPolicyReport): string {
   if (fault !== null) return `NOT ENFORCING: ${fault}`;
   if (phase === 'enforcing') return settled ? 'enforcing' : 'enforcing, update pending';
   return 'waiting for the cluster state to sync; the previous rules remain in force';
 }
 
-function apiText({ server, failing, failures }: NpcReport['api']): string {
+function apiText({ server, failing, failures }: NetworkPolicyReport['api']): string {
   if (failing.length === 0) return `${server}, connected (${failures} failures so far)`;
   const reasons = failing.map(({ kind, reason }) => `${kind}: ${reason}`).join('; ');
   return `${server}, FAILING: ${reasons}; the current rules remain in force`;

@@ -1,10 +1,10 @@
 /** Defines the HTTP API routes for network policies. All of them are read-only. */
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { ApiPath } from '../../api/http-paths.js';
-import { type ExplainReply, PolicyEndpoints } from '../../api/policies.js';
+import { PolicyEndpoints, type PolicyExplanationReply } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
 import { sendResponse } from '../../core/io/http-routes.js';
-import { getRoute, type Route, sendText } from '../../core/io/route-helpers.js';
+import { createGetRoute, type Route, sendText } from '../../core/io/route-helpers.js';
 import { toIp } from '../../core/ip.js';
 
 /** The part of `PolicyService` that the routes call. */
@@ -12,13 +12,13 @@ export interface PolicyControl {
   page(): string;
   report(): unknown;
   metrics(): Promise<string>;
-  explain(from: string, to: string, port: string): ExplainReply;
+  explain(from: string, to: string, port: string): PolicyExplanationReply;
 }
 
 /** Looks up a host or workload by name, as `GET /endpoint` does. */
 export type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
 
-export function policyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint): Route[] {
+export function createPolicyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint): Route[] {
   const podOrAddress = async (end: string): Promise<string> =>
     end.includes('/') || toIp(end) !== null ? end : ((await findEndpoint(end)).address ?? end);
   return [
@@ -27,8 +27,8 @@ export function policyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint
       path: ApiPath.policies,
       handle: async (_request, reply) => sendText(reply, 200, policies.page()),
     },
-    getRoute(PolicyEndpoints.report, () => policies.report()),
-    getRoute(PolicyEndpoints.explain, async ({ from = '', to = '', port = '' }) => {
+    createGetRoute(PolicyEndpoints.report, () => policies.report()),
+    createGetRoute(PolicyEndpoints.explain, async ({ from = '', to = '', port = '' }) => {
       if (from === '' || to === '')
         throw new RequestError('ends-missing', 'the "from" and "to" parameters are required');
       return policies.explain(await podOrAddress(from), await podOrAddress(to), port);

@@ -16,7 +16,7 @@ import {
   selectorMatches,
 } from '../compiler/objects.js';
 import type { PacketFlow } from '../parse-flow.js';
-import type { DropReasons } from './drop-log.js';
+import type { DroppedFlowDetails } from './drop-log.js';
 
 /**
  * Explains whether the policies allow a connection between two endpoints.
@@ -25,7 +25,7 @@ import type { DropReasons } from './drop-log.js';
  *   80/tcp.
  * @throws {RequestError} If a pod is unknown or has no address, or if the port is invalid.
  */
-export function explainByNames(
+export function explainConnectionBetweenEndpoints(
   cluster: ClusterState,
   from: string,
   to: string,
@@ -95,7 +95,11 @@ function resolvePort(text: string, target: Pod | null): { protocol: Protocol; po
  * Identifies the pods and policies involved in a dropped flow. `prefix` is the NFLOG prefix, which
  * names the direction.
  */
-export function explainDrop(cluster: ClusterState, flow: PacketFlow, prefix: string): DropReasons {
+export function explainDrop(
+  cluster: ClusterState,
+  flow: PacketFlow,
+  prefix: string,
+): DroppedFlowDetails {
   const [from, to] = [podAt(cluster, flow.source), podAt(cluster, flow.destination)];
   const direction = prefix === 'ingress' || prefix === 'egress' ? prefix : null;
   const isolated = direction === 'ingress' ? to : direction === 'egress' ? from : null;

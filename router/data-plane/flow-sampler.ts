@@ -4,7 +4,7 @@
  */
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import { FrameSamples, type FrameSamplesOptions } from '../../sys/frame-samples.js';
+import { FrameSamplingSocket, type FrameSamplingSocketOptions } from '../../sys/frame-samples.js';
 import { type Flow, FlowTable } from './flow-table.js';
 
 const READ_INTERVAL_MS = 100;
@@ -21,9 +21,9 @@ const SHOWN_FLOWS = 20;
 const REOPEN_AFTER = 20;
 
 interface Source {
-  readonly options: FrameSamplesOptions;
+  readonly options: FrameSamplingSocketOptions;
   /** The sampling socket, or null while the device is unavailable. */
-  samples: FrameSamples | null;
+  samples: FrameSamplingSocket | null;
   oneOf: number;
   /** The number of intervals spent waiting to reopen the device. */
   idle: number;
@@ -41,7 +41,7 @@ export class FlowSampler {
    * Creates a sampler. Each frame must pass through exactly one of the given devices, or it is
    * counted twice.
    */
-  constructor(devices: readonly FrameSamplesOptions[], env: Env) {
+  constructor(devices: readonly FrameSamplingSocketOptions[], env: Env) {
     this.#env = env;
     this.#sources = devices.map((options) => ({
       options,
@@ -99,7 +99,7 @@ export class FlowSampler {
     source.idle = 0;
     source.oneOf = 1;
     try {
-      source.samples = new FrameSamples(source.options);
+      source.samples = new FrameSamplingSocket(source.options);
       source.fault = null;
     } catch (error) {
       const { interfaceName } = source.options;

@@ -2,7 +2,7 @@
 import { ipFromBytes } from '../../core/ip.js';
 
 /** The length of a flow measurement period. Reports show the most recent complete period. */
-export const FLOW_PERIOD_MS = 5_000;
+export const FLOW_MEASUREMENT_PERIOD_MS = 5_000;
 /**
  * Maximum number of flows tracked per period. The busiest flows are likely to be sampled before the
  * table fills up.
@@ -67,7 +67,7 @@ export class FlowTable {
   /** Starts a new period if the current one has ended. Call it periodically. */
   handleTimeout(nowMs: number): void {
     const elapsedMs = nowMs - this.#startedMs;
-    if (elapsedMs < FLOW_PERIOD_MS) return;
+    if (elapsedMs < FLOW_MEASUREMENT_PERIOD_MS) return;
     this.#complete = [...this.#counted.values()]
       .sort((a, b) => b.bytes - a.bytes)
       .map(({ bytes, ...flow }) => ({

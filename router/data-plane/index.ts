@@ -4,35 +4,35 @@
  * unencrypted connections.
  */
 
-import type { Feature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/feature.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { singleFlight } from '../../core/io/single-flight.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Shutdown } from '../../core/shutdown.js';
+import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { Lane } from '../../fastdp/io/lanes/lane.js';
 import { defaultLaneCount, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import { QueueSteering } from '../../fastdp/io/steering.js';
+import { TapQueueSteering } from '../../fastdp/io/steering.js';
 import {
   DEFAULT_TAP_NAME,
   type HostNetwork,
   handleDeviceEvent,
-  KERNEL_PORT_NAME,
+  VXLAN_DEVICE_NAME,
 } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { FlowSampler } from './flow-sampler.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
-import { KernelTests } from './kernel-tests.js';
+import { KernelSelfTestCache } from './kernel-tests.js';
 import { dataPlaneMetrics } from './metrics.js';
 import { probeDevice } from './probe-device.js';
 import {
+  buildFlowReport,
   collectDataPlaneReportInput,
   type DataPlaneReportInput,
   type OverlayStatus,
-  reportFlows,
 } from './report.js';
 import type { DataPlaneState } from './state.js';
 import { updateDataPlaneWarnings } from './warnings.js';
@@ -48,10 +48,10 @@ export interface DataPlaneContext {
    * The list of shutdown steps. Each component registers its step as it starts, so that it is
    * cleaned up even if a later component fails to start.
    */
-  readonly shutdown: Shutdown;
+  readonly shutdown: ShutdownCoordinator;
 }
 
-export interface DataPlaneDeps {
+export interface DataPlaneFeatureDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
   /**
@@ -63,7 +63,7 @@ export interface DataPlaneDeps {
   readonly onEnd: (fault: string) => void;
 }
 
-export interface DataPlane extends Feature {
+export interface DataPlaneFeature extends RouterFeature {
   readonly overlay: SleeveOverlay;
   readonly lanes: readonly Lane[];
   readonly kernel: KernelForwarding;
@@ -97,13 +97,13 @@ export interface DataPlane extends Feature {
 /** Starts the data plane and attaches it to the bridge. */
 export async function startDataPlane(
   context: DataPlaneContext,
-  deps: DataPlaneDeps,
-): Promise<DataPlane> {
+  deps: DataPlaneFeatureDeps,
+): Promise<DataPlaneFeature> {
   const { config, env, shutdown, store } = context;
-  const kernelTests = new KernelTests(store, context.version);
+  const kernelTests = new KernelSelfTestCache(store, context.version);
   const { overlay, lanes } = await startOverlay(context, deps, kernelTests);
   const kernel = await startKernelForwarding(context, deps, overlay, kernelTests);
-  await deps.host.attachTap(kernel.overlay === null ? null : KERNEL_PORT_NAME);
+  await deps.host.attachTap(kernel.overlay === null ? null : VXLAN_DEVICE_NAME);
   const sampler = createFlowSampler(kernel, env);
   return {
     overlay,
@@ -113,7 +113,7 @@ export async function startDataPlane(
     metrics: dataPlaneMetrics,
     report: () => {
       const { flows } = sampler;
-      return { extras: { Flows: flows && reportFlows(flows) } };
+      return { extras: { Flows: flows && buildFlowReport(flows) } };
     },
     status: singleFlight(() => overlay.status().catch(() => null)),
     updateWarnings: (status, mesh) => updateDataPlaneWarnings(env.health, status, mesh),
@@ -136,8 +136,8 @@ export async function startDataPlane(
  */
 async function startOverlay(
   context: DataPlaneContext,
-  { name, prepareHost }: DataPlaneDeps,
-  kernelTests: KernelTests,
+  { name, prepareHost }: DataPlaneFeatureDeps,
+  kernelTests: KernelSelfTestCache,
 ): Promise<{ readonly overlay: SleeveOverlay; readonly lanes: readonly Lane[] }> {
   const { config, hasPassword, shutdown, env } = context;
   const { host, port, disabled } = config;
@@ -168,9 +168,9 @@ async function startOverlay(
   return { overlay, lanes: lanes ?? [] };
 }
 
-function openSteering({ shutdown, env }: DataPlaneContext): QueueSteering | null {
+function openSteering({ shutdown, env }: DataPlaneContext): TapQueueSteering | null {
   try {
-    const steering = new QueueSteering();
+    const steering = new TapQueueSteering();
     shutdown.add('lane steering', () => steering.close());
     return steering;
   } catch (error) {
@@ -187,16 +187,16 @@ function openSteering({ shutdown, env }: DataPlaneContext): QueueSteering | null
  */
 async function startKernelForwarding(
   { config, hasPassword, shutdown, env }: DataPlaneContext,
-  { name, host: network, onEnd }: DataPlaneDeps,
+  { name, host: network, onEnd }: DataPlaneFeatureDeps,
   dataPlane: SleeveOverlay,
-  kernelTests: KernelTests,
+  kernelTests: KernelSelfTestCache,
 ): Promise<KernelForwarding> {
   const { log } = env;
   const kernel = openKernelForwarding(
     {
       localPeer: name,
       port: config.port,
-      deviceName: KERNEL_PORT_NAME,
+      deviceName: VXLAN_DEVICE_NAME,
       tapName: DEFAULT_TAP_NAME,
       workloadMtu: (await network.bridgeState()).mtu,
       enabled: config.fastdp,
@@ -230,6 +230,6 @@ async function startKernelForwarding(
  */
 function createFlowSampler({ overlay }: KernelForwarding, env: Env): FlowSampler {
   const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: overlay !== null };
-  const port = { interfaceName: KERNEL_PORT_NAME, sentOnly: false };
+  const port = { interfaceName: VXLAN_DEVICE_NAME, sentOnly: false };
   return new FlowSampler(overlay === null ? [tap] : [tap, port], env);
 }

@@ -4,14 +4,14 @@
  */
 
 import { release } from 'node:os';
-import { bootId } from '../../core/io/boot-id.js';
+import { readKernelBootId } from '../../core/io/boot-id.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { DataPlaneState } from './state.js';
 
 const KERNEL_TESTS = ['offloads', 'forwarding'] as const;
-export type KernelTest = (typeof KERNEL_TESTS)[number];
+export type KernelSelfTestName = (typeof KERNEL_TESTS)[number];
 
-export class KernelTests {
+export class KernelSelfTestCache {
   readonly #store: StoredState<DataPlaneState>;
   readonly #version: string;
 
@@ -20,16 +20,16 @@ export class KernelTests {
     this.#version = version;
   }
 
-  isPassed(test: KernelTest): boolean {
+  isPassed(test: KernelSelfTestName): boolean {
     return this.#store.state.passedSelfTests.includes(this.#record(test));
   }
 
   /** Returns the cache entries to store for the kernel self-tests that have passed. */
-  records(isPassed: Readonly<Record<KernelTest, boolean>>): string[] {
+  records(isPassed: Readonly<Record<KernelSelfTestName, boolean>>): string[] {
     return KERNEL_TESTS.filter((test) => isPassed[test]).map((test) => this.#record(test));
   }
 
-  #record(test: KernelTest): string {
-    return [test, this.#version, release(), bootId()].join(' ');
+  #record(test: KernelSelfTestName): string {
+    return [test, this.#version, release(), readKernelBootId()].join(' ');
   }
 }

@@ -1,5 +1,5 @@
 /** The Prometheus metrics of the data plane. Source: docs/reference/metrics.md 4. */
-import type { Report, ReportExtras } from '../../api/report.js';
+import type { RouterStatusReport, V3ReportSection } from '../../api/report.js';
 import {
   counter,
   gauge,
@@ -8,7 +8,7 @@ import {
   samplesByLabel,
 } from '../../core/metrics.js';
 
-export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
+export const dataPlaneMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   counter(
     'weave_frames_total',
     'Ethernet frames exchanged with a neighbour, including relayed frames.',
@@ -93,10 +93,10 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
   ),
 ];
 
-type Traffic = NonNullable<ReportExtras['DataPlane']>['Traffic'][number];
+type Traffic = NonNullable<V3ReportSection['DataPlane']>['Traffic'][number];
 
 function perPeer(read: (traffic: Traffic) => readonly [sent: number, received: number]) {
-  return ({ WeaveNet: extras }: Report): MetricSample[] =>
+  return ({ WeaveNet: extras }: RouterStatusReport): MetricSample[] =>
     (extras?.DataPlane?.Traffic ?? []).flatMap((traffic) => {
       const [sent, received] = read(traffic);
       const peer = traffic.Peer;

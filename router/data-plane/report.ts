@@ -3,13 +3,13 @@
  * flows.
  */
 
-import type { ReportExtras } from '../../api/report.js';
+import type { V3ReportSection } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import type { KernelStatus } from '../../fastdp/kernel/io/kernel-overlay.js';
+import type { FastPathCounters } from '../../fastdp/kernel/io/kernel-overlay.js';
 import type { DataPlaneStatus, PeerTraffic } from '../../fastdp/status.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
 import type { Flow } from './flow-table.js';
@@ -19,7 +19,7 @@ export interface KernelReportInput {
   /** The reason why kernel forwarding is enabled or disabled. */
   readonly reason: string;
   /** The kernel's counters, or null if kernel forwarding is disabled. */
-  readonly status: KernelStatus | null;
+  readonly status: FastPathCounters | null;
 }
 
 export type OverlayStatus = Awaited<ReturnType<SleeveOverlay['status']>>;
@@ -43,7 +43,7 @@ export function collectDataPlaneReportInput(
   const kernelStatus = kernel.overlay?.status() ?? null;
   return {
     tapName: overlay.tapName,
-    dataPlane: status && withKernelTraffic(status, kernelStatus),
+    dataPlane: status && addKernelTrafficCounters(status, kernelStatus),
     offloads: status?.offloads ?? [],
     kernel: { reason: kernel.reason, status: kernelStatus },
     diagnostics: {
@@ -54,11 +54,11 @@ export function collectDataPlaneReportInput(
   };
 }
 
-export function reportDataPlane(
+export function buildDataPlaneReport(
   dataPlane: DataPlaneStatus,
   offloads: readonly OffloadState[],
   names: ReadonlyMap<PeerName, string>,
-): ReportExtras['DataPlane'] {
+): V3ReportSection['DataPlane'] {
   return {
     FramesCaptured: dataPlane.framesCaptured,
     FramesInjected: dataPlane.framesInjected,
@@ -88,7 +88,7 @@ export function reportDataPlane(
   };
 }
 
-export function reportFlows(flows: readonly Flow[]): NonNullable<ReportExtras['Flows']> {
+export function buildFlowReport(flows: readonly Flow[]): NonNullable<V3ReportSection['Flows']> {
   return flows.map((flow) => ({
     Source: flow.source,
     Destination: flow.destination,
@@ -97,9 +97,9 @@ export function reportFlows(flows: readonly Flow[]): NonNullable<ReportExtras['F
   }));
 }
 
-export function reportKernelForwarding(
+export function buildKernelForwardingReport(
   input: KernelReportInput,
-): NonNullable<ReportExtras['Fastdp']> {
+): NonNullable<V3ReportSection['Fastdp']> {
   const { reason, status } = input;
   return {
     Enabled: status !== null,
@@ -112,7 +112,7 @@ export function reportKernelForwarding(
  * Returns the reason why a connection does not use kernel forwarding (fastdp). Returns null if the
  * connection uses fastdp or has not chosen a transport yet.
  */
-export function fastdpUnavailableReason(
+export function explainFastdpUnavailable(
   { overlay, overlayFault }: ConnectionStatus,
   kernel: KernelReportInput | null,
 ): string | null {
@@ -123,9 +123,9 @@ export function fastdpUnavailableReason(
 }
 
 /** Adds the kernel's per-peer traffic counters to those of the userspace data plane. */
-export function withKernelTraffic(
+export function addKernelTrafficCounters(
   dataPlane: DataPlaneStatus,
-  status: KernelStatus | null,
+  status: FastPathCounters | null,
 ): DataPlaneStatus {
   if (status === null) return dataPlane;
   const traffic = new Map(dataPlane.traffic.map((counted) => [counted.peer, counted]));

@@ -1,9 +1,9 @@
 /** The data plane's section of `state.json`. */
 import { z } from 'zod';
 
-export const dataPlaneState = z.object({
+export const dataPlaneStateSchema = z.object({
   /** The kernel self-tests that have passed and can be skipped. See kernel-tests.ts. */
   passedSelfTests: z.array(z.string()).default([]),
 });
 
-export type DataPlaneState = z.infer<typeof dataPlaneState>;
+export type DataPlaneState = z.infer<typeof dataPlaneStateSchema>;

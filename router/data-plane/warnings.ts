@@ -1,5 +1,5 @@
 /** Derives health warnings from the status of the data plane. */
-import type { Health } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
@@ -8,7 +8,7 @@ import type { MeshStatus } from '../../mesh/status.js';
 
 /** Updates the data plane's warnings. `dataPlane` is null if the data plane is not responding. */
 export function updateDataPlaneWarnings(
-  health: Health,
+  health: HealthTracker,
   dataPlane:
     | (Pick<DataPlaneStatus, 'contestedMacs'> & { readonly offloads: readonly OffloadState[] })
     | null,

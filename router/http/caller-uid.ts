@@ -1,6 +1,6 @@
 /** Looks up the user ID of a local TCP client of the API. */
 import type { Socket } from 'node:net';
-import { ownerOfTcpSocket } from '../../sys/netlink/socket-owner.js';
+import { findTcpSocketOwnerUid } from '../../sys/netlink/socket-owner.js';
 
 /**
  * Returns the UID that owns the client's socket, or null if the client is remote or has already
@@ -11,5 +11,5 @@ export function lookUpClientUid(socket: Socket): number | null {
   if (remoteAddress === undefined || remotePort === undefined) return null;
   if (localAddress === undefined || localPort === undefined) return null;
   const client = { address: remoteAddress, port: remotePort };
-  return ownerOfTcpSocket(client, { address: localAddress, port: localPort });
+  return findTcpSocketOwnerUid(client, { address: localAddress, port: localPort });
 }

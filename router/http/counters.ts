@@ -18,7 +18,7 @@ export type RejectionReason =
   | 'failed';
 
 /** Counts rejected requests. BOUNDED by the number of reasons. */
-export class ApiCounters {
+export class ApiRejectionCounters {
   readonly #rejections = new Map<RejectionReason, number>();
 
   reject(reason: RejectionReason): void {

@@ -3,7 +3,7 @@
  * is recognised by its `Origin` or `Sec-Fetch-Site` header. DNS rebinding is recognised by a domain
  * name in the `Host` header. Clients such as curl and the CLI are not affected.
  */
-export interface GuardedHeaders {
+export interface CrossSiteCheckHeaders {
   readonly host?: string | undefined;
   readonly origin?: string | undefined;
   readonly fetchSite?: string | undefined;
@@ -25,7 +25,7 @@ export type CrossSiteRejection = {
  *   on Unix sockets, and on read-only listeners that are exposed to the network.
  */
 export function checkCrossSiteRequest(
-  headers: GuardedHeaders,
+  headers: CrossSiteCheckHeaders,
   checkHost: boolean,
 ): CrossSiteRejection | null {
   const { host, origin, fetchSite, isNavigation = false } = headers;

@@ -5,20 +5,20 @@
 import type { Env } from '../../core/env.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
 import type { Route } from '../../core/io/route-helpers.js';
-import type { Shutdown } from '../../core/shutdown.js';
+import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { lookUpClientUid } from './caller-uid.js';
-import { ApiCounters } from './counters.js';
+import { ApiRejectionCounters } from './counters.js';
 import type { ApiServer } from './server.js';
 
 export interface ApiContext {
   readonly config: RouterConfig;
   readonly env: Env;
-  readonly shutdown: Shutdown;
+  readonly shutdown: ShutdownCoordinator;
 }
 
 export interface Api {
-  readonly counters: ApiCounters;
+  readonly counters: ApiRejectionCounters;
   /**
    * Returns an error message if clients cannot reach one of the API listeners, or null otherwise.
    */
@@ -29,7 +29,7 @@ export interface Api {
 
 export function createApi({ config, env, shutdown }: ApiContext): Api {
   const { log } = env;
-  const counters = new ApiCounters();
+  const counters = new ApiRejectionCounters();
   let server: ApiServer | null = null;
   return {
     counters,

@@ -5,7 +5,7 @@
 import { MAX_WAITING_REQUESTS } from '../../api/limits.js';
 import { RequestError } from '../../core/errors.js';
 
-export class PendingRequests {
+export class BlockingRequestLimiter {
   #count = 0;
 
   /**

@@ -5,7 +5,7 @@
  * Source: docs/reference/http-api.md 1, 9.
  */
 
-import { SOCKET_HEADER } from '../../api/http-paths.js';
+import { SOCKET_PATH_HTTP_HEADER } from '../../api/http-paths.js';
 import { MAX_BODY_BYTES } from '../../api/limits.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import {
@@ -18,14 +18,14 @@ import {
 import {
   type ListenerKind,
   type Route,
-  refuseUnknownParameters,
+  rejectUnknownParameters,
   sendJson,
   sendText,
 } from '../../core/io/route-helpers.js';
 import type { Logger } from '../../core/log.js';
-import type { ApiCounters } from './counters.js';
+import type { ApiRejectionCounters } from './counters.js';
 import { checkCrossSiteRequest } from './cross-site-guard.js';
-import { PendingRequests } from './pending-requests.js';
+import { BlockingRequestLimiter } from './pending-requests.js';
 import { isRequestAllowed, ROOT_REQUIRED_MESSAGE } from './root-only.js';
 
 const ROUTER_UID = process.getuid?.() ?? 0;
@@ -33,7 +33,7 @@ const ROUTER_UID = process.getuid?.() ?? 0;
 export interface ApiServerDeps {
   /** The routes of all features, for all listeners. */
   readonly routes: readonly Route[];
-  readonly counters: ApiCounters;
+  readonly counters: ApiRejectionCounters;
   /**
    * A function that returns the UID of a TCP client, or null if the client is unknown or remote. If
    * no function is given, any client may make changes.
@@ -43,10 +43,10 @@ export interface ApiServerDeps {
 }
 
 /** Returns the routes that one kind of listener serves. */
-export const routesForListener = (kind: ListenerKind, routes: readonly Route[]): Route[] =>
+export const selectRoutesForListener = (kind: ListenerKind, routes: readonly Route[]): Route[] =>
   routes.filter(({ listeners = ['control'] }) => listeners.includes(kind));
 
-export interface RequestChecks {
+export interface RequestAccessChecks {
   /** Whether the Host header must be `localhost` or an IP address. */
   readonly host?: boolean;
   /** Looks up the UID of a TCP client. If it is null or absent, the UID is not checked. */
@@ -63,11 +63,11 @@ export interface RequestChecks {
  */
 export function createApiHandler(
   routes: readonly Route[],
-  checks: RequestChecks,
+  checks: RequestAccessChecks,
   deps: Pick<ApiServerDeps, 'counters' | 'log'>,
 ): RequestListener {
   const { counters } = deps;
-  const pending = new PendingRequests();
+  const pending = new BlockingRequestLimiter();
   return createRequestListener({
     routes: routes.map((route) => withChecks(route, pending)),
     maxBodyBytes: MAX_BODY_BYTES,
@@ -87,12 +87,12 @@ export function createApiHandler(
 }
 
 /** Wraps a route's handler in the checks that the route requires. */
-function withChecks(route: Route, pending: PendingRequests): HttpRoute {
+function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
   const { parameters, mayBlock = false, handle } = route;
   return {
     ...route,
     handle: (request, reply) => {
-      if (parameters !== undefined) refuseUnknownParameters(request, parameters);
+      if (parameters !== undefined) rejectUnknownParameters(request, parameters);
       return mayBlock
         ? pending.run(async () => await handle(request, reply))
         : handle(request, reply);
@@ -115,14 +115,14 @@ function parseBody(text: string, type: string): unknown {
 }
 
 function createRequestFilter(
-  { host: checkHost = false, lookUpClientUid = null, socketPath = null }: RequestChecks,
-  counters: ApiCounters,
+  { host: checkHost = false, lookUpClientUid = null, socketPath = null }: RequestAccessChecks,
+  counters: ApiRejectionCounters,
 ): (message: HttpMessage, reply: HttpResponse) => boolean {
   // Node encodes header values as Latin-1, so convert the path to one character per UTF-8 byte.
   const socketHeader = socketPath && Buffer.from(socketPath).toString('latin1');
   return (message, reply) => {
     reply.setHeader('X-Content-Type-Options', 'nosniff');
-    if (socketHeader !== null) reply.setHeader(SOCKET_HEADER, socketHeader);
+    if (socketHeader !== null) reply.setHeader(SOCKET_PATH_HTTP_HEADER, socketHeader);
     const { method = '', headers } = message;
     const { host, origin } = headers;
     const [fetchSite, mode, destination] = ['site', 'mode', 'dest'].map(

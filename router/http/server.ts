@@ -12,8 +12,8 @@ import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
 import {
   type ApiServerDeps,
   createApiHandler,
-  type RequestChecks,
-  routesForListener,
+  type RequestAccessChecks,
+  selectRoutesForListener,
 } from './request-handler.js';
 
 export interface ApiServerOptions {
@@ -83,10 +83,14 @@ export class ApiServer {
     await Promise.all(listening.map((one) => one.close()));
   }
 
-  async #listen(address: ListenAddress, kind: ListenerKind, checks: RequestChecks): Promise<void> {
+  async #listen(
+    address: ListenAddress,
+    kind: ListenerKind,
+    checks: RequestAccessChecks,
+  ): Promise<void> {
     const host = checks.host === true && address.kind === 'tcp';
     const handler = createApiHandler(
-      routesForListener(kind, this.#deps.routes),
+      selectRoutesForListener(kind, this.#deps.routes),
       { ...checks, host },
       this.#deps,
     );

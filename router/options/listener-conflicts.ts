@@ -1,8 +1,8 @@
 /** Detects options that would make two of the router's listeners use the same port or socket. */
 import { ConfigError } from '../../core/errors.js';
-import { MAX_LANES } from '../../core/limits.js';
+import { MAX_DATA_PLANE_LANES } from '../../core/limits.js';
 import type { ListenAddress } from '../../core/listen-address.js';
-import { lanePort } from '../../core/ports.js';
+import { getLaneUdpPort } from '../../core/ports.js';
 import type { OptionName, RouterOptionValues } from './option-table.js';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
@@ -49,10 +49,10 @@ export function findListenerConflicts(values: RouterOptionValues): ConfigError[]
  * Returns how many additional data plane threads (lanes) can be given a UDP port. Counting stops at
  * the first port that is used by the DNS server or is above 65535.
  */
-export function countAvailableLanePorts(values: RouterOptionValues): number {
+export function countAvailableDataPlaneThreadPorts(values: RouterOptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
   const isFree = (port: number): boolean => port <= 65_535 && port !== taken;
   let count = 0;
-  while (count < MAX_LANES && isFree(lanePort(values.port, count + 1))) count++;
+  while (count < MAX_DATA_PLANE_LANES && isFree(getLaneUdpPort(values.port, count + 1))) count++;
   return count;
 }

@@ -4,9 +4,9 @@
  * Source: docs/reference/cli.md 6 (syntax), 7 (variables).
  */
 import { createRequire } from 'node:module';
-import { closestWord } from '../../core/did-you-mean.js';
+import { findClosestWord } from '../../core/did-you-mean.js';
 import { ConfigError } from '../../core/errors.js';
-import type { Setting, Settings } from '../../core/option-spec.js';
+import type { OptionSetting, Settings } from '../../core/option-spec.js';
 import { type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
 function isSwitch(option: string): boolean | undefined {
@@ -20,8 +20,8 @@ function isSwitch(option: string): boolean | undefined {
  * Returns a "did you mean" hint for an unknown option. `dashes` is the prefix to show before the
  * suggestion.
  */
-export function optionHint(name: string, dashes: '--' | ''): string {
-  const near = closestWord(name, Object.keys(optionSpecs));
+export function suggestSimilarOption(name: string, dashes: '--' | ''): string {
+  const near = findClosestWord(name, Object.keys(optionSpecs));
   if (near === undefined) return "see 'weaver --help'";
   return `did you mean ${dashes && near.length === 1 ? '-' : dashes}${near}?`;
 }
@@ -31,8 +31,8 @@ export function optionHint(name: string, dashes: '--' | ''): string {
  * `--x`, `--x=true` or `--x=false`. `-H` has a single dash. `--` ends the options, and all other
  * arguments are peers. If an option is repeated, the last value wins.
  */
-export function settingsFromArguments(argv: readonly string[]): Settings {
-  const settings: Setting[] = [];
+export function parseCommandLineSettings(argv: readonly string[]): Settings {
+  const settings: OptionSetting[] = [];
   const peers: string[] = [];
   const errors: ConfigError[] = [];
   let unknownFlag: string | null = null;
@@ -54,7 +54,7 @@ export function settingsFromArguments(argv: readonly string[]): Settings {
     const dashes = option === 'H' || argument === '-h' ? '-' : '--';
     if (switched === undefined || match[1] !== dashes) {
       unknownFlag ??= field;
-      errors.push(new ConfigError(field, `unknown option; ${optionHint(option, '--')}`));
+      errors.push(new ConfigError(field, `unknown option; ${suggestSimilarOption(option, '--')}`));
       continue;
     }
     let value = match[3]?.slice(1);
@@ -70,8 +70,8 @@ export function settingsFromArguments(argv: readonly string[]): Settings {
 }
 
 /** Reads settings from environment variables. Empty variables count as unset, as in Weave Net 2. */
-export function settingsFromEnvironment(env: Readonly<Record<string, string | undefined>>) {
-  const settings: Setting[] = [];
+export function readEnvironmentSettings(env: Readonly<Record<string, string | undefined>>) {
+  const settings: OptionSetting[] = [];
   for (const [option, spec] of Object.entries(optionSpecs)) {
     const given = spec.env === undefined ? undefined : env[spec.env];
     if (given === undefined || given === '') continue;
@@ -102,8 +102,8 @@ export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
  *   options are joined with commas.
  * @param path The file's path, for error messages.
  */
-export function settingsFromFile(text: string, path: string): Settings {
-  const settings: Setting[] = [];
+export function parseConfigFileSettings(text: string, path: string): Settings {
+  const settings: OptionSetting[] = [];
   const errors: ConfigError[] = [];
   let peers: string[] = [];
   const fail = (field: string, message: string): void => {
@@ -136,7 +136,8 @@ export function settingsFromFile(text: string, path: string): Settings {
     else if (key === 'peers') peers = splitPeers(texts as string[]);
     else if (COMMAND_LINE_ONLY_OPTIONS[key] !== undefined)
       fail(field, COMMAND_LINE_ONLY_OPTIONS[key]);
-    else if (isSwitch(key) === undefined) fail(field, `unknown option; ${optionHint(key, '')}`);
+    else if (isSwitch(key) === undefined)
+      fail(field, `unknown option; ${suggestSimilarOption(key, '')}`);
     else settings.push({ option: key, value: texts.join(','), field });
   }
   return { settings, peers, peersField: `peers in ${path}`, errors, unknownFlag: null };

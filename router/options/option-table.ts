@@ -18,7 +18,8 @@ import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../core/li
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import {
   absolutePath,
-  anyString,
+  anyStringSchema,
+  createOptionSchema,
   filePath,
   flagOption,
   integerInRange,
@@ -27,13 +28,12 @@ import {
   type OptionSpec,
   oneOf,
   type ParsedOptions,
-  parsedString,
   parseSourceNetwork,
   socketPath,
   valueOption,
 } from '../../core/option-spec.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { BASE_PORT } from '../../core/ports.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { dockerOptions } from '../../docker/options.js';
 import { DATA_PATH_FEATURES } from '../../fastdp/io/offloads.js';
 import { portSecurityOptions, procPathOptions } from '../../host/options.js';
@@ -54,7 +54,7 @@ const disabledParts = listOf(`any of ${DATA_PATH_FEATURES.join(', ')}`, (item) =
  * Parses a cipher list. The result is in the router's order of preference, regardless of the order
  * given.
  */
-const ciphers = parsedString(
+const ciphers = createOptionSchema(
   `one or more of ${CIPHERS.join(', ')} separated by commas`,
   (value) => {
     const given = value.split(',').map((name) => name.trim());
@@ -65,7 +65,7 @@ const ciphers = parsedString(
 );
 
 /** Parses the local addresses. At most one IPv4 and one IPv6 address are allowed. */
-const localAddresses = parsedString(
+const localAddresses = createOptionSchema(
   'an IPv4 address, an IPv6 address (not link-local), or both separated by a comma',
   (value) => {
     const texts = value === '' ? [] : value.split(',');
@@ -80,7 +80,7 @@ const localAddresses = parsedString(
  * Parses a peer name. The all-zero name is reserved for "unknown peer". The name also becomes the
  * bridge's MAC address, so it must not be a multicast address.
  */
-const peerName = parsedString<PeerName | null>(
+const peerName = createOptionSchema<PeerName | null>(
   'six hex octets, such as 82:00:00:00:00:01',
   (value) => {
     const name = value === '' ? null : parsePeerName(value);
@@ -88,11 +88,11 @@ const peerName = parsedString<PeerName | null>(
   },
 );
 
-const nickname = parsedString('a printable string of at most 255 bytes', (value) =>
+const nickname = createOptionSchema('a printable string of at most 255 bytes', (value) =>
   Buffer.byteLength(value) <= 255 && !/[\p{Cc}\u2028\u2029]/u.test(value) ? value : undefined,
 );
 
-const protocolVersion = parsedString(
+const protocolVersion = createOptionSchema(
   '1, 2 or 3',
   (value) => ({ '1': 1, '2': 2, '3': 3 })[value] as 1 | 2 | 3 | undefined,
 );
@@ -121,7 +121,7 @@ const hosts = {
   port: valueOption(
     integerInRange(1, 65534),
     'port for peer connections (TCP for control, UDP for data)',
-    String(BASE_PORT),
+    String(DEFAULT_MESH_PORT),
     'WEAVE_PORT',
   ),
   name: valueOption(
@@ -152,13 +152,13 @@ const hosts = {
 
 const security = {
   'password-file': valueOption(
-    anyString,
+    anyStringSchema,
     `file that contains the network password (default: ${DEFAULT_PASSWORD_PATH}, if it exists)`,
     '',
     'WEAVE_PASSWORD_FILE',
   ),
   password: valueOption(
-    anyString,
+    anyStringSchema,
     'network password (--password-file is safer); an empty value disables encryption',
     '',
     'WEAVE_PASSWORD',

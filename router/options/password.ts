@@ -11,10 +11,10 @@
  * variable is deleted so that child processes do not inherit it.
  */
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { ConfigError } from '../../core/errors.js';
 
-export const PASSWORD_VARIABLE = 'WEAVE_PASSWORD';
+export const PASSWORD_ENV_VAR_NAME = 'WEAVE_PASSWORD';
 export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';
 /**
  * The maximum password length. A longer file is probably not a password, and the password must fit
@@ -64,7 +64,7 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
   if (source === null) return { password: null, file: null, warnings: [] };
   if (source.kind === 'text') {
     checkEncoding(source.value, source);
-    const password = source.value === '' ? null : utf8(source.value);
+    const password = source.value === '' ? null : encodeUtf8(source.value);
     if (password !== null && password.length > MAX_PASSWORD_BYTES) {
       throw new ConfigError(source.field, `expected at most ${MAX_PASSWORD_BYTES} bytes`);
     }
@@ -84,7 +84,7 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
       `expected ${source.value} to contain only the password, on a single line`,
     );
   }
-  const password = utf8(line);
+  const password = encodeUtf8(line);
   if (password.length === 0 || password.length > MAX_PASSWORD_BYTES) {
     throw new ConfigError(
       source.field,

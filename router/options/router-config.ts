@@ -7,32 +7,32 @@
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { fromUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
-import { helpTable } from '../../core/help-table.js';
+import { formatHelpTable } from '../../core/help-table.js';
 import { isLoopback } from '../../core/listen-address.js';
-import type { Setting, Settings } from '../../core/option-spec.js';
-import { type OptionSpec, optionHelp } from '../../core/option-spec.js';
+import type { OptionSetting, Settings } from '../../core/option-spec.js';
+import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { buildDockerConfig } from '../../docker/options.js';
 import { buildHostConfig } from '../../host/options.js';
 import {
   buildKubernetesConfig,
   type KubernetesConfig,
-  withManifestSettings,
+  mergeManifestSettings,
 } from '../../kubernetes/options.js';
 import { buildNetworkPolicyConfig } from '../../policy/network-policy/options.js';
 import {
   buildIpamConfig,
+  getIpamConfigWarnings,
   type IpamConfig,
-  ipamWarnings,
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
-import { countAvailableLanePorts, findListenerConflicts } from './listener-conflicts.js';
+import { countAvailableDataPlaneThreadPorts, findListenerConflicts } from './listener-conflicts.js';
 import {
-  optionHint,
-  settingsFromArguments,
-  settingsFromEnvironment,
-  settingsFromFile,
+  parseCommandLineSettings,
+  parseConfigFileSettings,
+  readEnvironmentSettings,
+  suggestSimilarOption,
 } from './option-sources.js';
 import {
   type OptionName,
@@ -85,7 +85,7 @@ function buildConfig(
     disabled: Object.freeze(values.disable),
     /** The number of additional forwarding threads, or null to choose it from the CPU count. */
     lanes: values.lanes === 'auto' ? null : Number(values.lanes),
-    maxLanes: countAvailableLanePorts(values),
+    maxLanes: countAvailableDataPlaneThreadPorts(values),
     /** Whether the kernel may forward the frames of unencrypted connections. */
     fastdp: !values['no-fastdp'],
     ...buildWorkloadsConfig(values),
@@ -176,7 +176,7 @@ export interface ConfigInput {
 }
 
 /** The action that main.ts must take, as determined by the options. */
-export type StartRequest =
+export type StartupAction =
   | { readonly kind: 'run'; readonly loaded: LoadedConfig }
   | { readonly kind: 'print-peer-name'; readonly loaded: LoadedConfig }
   /** A request to write `text` to the configuration file at `path`. */
@@ -192,17 +192,17 @@ export type StartRequest =
 const OPTION_EXIT_CODE = 125;
 const BAD_INPUT_EXIT_CODE = 2;
 
-export function parseStartRequest(input: ConfigInput): StartRequest {
-  const typed = settingsFromArguments(input.argv);
+export function parseStartupAction(input: ConfigInput): StartupAction {
+  const typed = parseCommandLineSettings(input.argv);
   const asked = (option: OptionName): boolean =>
     typed.settings.findLast((s) => s.option === option)?.value === 'true';
   const argv = asked('kubernetes')
-    ? withManifestSettings(typed, input.env, settingsFromArguments)
+    ? mergeManifestSettings(typed, input.env, parseCommandLineSettings)
     : typed;
   if (asked('help')) return exit(0, helpText(), '');
   if (asked('version')) return exit(0, `weave ${input.version}\n`, '');
   if (argv.unknownFlag !== null && !asked('check-config')) {
-    const hint = optionHint(argv.unknownFlag.replace(/^-+/, ''), '--');
+    const hint = suggestSimilarOption(argv.unknownFlag.replace(/^-+/, ''), '--');
     const text = `weaver: unknown option ${argv.unknownFlag}; ${hint}\n`;
     return exit(OPTION_EXIT_CODE, '', text);
   }
@@ -222,8 +222,8 @@ export function parseStartRequest(input: ConfigInput): StartRequest {
   return { kind: asked('print-peer-name') ? 'print-peer-name' : 'run', loaded };
 }
 
-function saveRequest(input: ConfigInput, argv: Settings): StartRequest {
-  const settings = [...settingsFromEnvironment(input.env), ...argv.settings];
+function saveRequest(input: ConfigInput, argv: Settings): StartupAction {
+  const settings = [...readEnvironmentSettings(input.env), ...argv.settings];
   const secret = settings.find(({ option, value }) => option === 'password' && value !== '');
   if (secret !== undefined) {
     const text = 'passwords cannot be saved in the configuration file; use --password-file';
@@ -237,7 +237,7 @@ function saveRequest(input: ConfigInput, argv: Settings): StartRequest {
   return { kind: 'save-config', path, text };
 }
 
-function exit(code: number, stdout: string, stderr: string): StartRequest {
+function exit(code: number, stdout: string, stderr: string): StartupAction {
   return { kind: 'exit', code, stdout, stderr };
 }
 
@@ -245,7 +245,7 @@ function loadConfig(
   input: ConfigInput,
   argv: Settings,
 ): { loaded: LoadedConfig | null; errors: readonly ConfigError[] } {
-  const env = settingsFromEnvironment(input.env);
+  const env = readEnvironmentSettings(input.env);
   const file = readConfigFile(input, [...env, ...argv.settings]);
   const errors: ConfigError[] = [...argv.errors, ...file.errors];
   // List the sources in increasing order of precedence, because the last setting wins.
@@ -287,7 +287,7 @@ function loadConfig(
   const kubernetes = values.kubernetes ? buildKubernetesConfig(input.env, ipam, errors) : null;
   if (errors.length > 0) return { loaded: null, errors };
   const config = buildConfig(values, peers, { ipam, kubernetes }, input.hostName);
-  warnings.push(...exposureWarnings(config), ...ipamWarnings(ipam, config.name));
+  warnings.push(...exposureWarnings(config), ...getIpamConfigWarnings(ipam, config.name));
   if (isPasswordUnset) warnings.push(NO_PASSWORD);
   else if (password !== null && isWeakPassword(fromUtf8(password))) warnings.push(WEAK_PASSWORD);
   if (isUnencrypted && config.trustedSubnets.length > 0) {
@@ -317,15 +317,15 @@ function peerError(peer: string, problem: string, argv: Settings, file: Settings
 }
 
 /** Reads the configuration file. A missing file is an error only if the user specified its path. */
-function readConfigFile(input: ConfigInput, settings: readonly Setting[]): Settings {
+function readConfigFile(input: ConfigInput, settings: readonly OptionSetting[]): Settings {
   const none = { settings: [], peers: [], errors: [], unknownFlag: null };
   const { asked, path, reading } = findConfigFile(input, settings);
-  if (reading.ok) return settingsFromFile(reading.text, path);
+  if (reading.ok) return parseConfigFileSettings(reading.text, path);
   if (reading.missing && asked === undefined) return none;
   return { ...none, errors: [new ConfigFault(asked?.field ?? '--config', reading.text)] };
 }
 
-function findConfigFile({ readFile }: ConfigInput, settings: readonly Setting[]) {
+function findConfigFile({ readFile }: ConfigInput, settings: readonly OptionSetting[]) {
   const asked = settings.findLast((setting) => setting.option === 'config');
   const path = asked?.value ?? optionSpecs.config.default;
   return { asked, path, reading: readFile(path) };
@@ -334,7 +334,7 @@ function findConfigFile({ readFile }: ConfigInput, settings: readonly Setting[])
 /** Returns a warning for each setting in the configuration file that another source overrides. */
 function settingsWithoutEffect(
   file: Settings,
-  given: readonly Setting[],
+  given: readonly OptionSetting[],
   argv: Settings,
 ): string[] {
   const overridden = file.settings.flatMap(({ option, value, field }) => {
@@ -351,7 +351,7 @@ function settingsWithoutEffect(
 }
 
 function parseValues(
-  settings: readonly Setting[],
+  settings: readonly OptionSetting[],
   errors: ConfigError[],
 ): RouterOptionValues | null {
   const values: Record<string, unknown> = {};
@@ -372,7 +372,7 @@ function parseValues(
  * Checks for unsupported Weave Net 2 options. Returns a warning for each option that can be
  * ignored, and appends an error to `errors` for each option that cannot.
  */
-function checkAbsentOptions(settings: readonly Setting[], errors: ConfigError[]): string[] {
+function checkAbsentOptions(settings: readonly OptionSetting[], errors: ConfigError[]): string[] {
   const warnings = new Map<string, string>();
   for (const { option, value, field } of settings) {
     const absent = unsupportedOptions.get(option);
@@ -402,7 +402,7 @@ function checkOptionConflicts(
 
 function loadIpam(
   values: RouterOptionValues,
-  settings: readonly Setting[],
+  settings: readonly OptionSetting[],
   errors: ConfigError[],
 ): IpamConfig | null {
   const given = settings.filter(({ value }) => value !== '').map(({ option }) => option);
@@ -420,9 +420,9 @@ function loadIpam(
  * the default file does not exist. Within one source, `password` overrides `password-file`.
  */
 function passwordSource(
-  file: readonly Setting[],
-  env: readonly Setting[],
-  argv: readonly Setting[],
+  file: readonly OptionSetting[],
+  env: readonly OptionSetting[],
+  argv: readonly OptionSetting[],
   input: ConfigInput,
 ): PasswordSource | null {
   for (const sourceSettings of [argv, env, file]) {
@@ -464,7 +464,7 @@ function exposureWarnings({ http, httpChanges }: RouterConfig): string[] {
 
 const SECRET_OPTIONS = new Set(['password', 'token']);
 
-function describeGiven(settings: readonly Setting[], peers: readonly string[]): string {
+function describeGiven(settings: readonly OptionSetting[], peers: readonly string[]): string {
   const last = new Map(settings.map((setting) => [setting.option, setting.value]));
   const parts = [...last].map(([option, value]) =>
     SECRET_OPTIONS.has(option) ? `${option}=<redacted>` : `${option}=${value}`,
@@ -472,15 +472,15 @@ function describeGiven(settings: readonly Setting[], peers: readonly string[]): 
   return [...parts, ...peers].join(' ');
 }
 
-const toArguments = (settings: readonly Setting[]): string[] =>
+const toArguments = (settings: readonly OptionSetting[]): string[] =>
   [...new Map(settings.map(({ option, value }) => [option, value]))]
     .filter(([option]) => !/^(password|kubernetes$)/.test(option))
     .map(([option, value]) => `${option === 'H' ? '-' : '--'}${option}=${value}`);
 
 function helpText(): string {
   const groups = Object.entries(optionGroups).map(([title, specs]) => {
-    const rows = Object.entries(specs).map(([name, spec]) => optionHelp(name, spec));
-    return `\n${title}:\n${helpTable(rows)}`;
+    const rows = Object.entries(specs).map(([name, spec]) => formatOptionHelp(name, spec));
+    return `\n${title}:\n${formatHelpTable(rows)}`;
   });
   return (
     `Usage: weaver [OPTION...] [PEER...]\n${groups.join('')}\n` +

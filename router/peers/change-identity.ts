@@ -3,13 +3,13 @@
  * a disk is cloned. See mesh/peer/duplicate-peer-name.ts.
  */
 import { rmSync } from 'node:fs';
-import { StateFile } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
-import { localPeerName } from './derive-peer-name.js';
-import { describeNameOwner } from './name-taken.js';
+import { toLocallyAdministeredPeerName } from './derive-peer-name.js';
+import { describePeerNameOwner } from './name-taken.js';
 import type { PeersState } from './state.js';
 
 export interface ReplaceIdentityOptions {
@@ -38,8 +38,8 @@ export async function replacePeerIdentity(
   { store, env: { clock, random, log } }: ReplaceIdentityDeps,
 ): Promise<void> {
   const former = name === null ? '' : formatPeerName(name);
-  const peerName = formatPeerName(localPeerName(random.bytes(6)));
-  const described = describeNameOwner(holder);
+  const peerName = formatPeerName(toLocallyAdministeredPeerName(random.bytes(6)));
+  const described = describePeerNameOwner(holder);
   // Store the new name last. If the process is interrupted before then, the next start detects the
   // name conflict again.
   forgetPeer(dbPrefix);
@@ -66,7 +66,7 @@ export async function replacePeerIdentity(
  * The router must be stopped.
  */
 function forgetPeer(dbPrefix: string): void {
-  const { addresses, addressJournal, joinTokens, hostKey, members } = StateFile;
+  const { addresses, addressJournal, joinTokens, hostKey, members } = StateFileName;
   for (const file of [addresses, addressJournal, joinTokens, hostKey, members]) {
     rmSync(`${dbPrefix}${file}`, { force: true });
   }

@@ -11,7 +11,11 @@
 import { WeaveError } from '../../core/errors.js';
 import { type PeerName, parsePeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { derivePeerName, localPeerName, type SystemIds } from './derive-peer-name.js';
+import {
+  derivePeerName,
+  type SystemIds,
+  toLocallyAdministeredPeerName,
+} from './derive-peer-name.js';
 
 export type PeerNameSource = 'option' | 'last run' | 'bridge' | 'machine' | 'random';
 
@@ -36,6 +40,6 @@ export function choosePeerName(
     return { name: derivePeerName(input.systemIds), source: 'machine' };
   } catch (error) {
     if (!(error instanceof WeaveError)) throw error;
-    return { name: localPeerName(random.bytes(6)), source: 'random' };
+    return { name: toLocallyAdministeredPeerName(random.bytes(6)), source: 'random' };
   }
 }

@@ -3,7 +3,7 @@
  * Source: docs/reference/cli.md 4 "launch", 6 "restart.sentinel".
  */
 
-export interface StartTargetsInput {
+export interface InitialPeerSelectionInput {
   /** The peers from the command line or the configuration file. */
   readonly given: readonly string[];
   /** Whether `--resume` is set. */
@@ -23,8 +23,8 @@ export interface StartTargetsInput {
  * connect` and `weave forget` commands stay in effect. Weave Net 2 discarded these changes after
  * `weave stop`.
  */
-export function chooseStartTargets(input: StartTargetsInput): readonly string[] {
-  return continuesLastRun(input) ? input.stored.targets : input.given;
+export function chooseInitialPeers(input: InitialPeerSelectionInput): readonly string[] {
+  return shouldReuseStoredPeers(input) ? input.stored.targets : input.given;
 }
 
 /**
@@ -32,7 +32,11 @@ export function chooseStartTargets(input: StartTargetsInput): readonly string[] 
  * peers have changed, the host may have been moved to another mesh and must not dial its old
  * neighbours.
  */
-export function continuesLastRun({ given, resume, stored }: StartTargetsInput): boolean {
+export function shouldReuseStoredPeers({
+  given,
+  resume,
+  stored,
+}: InitialPeerSelectionInput): boolean {
   const same =
     given.length === stored.given.length && given.every((text, i) => text === stored.given[i]);
   return resume || same;

@@ -4,7 +4,7 @@
  * Source: docs/reference/cli.md 6 "Peer name", docs/reference/wire-protocol.md 4.1.
  */
 import { createHash } from 'node:crypto';
-import { concatBytes, utf8 } from '../../core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../core/bytes.js';
 import { WeaveError } from '../../core/errors.js';
 import { type PeerName, peerNameFromBytes } from '../../core/peer-name.js';
 
@@ -36,7 +36,7 @@ const UNSET = ['', 'uninitialized'];
 export function derivePeerName(ids: SystemIds): PeerName {
   const { machineId, hardwareUuid, hostName } = ids;
   const isSet = !UNSET.includes(Buffer.from(machineId).toString('latin1').trim());
-  const id = concatBytes(isSet ? machineId : utf8(hostName), hardwareUuid);
+  const id = concatBytes(isSet ? machineId : encodeUtf8(hostName), hardwareUuid);
   if (!isSet && hardwareUuid.length === 0) {
     throw new WeaveError(
       'system-id-missing',
@@ -51,11 +51,11 @@ export function derivePeerName(ids: SystemIds): PeerName {
  */
 export function peerNameFromSystemId(id: Uint8Array): PeerName {
   const hash = createHash('sha256').update(SALT).update(id).digest();
-  return localPeerName(hash.subarray(0, 6));
+  return toLocallyAdministeredPeerName(hash.subarray(0, 6));
 }
 
 /** Converts six bytes to a peer name that is also a valid MAC address for the bridge. */
-export function localPeerName(bytes: Uint8Array): PeerName {
+export function toLocallyAdministeredPeerName(bytes: Uint8Array): PeerName {
   const name = new Uint8Array(bytes);
   // Set the locally administered bit and clear the multicast bit. Source: IEEE 802-2014 8.
   name[0] = ((name[0] as number) & 0xfe) | 0x02;

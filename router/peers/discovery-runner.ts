@@ -7,8 +7,8 @@ import { INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { LanSockets } from '../../mesh/io/lan-sockets.js';
-import { announcementKey } from '../../mesh/lan/lan-announcement.js';
+import { LanDiscoverySockets } from '../../mesh/io/lan-sockets.js';
+import { deriveLanAnnouncementKey } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 
@@ -36,7 +36,7 @@ export interface LanDiscoveryDeps {
 export class LanDiscovery {
   readonly #deps: LanDiscoveryDeps;
   readonly #neighbours: MulticastDiscovery;
-  readonly #sockets: LanSockets;
+  readonly #sockets: LanDiscoverySockets;
   #timer: NodeJS.Timeout | undefined;
 
   constructor(options: LanDiscoveryOptions, deps: LanDiscoveryDeps) {
@@ -45,11 +45,11 @@ export class LanDiscovery {
     const { mesh } = deps;
     const { clock, random, log } = deps.env;
     this.#neighbours = new MulticastDiscovery(
-      { name, port, key: announcementKey(psk) },
+      { name, port, key: deriveLanAnnouncementKey(psk) },
       { random, isKnown: (peer) => mesh.canReach(peer) },
       clock.nowMs(),
     );
-    this.#sockets = new LanSockets({
+    this.#sockets = new LanDiscoverySockets({
       onDatagram: (bytes, source) => {
         this.#neighbours.handleDatagram(bytes, source, clock.nowMs());
         this.#drain();

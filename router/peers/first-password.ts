@@ -4,8 +4,8 @@
  * different passwords.
  */
 import { existsSync } from 'node:fs';
-import { StateFile } from '../../api/host-resources.js';
-import { utf8 } from '../../core/bytes.js';
+import { StateFileName } from '../../api/host-resources.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { formatNetworkPassword } from '../../core/crypto/network-password.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
@@ -27,7 +27,7 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
       `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: weave launch --password= ${peer}`,
     );
   }
-  if (existsSync(`${config.dbPrefix}${StateFile.members}`)) {
+  if (existsSync(`${config.dbPrefix}${StateFileName.members}`)) {
     const text = `${passwordFile} is empty; write the network password to it`;
     throw new WeaveError('password-missing', text);
   }
@@ -38,5 +38,5 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
     const text = `cannot save the new network password: ${errorText(error)}`;
     throw new WeaveError('password-missing', text);
   }
-  return { ...loaded, password: utf8(generated) };
+  return { ...loaded, password: encodeUtf8(generated) };
 }

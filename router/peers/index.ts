@@ -2,28 +2,36 @@
  * The entry point for peer management. The mesh, membership and the peer commands (such as `weave
  * connect`) are three separate features, because they start at different times.
  */
-import type { Feature } from '../../api/feature.js';
-import type { Members } from '../../mesh/members/members.js';
+import type { RouterFeature } from '../../api/feature.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import { JoinService } from './join-service.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
 import { peerMetrics } from './metrics.js';
-import { peerNameChangeWarning } from './name-taken.js';
-import { networkSecrets } from './network-secrets.js';
+import { formatPeerNameChangeWarning } from './name-taken.js';
+import { collectNetworkSecrets } from './network-secrets.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
 import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
-import { Peering, type PeeringDeps, type PeersContext } from './peering.js';
-import { reportMembers } from './report-members.js';
+import {
+  PeerConnectionService,
+  type PeerConnectionServiceDeps,
+  type PeersContext,
+} from './peering.js';
+import { buildMembersReport } from './report-members.js';
 import { RouterInfoExchange } from './router-info.js';
-import { memberRoutes, peerRoutes } from './routes.js';
-import { underlayOverlapWarning, updateIpv6RangeWarning, updateLoopWarning } from './warnings.js';
+import { createMemberApiRoutes, createPeerApiRoutes } from './routes.js';
+import {
+  findUnderlayOverlapWarning,
+  updateForwardingLoopWarning,
+  updateIpv6RangeWarning,
+} from './warnings.js';
 
 const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
-export interface Peers extends Feature {
-  readonly peering: Peering;
+export interface Peers extends RouterFeature {
+  readonly peering: PeerConnectionService;
   /** The member list, or null if the network has no password. */
-  readonly members: Members | null;
+  readonly members: NetworkMembership | null;
   readonly routerInfo: RouterInfoExchange;
   readonly join: JoinService;
   /**
@@ -34,16 +42,16 @@ export interface Peers extends Feature {
 }
 
 /** Creates the mesh. Nothing is sent until `peering.start()` is called. */
-export function createPeers(context: PeersContext, deps: PeeringDeps): Peers {
+export function createPeers(context: PeersContext, deps: PeerConnectionServiceDeps): Peers {
   const { config, env, store, version } = context;
   const { name, host, hostDeps } = deps;
   const members = context.members.open(name);
-  const peering = new Peering(context, deps);
+  const peering = new PeerConnectionService(context, deps);
   const { mesh, runner, unresolved } = peering;
   const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock);
 
   const { dbPrefix } = config;
-  const secrets = networkSecrets(config, context.members.password);
+  const secrets = collectNetworkSecrets(config, context.members.password);
   const identity = { name, hostKey: members?.hostKey ?? loadOrCreateHostKey(dbPrefix, env) };
   const join = new JoinService({ dbPrefix, identity, secrets }, { env, members });
   runner.acceptJoinClients(join.protocol);
@@ -59,11 +67,11 @@ export function createPeers(context: PeersContext, deps: PeeringDeps): Peers {
     checkMesh: () => {
       const { clock, health } = env;
       const status = runner.status();
-      health.set('name of this host', peerNameChangeWarning(store.state, clock.wallMs()));
-      health.set('routes to hosts', underlayOverlapWarning(status, host));
+      health.set('name of this host', formatPeerNameChangeWarning(store.state, clock.wallMs()));
+      health.set('routes to hosts', findUnderlayOverlapWarning(status, host));
       health.set('mesh', status.warnings);
-      updateIpv6RangeWarning(health, hostDeps.twins.range, status);
-      updateLoopWarning(health, routerInfo.all, status);
+      updateIpv6RangeWarning(health, hostDeps.ipv6Mapping.range, status);
+      updateForwardingLoopWarning(health, routerInfo.all, status);
       return {
         ...status,
         targets: [...status.targets, ...unresolved.texts],
@@ -73,7 +81,7 @@ export function createPeers(context: PeersContext, deps: PeeringDeps): Peers {
   };
 }
 
-export interface Membership extends Feature {
+export interface Membership extends RouterFeature {
   readonly service: MemberService;
 }
 
@@ -89,12 +97,12 @@ export function startMembership(
   env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => service.check());
   return {
     service,
-    routes: memberRoutes(service),
-    report: () => ({ extras: { Members: reportMembers(service.report()) } }),
+    routes: createMemberApiRoutes(service),
+    report: () => ({ extras: { Members: buildMembersReport(service.report()) } }),
   };
 }
 
-export interface PeerApi extends Feature {
+export interface PeerApi extends RouterFeature {
   readonly commands: PeerCommands;
 }
 
@@ -105,5 +113,5 @@ export function createPeerApi(
   deps: Pick<PeerCommandsDeps, 'host' | 'overlay' | 'probes' | 'ipam' | 'localMacs'>,
 ): PeerApi {
   const commands = new PeerCommands(config.port, { ...deps, store, mesh, unresolved, join });
-  return { commands, routes: peerRoutes(commands) };
+  return { commands, routes: createPeerApiRoutes(commands) };
 }

@@ -3,13 +3,13 @@
  * requests on the mesh port. The protocol is in api/join-exchange.ts.
  */
 import { z } from 'zod';
-import { StateFile } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resources.js';
 import {
   JOIN_GREETING,
   JoinExchange,
   type JoinIdentity,
-  type JoinIssuer,
-  JoinRefusal,
+  JoinRejectionCode,
+  type JoinTokenIssuer,
   type NetworkSecrets,
   runJoinResponder,
 } from '../../api/join-exchange.js';
@@ -26,9 +26,9 @@ import type {
   JoinClientHandler,
   JoinProtocol,
 } from '../../mesh/io/runner.js';
-import type { Members } from '../../mesh/members/members.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
 import { AcceptRateLimiter } from '../../mesh/peer/accept-gate.js';
-import { type IssuedToken, JoinTokens, type TokenLimits } from './join-tokens.js';
+import { type IssuedJoinToken, type JoinTokenLimits, JoinTokenRegistry } from './join-tokens.js';
 
 /**
  * The timeout for a whole join exchange. Together with the accept rate, it limits the number of
@@ -60,7 +60,7 @@ export interface JoinServiceOptions {
 export interface JoinServiceDeps {
   readonly env: Env;
   /** The member list, or null if the network is not encrypted. */
-  readonly members: Pick<Members, 'passwordId' | 'password' | 'admit'> | null;
+  readonly members: Pick<NetworkMembership, 'passwordId' | 'password' | 'admit'> | null;
 }
 
 interface Waiting {
@@ -74,8 +74,8 @@ export class JoinService {
   readonly #deps: JoinServiceDeps;
   /** A rate-limited log for events that unauthenticated clients can trigger. */
   readonly #log: RateLimitedLog;
-  readonly #file: DurableFile<IssuedToken[]>;
-  #tokens: JoinTokens | null = null;
+  readonly #file: DurableFile<IssuedJoinToken[]>;
+  #tokens: JoinTokenRegistry | null = null;
   /**
    * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
    * token.
@@ -96,7 +96,7 @@ export class JoinService {
     this.#deps = deps;
     this.#log = new RateLimitedLog(deps.env);
     this.#file = new DurableFile(
-      { path: `${options.dbPrefix}${StateFile.joinTokens}`, content: tokensSchema },
+      { path: `${options.dbPrefix}${StateFileName.joinTokens}`, content: tokensSchema },
       deps.env,
     );
   }
@@ -114,7 +114,7 @@ export class JoinService {
    * Issues a token and stores it on disk.
    * @throws {RequestError} If the token cannot be stored, because it would be lost on restart.
    */
-  issue(limits: TokenLimits): { token: string; expiresMs: number } {
+  issue(limits: JoinTokenLimits): { token: string; expiresMs: number } {
     const { members } = this.#deps;
     const { clock } = this.#deps.env;
     const wallMs = clock.wallMs();
@@ -134,8 +134,8 @@ export class JoinService {
     return { token: formatJoinToken({ ...token, issuer }), expiresMs: wallMs + limits.validMs };
   }
 
-  #load(): JoinTokens {
-    this.#tokens ??= new JoinTokens(this.#file.load() ?? [], this.#deps.env.random);
+  #load(): JoinTokenRegistry {
+    this.#tokens ??= new JoinTokenRegistry(this.#file.load() ?? [], this.#deps.env.random);
     return this.#tokens;
   }
 
@@ -194,7 +194,7 @@ export class JoinService {
     const { clock, random } = this.#deps.env;
     const { remoteAddr } = connection;
     const { identity } = this.#options;
-    const issuer: JoinIssuer = {
+    const issuer: JoinTokenIssuer = {
       identity,
       find: (id) => this.#find(id),
       admit: (id, host) => this.#admitHost(id, host, remoteAddr),
@@ -216,7 +216,7 @@ export class JoinService {
     };
   }
 
-  #find(id: Uint8Array): Uint8Array | JoinRefusal {
+  #find(id: Uint8Array): Uint8Array | JoinRejectionCode {
     const { members } = this.#deps;
     const { clock } = this.#deps.env;
     try {
@@ -226,7 +226,7 @@ export class JoinService {
       // Catch disk errors, so that a remote client cannot crash the router.
       const text = 'cannot read the join tokens';
       this.#log.warn('unreadable', text, { error: errorText(error) }, clock.nowMs());
-      return JoinRefusal.unknownToken;
+      return JoinRejectionCode.unknownToken;
     }
   }
 
@@ -236,9 +236,9 @@ export class JoinService {
    */
   #admitHost(
     id: Uint8Array,
-    { name, publicKey }: Parameters<JoinIssuer['admit']>[1],
+    { name, publicKey }: Parameters<JoinTokenIssuer['admit']>[1],
     remoteAddr: string,
-  ): ReturnType<JoinIssuer['admit']> {
+  ): ReturnType<JoinTokenIssuer['admit']> {
     const { members } = this.#deps;
     const { log } = this.#deps.env;
     // Check the token again, because it may have expired or been used since the first message.
@@ -252,7 +252,7 @@ export class JoinService {
       log.error('failed to record the use of a join token', { error: errorText(error) });
       // Discard the in-memory change. The tokens are reloaded from disk on next use.
       this.#tokens = null;
-      return JoinRefusal.unsaved;
+      return JoinRejectionCode.unsaved;
     }
     members?.admit(name, publicKey);
     log.info('host joined with a token', { peer: formatPeerName(name), remoteAddr });

@@ -1,5 +1,5 @@
 /** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
-import { JoinRefusal } from '../../api/join-exchange.js';
+import { JoinRejectionCode } from '../../api/join-exchange.js';
 import { type JoinToken, TOKEN_ID_BYTES, TOKEN_SECRET_BYTES } from '../../api/join-token.js';
 import { toHex } from '../../core/bytes.js';
 import type { Random } from '../../core/random.js';
@@ -18,7 +18,7 @@ const RETENTION_MS = 7 * 86_400_000;
  */
 const MAX_STEP_MS = 10 * 60_000;
 
-export interface IssuedToken {
+export interface IssuedJoinToken {
   readonly id: string;
   /** The token's secret, in hex. */
   readonly secret: string;
@@ -35,30 +35,30 @@ export interface IssuedToken {
   readonly passwordId: string;
 }
 
-export interface TokenLimits {
+export interface JoinTokenLimits {
   readonly validMs: number;
   /** The number of hosts that may use the token, or null for unlimited. */
   readonly uses: number | null;
 }
 
-export class JoinTokens {
+export class JoinTokenRegistry {
   /** The tokens by hex ID. BOUNDED by MAX_JOIN_TOKENS. */
-  readonly #tokens: Map<string, IssuedToken>;
+  readonly #tokens: Map<string, IssuedJoinToken>;
   readonly #random: Random;
 
-  constructor(stored: readonly IssuedToken[], random: Random) {
+  constructor(stored: readonly IssuedJoinToken[], random: Random) {
     this.#tokens = new Map(stored.map((token) => [token.id, token]));
     this.#random = random;
   }
 
   /** Returns all tokens, for saving to disk. */
-  list(): readonly IssuedToken[] {
+  list(): readonly IssuedJoinToken[] {
     return [...this.#tokens.values()];
   }
 
   /** Creates a token and evicts old ones. `wallMs` is the current Unix time in milliseconds. */
   issue(
-    { validMs, uses }: TokenLimits,
+    { validMs, uses }: JoinTokenLimits,
     wallMs: number,
     passwordId: string,
   ): Pick<JoinToken, 'id' | 'secret'> {
@@ -83,13 +83,13 @@ export class JoinTokens {
   }
 
   /** Returns the token if it is valid, or the reason for rejecting it. */
-  find(id: Uint8Array, wallMs: number, passwordId: string): IssuedToken | JoinRefusal {
+  find(id: Uint8Array, wallMs: number, passwordId: string): IssuedJoinToken | JoinRejectionCode {
     const token = this.#tokens.get(toHex(id));
-    if (token === undefined) return JoinRefusal.unknownToken;
-    if (token.usesLeft === 0) return JoinRefusal.usedUp;
-    if (token.passwordId !== passwordId) return JoinRefusal.replaced;
+    if (token === undefined) return JoinRejectionCode.unknownToken;
+    if (token.usesLeft === 0) return JoinRejectionCode.usedUp;
+    if (token.passwordId !== passwordId) return JoinRejectionCode.replaced;
     const isValid = wallMs >= token.issuedMs - MAX_STEP_MS && wallMs < token.expiresMs;
-    return isValid ? token : JoinRefusal.expired;
+    return isValid ? token : JoinRejectionCode.expired;
   }
 
   /** Consumes one use of a token that `find` has accepted. */

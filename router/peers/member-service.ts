@@ -5,18 +5,18 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
-import { fromUtf8, utf8 } from '../../core/bytes.js';
+import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
-import type { Members } from '../../mesh/members/members.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
 import { type RemovePeerDeps, removePeer } from './remove-peer.js';
 import type { MembersReportInput } from './report-members.js';
 import type { PeersState } from './state.js';
-import { assertNotExcluded, findExclusionReason } from './warnings.js';
+import { assertNotRejectedByNetwork, findNetworkRejectionReason } from './warnings.js';
 
 const POLL_MS = 50;
 /** How long to wait for the new member list to propagate. Each hop takes a few milliseconds. */
@@ -30,8 +30,8 @@ const RELEASE_TIMEOUT_MS = 5_000;
 export interface MemberServiceDeps extends RemovePeerDeps {
   readonly env: Env;
   readonly members: Pick<
-    Members,
-    'list' | 'keyOf' | 'remove' | 'change' | 'passwordForOriginals' | 'knows'
+    NetworkMembership,
+    'list' | 'keyOf' | 'remove' | 'change' | 'passwordForLegacyPeers' | 'knows'
   >;
   readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'hasLeftPermanently' | 'removePeer'>;
   readonly store: Pick<StoredState<PeersState>, 'state' | 'update' | 'flush'>;
@@ -62,7 +62,7 @@ export class MemberService {
       throw new RequestError('member-invalid', text, 409);
     }
     for (const name of names) this.#rejectClusterNode(formatPeerName(name));
-    assertNotExcluded(mesh.status());
+    assertNotRejectedByNetwork(mesh.status());
     // Save the nicknames now, before the removed hosts disappear from the topology.
     const known = this.#nicknames();
     const left = members
@@ -170,15 +170,15 @@ export class MemberService {
   }
 
   isExcluded(): boolean {
-    return findExclusionReason(this.#deps.mesh.status()) !== null;
+    return findNetworkRejectionReason(this.#deps.mesh.status()) !== null;
   }
 
   password(): string {
-    return fromUtf8(this.#deps.members.passwordForOriginals());
+    return fromUtf8(this.#deps.members.passwordForLegacyPeers());
   }
 
   isKnownPassword(password: string): boolean {
-    return this.#deps.members.knows(parseNetworkPassword(utf8(password)));
+    return this.#deps.members.knows(parseNetworkPassword(encodeUtf8(password)));
   }
 
   /**

@@ -4,17 +4,17 @@
  */
 import { realpathSync } from 'node:fs';
 import { z } from 'zod';
-import { StateFile } from '../../api/host-resources.js';
-import { fromUtf8, utf8 } from '../../core/bytes.js';
+import { StateFileName } from '../../api/host-resources.js';
+import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { Env } from '../../core/env.js';
 import { DecodeError, errorText } from '../../core/errors.js';
-import { DelayedSave } from '../../core/io/delayed-save.js';
+import { DebouncedSaver } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { Members, type MembersState } from '../../mesh/members/members.js';
+import { NetworkMembership, type StoredMembershipState } from '../../mesh/members/members.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
 
 /**
@@ -42,11 +42,11 @@ export class MembersStore {
   /** The file to which password changes are written, or null if there is none. */
   readonly passwordFile: string | null;
   /** The member list. It is null before `open` is called, and if there is no password. */
-  members: Members | null = null;
+  members: NetworkMembership | null = null;
   readonly #dbPrefix: string;
   readonly #env: Env;
-  readonly #file: DurableFile<MembersState>;
-  readonly #save: DelayedSave;
+  readonly #file: DurableFile<StoredMembershipState>;
+  readonly #save: DebouncedSaver;
   #password: Uint8Array | null;
 
   constructor(options: MembersStoreOptions, env: Env) {
@@ -55,9 +55,9 @@ export class MembersStore {
     this.#dbPrefix = dbPrefix;
     this.#password = password;
     this.#env = env;
-    const path = `${dbPrefix}${StateFile.members}`;
+    const path = `${dbPrefix}${StateFileName.members}`;
     this.#file = new DurableFile({ path, content: stateSchema }, env);
-    this.#save = new DelayedSave('network members', {
+    this.#save = new DebouncedSaver('network members', {
       save: async () => {
         if (this.members !== null) await this.#file.replace(this.members.state());
       },
@@ -69,19 +69,19 @@ export class MembersStore {
    * Loads the member list, or returns null if there is no password. Call it once no other router is
    * using the state.
    */
-  open(name: PeerName): Members | null {
+  open(name: PeerName): NetworkMembership | null {
     if (this.#password === null) return null;
     const hostKey = loadOrCreateHostKey(this.#dbPrefix, this.#env);
     const options = { name, hostKey, password: parseNetworkPassword(this.#password) };
     const { random, clock } = this.#env;
     const deps = { random, wallMs: () => clock.wallMs() };
     try {
-      this.members = new Members({ ...options, state: this.#file.load() }, deps);
+      this.members = new NetworkMembership({ ...options, state: this.#file.load() }, deps);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       const fields = { kept: this.#file.moveAside('damaged'), error: errorText(error) };
       this.#env.log.error('the stored member list is corrupt; starting without it', fields);
-      this.members = new Members(options, deps);
+      this.members = new NetworkMembership(options, deps);
     }
     this.#syncPasswordFile();
     return this.members;
@@ -120,7 +120,7 @@ export class MembersStore {
   #syncPasswordFile(): void {
     const newest = this.members?.password() ?? null;
     if (newest === null || fromUtf8(this.#password ?? new Uint8Array(0)) === newest) return;
-    this.#password = utf8(newest);
+    this.#password = encodeUtf8(newest);
     if (this.passwordFile === null) return;
     const { log, health } = this.#env;
     try {

@@ -1,6 +1,6 @@
 /** The Prometheus metrics of the mesh. Source: docs/reference/metrics.md 2, 4. */
 import { assessHostHealth, HOST_STATES } from '../../api/host-health.js';
-import type { Report, ReportConnection } from '../../api/report.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
   counter,
   gauge,
@@ -13,7 +13,7 @@ import {
 const HANDSHAKE = /^handshakes?-(.+)$/;
 const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 
-export const peerMetrics: readonly MetricFamily<Report>[] = [
+export const peerMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   gauge(
     'weave_connections',
     'Number of peer connections and connection attempts, by state, transport and encryption.',
@@ -83,7 +83,10 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
  * Returns both an encrypted and an unencrypted sample for a connection, because alerts compare the
  * two series.
  */
-function connectionSamples({ Attrs: attributes, State: state }: ReportConnection): MetricSample[] {
+function connectionSamples({
+  Attrs: attributes,
+  State: state,
+}: ConnectionStatusReport): MetricSample[] {
   // Export only the states that existing Weave Net 2 dashboards know.
   if (!STATES.includes(state)) return [];
   // Only established and pending connections have a transport (sleeve or fastdp).

@@ -4,8 +4,8 @@
  */
 import { WeaveError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { targetHost } from '../../core/target-address.js';
-import { excerpt } from '../../core/text.js';
+import { parseTargetHost } from '../../core/target-address.js';
+import { truncateForErrorMessage } from '../../core/text.js';
 import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
 import type { PeersState } from './state.js';
 
@@ -16,15 +16,15 @@ const SHOWN_MS = 24 * 3_600_000;
  * Formats the host that kept a disputed peer name, for example `"web1" (192.0.2.7)`. The address is
  * included because cloned hosts have the same hostname.
  */
-export function describeNameOwner({ nickname, address }: PeerNameOwner): string {
-  const host = targetHost(address);
-  return `"${excerpt(nickname)}"${host === '' ? '' : ` (${host})`}`;
+export function describePeerNameOwner({ nickname, address }: PeerNameOwner): string {
+  const host = parseTargetHost(address);
+  return `"${truncateForErrorMessage(nickname)}"${host === '' ? '' : ` (${host})`}`;
 }
 
-export function peerNameConflictError(nameOwner: PeerNameOwner): WeaveError {
+export function createPeerNameConflictError(nameOwner: PeerNameOwner): WeaveError {
   return new WeaveError(
     'name-taken',
-    `the host ${describeNameOwner(nameOwner)} has the same peer name as this host`,
+    `the host ${describePeerNameOwner(nameOwner)} has the same peer name as this host`,
   );
 }
 
@@ -33,7 +33,7 @@ export function peerNameConflictError(nameOwner: PeerNameOwner): WeaveError {
  * check, the host could reclaim the name while the other host is restarting.
  * @throws {WeaveError} `name-taken`
  */
-export function assertNameNotLost(
+export function assertNoPeerNameConflict(
   configuredName: PeerName | null,
   lost: PeersState['nameConflict'],
 ): void {
@@ -45,7 +45,7 @@ export function assertNameNotLost(
 }
 
 /** Returns the status warning about a recent peer name change, or null if there was none. */
-export function peerNameChangeWarning(
+export function formatPeerNameChangeWarning(
   { nameConflict, peerName }: Pick<PeersState, 'nameConflict' | 'peerName'>,
   wallMs: number,
 ): string | null {

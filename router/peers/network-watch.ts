@@ -3,7 +3,7 @@
  * immediately instead of after the backoff. The netlink socket is polled, because Node's event loop
  * cannot wait on it.
  */
-import { RouteEvents } from '../../sys/netlink/route-events.js';
+import { RouteChangeMonitor } from '../../sys/netlink/route-events.js';
 import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
 
 /**
@@ -12,29 +12,29 @@ import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
  */
 const PAUSE_ROUNDS = 3;
 
-export interface NetworkWatchDeps {
+export interface HostNetworkChangeWatcherDeps {
   /** Called after a change, with the addresses that were removed from the host. */
   readonly onChange: (lost: ReadonlySet<string>) => void;
 }
 
 /** The kernel APIs that the watcher uses. Tests substitute fakes. */
-export interface NetworkSource {
-  readonly openEvents: () => Pick<RouteEvents, 'take' | 'close'>;
+export interface NetworkChangeSource {
+  readonly openEvents: () => Pick<RouteChangeMonitor, 'take' | 'close'>;
   readonly localAddresses: () => ReadonlySet<string>;
 }
 
-const kernel: NetworkSource = { openEvents: () => new RouteEvents(), localAddresses };
+const kernel: NetworkChangeSource = { openEvents: () => new RouteChangeMonitor(), localAddresses };
 
-export class NetworkWatch {
-  readonly #deps: NetworkWatchDeps;
-  readonly #source: NetworkSource;
-  #events: ReturnType<NetworkSource['openEvents']> | null = null;
+export class HostNetworkChangeWatcher {
+  readonly #deps: HostNetworkChangeWatcherDeps;
+  readonly #source: NetworkChangeSource;
+  #events: ReturnType<NetworkChangeSource['openEvents']> | null = null;
   /** The host's addresses at the last check, or null before the first check. */
   #addresses: ReadonlySet<string> | null = null;
   #hasChanged = false;
   #pause = 0;
 
-  constructor(deps: NetworkWatchDeps, source = kernel) {
+  constructor(deps: HostNetworkChangeWatcherDeps, source = kernel) {
     this.#deps = deps;
     this.#source = source;
   }

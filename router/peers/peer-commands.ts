@@ -4,30 +4,30 @@
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { errorText, RequestError } from '../../core/errors.js';
-import { endpointIp, formatCidr } from '../../core/ip.js';
+import { formatCidr, parseEndpointIp } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { targetKey } from '../../core/target-address.js';
+import { normalizeTargetAddress } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import type { HostNetwork } from '../../host/index.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
-import type { AddressProbes, AddressService } from '../../workloads/index.js';
+import type { AddressService, ArpAddressProber } from '../../workloads/index.js';
 import type { JoinService } from './join-service.js';
-import { type RemovedPeer, removePeer } from './remove-peer.js';
+import { type PeerRemovalResult, removePeer } from './remove-peer.js';
 import type { PeersState } from './state.js';
-import type { UnresolvedTargets } from './unresolved-targets.js';
-import { assertNotExcluded } from './warnings.js';
+import type { PeerHostnameResolver } from './unresolved-targets.js';
+import { assertNotRejectedByNetwork } from './warnings.js';
 
 export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;
-  readonly unresolved: UnresolvedTargets;
+  readonly unresolved: PeerHostnameResolver;
   readonly host: Pick<HostNetwork, 'routes'>;
   readonly store: StoredState<PeersState>;
   readonly join: JoinService;
   readonly overlay: SleeveOverlay;
-  readonly probes: AddressProbes;
+  readonly probes: ArpAddressProber;
   /** The IPAM service, or null if it is disabled. */
   readonly ipam: AddressService | null;
   /** Returns the MAC addresses of this host and its workloads. */
@@ -92,7 +92,7 @@ export class PeerCommands {
   async forget(peers: readonly string[]): Promise<readonly string[]> {
     const { unresolved, mesh, store } = this.#deps;
     const { targets: named, connections } = mesh.status();
-    const dialled = connections.flatMap(({ address }) => [address, endpointIp(address) ?? '']);
+    const dialled = connections.flatMap(({ address }) => [address, parseEndpointIp(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...dialled]);
     mesh.forget(peers);
     // The user may have removed a hostname target by giving its IP address. Stop resolving those
@@ -100,10 +100,10 @@ export class PeerCommands {
     const left = new Set(mesh.status().targets);
     unresolved.forget([...peers, ...named.filter((text) => !left.has(text))]);
     await store.flush();
-    return peers.filter((peer) => !targets.has(targetKey(peer)));
+    return peers.filter((peer) => !targets.has(normalizeTargetAddress(peer)));
   }
 
-  removePeer(peer: string, options: PeerRemovalOptions): Promise<RemovedPeer> {
+  removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {
     return removePeer(peer, options, this.#deps);
   }
 
@@ -115,14 +115,14 @@ export class PeerCommands {
   }
 
   joinToken({ seconds, uses }: JoinTokenRequest): JoinTokenReply {
-    assertNotExcluded(this.#deps.mesh.status());
+    assertNotRejectedByNetwork(this.#deps.mesh.status());
     const { token, expiresMs } = this.#deps.join.issue({ validMs: seconds * 1000, uses });
     return { token, expires: new Date(expiresMs).toISOString(), port: this.#port };
   }
 
   async ping(target: PingTarget): Promise<PingReply> {
-    const { ping } = await import('./ping.js');
+    const { pingTarget } = await import('./ping.js');
     const { overlay, probes, mesh, localMacs } = this.#deps;
-    return await ping(target, { overlay, probes, localPeer: mesh.status().name, localMacs });
+    return await pingTarget(target, { overlay, probes, localPeer: mesh.status().name, localMacs });
   }
 }

@@ -6,30 +6,30 @@
 
 import type { Env } from '../../core/env.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
-import { cidrContains, endpointIp, formatCidr } from '../../core/ip.js';
+import { cidrContains, formatCidr, parseEndpointIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { randomBelow } from '../../core/random.js';
-import type { Shutdown } from '../../core/shutdown.js';
+import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { targetPort } from '../../core/target-address.js';
+import { parseTargetPort } from '../../core/target-address.js';
 import type { HostFeature, HostNetwork } from '../../host/index.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
-import { isLanTarget } from '../../mesh/lan/multicast-discovery.js';
+import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
 import { Mesh } from '../../mesh/mesh.js';
 import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
-import { IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE } from '../../mesh/peer/features.js';
+import { IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY } from '../../mesh/peer/features.js';
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
-import type { DataPlane } from '../data-plane/index.js';
+import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';
-import { chooseStartTargets, continuesLastRun } from './choose-start-targets.js';
+import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-start-targets.js';
 import { waitForInitialConnections } from './first-connections.js';
 import type { MembersStore } from './members-store.js';
-import { NetworkWatch } from './network-watch.js';
-import { PortMapping } from './port-mapping.js';
+import { HostNetworkChangeWatcher } from './network-watch.js';
+import { NatPmpPortMapper } from './port-mapping.js';
 import type { PeersState } from './state.js';
 import { currentHostName } from './system-ids.js';
-import { UnresolvedTargets } from './unresolved-targets.js';
+import { PeerHostnameResolver } from './unresolved-targets.js';
 import { VmCloneDetector } from './vm-clone-detector.js';
 
 /** The number of possible short peer IDs. A short ID is 12 bits long. */
@@ -42,13 +42,13 @@ const FIRST_CONNECTION_WAIT_MS = 10_000;
 const RECORDS_WAIT_MS = 2000;
 
 /** Returns the local settings that are advertised to every peer in the handshake. */
-export function handshakeFeatures({
+export function buildHandshakeFeatures({
   ipam,
 }: Pick<RouterConfig, 'ipam'>): Readonly<Record<string, string>> {
   const ipv6Range = ipam?.ipv6Range ?? null;
   return {
-    ...(ipam === null ? {} : { [IPV4_RANGE_FEATURE]: formatCidr(ipam.universe) }),
-    ...(ipv6Range === null ? {} : { [IPV6_RANGE_FEATURE]: formatCidr(ipv6Range) }),
+    ...(ipam === null ? {} : { [IPV4_RANGE_FEATURE_KEY]: formatCidr(ipam.universe) }),
+    ...(ipv6Range === null ? {} : { [IPV6_RANGE_FEATURE_KEY]: formatCidr(ipv6Range) }),
   };
 }
 
@@ -60,32 +60,32 @@ export interface PeersContext {
   readonly store: StoredState<PeersState>;
   readonly members: MembersStore;
   /** The list of shutdown steps. Each component registers its own step when it starts. */
-  readonly shutdown: Shutdown;
+  readonly shutdown: ShutdownCoordinator;
 }
 
-export interface PeeringDeps {
+export interface PeerConnectionServiceDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
-  readonly hostDeps: Pick<HostFeature['hostDeps'], 'twins'>;
-  readonly dataPlane: Pick<DataPlane, 'overlay' | 'lanes' | 'kernel'>;
+  readonly hostDeps: Pick<HostFeature['hostDeps'], 'ipv6Mapping'>;
+  readonly dataPlane: Pick<DataPlaneFeature, 'overlay' | 'lanes' | 'kernel'>;
   /** Called after the mesh has stopped because another host has the same peer name. */
   readonly onNameLost: (holder: PeerNameOwner) => void;
 }
 
-export class Peering {
+export class PeerConnectionService {
   readonly mesh: Mesh;
   readonly runner: MeshRunner;
-  readonly unresolved: UnresolvedTargets;
+  readonly unresolved: PeerHostnameResolver;
   /** The peers to dial at startup, each as `host[:port]`. */
   readonly targets: readonly string[];
   /** Resolves once the initial targets have been resolved and dialled. */
   connected: Promise<void> = Promise.resolve();
   readonly #context: PeersContext;
-  readonly #deps: PeeringDeps;
+  readonly #deps: PeerConnectionServiceDeps;
   #isConnecting = false;
   #heardAtMs = Infinity;
 
-  constructor(context: PeersContext, deps: PeeringDeps) {
+  constructor(context: PeersContext, deps: PeerConnectionServiceDeps) {
     this.#context = context;
     this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();
@@ -93,7 +93,7 @@ export class Peering {
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
     this.runner = this.#makeRunner();
-    this.unresolved = new UnresolvedTargets({
+    this.unresolved = new PeerHostnameResolver({
       log: context.env.log,
       onResolved: (item) => this.runner.connect([item], false),
     });
@@ -186,7 +186,7 @@ export class Peering {
   /** Starts watching the host's network, so that peers are redialled as soon as it changes. */
   watchNetwork(): void {
     const { shutdown, env } = this.#context;
-    const watch = new NetworkWatch({
+    const watch = new HostNetworkChangeWatcher({
       onChange: (lost) => {
         // Update the routes first, so that peers are dialled and probed over the correct path.
         this.#deps.host.routes.check();
@@ -244,7 +244,7 @@ export class Peering {
   #mapPorts(): void {
     const { config, env } = this.#context;
     if (this.#context.members.members === null || !config.mapsPorts) return;
-    const mapping = new PortMapping(config.port, {
+    const mapping = new NatPmpPortMapper(config.port, {
       isBehindNat: () => this.mesh.isBehindNat(),
       env,
     });
@@ -263,8 +263,8 @@ export class Peering {
       stored: { given: configuredTargets, targets },
     };
     return {
-      targets: chooseStartTargets(input),
-      neighbours: continuesLastRun(input)
+      targets: chooseInitialPeers(input),
+      neighbours: shouldReuseStoredPeers(input)
         ? neighbours.map(({ name, address }) => ({ name: parsePeerName(name), address }))
         : [],
     };
@@ -277,7 +277,7 @@ export class Peering {
     const { name, hostDeps, dataPlane } = this.#deps;
     const { overlay: sleeve, lanes } = dataPlane;
     const fastdp = dataPlane.kernel.overlay;
-    const ipv6Range = hostDeps.twins.range;
+    const ipv6Range = hostDeps.ipv6Mapping.range;
     const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((one) => one !== null);
     return new Mesh(
       {
@@ -297,7 +297,7 @@ export class Peering {
         trustedSubnets: config.trustedSubnets,
         isOverlayAddress: (ip) => overlay.some((network) => cidrContains(network, ip)),
         ciphers: config.ciphers,
-        extraFeatures: handshakeFeatures(config),
+        extraFeatures: buildHandshakeFeatures(config),
       },
       { ...env, overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes] },
     );
@@ -314,13 +314,13 @@ export class Peering {
       onNameLost,
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours
-          .map(({ address }) => endpointIp(address))
+          .map(({ address }) => parseEndpointIp(address))
           .filter((ip) => ip !== null);
         host.setNeighbours(ips);
         const dialled = [...texts, ...neighbours.map(({ address }) => address)];
-        host.routes.setPeerPorts(dialled.flatMap((text) => targetPort(text) ?? []));
+        host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
         store.update({
-          targets: texts.filter((text) => !isLanTarget(text)),
+          targets: texts.filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours.map(({ name, address }) => ({
             name: formatPeerName(name),
             address,

@@ -6,11 +6,11 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import type { AddressProbes } from '../../workloads/index.js';
+import type { ArpAddressProber } from '../../workloads/index.js';
 
 export interface PingDeps {
   readonly overlay: Pick<SleeveOverlay, 'ping' | 'status'>;
-  readonly probes: Pick<AddressProbes, 'ping'>;
+  readonly probes: Pick<ArpAddressProber, 'ping'>;
   readonly localPeer: PeerName;
   /** Returns the MAC addresses of this host and its workloads. */
   readonly localMacs: () => Promise<readonly string[]>;
@@ -20,7 +20,7 @@ export interface PingDeps {
  * Sends one probe to a peer or an address, and returns the result.
  * @throws {RequestError} `ping-invalid`, `no-neighbour`
  */
-export async function ping(target: PingTarget, deps: PingDeps): Promise<PingReply> {
+export async function pingTarget(target: PingTarget, deps: PingDeps): Promise<PingReply> {
   return 'peer' in target
     ? await pingPeer(parse(target.peer, parsePeerName), target.packetBytes, deps)
     : await pingAddress(target.address, deps);

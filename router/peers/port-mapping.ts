@@ -27,7 +27,7 @@ const LIFETIME_SECONDS = 3600;
 /** The renewal interval. It is short because a gateway loses its mappings when it restarts. */
 const RENEW_MS = 5 * 60_000;
 
-export interface PortMappingDeps {
+export interface NatPmpPortMapperDeps {
   readonly env: Env;
   /**
    * Returns whether this host is behind NAT. It is behind NAT if its neighbours see a source
@@ -38,13 +38,13 @@ export interface PortMappingDeps {
   readonly gateway?: () => Ip | null;
 }
 
-export class PortMapping {
+export class NatPmpPortMapper {
   readonly #port: number;
-  readonly #deps: PortMappingDeps;
+  readonly #deps: NatPmpPortMapperDeps;
   #isMapped = false;
   #dueAtMs = 0;
 
-  constructor(port: number, deps: PortMappingDeps) {
+  constructor(port: number, deps: NatPmpPortMapperDeps) {
     this.#port = port;
     this.#deps = deps;
   }

@@ -11,7 +11,7 @@ import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { AddressService } from '../../workloads/index.js';
 import type { PeersState } from './state.js';
 
-export interface RemovedPeer {
+export interface PeerRemovalResult {
   /** The number of addresses that this host took over. */
   readonly addresses: number;
   /** Whether the peer was one of this host's connection targets. */
@@ -33,7 +33,7 @@ export async function removePeer(
   nameOrNickname: string,
   options: PeerRemovalOptions,
   { ipam, mesh, store }: RemovePeerDeps,
-): Promise<RemovedPeer> {
+): Promise<PeerRemovalResult> {
   // Resolve the nickname first, because IPAM forgets it once the peer's ranges are transferred.
   const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === nameOrNickname);
   const peer =

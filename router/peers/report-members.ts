@@ -1,12 +1,12 @@
 /** Builds the membership section of the report. */
-import type { ReportMembers } from '../../api/report.js';
+import type { MembershipReport } from '../../api/report.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
-import type { Member } from '../../mesh/members/members.js';
+import type { MemberSummary } from '../../mesh/members/members.js';
 
 export interface MembersReportInput {
   readonly localPeer: PeerName;
-  readonly members: readonly Member[];
+  readonly members: readonly MemberSummary[];
   /** The file that holds the current password, or null if there is none. */
   readonly passwordFile: string | null;
   /** Nicknames by peer name, including those of offline hosts. */
@@ -14,9 +14,9 @@ export interface MembersReportInput {
   readonly hasLeftPermanently: (peer: PeerName) => boolean;
 }
 
-export function reportMembers(input: MembersReportInput): ReportMembers {
+export function buildMembersReport(input: MembersReportInput): MembershipReport {
   const { localPeer, members, passwordFile, nicknames } = input;
-  const common = ({ name, fingerprint }: Member) => ({
+  const common = ({ name, fingerprint }: MemberSummary) => ({
     Peer: formatPeerName(name),
     NickName: escapeUnprintable(nicknames.get(name) ?? ''),
     Fingerprint: fingerprint,

@@ -5,8 +5,8 @@
  *
  *   start time u48 (Unix seconds) ‖ space-separated UTF-8 strings: version, then port names
  */
-import type { ReportExtras } from '../../api/report.js';
-import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
+import type { V3ReportSection } from '../../api/report.js';
+import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable, truncateText } from '../../core/text.js';
@@ -58,7 +58,7 @@ export class RouterInfoExchange {
   }
 
   /** Returns the version and uptime of each router, for the report. */
-  report(): NonNullable<ReportExtras['Routers']> {
+  report(): NonNullable<V3ReportSection['Routers']> {
     const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);
     return [...this.all].map(([peer, { version, startedSeconds }]) => ({
       Peer: formatPeerName(peer),
@@ -79,7 +79,7 @@ export class RouterInfoExchange {
     const hasClockStepped = Math.abs(startedSeconds - localInfo.startedSeconds) > CLOCK_STEP_S;
     if (!hasClockStepped && loopedPorts.join() === localInfo.loopedPorts.join()) return;
     this.#localInfo = { ...localInfo, startedSeconds, loopedPorts };
-    const texts = utf8([localInfo.version, ...loopedPorts].join(' '));
+    const texts = encodeUtf8([localInfo.version, ...loopedPorts].join(' '));
     this.#records.publish(
       HOST_RECORD_TYPE.facts,
       0,

@@ -1,24 +1,24 @@
 /** The API routes for managing peers: connect, forget, join tokens, ping and removal. */
 import { z } from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
-import { JOIN_TOKEN, MAX_TOKEN_SECONDS } from '../../api/join-token-request.js';
+import { JOIN_TOKEN_ENDPOINT, MAX_JOIN_TOKEN_TTL_SECONDS } from '../../api/join-token-request.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
-import { CHANGE_MEMBERS } from '../../api/members.js';
+import { CHANGE_MEMBERS_ENDPOINT } from '../../api/members.js';
 import {
   MAX_PING_BYTES,
   MIN_PING_BYTES,
-  PING,
+  PING_ENDPOINT,
   type PingQuery,
   type PingTarget,
 } from '../../api/ping.js';
 import { RequestError } from '../../core/errors.js';
 import type { HttpRequest } from '../../core/io/http-routes.js';
 import {
-  booleanParameter,
-  getRoute,
+  createGetRoute,
+  createPostRoute,
+  getParameterValues,
   isParameterTrue,
-  parameterValues,
-  postRoute,
+  parseBooleanParameter,
   type Route,
   sendText,
 } from '../../core/io/route-helpers.js';
@@ -29,7 +29,7 @@ const joinTokenRequest = z.strictObject({
   seconds: z
     .number('expected a number of seconds')
     .min(1, 'expected at least 1 second')
-    .max(MAX_TOKEN_SECONDS, 'expected at most a year'),
+    .max(MAX_JOIN_TOKEN_TTL_SECONDS, 'expected at most a year'),
   uses: z
     .int('expected a number of hosts, or null')
     .min(1, 'expected at least 1 host')
@@ -46,11 +46,11 @@ const changeMembersRequest = z.strictObject({
   back: peerNames.optional(),
 });
 
-export type PeerControl = Pick<PeerCommands, keyof PeerCommands>;
+export type PeerCommandHandlers = Pick<PeerCommands, keyof PeerCommands>;
 
-export function peerRoutes(commands: PeerControl): Route[] {
+export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
   const peersOf = (request: HttpRequest): readonly string[] => {
-    const peers = parameterValues(request, 'peer');
+    const peers = getParameterValues(request, 'peer');
     if (peers.length <= MAX_PEERS_PER_REQUEST) return peers;
     throw new RequestError(
       'too-many-peers',
@@ -64,7 +64,7 @@ export function peerRoutes(commands: PeerControl): Route[] {
       parameters: ['peer', 'replace'],
       handle: async (request, reply) => {
         const peers = peersOf(request);
-        const errors = await commands.connect(peers, booleanParameter(request, 'replace'));
+        const errors = await commands.connect(peers, parseBooleanParameter(request, 'replace'));
         if (errors.length > 0) throw new RequestError('peer-invalid', errors.join('\n'));
         return sendText(reply, 200, '');
       },
@@ -82,16 +82,23 @@ export function peerRoutes(commands: PeerControl): Route[] {
         );
       },
     },
-    postRoute(JOIN_TOKEN, joinTokenRequest, (request) => commands.joinToken(request)),
-    getRoute(PING, (query) => commands.ping(pingTarget(query)), { mayBlock: true }),
+    createPostRoute(JOIN_TOKEN_ENDPOINT, joinTokenRequest, (request) =>
+      commands.joinToken(request),
+    ),
+    createGetRoute(PING_ENDPOINT, (query) => commands.ping(pingTarget(query)), { mayBlock: true }),
     ...peerRemovalRoutes(commands),
   ];
 }
 
-export const memberRoutes = (members: Pick<MemberService, 'change'>): Route[] => [
-  postRoute(CHANGE_MEMBERS, changeMembersRequest, (request) => members.change(request), {
-    mayBlock: true,
-  }),
+export const createMemberApiRoutes = (members: Pick<MemberService, 'change'>): Route[] => [
+  createPostRoute(
+    CHANGE_MEMBERS_ENDPOINT,
+    changeMembersRequest,
+    (request) => members.change(request),
+    {
+      mayBlock: true,
+    },
+  ),
 ];
 
 function pingTarget({ peer, address, bytes }: PingQuery): PingTarget {
@@ -110,7 +117,7 @@ function pingTarget({ peer, address, bytes }: PingQuery): PingTarget {
 }
 
 /** Returns the routes for leaving and for removing a peer. They also work when IPAM is disabled. */
-function peerRemovalRoutes(peers: PeerControl): Route[] {
+function peerRemovalRoutes(peers: PeerCommandHandlers): Route[] {
   return [
     {
       method: 'DELETE',

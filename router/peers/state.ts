@@ -3,9 +3,9 @@ import { z } from 'zod';
 import { DecodeError } from '../../core/errors.js';
 import { parseEndpoint } from '../../core/ip.js';
 import { parsePeerName } from '../../core/peer-name.js';
-import { excerpt } from '../../core/text.js';
+import { truncateForErrorMessage } from '../../core/text.js';
 
-export const peersState = z.object({
+export const peersStateSchema = z.object({
   /** The local peer name, in MAC address format. */
   peerName: z.string().nullable().default(null),
   /** The connection targets, as the user entered them. */
@@ -33,7 +33,7 @@ export const peersState = z.object({
     .default(null),
 });
 
-export type PeersState = z.infer<typeof peersState>;
+export type PeersState = z.infer<typeof peersStateSchema>;
 
 /**
  * Returns the stored state without any names or addresses that cannot be parsed, for example after
@@ -58,6 +58,6 @@ export function sanitizePeersState(
 function checkNeighbour({ name, address }: PeersState['neighbours'][number]): void {
   parsePeerName(name);
   if (parseEndpoint(address) !== null) return;
-  const text = `invalid address "${excerpt(address)}"; expected IP:PORT, such as 192.0.2.1:6783`;
+  const text = `invalid address "${truncateForErrorMessage(address)}"; expected IP:PORT, such as 192.0.2.1:6783`;
   throw new DecodeError('address-invalid', text);
 }

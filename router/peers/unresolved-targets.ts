@@ -16,7 +16,7 @@ const MAX_RETRY_MS = 60_000;
 /** How long `add` waits for slow lookups before it returns the targets resolved so far. */
 const LOOKUP_WAIT_MS = 500;
 
-export interface UnresolvedTargetsDeps {
+export interface PeerHostnameResolverDeps {
   readonly log: Logger;
   /** Called when a target resolves after `add` has returned, and whenever its addresses change. */
   readonly onResolved: (item: ResolvedTarget) => void;
@@ -29,8 +29,8 @@ interface Failure {
   readonly text: string;
 }
 
-export class UnresolvedTargets {
-  readonly #deps: UnresolvedTargetsDeps;
+export class PeerHostnameResolver {
+  readonly #deps: PeerHostnameResolverDeps;
   readonly #resolve: (text: string) => Promise<ResolvedTarget>;
   /**
    * The last error of each unresolved target, or null before the first attempt. BOUNDED by the
@@ -45,7 +45,7 @@ export class UnresolvedTargets {
   #retryAtMs = 0;
   #retryMs = FIRST_RETRY_MS;
 
-  constructor(deps: UnresolvedTargetsDeps) {
+  constructor(deps: PeerHostnameResolverDeps) {
     this.#deps = deps;
     this.#resolve = deps.resolve ?? resolveTarget;
   }

@@ -3,8 +3,8 @@
  */
 import { explainNetworkRejection } from '../../api/faults.js';
 import { RequestError } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import { type Cidr, endpointIp, formatCidr, isIpv6 } from '../../core/ip.js';
+import type { HealthTracker } from '../../core/health.js';
+import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { HostNetwork } from '../../host/index.js';
@@ -20,7 +20,7 @@ const MAX_NAMED = 3;
  * on this host.
  */
 export function updateIpv6RangeWarning(
-  health: Health,
+  health: HealthTracker,
   localRange: Cidr | null,
   { connections }: Pick<MeshStatus, 'connections'>,
 ): void {
@@ -39,8 +39,8 @@ export function updateIpv6RangeWarning(
  * Raises a health warning about forwarding loops. The warning is only raised on hosts that have a
  * looped bridge port, because the suggested command detaches a local port.
  */
-export function updateLoopWarning(
-  health: Health,
+export function updateForwardingLoopWarning(
+  health: HealthTracker,
   routerInfo: ReadonlyMap<PeerName, RouterInfo>,
   { name: self, peers }: Pick<MeshStatus, 'name' | 'peers'>,
 ): void {
@@ -61,12 +61,12 @@ export function updateLoopWarning(
  * Returns a warning if an unreachable peer's underlay address is inside an overlay network, or null
  * otherwise.
  */
-export function underlayOverlapWarning(
+export function findUnderlayOverlapWarning(
   { connections }: MeshStatus,
   host: Pick<HostNetwork, 'routes'>,
 ): string | null {
   const failing = connections.filter(({ outbound, state }) => outbound && state !== 'established');
-  const addresses = new Set(failing.map(({ address }) => endpointIp(address)));
+  const addresses = new Set(failing.map(({ address }) => parseEndpointIp(address)));
   for (const address of addresses) {
     if (address === null || isIpv6(address)) continue;
     const network = host.routes.overlayNetworkOf(address);
@@ -81,7 +81,7 @@ export function underlayOverlapWarning(
  * Returns the reason why the other hosts refuse connections from this host. Returns null if this
  * host is connected to any peer, or if no peer has refused it.
  */
-export const findExclusionReason = ({ connections }: Pick<MeshStatus, 'connections'>) =>
+export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'connections'>) =>
   explainNetworkRejection(
     connections.map(({ state, lastError }) => ({ state, code: lastError?.code ?? null })),
   );
@@ -91,8 +91,8 @@ export const findExclusionReason = ({ connections }: Pick<MeshStatus, 'connectio
  * token or removing a member, because the change could not reach the rest of the network.
  * @throws {RequestError} `left-out`
  */
-export function assertNotExcluded(status: Pick<MeshStatus, 'connections'>): void {
-  const refusal = findExclusionReason(status);
+export function assertNotRejectedByNetwork(status: Pick<MeshStatus, 'connections'>): void {
+  const refusal = findNetworkRejectionReason(status);
   if (refusal === null) return;
   throw new RequestError('left-out', `${refusal.fault}; to rejoin, ${refusal.fix}`, 409);
 }

@@ -2,8 +2,8 @@
  * Hides this process's secrets from other users and from child processes. It must run before any
  * other daemon code. See options/password.ts for the rationale.
  */
-import { settingsFromArguments } from '../options/option-sources.js';
-import { PASSWORD_VARIABLE, redactArguments } from '../options/password.js';
+import { parseCommandLineSettings } from '../options/option-sources.js';
+import { PASSWORD_ENV_VAR_NAME, redactArguments } from '../options/password.js';
 
 /** The original arguments and environment, including secrets. */
 export interface UnredactedInvocation {
@@ -19,7 +19,7 @@ export function movePasswordToEnvironment({
   argv,
   env,
 }: UnredactedInvocation): UnredactedInvocation {
-  const { settings } = settingsFromArguments(argv);
+  const { settings } = parseCommandLineSettings(argv);
   const password = settings.findLast(({ option }) => option === 'password')?.value ?? '';
   if (password === '') return { argv, env };
   // Remove --password-file too, because it would take precedence over the environment variable.
@@ -28,7 +28,7 @@ export function movePasswordToEnvironment({
   const others = argv.filter(
     (argument, i) => !isPassword(argument.split('=', 1)[0]) && !isPassword(argv[i - 1]),
   );
-  return { argv: others, env: { ...env, [PASSWORD_VARIABLE]: password } };
+  return { argv: others, env: { ...env, [PASSWORD_ENV_VAR_NAME]: password } };
 }
 
 /**
@@ -41,6 +41,6 @@ export function concealSecrets(title: string): UnredactedInvocation {
   const given = { argv: process.argv.slice(2), env: { ...process.env } };
   process.title = title;
   process.argv.splice(2, Infinity, ...redactArguments(given.argv));
-  delete process.env[PASSWORD_VARIABLE];
+  delete process.env[PASSWORD_ENV_VAR_NAME];
   return given;
 }

@@ -1,26 +1,29 @@
 /**
- * Creates the `TakeOver` object, which performs the handover from a running router. The dry run and
+ * Creates the `RouterHandover` object, which performs the handover from a running router. The dry run and
  * the probe connections use the new router's settings.
  */
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { HostFeature } from '../../host/index.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../../mesh/io/handshake-probe.js';
-import { continuesLastRun } from '../peers/choose-start-targets.js';
-import { handshakeFeatures } from '../peers/peering.js';
-import type { RouterDeps, RunContext } from '../run-context.js';
-import { TakeOver } from './take-over.js';
+import { shouldReuseStoredPeers } from '../peers/choose-start-targets.js';
+import { buildHandshakeFeatures } from '../peers/peering.js';
+import type { RouterDeps, RouterInstanceContext } from '../run-context.js';
+import { RouterHandover } from './take-over.js';
 
 /**
  * The router run that is starting. Both fields change during startup, so they are read on demand.
  */
 interface StartingRun {
-  readonly context: RunContext;
+  readonly context: RouterInstanceContext;
   readonly host: Pick<HostFeature, 'hasBridge'> | null;
 }
 
-export function createTakeOver(run: StartingRun, processEnv: RouterDeps['processEnv']): TakeOver {
+export function createRouterHandover(
+  run: StartingRun,
+  processEnv: RouterDeps['processEnv'],
+): RouterHandover {
   const { config, env } = run.context;
-  return new TakeOver(config, {
+  return new RouterHandover(config, {
     env,
     dryRun: () => tryDryRun(run, processEnv),
     newPeers: () => newPeers(run.context),
@@ -52,20 +55,20 @@ async function tryDryRun(
  * Returns the configured peers, or an empty list if this run reuses the old router's connection
  * targets.
  */
-function newPeers({ config, store }: RunContext): readonly string[] {
+function newPeers({ config, store }: RouterInstanceContext): readonly string[] {
   const { peers: given, resume } = config;
   const stored = { given: store.state.configuredTargets, targets: store.state.targets };
-  return continuesLastRun({ given, resume, stored }) ? [] : given;
+  return shouldReuseStoredPeers({ given, resume, stored }) ? [] : given;
 }
 
-function buildProbeOptions({ config, members }: RunContext): HandshakeProbeOptions {
+function buildProbeOptions({ config, members }: RouterInstanceContext): HandshakeProbeOptions {
   const password = members.password && parseNetworkPassword(members.password);
   return {
     minVersion: config.minProtocolVersion,
     maxVersion: config.maxProtocolVersion,
     addresses: config.host,
     password,
-    extraFeatures: handshakeFeatures(config),
+    extraFeatures: buildHandshakeFeatures(config),
     // Don't require a common cipher if trusted subnets are configured, because traffic within them
     // is not encrypted.
     ciphers: password !== null && config.trustedSubnets.length === 0 ? config.ciphers : null,

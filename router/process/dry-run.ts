@@ -10,8 +10,8 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { copyFileSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DRY_RUN_DIRECTORY, StateFile } from '../../api/host-resources.js';
-import { httpTransport } from '../../api/io/http-transport.js';
+import { DRY_RUN_DIRECTORY, StateFileName } from '../../api/host-resources.js';
+import { createHttpTransport } from '../../api/io/http-transport.js';
 import { listStateFiles } from '../../api/io/stored-files.js';
 import { RouterClient } from '../../api/router-client.js';
 import { fromUtf8 } from '../../core/bytes.js';
@@ -19,7 +19,7 @@ import { errorText } from '../../core/errors.js';
 import { addressBits, type Ip, isLinkLocal } from '../../core/ip.js';
 import { listLocalAddresses, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
-import { PASSWORD_VARIABLE } from '../options/password.js';
+import { PASSWORD_ENV_VAR_NAME } from '../options/password.js';
 
 /**
  * The timeout for the dry run. Startup takes a second or two, but much longer on a busy machine.
@@ -52,7 +52,7 @@ export interface DryRunOptions {
 /** Performs the dry run. Returns the reason why it failed, or null on success. */
 export async function dryRunRouter(options: DryRunOptions): Promise<string | null> {
   const directory = `${options.dbPrefix}${DRY_RUN_DIRECTORY}`;
-  const socketPath = `${options.socketPath}.rehearsal`;
+  const socketPath = `${options.socketPath}.dry-run`;
   const clean = (): void => {
     for (const path of [directory, socketPath]) rmSync(path, { recursive: true, force: true });
   };
@@ -87,7 +87,7 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
  * The state files that are not copied for the dry run. With the workload registry, the dry run
  * would reattach real workloads. The exit reason file belongs to the real router.
  */
-const NOT_COPIED = [StateFile.workloads, StateFile.fault, DRY_RUN_DIRECTORY];
+const NOT_COPIED = [StateFileName.workloads, StateFileName.fault, DRY_RUN_DIRECTORY];
 
 function copyState(dbPrefix: string, directory: string): void {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
@@ -115,7 +115,7 @@ function spawnIsolated(
     return spawn(process.execPath, [...argv, ...ISOLATION_OPTIONS, ...pathOptions], {
       // If this process is killed, the IPC channel closes and the child exits. See signals.ts.
       stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
-      env: { ...others, [PASSWORD_VARIABLE]: password === null ? '' : fromUtf8(password) },
+      env: { ...others, [PASSWORD_ENV_VAR_NAME]: password === null ? '' : fromUtf8(password) },
     });
   });
 }
@@ -139,7 +139,7 @@ function addLoopbackAddresses(addresses: readonly Ip[]): void {
  * error if the router exits or the wait times out.
  */
 async function untilReady(router: ChildProcess, socketPath: string): Promise<string | null> {
-  const client = new RouterClient(httpTransport([{ kind: 'unix', path: socketPath }]));
+  const client = new RouterClient(createHttpTransport([{ kind: 'unix', path: socketPath }]));
   const endMs = performance.now() + TIMEOUT_MS;
   for (let fault: string | null = ''; ; await sleep(POLL_MS)) {
     fault = await client.notReadyReason().catch(errorText);
@@ -151,6 +151,6 @@ const hasEnded = ({ exitCode, signalCode }: ChildProcess): boolean =>
   exitCode !== null || signalCode !== null;
 
 function readExitReason(dbPrefix: string): string {
-  const { fault } = JSON.parse(readFileSync(`${dbPrefix}${StateFile.fault}`, 'utf8'));
+  const { fault } = JSON.parse(readFileSync(`${dbPrefix}${StateFileName.fault}`, 'utf8'));
   return fault;
 }

@@ -5,7 +5,7 @@
  */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { type FaultRecord, StateFile } from '../../api/host-resources.js';
+import { type RouterExitRecord, StateFileName } from '../../api/host-resources.js';
 
 const KILLED = 'it was killed or crashed, or the host lost power';
 /** The index of `starttime` among the fields after the process name. Source: proc_pid_stat(5). */
@@ -30,7 +30,7 @@ export class ExitReasonRecorder {
   readonly #process = identify(process.pid) ?? '';
 
   constructor(dbPrefix: string) {
-    this.#path = `${dbPrefix}${StateFile.fault}`;
+    this.#path = `${dbPrefix}${StateFileName.fault}`;
   }
 
   /**
@@ -61,7 +61,7 @@ export class ExitReasonRecorder {
 
   #isOwnedByOtherProcess(): boolean {
     try {
-      const { process: other } = JSON.parse(readFileSync(this.#path, 'utf8')) as FaultRecord;
+      const { process: other } = JSON.parse(readFileSync(this.#path, 'utf8')) as RouterExitRecord;
       return other !== this.#process && identify(Number.parseInt(other, 10)) === other;
     } catch {
       return false;
@@ -69,7 +69,7 @@ export class ExitReasonRecorder {
   }
 
   #write(fault: string): void {
-    const record: FaultRecord = { process: this.#process, fault };
+    const record: RouterExitRecord = { process: this.#process, fault };
     this.#change(() => {
       mkdirSync(dirname(this.#path), { recursive: true, mode: 0o700 });
       writeFileSync(this.#path, JSON.stringify(record), { mode: 0o600 });

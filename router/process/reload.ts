@@ -5,9 +5,9 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
+import type { HealthTracker } from '../../core/health.js';
 import type { Logger } from '../../core/log.js';
-import type { LoadedConfig, StartRequest } from '../options/router-config.js';
+import type { LoadedConfig, StartupAction } from '../options/router-config.js';
 
 /** The options that can be applied without a restart. */
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);
@@ -20,9 +20,9 @@ const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 
 export interface ConfigReloaderDeps {
   /** Reads all configuration sources again. */
-  readonly read: () => StartRequest;
+  readonly read: () => StartupAction;
   readonly log: Logger;
-  readonly health: Health;
+  readonly health: HealthTracker;
   /**
    * Starts a new router process to replace this one. Returns false if no service manager is
    * available for the handover.

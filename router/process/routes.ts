@@ -5,7 +5,7 @@
 import { ApiPath } from '../../api/http-paths.js';
 import { type Route, sendText } from '../../core/io/route-helpers.js';
 
-export interface Lifecycle {
+export interface RouterLifecycleHandlers {
   /**
    * Removes the bridge, interfaces and rules. The client must then stop the process.
    * @returns The path prefix of the state files, which are deleted when the process stops.
@@ -17,7 +17,7 @@ export interface Lifecycle {
   handOver(): void;
 }
 
-export const lifecycleRoutes = (lifecycle: Lifecycle): Route[] => [
+export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route[] => [
   {
     method: 'POST',
     path: ApiPath.reset,

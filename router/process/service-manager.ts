@@ -6,7 +6,7 @@
 import { errorCode } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { sdNotify } from '../../sys/sd-notify.js';
-import { MAX_LOOP_AGE_MS } from '../report/readiness.js';
+import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/readiness.js';
 
 /**
  * The systemd watchdog message. The watchdog timer keeps running during a handover, so both the old
@@ -42,7 +42,7 @@ export class ServiceManager {
     const periodMs = Number(this.#options.watchdogMicros ?? 0) / 1000;
     if (!(periodMs > 0)) return;
     this.#timer = setInterval(() => {
-      if (this.#deps.loopAgeMs() < MAX_LOOP_AGE_MS) this.#notify(ALIVE);
+      if (this.#deps.loopAgeMs() < DATA_PLANE_STALL_TIMEOUT_MS) this.#notify(ALIVE);
     }, periodMs / 2);
     this.#timer.unref();
   }

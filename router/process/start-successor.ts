@@ -9,7 +9,7 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import type { Logger } from '../../core/log.js';
 import { movePasswordToEnvironment, type UnredactedInvocation } from './conceal-secrets.js';
 
-export interface SuccessorDeps {
+export interface ReplacementRouterProcessDeps {
   /** The script path, arguments and environment with which this process was started. */
   readonly program: string;
   readonly given: UnredactedInvocation;
@@ -19,8 +19,8 @@ export interface SuccessorDeps {
   readonly log: Logger;
 }
 
-export class SuccessorProcess {
-  readonly #deps: SuccessorDeps;
+export class ReplacementRouterProcess {
+  readonly #deps: ReplacementRouterProcessDeps;
   #process: ChildProcess | null = null;
   /**
    * Whether another reload was requested after the successor process started. If so, the successor
@@ -28,7 +28,7 @@ export class SuccessorProcess {
    */
   #isOutdated = false;
 
-  constructor(deps: SuccessorDeps) {
+  constructor(deps: ReplacementRouterProcessDeps) {
     this.#deps = deps;
   }
 

@@ -5,7 +5,7 @@
  * then saves its state and exits, which releases the state lock.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { httpTransport } from '../../api/io/http-transport.js';
+import { createHttpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
 import { RouterUnreachableError } from '../../api/transport.js';
 import type { Env } from '../../core/env.js';
@@ -39,7 +39,7 @@ const PROBE_INTERVAL_MS = 2_000;
 /** Maximum number of neighbours to probe. */
 const MAX_PROBED = 16;
 
-export interface TakeOverOptions {
+export interface RouterHandoverOptions {
   /** Whether `--take-over` is set. */
   readonly takeOver: boolean;
   /** The running router's control socket, or null if the socket is disabled. */
@@ -57,7 +57,7 @@ const addressesOf = (given: readonly string[], localPort: number): readonly Neig
     return [{ address: formatEndpoint({ ip, port: Number(port ?? localPort) }), isDialable: true }];
   });
 
-export interface TakeOverDeps {
+export interface RouterHandoverDeps {
   readonly env: Env;
   /**
    * Performs a dry run in a private network namespace. Returns the reason for a failure, or null on
@@ -80,17 +80,17 @@ interface Neighbour {
   readonly isDialable: boolean;
 }
 
-export class TakeOver {
-  readonly #options: TakeOverOptions;
-  readonly #deps: TakeOverDeps;
+export class RouterHandover {
+  readonly #options: RouterHandoverOptions;
+  readonly #deps: RouterHandoverDeps;
   readonly #lock: StateLock;
   /** The API client for the running router, or null if the control socket is disabled. */
   readonly #running: RouterClient | null;
 
-  constructor(options: TakeOverOptions, deps: TakeOverDeps) {
+  constructor(options: RouterHandoverOptions, deps: RouterHandoverDeps) {
     const { socketPath: path } = options;
     this.#running =
-      path === null ? null : new RouterClient(httpTransport([{ kind: 'unix', path }]));
+      path === null ? null : new RouterClient(createHttpTransport([{ kind: 'unix', path }]));
     this.#options = options;
     this.#deps = deps;
     this.#lock = new StateLock(options, deps.env);
@@ -228,7 +228,7 @@ interface Blocker {
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
-  probe: TakeOverDeps['probe'],
+  probe: RouterHandoverDeps['probe'],
 ): Promise<Blocker | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
   let refusal: Blocker | null = null;

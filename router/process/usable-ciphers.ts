@@ -7,7 +7,7 @@ import { loadAegis } from '../../sys/crypto/load-aead.js';
  * Returns the supported ciphers from `accepted`.
  * @throws {WeaveError} If none is supported.
  */
-export function usableCiphers(
+export function filterSupportedCiphers(
   accepted: readonly Cipher[],
   hasAegis = loadAegis() !== null,
 ): readonly Cipher[] {

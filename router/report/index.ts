@@ -1,9 +1,9 @@
 /** The entry point for the report, the status output, the metrics and the health probes. */
-import type { Feature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/feature.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
 
-export interface Reporting extends Feature {
+export interface Reporting extends RouterFeature {
   readonly reporter: Reporter;
   /** Looks up an endpoint by IP address, or by the name of a host, pod or other workload. */
   findEndpoint(name: string): Promise<ResolvedEndpoint>;
@@ -16,8 +16,10 @@ export async function startReporting(
   const reporter = new Reporter(context, sources);
   // Load the status renderers and the template engine lazily, so that they don't delay
   // connecting to peers.
-  const { endpointFinder, endpointRoute, reportRoutes } = await import('./routes.js');
-  const findEndpoint = endpointFinder({
+  const { createEndpointResolver, createEndpointLookupRoute, createReportRoutes } = await import(
+    './routes.js'
+  );
+  const findEndpoint = createEndpointResolver({
     report: reporter.report,
     attachments: () => sources.workloads.attachments.list(),
     podAddresses: (pod) => sources.policies?.podAddresses(pod) ?? [],
@@ -25,6 +27,6 @@ export async function startReporting(
   return {
     reporter,
     findEndpoint,
-    routes: [...reportRoutes(reporter), endpointRoute(findEndpoint)],
+    routes: [...createReportRoutes(reporter), createEndpointLookupRoute(findEndpoint)],
   };
 }

@@ -4,7 +4,7 @@
  * services are omitted, since a value of 0 for `weave_ips`, for example, would trigger an alert.
  * Source: docs/reference/metrics.md 2, 4.
  */
-import type { Report, ReportExtras } from '../../api/report.js';
+import type { RouterStatusReport, V3ReportSection } from '../../api/report.js';
 import {
   counter,
   gauge,
@@ -26,8 +26,8 @@ export interface ProcessStats {
 }
 
 interface Scrape {
-  readonly report: Report;
-  readonly extras: Partial<ReportExtras>;
+  readonly report: RouterStatusReport;
+  readonly extras: Partial<V3ReportSection>;
   readonly process: ProcessStats;
 }
 
@@ -104,12 +104,12 @@ const FAMILIES = [...PROCESS, ...DAEMON];
  * Renders all metrics in the Prometheus text format, version 0.0.4.
  * @param featureMetrics The metrics of the started features.
  */
-export function routerMetrics(
-  report: Report,
+export function renderRouterMetrics(
+  report: RouterStatusReport,
   process: ProcessStats,
-  featureMetrics: readonly MetricFamily<Report>[] = [],
+  featureMetrics: readonly MetricFamily<RouterStatusReport>[] = [],
 ): Promise<string> {
-  const extras: Partial<ReportExtras> = report.WeaveNet ?? {};
+  const extras: Partial<V3ReportSection> = report.WeaveNet ?? {};
   const families = featureMetrics.map(
     ([kind, name, help, read]): MetricFamily<Scrape> => [kind, name, help, () => read(report)],
   );

@@ -13,7 +13,7 @@ const RESOLUTION_MS = 250;
  * Starts measuring, and returns a function that reads the statistics. Each read resets the event
  * loop delay histogram.
  */
-export function measureProcess(): () => ProcessStats {
+export function startProcessStatsMonitor(): () => ProcessStats {
   const delays = monitorEventLoopDelay({ resolution: RESOLUTION_MS });
   delays.enable();
   // Each sample includes the timer interval, so subtract it.

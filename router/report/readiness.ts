@@ -5,7 +5,7 @@
  */
 import { describeFault, type FaultCode, toFaultCode } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { findExclusionReason } from '../peers/warnings.js';
+import { findNetworkRejectionReason } from '../peers/warnings.js';
 
 export interface HealthProbeResult {
   readonly ok: boolean;
@@ -35,7 +35,7 @@ export interface ReadinessDeps {
  * A data plane thread is considered hung if its loop has not run for this long. Each loop normally
  * runs at least once a second.
  */
-export const MAX_LOOP_AGE_MS = 10_000;
+export const DATA_PLANE_STALL_TIMEOUT_MS = 10_000;
 
 /**
  * Connection errors caused by a network password mismatch. They show that the peer is running but
@@ -57,7 +57,7 @@ export class Readiness {
 
   live(): HealthProbeResult {
     const ageMs = this.#deps.loopAgeMs();
-    if (ageMs < MAX_LOOP_AGE_MS) return { ok: true, text: 'ok' };
+    if (ageMs < DATA_PLANE_STALL_TIMEOUT_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
     const text = Number.isFinite(ageMs)
       ? `has not responded for ${seconds} s`
@@ -94,7 +94,7 @@ export class Readiness {
     if (others + pendingCount > 0) {
       return { ok: false, text: 'no heartbeat has been received over the data path from any peer' };
     }
-    const refusal = findExclusionReason({ connections });
+    const refusal = findNetworkRejectionReason({ connections });
     if (refusal !== null) return { ok: false, text: refusal.fault };
     for (const { outbound, lastError, address } of connections) {
       const code = toFaultCode(lastError?.code);

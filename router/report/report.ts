@@ -6,15 +6,15 @@
  */
 import type { ReportSection } from '../../api/feature.js';
 import type {
-  Report,
-  ReportConnection,
-  ReportExtras,
-  ReportMac,
-  ReportPeer,
-  ReportRoundTrip,
-  ReportRouter,
+  ConnectionStatusReport,
+  MacTableEntryReport,
+  MeshRouterReport,
+  PeerStatusReport,
+  RoundTripTimeReport,
+  RouterStatusReport,
+  V3ReportSection,
 } from '../../api/report.js';
-import { keepEmptyLists, toGoMap } from '../../core/exact-json.js';
+import { preserveEmptyJsonArrays, toGoMap } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
@@ -22,10 +22,10 @@ import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { HolePunchFailure } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
 import {
+  buildDataPlaneReport,
+  buildKernelForwardingReport,
   type DataPlaneReportInput,
-  fastdpUnavailableReason,
-  reportDataPlane,
-  reportKernelForwarding,
+  explainFastdpUnavailable,
 } from '../data-plane/report.js';
 
 export interface ReportInput extends DataPlaneReportInput {
@@ -44,7 +44,7 @@ export interface ReportInput extends DataPlaneReportInput {
 /** The zero value of Go's `time.Time`. */
 const NEVER = '0001-01-01T00:00:00Z';
 
-export function buildReport(input: ReportInput): Report {
+export function buildReport(input: ReportInput): RouterStatusReport {
   return {
     Ready: input.ready,
     Version: input.version,
@@ -55,7 +55,7 @@ export function buildReport(input: ReportInput): Report {
     Proxy: undefined,
     Plugin: undefined,
     ...merged(input, 'legacy'),
-    WeaveNet: keepEmptyLists({ ...buildExtras(input), ...merged(input, 'extras') }),
+    WeaveNet: preserveEmptyJsonArrays({ ...buildExtras(input), ...merged(input, 'extras') }),
   };
 }
 
@@ -71,10 +71,10 @@ function merged<Part extends keyof ReportSection>(
  * Builds the `Router` section. Routes are computed lazily, because large meshes have many and most
  * views don't show them.
  */
-function buildRouter(input: ReportInput): ReportRouter {
+function buildRouter(input: ReportInput): MeshRouterReport {
   const { mesh, dataPlane } = input;
-  let unicast: ReportRouter['UnicastRoutes'] | undefined;
-  let broadcast: ReportRouter['BroadcastRoutes'] | undefined;
+  let unicast: MeshRouterReport['UnicastRoutes'] | undefined;
+  let broadcast: MeshRouterReport['BroadcastRoutes'] | undefined;
   return {
     Protocol: 'weave',
     ProtocolMinVersion: mesh.protocolMinVersion,
@@ -99,7 +99,7 @@ function buildRouter(input: ReportInput): ReportRouter {
     OverlayDiagnostics: toGoMap({
       sleeve: { ...input.diagnostics, ...merged(input, 'diagnostics') },
     }),
-    TrustedSubnets: keepEmptyLists([...mesh.trustedSubnets]),
+    TrustedSubnets: preserveEmptyJsonArrays([...mesh.trustedSubnets]),
     Interface: `${input.tapName} (via TAP)`,
     CaptureStats: toGoMap<number>(
       dataPlane === null
@@ -116,8 +116,8 @@ function buildRouter(input: ReportInput): ReportRouter {
 /**
  * Builds a peer's entry. Its connections are computed lazily, because most views don't show them.
  */
-function buildPeer(peer: PeerStatus): ReportPeer {
-  let connections: ReportPeer['Connections'] | undefined;
+function buildPeer(peer: PeerStatus): PeerStatusReport {
+  let connections: PeerStatusReport['Connections'] | undefined;
   return {
     Name: formatPeerName(peer.name),
     NickName: escapeUnprintable(peer.nickname),
@@ -155,7 +155,7 @@ function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }
  * Returns the broadcast routes. Formatted peer names are cached, because in a star topology of n
  * peers the hub lists about n² next hops.
  */
-function broadcastRoutes(mesh: MeshStatus): ReportRouter['BroadcastRoutes'] {
+function broadcastRoutes(mesh: MeshStatus): MeshRouterReport['BroadcastRoutes'] {
   const texts = new Map<PeerName, string>();
   const textOf = (name: PeerName): string => {
     let text = texts.get(name);
@@ -171,7 +171,7 @@ function broadcastRoutes(mesh: MeshStatus): ReportRouter['BroadcastRoutes'] {
   }));
 }
 
-function buildConnection(connection: ConnectionStatus, password: boolean): ReportConnection {
+function buildConnection(connection: ConnectionStatus, password: boolean): ConnectionStatusReport {
   const { overlay, attributes } = connection;
   return {
     Address: connection.address,
@@ -244,7 +244,11 @@ function nicknames(mesh: MeshStatus): ReadonlyMap<PeerName, string> {
   return new Map(mesh.peers.map((peer) => [peer.name, escapeUnprintable(peer.nickname)]));
 }
 
-function buildMacs(dataPlane: DataPlaneStatus, mesh: MeshStatus, wallMs: number): ReportMac[] {
+function buildMacs(
+  dataPlane: DataPlaneStatus,
+  mesh: MeshStatus,
+  wallMs: number,
+): MacTableEntryReport[] {
   const names = nicknames(mesh);
   return dataPlane.macs.map((entry) => ({
     Mac: formatMac(entry.mac),
@@ -257,7 +261,7 @@ function buildMacs(dataPlane: DataPlaneStatus, mesh: MeshStatus, wallMs: number)
 function roundTripOf(
   { peer, overlay }: ConnectionStatus,
   dataPlane: DataPlaneStatus | null,
-): ReportRoundTrip | null {
+): RoundTripTimeReport | null {
   const link = dataPlane?.links.find((one) => one.peer === peer?.name);
   if (link === undefined || overlay === null) return null;
   const { roundTripMs, probes, lost } = link;
@@ -271,7 +275,7 @@ function roundTripOf(
   };
 }
 
-function buildExtras(input: ReportInput): ReportExtras {
+function buildExtras(input: ReportInput): V3ReportSection {
   const { mesh, dataPlane } = input;
   const names = nicknames(mesh);
   return {
@@ -280,7 +284,7 @@ function buildExtras(input: ReportInput): ReportExtras {
       Address: connection.address,
       Overlay: connection.overlay,
       OverlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
-      FastdpFault: fastdpUnavailableReason(connection, input.kernel ?? null),
+      FastdpFault: explainFastdpUnavailable(connection, input.kernel ?? null),
       ErrorCode: connection.lastError?.code ?? null,
       ProtocolVersion: connection.protocolVersion,
       Peer: connection.peer === null ? null : formatPeerName(connection.peer.name),
@@ -300,8 +304,8 @@ function buildExtras(input: ReportInput): ReportExtras {
     Dhcp: null,
     Multicast: undefined,
     ApiRejections: toGoMap(input.apiRejections),
-    DataPlane: dataPlane && reportDataPlane(dataPlane, input.offloads ?? [], names),
-    Fastdp: input.kernel == null ? null : reportKernelForwarding(input.kernel),
+    DataPlane: dataPlane && buildDataPlaneReport(dataPlane, input.offloads ?? [], names),
+    Fastdp: input.kernel == null ? null : buildKernelForwardingReport(input.kernel),
     Dns: null,
     Ipam: null,
     Docker: null,

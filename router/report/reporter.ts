@@ -1,17 +1,17 @@
 /** Collects the state of all features for the report, the metrics and the health probes. */
-import type { Feature } from '../../api/feature.js';
+import type { RouterFeature } from '../../api/feature.js';
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
-import type { Report } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { singleFlight } from '../../core/io/single-flight.js';
 import type { NetworkPolicies } from '../../policy/network-policy/index.js';
-import type { Workloads } from '../../workloads/index.js';
-import type { DataPlane } from '../data-plane/index.js';
+import type { WorkloadsFeature } from '../../workloads/index.js';
+import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { Api } from '../http/index.js';
 import type { Peers } from '../peers/index.js';
-import { routerMetrics } from './metrics.js';
-import { measureProcess } from './process-stats.js';
+import { renderRouterMetrics } from './metrics.js';
+import { startProcessStatsMonitor } from './process-stats.js';
 import { Readiness } from './readiness.js';
 import { buildReport } from './report.js';
 
@@ -25,14 +25,14 @@ export interface ReporterContext {
 
 export interface ReportSources {
   /** All features. The list is read for each report, because features may be added later. */
-  readonly features: readonly Feature[];
+  readonly features: readonly RouterFeature[];
   /**
    * The data plane. It is passed separately because several report keys combine its status with
    * that of the mesh.
    */
-  readonly dataPlane: DataPlane;
+  readonly dataPlane: DataPlaneFeature;
   readonly peers: Peers;
-  readonly workloads: Pick<Workloads, 'ipam' | 'attachments'>;
+  readonly workloads: Pick<WorkloadsFeature, 'ipam' | 'attachments'>;
   readonly policies: Pick<NetworkPolicies, 'fault' | 'podAddresses'> | null;
   readonly api: Pick<Api, 'counters' | 'fault'>;
   /** Returns false while the router is starting or being reset. */
@@ -42,7 +42,7 @@ export interface ReportSources {
 export class Reporter {
   readonly #context: ReporterContext;
   readonly #sources: ReportSources;
-  readonly #measureProcess = measureProcess();
+  readonly #measureProcess = startProcessStatsMonitor();
   /**
    * Builds the report. Concurrent calls share a single result, so that local users cannot overload
    * the router with requests.
@@ -80,7 +80,7 @@ export class Reporter {
     });
   }
 
-  async #makeReport(): Promise<Report> {
+  async #makeReport(): Promise<RouterStatusReport> {
     const { config, version, env } = this.#context;
     const { features, dataPlane, api } = this.#sources;
     // Start the health review and the feature reports in the same tick, so that they share a single
@@ -115,6 +115,6 @@ export class Reporter {
   async #makeMetrics(): Promise<string> {
     const [report, { ok }] = await Promise.all([this.report(), this.health.ready()]);
     const families = this.#sources.features.flatMap(({ metrics = [] }) => metrics);
-    return routerMetrics({ ...report, Ready: ok }, this.#measureProcess(), families);
+    return renderRouterMetrics({ ...report, Ready: ok }, this.#measureProcess(), families);
   }
 }

@@ -4,34 +4,38 @@
  * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 
-import { ENDPOINT_LOOKUP, findEndpoint, type ResolvedEndpoint } from '../../api/find-endpoint.js';
-import { ApiPath, fillPath } from '../../api/http-paths.js';
-import type { Report } from '../../api/report.js';
-import type { AttachmentView } from '../../api/workloads.js';
+import {
+  findEndpoint,
+  RESOLVE_NAME_ENDPOINT,
+  type ResolvedEndpoint,
+} from '../../api/find-endpoint.js';
+import { ApiPath, fillPathPlaceholders } from '../../api/http-paths.js';
+import type { RouterStatusReport } from '../../api/report.js';
+import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { RequestError } from '../../core/errors.js';
-import { reportJson } from '../../core/exact-json.js';
+import { stringifyReportJson } from '../../core/exact-json.js';
 import { type HttpRequest, type HttpResponse, sendResponse } from '../../core/io/http-routes.js';
 import {
-  getRoute,
-  ON_STATUS_LISTENER,
-  parameterValues,
+  createGetRoute,
+  getParameterValues,
   type Route,
+  STATUS_LISTENER_ROUTE_OPTIONS,
   sendJsonText,
   sendText,
 } from '../../core/io/route-helpers.js';
 import type { HealthProbeResult, Readiness } from './readiness.js';
 import type { Reporter } from './reporter.js';
-import { renderStatus, statusViews } from './status-views.js';
-import { runTemplate } from './template.js';
+import { renderStatus, statusViewRenderers } from './status-views.js';
+import { renderReportTemplate } from './template.js';
 
-export interface ReportControl
+export interface ReportProvider
   extends Pick<Reporter, 'ready' | 'report' | 'metrics' | 'publicMetrics'> {
   readonly health: Pick<Readiness, 'ready' | 'live'>;
 }
 
-export function reportRoutes(reporter: ReportControl): Route[] {
+export function createReportRoutes(reporter: ReportProvider): Route[] {
   return [
-    ...statusRoutes(reporter).map((route) => ({ ...route, ...ON_STATUS_LISTENER })),
+    ...statusRoutes(reporter).map((route) => ({ ...route, ...STATUS_LISTENER_ROUTE_OPTIONS })),
     { ...metricsRoute(() => reporter.publicMetrics()), listeners: ['metrics'] },
   ];
 }
@@ -46,7 +50,7 @@ const metricsRoute = (metrics: () => Promise<string>): Route => ({
 /**
  * Returns the readiness and liveness routes. The response body contains the reason for the result.
  */
-function healthRoutes({ health }: ReportControl): Route[] {
+function healthRoutes({ health }: ReportProvider): Route[] {
   const respond = (reply: HttpResponse, { ok, text }: HealthProbeResult) =>
     sendText(reply, ok ? 200 : 503, `${text}\n`);
   return [
@@ -63,7 +67,7 @@ function healthRoutes({ health }: ReportControl): Route[] {
   ];
 }
 
-function statusRoutes(reporter: ReportControl): Route[] {
+function statusRoutes(reporter: ReportProvider): Route[] {
   const statusCode = (): number => (reporter.ready() ? 200 : 503);
   return [
     metricsRoute(() => reporter.metrics()),
@@ -77,7 +81,7 @@ function statusRoutes(reporter: ReportControl): Route[] {
     ...views.map(
       ([name, render]): Route => ({
         method: 'GET',
-        path: fillPath(ApiPath.statusPage, name),
+        path: fillPathPlaceholders(ApiPath.statusPage, name),
         handle: async (_request, reply) => {
           const view = render(await reporter.report());
           if (view === null) return sendText(reply, 404, `${name} is disabled\n`);
@@ -97,8 +101,10 @@ function statusRoutes(reporter: ReportControl): Route[] {
  * Wraps a renderer so that it runs only once per report object, even if several requests share that
  * report.
  */
-function memoisePerReport<Text>(render: (report: Report) => Text): (report: Report) => Text {
-  const texts = new WeakMap<Report, { readonly text: Text }>();
+function memoisePerReport<Text>(
+  render: (report: RouterStatusReport) => Text,
+): (report: RouterStatusReport) => Text {
+  const texts = new WeakMap<RouterStatusReport, { readonly text: Text }>();
   return (report) => {
     const made = texts.get(report) ?? { text: render(report) };
     texts.set(report, made);
@@ -106,28 +112,30 @@ function memoisePerReport<Text>(render: (report: Report) => Text): (report: Repo
   };
 }
 
-const jsonOf = memoisePerReport((report) => reportJson(report, 4));
+const jsonOf = memoisePerReport((report) => stringifyReportJson(report, 4));
 const mainView = memoisePerReport(renderStatus);
-const views = [...statusViews].map(([name, render]) => [name, memoisePerReport(render)] as const);
+const views = [...statusViewRenderers].map(
+  ([name, render]) => [name, memoisePerReport(render)] as const,
+);
 
 /**
  * Serves the report as JSON if the Accept header is exactly `application/json`. Otherwise a
  * template is required.
  */
-async function report(reporter: ReportControl, request: HttpRequest, reply: HttpResponse) {
+async function report(reporter: ReportProvider, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept === 'application/json') {
     return sendJsonText(reply, jsonOf(await reporter.report()));
   }
-  const formats = parameterValues(request, 'format');
+  const formats = getParameterValues(request, 'format');
   if (formats.length !== 1) {
     throw new RequestError('format-missing', 'error: must supply one format parameter');
   }
-  return sendText(reply, 200, runTemplate(formats[0] as string, await reporter.report()));
+  return sendText(reply, 200, renderReportTemplate(formats[0] as string, await reporter.report()));
 }
 
-export interface EndpointSources {
-  readonly report: () => Promise<Report>;
-  readonly attachments: () => Promise<readonly AttachmentView[]>;
+export interface EndpointLookupSources {
+  readonly report: () => Promise<RouterStatusReport>;
+  readonly attachments: () => Promise<readonly WorkloadAttachmentInfo[]>;
   readonly podAddresses: (pod: string) => readonly string[];
 }
 
@@ -137,12 +145,12 @@ type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
  * Returns a function that looks up an endpoint by IP address, or by the name of a host, pod or
  * other workload.
  */
-export function endpointFinder(sources: EndpointSources): FindEndpoint {
+export function createEndpointResolver(sources: EndpointLookupSources): FindEndpoint {
   return async (name) => {
     const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);
     return findEndpoint(name, { report, attachments, podAddresses: sources.podAddresses });
   };
 }
 
-export const endpointRoute = (find: FindEndpoint): Route =>
-  getRoute(ENDPOINT_LOOKUP, ({ name = '' }) => find(name));
+export const createEndpointLookupRoute = (find: FindEndpoint): Route =>
+  createGetRoute(RESOLVE_NAME_ENDPOINT, ({ name = '' }) => find(name));

@@ -11,21 +11,24 @@
  */
 import { listReportProblems } from '../../api/findings.js';
 import type {
+  ConnectionStatusReport,
+  DnsStatusReport,
+  IpamStatusReport,
   NullableList,
-  Report,
-  ReportConnection,
-  ReportDns,
-  ReportIpam,
-  ReportPodNetwork,
-  ReportRoundTrip,
+  PodNetworkReport,
+  RoundTripTimeReport,
+  RouterStatusReport,
 } from '../../api/report.js';
-import { multicastRows } from '../../multicast/index.js';
+import { buildMulticastStatusRows } from '../../multicast/index.js';
 
 /**
  * The renderers by view name, which is the last path segment. A renderer returns null if its
  * service is disabled.
  */
-export const statusViews: ReadonlyMap<string, (report: Report) => string | null> = new Map([
+export const statusViewRenderers: ReadonlyMap<
+  string,
+  (report: RouterStatusReport) => string | null
+> = new Map([
   ['targets', renderTargets],
   ['connections', renderConnections],
   ['peers', renderPeers],
@@ -40,7 +43,7 @@ const lines = (rows: readonly string[]): string => rows.map((row) => `${row}\n`)
 const row = (label: string, value: string | number): string => `${label.padStart(15)}: ${value}`;
 const joined = (list: NullableList<string>): string => listOf(list).join(', ') || 'none';
 
-export function renderStatus(report: Report): string {
+export function renderStatus(report: RouterStatusReport): string {
   const blocks = [[row('Version', `${report.Version} (${versionCheckText(report)})`)]];
   blocks.push(routerBlock(report));
   if (report.IPAM != null) blocks.push(ipamBlock(report.IPAM, report));
@@ -73,7 +76,7 @@ function podsBlock({
   Pods: pods,
   Waiting: waiting,
   Runtime: runtime,
-}: ReportPodNetwork) {
+}: PodNetworkReport) {
   const interfaces =
     runtime === ''
       ? 'added after the pod starts'
@@ -90,7 +93,7 @@ function podsBlock({
 const MAX_HOST_ROWS = 20;
 
 /** Returns the rows that list the overlay address and DNS name of each host. */
-function hostRows({ Router: router, WeaveNet: extras }: Report): string[] {
+function hostRows({ Router: router, WeaveNet: extras }: RouterStatusReport): string[] {
   const hosts = extras?.Hosts ?? [];
   const shown = hosts.slice(0, MAX_HOST_ROWS).map(({ Peer, Hostname, Address }) => {
     const own = Peer === router.Name ? ' (this host)' : '';
@@ -103,7 +106,7 @@ function hostRows({ Router: router, WeaveNet: extras }: Report): string[] {
   );
 }
 
-function versionCheckText(report: Report): string {
+function versionCheckText(report: RouterStatusReport): string {
   const check = report.VersionCheck;
   const next = check.NextCheckAt.replace(/^(\d+)-(\d+)-(\d+)T([\d:]+).*$/, '$1/$2/$3 $4');
   if (!check.Enabled) return 'version check update disabled';
@@ -112,7 +115,7 @@ function versionCheckText(report: Report): string {
   return `up to date; next check at ${next}`;
 }
 
-function routerBlock(report: Report): string[] {
+function routerBlock(report: RouterStatusReport): string[] {
   const router = report.Router;
   const { ProtocolMinVersion: min, ProtocolMaxVersion: max } = router;
   return [
@@ -134,7 +137,7 @@ function counted(total: number, counts: readonly (readonly [number, string])[]):
   return parts.length === 0 ? `${total}` : `${total} (${parts.join(', ')})`;
 }
 
-function connectionCounts(connections: readonly ReportConnection[]): string {
+function connectionCounts(connections: readonly ConnectionStatusReport[]): string {
   const states = ['established', 'pending', 'retrying', 'failed', 'connecting', 'stopped'];
   const counts = states.map((state): [number, string] => [
     connections.filter((connection) => connection.State === state).length,
@@ -143,7 +146,7 @@ function connectionCounts(connections: readonly ReportConnection[]): string {
   return counted(connections.length, counts);
 }
 
-function peerCounts(report: Report): string {
+function peerCounts(report: RouterStatusReport): string {
   const peers = listOf(report.Router.Peers);
   let established = 0;
   let pending = 0;
@@ -161,7 +164,7 @@ function peerCounts(report: Report): string {
   return `${peers.length} (with ${counts.join(', ')} connections)`;
 }
 
-function ipamBlock(ipam: ReportIpam, report: Report): string[] {
+function ipamBlock(ipam: IpamStatusReport, report: RouterStatusReport): string[] {
   const ipv6Range = report.WeaveNet?.Ipam?.Ipv6Range ?? null;
   return [
     row('Service', 'ipam'),
@@ -176,7 +179,7 @@ function ipamBlock(ipam: ReportIpam, report: Report): string[] {
  * Returns the IPAM status line. If the report contains no IPAM summary, the line is computed with
  * the Weave Net 2 logic, which treats every peer in the topology as reachable.
  */
-function ipamStatus(ipam: ReportIpam, report: Report): string {
+function ipamStatus(ipam: IpamStatusReport, report: RouterStatusReport): string {
   const own = report.WeaveNet?.Ipam?.Summary;
   if (own !== undefined) return own;
   const entries = listOf(ipam.Entries);
@@ -195,9 +198,9 @@ function ipamStatus(ipam: ReportIpam, report: Report): string {
   return `awaiting consensus (quorum: ${ipam.Paxos.Quorum}, known: ${ipam.Paxos.KnownNodes})`;
 }
 
-const liveEntries = (dns: ReportDns) => listOf(dns.Entries).filter((e) => e.Tombstone === 0);
+const liveEntries = (dns: DnsStatusReport) => listOf(dns.Entries).filter((e) => e.Tombstone === 0);
 
-function dnsBlock(dns: ReportDns): string[] {
+function dnsBlock(dns: DnsStatusReport): string[] {
   return [
     row('Service', 'dns'),
     row('Domain', dns.Domain),
@@ -207,7 +210,7 @@ function dnsBlock(dns: ReportDns): string[] {
   ];
 }
 
-function pluginBlock(plugin: NonNullable<Report['Plugin']>): string[] {
+function pluginBlock(plugin: NonNullable<RouterStatusReport['Plugin']>): string[] {
   const second = plugin.Config['EnableV2'] === true;
   return [
     row('Service', second ? 'plugin (v2)' : 'plugin (legacy)'),
@@ -215,7 +218,7 @@ function pluginBlock(plugin: NonNullable<Report['Plugin']>): string[] {
   ];
 }
 
-function renderTargets(report: Report): string {
+function renderTargets(report: RouterStatusReport): string {
   return lines(listOf(report.Router.Targets));
 }
 
@@ -231,7 +234,7 @@ const arrow = (outbound: boolean): string => (outbound ? '->' : '<-');
 const addressColumnWidth = (connections: readonly { readonly Address: string }[]): number =>
   connections.reduce((width, { Address }) => Math.max(width, Address.length), 21);
 
-function renderConnections(report: Report): string {
+function renderConnections(report: RouterStatusReport): string {
   const connections = listOf(report.Router.Connections);
   const width = addressColumnWidth(connections);
   const rows = connections.map((connection, index) => {
@@ -253,7 +256,7 @@ function renderConnections(report: Report): string {
 }
 
 /** Returns the rows for reachable peers that have no direct control connection to this host. */
-function relayedRows({ Router: router, WeaveNet: own }: Report): string[] {
+function relayedRows({ Router: router, WeaveNet: own }: RouterStatusReport): string[] {
   const isEstablished = (index: number): boolean =>
     router.Connections?.[index]?.State === 'established';
   const connected =
@@ -275,13 +278,13 @@ function relayedRows({ Router: router, WeaveNet: own }: Report): string[] {
 }
 
 /** Formats a measurement as ` rtt=0.31ms loss=0%`, or returns an empty string if there is none. */
-function roundTripText(roundTrip: ReportRoundTrip | null): string {
+function roundTripText(roundTrip: RoundTripTimeReport | null): string {
   if (roundTrip === null) return '';
   const { Milliseconds: ms, LossPercent: loss } = roundTrip;
   return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} loss=${loss}%`;
 }
 
-function renderPeers(report: Report): string {
+function renderPeers(report: RouterStatusReport): string {
   const peers = listOf(report.Router.Peers);
   const width = Math.max(
     ...peers.map(({ Connections }) => addressColumnWidth(listOf(Connections))),
@@ -298,7 +301,7 @@ function renderPeers(report: Report): string {
 }
 
 /** Lists the members, with this host first and removed hosts last. */
-function renderMembers({ Router: router, WeaveNet: extras }: Report): string | null {
+function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport): string | null {
   const members = extras?.Members ?? null;
   if (members === null) return null;
   const nicknames = new Map(
@@ -339,16 +342,16 @@ function renderMembers({ Router: router, WeaveNet: extras }: Report): string | n
  * Renders each multicast group with its local senders and its receivers. Hosts that receive all
  * groups are listed last.
  */
-function renderMulticast({ WeaveNet: extras }: Report): string {
+function renderMulticast({ WeaveNet: extras }: RouterStatusReport): string {
   return lines(
-    multicastRows(extras?.Multicast).flatMap(({ group, from, to }) => [
+    buildMulticastStatusRows(extras?.Multicast).flatMap(({ group, from, to }) => [
       ...from.map((sender, index) => `${(index === 0 ? group : '').padEnd(16)} from  ${sender}`),
       `${(from.length === 0 ? group : '').padEnd(16)} to    ${to.join('; ') || 'nobody'}`,
     ]),
   );
 }
 
-function renderDns(report: Report): string | null {
+function renderDns(report: RouterStatusReport): string | null {
   const dns = report.DNS;
   if (dns == null) return null;
   const rows = liveEntries(dns).map((entry) => {
@@ -363,7 +366,7 @@ function renderDns(report: Report): string | null {
 }
 
 /** Lists each peer that owns address ranges, with the local peer first. */
-function renderIpam(report: Report): string | null {
+function renderIpam(report: RouterStatusReport): string | null {
   const ipam = report.IPAM;
   if (ipam == null) return null;
   const owners = new Map<string, { size: number; nickname: string; known: boolean }>();

@@ -7,7 +7,7 @@
  * access fields of the current value, so its length bounds the amount of work.
  */
 import { RequestError } from '../../core/errors.js';
-import { isGoMap, reportJson } from '../../core/exact-json.js';
+import { isGoMap, stringifyReportJson } from '../../core/exact-json.js';
 
 const MAX_TEMPLATE_CHARS = 4096;
 const MAX_OUTPUT_CHARS = 16 * 1024 * 1024;
@@ -27,7 +27,7 @@ type Node = string | Action;
  * Evaluates a template against the report.
  * @throws {RequestError} `template-invalid`, with a summary of the supported syntax.
  */
-export function runTemplate(template: string, report: unknown): string {
+export function renderReportTemplate(template: string, report: unknown): string {
   if (template.length > MAX_TEMPLATE_CHARS) {
     throw templateError(`the template is longer than ${MAX_TEMPLATE_CHARS} characters`);
   }
@@ -83,7 +83,7 @@ function run(nodes: readonly Node[], value: unknown, output: { text: string }): 
       const found = valueAt(value, node.field);
       if (node.verb === 'range') {
         for (const item of itemsOf(found, node.field)) run(node.body, item, output);
-      } else if (node.verb === 'json') output.text += reportJson(found);
+      } else if (node.verb === 'json') output.text += stringifyReportJson(found);
       else if (node.verb === 'len') output.text += itemsOf(found, node.field).length;
       else output.text += plainText(found, node.field);
     }

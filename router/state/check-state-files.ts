@@ -7,10 +7,10 @@
  * is missing.
  */
 import { closeSync, lstatSync, openSync, readSync, statSync } from 'node:fs';
-import { StateFile } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resources.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { checkStateVersion } from '../../core/io/durable-file.js';
-import { moveAside } from '../../core/io/move-aside.js';
+import { renameToBackup } from '../../core/io/move-aside.js';
 import type { Logger } from '../../core/log.js';
 
 /** The maximum file size, about ten times the state of a network with 10,000 hosts. */
@@ -26,7 +26,7 @@ const FIRST_BYTES = 64;
  *   file is a dangling symlink or cannot be renamed.
  */
 export function checkStateFiles(dbPrefix: string, log: Logger): void {
-  const files = Object.values(StateFile).map((name) => {
+  const files = Object.values(StateFileName).map((name) => {
     const path = `${dbPrefix}${name}`;
     return { path, wrong: findProblem(path) };
   });
@@ -40,7 +40,7 @@ export function checkStateFiles(dbPrefix: string, log: Logger): void {
       continue;
     }
     try {
-      const kept = moveAside(path, 'unusable');
+      const kept = renameToBackup(path, 'unusable');
       if (kept === null) refusal ??= `${path} ${wrong}; remove it`;
       else log.warn('stored state is unusable; starting without it', { path, wrong, kept });
     } catch (error) {

@@ -5,29 +5,29 @@
  */
 
 import { z } from 'zod';
-import { StateFile } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import { DelayedSave } from '../../core/io/delayed-save.js';
+import type { HealthTracker } from '../../core/health.js';
+import { DebouncedSaver } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import type { Logger } from '../../core/log.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { dashboardState } from '../../dashboard/state.js';
-import { lanGatewayState } from '../../host/lan-gateway/state.js';
-import { hostState, validHostState } from '../../host/state.js';
-import { allowRulesState } from '../../policy/allow/state.js';
-import { addressesState, validateStoredRange } from '../../workloads/state.js';
-import { dataPlaneState } from '../data-plane/state.js';
-import { peersState, sanitizePeersState } from '../peers/state.js';
+import { dashboardStateSchema } from '../../dashboard/state.js';
+import { lanGatewayStateSchema } from '../../host/lan-gateway/state.js';
+import { hostStateSchema, sanitizeHostState } from '../../host/state.js';
+import { allowRulesStateSchema } from '../../policy/allow/state.js';
+import { storedIpamRangeSchema, validateStoredRange } from '../../workloads/state.js';
+import { dataPlaneStateSchema } from '../data-plane/state.js';
+import { peersStateSchema, sanitizePeersState } from '../peers/state.js';
 
 const stateSchema = z.object({
-  ...peersState.shape,
-  ...hostState.shape,
-  ...allowRulesState.shape,
-  ...lanGatewayState.shape,
-  ...addressesState.shape,
-  ...dataPlaneState.shape,
-  ...dashboardState.shape,
+  ...peersStateSchema.shape,
+  ...hostStateSchema.shape,
+  ...allowRulesStateSchema.shape,
+  ...lanGatewayStateSchema.shape,
+  ...storedIpamRangeSchema.shape,
+  ...dataPlaneStateSchema.shape,
+  ...dashboardStateSchema.shape,
 });
 
 export type RouterState = Readonly<z.infer<typeof stateSchema>>;
@@ -37,20 +37,20 @@ const EMPTY: RouterState = stateSchema.parse({});
 export class StateStore implements StoredState<RouterState> {
   readonly #file: DurableFile<RouterState>;
   readonly #log: Logger;
-  readonly #save: DelayedSave;
+  readonly #save: DebouncedSaver;
   #state: RouterState = EMPTY;
 
   /** Creates the store. The file path is `dbPrefix` followed by `state.json`. */
   constructor(
     options: { dbPrefix: string },
-    deps: { readonly log: Logger; readonly health: Health },
+    deps: { readonly log: Logger; readonly health: HealthTracker },
   ) {
     this.#log = deps.log;
     this.#file = new DurableFile(
-      { path: `${options.dbPrefix}${StateFile.router}`, content: stateSchema },
+      { path: `${options.dbPrefix}${StateFileName.router}`, content: stateSchema },
       deps,
     );
-    this.#save = new DelayedSave('peers and settings', {
+    this.#save = new DebouncedSaver('peers and settings', {
       save: () => this.#file.replace(this.#state),
       health: deps.health,
     });
@@ -74,7 +74,7 @@ export class StateStore implements StoredState<RouterState> {
     this.#state = {
       ...stored,
       ...sanitizePeersState(stored, (check) => this.#isReadable(check)),
-      ...validHostState(stored, (check) => this.#isReadable(check)),
+      ...sanitizeHostState(stored, (check) => this.#isReadable(check)),
       range: this.#isReadable(() => validateStoredRange(stored.range)) ? stored.range : null,
     };
     return this.#state;

@@ -18,7 +18,7 @@ export type BpfAccessWidth = 1 | 2 | 4 | 8;
  */
 export type BpfJumpCondition = '==' | '!=' | '>' | '>=' | '<' | '<=' | 'bits';
 
-export const INSTRUCTION_BYTES = 8;
+export const BPF_INSTRUCTION_BYTES = 8;
 const STACK_POINTER: Register = 10;
 
 const CONDITIONS: Readonly<Record<BpfJumpCondition, number>> = {
@@ -173,10 +173,10 @@ export class BpfAssembler {
    * @throws {WeaveError} If a jump refers to an undefined label.
    */
   assemble(): Uint8Array {
-    const bytes = new Uint8Array(this.#instructions.length * INSTRUCTION_BYTES);
+    const bytes = new Uint8Array(this.#instructions.length * BPF_INSTRUCTION_BYTES);
     const view = new DataView(bytes.buffer);
     for (const [index, instruction] of this.#instructions.entries()) {
-      const at = index * INSTRUCTION_BYTES;
+      const at = index * BPF_INSTRUCTION_BYTES;
       view.setUint8(at, instruction.opcode);
       view.setUint8(at + 1, instruction.registers);
       view.setInt16(at + 2, this.#offsetOf(instruction, index), true);

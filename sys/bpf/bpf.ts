@@ -6,7 +6,7 @@
 import { type SysError, WeaveError } from '../../core/errors.js';
 import { declareCFunction, Errno, errno, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
-import { INSTRUCTION_BYTES } from './bpf-assembler.js';
+import { BPF_INSTRUCTION_BYTES } from './bpf-assembler.js';
 
 const BPF_SYSCALL: Readonly<Record<string, number>> = { x64: 321, arm64: 280 };
 export const BpfCommand = {
@@ -134,7 +134,7 @@ export class BpfMap {
   /** Returns a copy of the value, or null if the key is absent. */
   get(key: Uint8Array): Uint8Array | null {
     this.#key.bytes.set(key);
-    if (tryBpf(BpfCommand.lookup, this.#elementAttr) >= 0) return this.#value.bytes.slice();
+    if (tryBpfSyscall(BpfCommand.lookup, this.#elementAttr) >= 0) return this.#value.bytes.slice();
     this.#expectAbsent('look up in');
     return null;
   }
@@ -151,7 +151,7 @@ export class BpfMap {
       .point(16, new Memory(maxEntries * keyBytes))
       .point(24, values)
       .set(32, maxEntries, this.fd);
-    const isWhole = tryBpf(BpfCommand.lookupBatch, attribute) >= 0;
+    const isWhole = tryBpfSyscall(BpfCommand.lookupBatch, attribute) >= 0;
     for (let index = 0; !isWhole && index < maxEntries; index++) {
       const value = this.get(new Uint8Array(Uint32Array.of(index).buffer));
       if (value !== null) values.bytes.set(value, index * valueBytes);
@@ -168,7 +168,7 @@ export class BpfMap {
   /** Deletes an entry. Returns false if the key was absent. */
   delete(key: Uint8Array): boolean {
     this.#key.bytes.set(key);
-    if (tryBpf(BpfCommand.delete, this.#deleteAttr) >= 0) return true;
+    if (tryBpfSyscall(BpfCommand.delete, this.#deleteAttr) >= 0) return true;
     this.#expectAbsent('delete from');
     return false;
   }
@@ -183,7 +183,7 @@ export class BpfMap {
     this.#nextKeyAttr.memory.setWord(8, 0);
     while (
       keys.length < this.shape.maxEntries &&
-      tryBpf(BpfCommand.nextKey, this.#nextKeyAttr) >= 0
+      tryBpfSyscall(BpfCommand.nextKey, this.#nextKeyAttr) >= 0
     ) {
       keys.push(this.#next.bytes.slice());
       this.#key.bytes.set(this.#next.bytes);
@@ -227,17 +227,17 @@ export class BpfProgram {
     const license = new Memory(4);
     license.setText(0, 'GPL');
     const attribute = new BpfAttr()
-      .set(0, PROGRAM_TYPES[type], code.length / INSTRUCTION_BYTES)
+      .set(0, PROGRAM_TYPES[type], code.length / BPF_INSTRUCTION_BYTES)
       .point(8, instructions)
       .point(16, license)
       .name(48, name);
-    let fd = tryBpf(BpfCommand.loadProgram, attribute);
+    let fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
     // // Retry with the verifier log enabled. The first attempt omits the log, because logging is
     // slow and a log overflow makes the load fail.
     const log = new Memory(LOG_BYTES);
     attribute.set(24, 1, LOG_BYTES).point(32, log);
-    fd = tryBpf(BpfCommand.loadProgram, attribute);
+    fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
     const error = lastBpfError(`load program ${name}`);
     const lines = log.getText(0, LOG_BYTES).trimEnd().split('\n').slice(-LOG_LINES).join('\n');
@@ -270,11 +270,11 @@ export class BpfProgram {
 
 /**
  * Opens the maps that a loaded program uses. The caller must close them. Requires CAP_SYS_ADMIN.
- * @param programId A program ID from `attachedPrograms`.
+ * @param programId A program ID from `listAttachedPrograms`.
  * @throws {SysError} `EPERM` or `ENOENT`.
  */
 export function openProgramMaps(programId: number): BpfMap[] {
-  const program = openById(BpfCommand.programById, programId, 'program');
+  const program = openBpfObjectById(BpfCommand.programById, programId, 'program');
   try {
     const ids = new Memory(MAX_MAPS * 4);
     const info = new Memory(INFO_BYTES);
@@ -291,14 +291,14 @@ export function openProgramMaps(programId: number): BpfMap[] {
 }
 
 /** Returns the name of the program with the given descriptor. */
-export function programName(fd: number): string {
+export function getBpfProgramName(fd: number): string {
   const info = new Memory(INFO_BYTES);
   readInfo(fd, info);
   return info.getText(64, NAME_BYTES + 1);
 }
 
 function openMap(id: number): BpfMap {
-  const fd = openById(BpfCommand.mapById, id, 'map');
+  const fd = openBpfObjectById(BpfCommand.mapById, id, 'map');
   const info = new Memory(INFO_BYTES);
   try {
     readInfo(fd, info);
@@ -316,7 +316,7 @@ function openMap(id: number): BpfMap {
 }
 
 /** Opens a program or map by ID and returns its descriptor. Requires CAP_SYS_ADMIN. */
-export function openById(command: number, id: number, description: string): number {
+export function openBpfObjectById(command: number, id: number, description: string): number {
   return bpf(command, new BpfAttr().set(0, id), `open ${description} ${id}`);
 }
 
@@ -326,7 +326,7 @@ function readInfo(fd: number, info: Memory): void {
 
 /** Calls bpf(2), and throws a SysError if it fails. */
 export function bpf(command: number, attribute: BpfAttr, description: string): number {
-  const result = tryBpf(command, attribute);
+  const result = tryBpfSyscall(command, attribute);
   if (result < 0) throw lastBpfError(description);
   return result;
 }
@@ -348,7 +348,7 @@ let limitRaised = false;
 /**
  * Calls bpf(2), retrying if it is interrupted. Returns −1 on failure, with the cause in `errno()`.
  */
-export function tryBpf(command: number, attribute: BpfAttr): number {
+export function tryBpfSyscall(command: number, attribute: BpfAttr): number {
   const number = BPF_SYSCALL[process.arch];
   if (number === undefined) {
     throw new WeaveError('bpf-architecture', `eBPF is not supported on ${process.arch}`);

@@ -6,7 +6,14 @@
  */
 import { Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
-import { BpfAttr, BpfCommand, bpf, openById, programName, tryBpf } from './bpf.js';
+import {
+  BpfAttr,
+  BpfCommand,
+  bpf,
+  getBpfProgramName,
+  openBpfObjectById,
+  tryBpfSyscall,
+} from './bpf.js';
 
 /** The attach types `BPF_TCX_INGRESS` and `BPF_TCX_EGRESS`. */
 const ATTACH_TYPES = { in: 46, out: 47 } as const;
@@ -26,14 +33,14 @@ export function attachTcx(
 ): boolean {
   if (!isPermitted()) return false;
   const attribute = new BpfAttr().set(0, device, program.fd, ATTACH_TYPES[direction]);
-  const before = tcxPrograms(device, direction).find(({ name }) => name === program.name);
+  const before = listTcxPrograms(device, direction).find(({ name }) => name === program.name);
   if (before === undefined) {
-    if (tryBpf(BpfCommand.attach, attribute) >= 0) return true;
+    if (tryBpfSyscall(BpfCommand.attach, attribute) >= 0) return true;
     if (errno() === Errno.EINVAL) return false;
     bpf(BpfCommand.attach, attribute, `attach program ${program.name}`);
     return true;
   }
-  const old = openById(BpfCommand.programById, before.id, 'program');
+  const old = openBpfObjectById(BpfCommand.programById, before.id, 'program');
   try {
     bpf(
       BpfCommand.attach,
@@ -48,9 +55,9 @@ export function attachTcx(
 
 /** Detaches the program with the given name, if it is attached. */
 export function detachTcx(device: number, direction: Direction, name: string): void {
-  for (const program of tcxPrograms(device, direction)) {
+  for (const program of listTcxPrograms(device, direction)) {
     if (program.name !== name) continue;
-    const fd = openById(BpfCommand.programById, program.id, 'program');
+    const fd = openBpfObjectById(BpfCommand.programById, program.id, 'program');
     try {
       const attribute = new BpfAttr().set(0, device, fd, ATTACH_TYPES[direction]);
       bpf(BpfCommand.detach, attribute, `detach program ${name}`);
@@ -61,7 +68,7 @@ export function detachTcx(device: number, direction: Direction, name: string): v
 }
 
 /** Returns the ID and name of each attached program, in execution order. */
-export function tcxPrograms(
+export function listTcxPrograms(
   device: number,
   direction: Direction,
 ): { readonly id: number; readonly name: string }[] {
@@ -71,14 +78,14 @@ export function tcxPrograms(
     .point(16, ids)
     .set(24, MAX_PROGRAMS);
   // The query fails on kernels without TCX.
-  if (tryBpf(BpfCommand.query, attribute) < 0) return [];
+  if (tryBpfSyscall(BpfCommand.query, attribute) < 0) return [];
   const found = [];
   for (let i = 0; i < attribute.memory.getInt(24); i++) {
     const id = ids.getInt(i * 4);
-    const fd = tryBpf(BpfCommand.programById, new BpfAttr().set(0, id));
+    const fd = tryBpfSyscall(BpfCommand.programById, new BpfAttr().set(0, id));
     // Skip programs that this process may not open, or that have just been unloaded.
     if (fd < 0) continue;
-    found.push({ id, name: programName(fd) });
+    found.push({ id, name: getBpfProgramName(fd) });
     libc.close(fd);
   }
   return found;
@@ -89,6 +96,6 @@ export function tcxPrograms(
  * EPERM.
  */
 function isPermitted(): boolean {
-  tryBpf(BpfCommand.programById, new BpfAttr());
+  tryBpfSyscall(BpfCommand.programById, new BpfAttr());
   return errno() === Errno.ENOENT;
 }

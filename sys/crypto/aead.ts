@@ -10,16 +10,16 @@ import {
   type AeadSealer,
   MAX_BATCH_DATAGRAMS,
 } from '../../core/crypto/datagram-ciphers.js';
-import { AddressCache } from '../memory.js';
+import { BufferAddressCache } from '../memory.js';
 
-export const KEY_BYTES = 32;
-export const SALT_BYTES = 4;
-export const COUNTER_BYTES = 8;
-export const CONTEXT_BYTES = 11;
+export const AEAD_KEY_BYTES = 32;
+export const AEAD_NONCE_SALT_BYTES = 4;
+export const AEAD_NONCE_COUNTER_BYTES = 8;
+export const AEAD_AAD_PREFIX_BYTES = 11;
 export const TAG_BYTES = 16;
 /** Size of the associated data: the context plus a 16-bit length. */
-export const AAD_BYTES = CONTEXT_BYTES + 2;
-export const AEAD_OVERHEAD_BYTES = COUNTER_BYTES + TAG_BYTES;
+export const AAD_BYTES = AEAD_AAD_PREFIX_BYTES + 2;
+export const AEAD_OVERHEAD_BYTES = AEAD_NONCE_COUNTER_BYTES + TAG_BYTES;
 /** Maximum datagram size including overhead, which must fit in a 16-bit length field. */
 const MAX_BYTES = 0xffff;
 /**
@@ -59,7 +59,9 @@ export type AeadKeyFactory = (
 export function createAeadFactory(library: string, makeKey: AeadKeyFactory): AeadFactory {
   const make = (isSealing: boolean, [key, salt, context]: Secrets): AeadBackendKey => {
     const isRight =
-      key.length === KEY_BYTES && salt.length === SALT_BYTES && context.length === CONTEXT_BYTES;
+      key.length === AEAD_KEY_BYTES &&
+      salt.length === AEAD_NONCE_SALT_BYTES &&
+      context.length === AEAD_AAD_PREFIX_BYTES;
     if (!isRight) throw new RangeError('the key, salt or context has the wrong length');
     return makeKey(isSealing, key, salt, context);
   };
@@ -99,7 +101,7 @@ class Sealer implements AeadSealer {
   /** The nonce counter for the next datagram. */
   #counter = 0;
   readonly #results = new Uint8Array(MAX_BATCH_DATAGRAMS);
-  readonly #buffers = new AddressCache();
+  readonly #buffers = new BufferAddressCache();
 
   constructor(key: AeadBackendKey) {
     this.#key = key;
@@ -174,6 +176,6 @@ class Opener implements AeadOpener {
 
 /** Writes the plaintext length (u16be) into the associated data, after the context. */
 export function setAadLength(aad: Uint8Array, offset: number, textBytes: number): void {
-  aad[offset + CONTEXT_BYTES] = textBytes >>> 8;
-  aad[offset + CONTEXT_BYTES + 1] = textBytes;
+  aad[offset + AEAD_AAD_PREFIX_BYTES] = textBytes >>> 8;
+  aad[offset + AEAD_AAD_PREFIX_BYTES + 1] = textBytes;
 }

@@ -11,20 +11,20 @@
 
 import { readFileSync } from 'node:fs';
 import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
-import { packageFile } from '../../core/io/package-file.js';
-import { AddressCache, Memory } from '../memory.js';
+import { resolvePackageFile } from '../../core/io/package-file.js';
+import { BufferAddressCache, Memory } from '../memory.js';
 import {
   AAD_BYTES,
+  AEAD_KEY_BYTES,
+  AEAD_NONCE_COUNTER_BYTES,
+  AEAD_NONCE_SALT_BYTES,
   AEAD_OVERHEAD_BYTES,
   type AeadBackendKey,
-  COUNTER_BYTES,
   createAeadFactory,
-  KEY_BYTES,
-  SALT_BYTES,
   setAadLength,
   TAG_BYTES,
 } from './aead.js';
-import { CallList, findFunction } from './call-list.js';
+import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
 
 const NONCE_BYTES = 32;
 /** Distance in bytes between the two copies of the associated data. */
@@ -34,15 +34,17 @@ const AAD_SPACE = 16;
  * Loads the AEGIS-256 backend. Returns null if the library is missing or the CPU lacks the required
  * instructions.
  */
-export function aegisAead(createCallBatch = () => new CallList()): AeadFactory | null {
+export function loadAegisBackend(
+  createCallBatch = () => new NativeCallBatch(),
+): AeadFactory | null {
   try {
     if (!hasFeatures(process.arch === 'x64' ? ['aes', 'avx'] : ['aes'])) return null;
-    const library = packageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
+    const library = resolvePackageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
     const sharedFor = (name: string): Shared => ({
       calls: createCallBatch(),
-      cipher: findFunction(name, library),
+      cipher: findNativeFunctionAddress(name, library),
       nonces: Memory.low(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
-      buffers: new AddressCache(),
+      buffers: new BufferAddressCache(),
     });
     const sealing = sharedFor('aegis256_encrypt_detached');
     const opening = sharedFor('aegis256_decrypt_detached');
@@ -61,16 +63,16 @@ export function aegisAead(createCallBatch = () => new CallList()): AeadFactory |
  * call batches, so that alternating between them does not overwrite the constant arguments.
  */
 interface Shared {
-  readonly calls: CallList;
+  readonly calls: NativeCallBatch;
   readonly cipher: number;
   readonly nonces: Memory;
-  readonly buffers: AddressCache;
+  readonly buffers: BufferAddressCache;
 }
 
 class AegisKey implements AeadBackendKey {
   readonly #shared: Shared;
   readonly #isSealing: boolean;
-  readonly #key = new Memory(KEY_BYTES);
+  readonly #key = new Memory(AEAD_KEY_BYTES);
   readonly #salt: Uint8Array;
   /**
    * Two copies of the associated data: one for a batch's full-size datagrams and one for its last
@@ -114,11 +116,11 @@ class AegisKey implements AeadBackendKey {
     for (let i = 0; i < count; i++) {
       const isLast = i === count - 1;
       const at = offset + i * stride;
-      const counterAt = i * NONCE_BYTES + SALT_BYTES;
+      const counterAt = i * NONCE_BYTES + AEAD_NONCE_SALT_BYTES;
       nonces.view.setInt32(counterAt, view.getInt32(at));
       nonces.view.setInt32(counterAt + 4, view.getInt32(at + 4));
       if (calls.claim(i, this.#ownerId)) this.#setConstants(i);
-      const text = address + at + COUNTER_BYTES;
+      const text = address + at + AEAD_NONCE_COUNTER_BYTES;
       const textBytes = (isLast ? lastBytes : bytes) - AEAD_OVERHEAD_BYTES;
       calls.set(i, 1, text);
       calls.set(i, tagAt, text + textBytes);

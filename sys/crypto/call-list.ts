@@ -13,7 +13,7 @@ import { Memory, mmap } from '../memory.js';
 
 const ENTRY_WORDS = 12;
 /** Maximum number of calls in one batch. */
-export const MAX_CALLS = 128;
+export const MAX_NATIVE_CALLS_PER_BATCH = 128;
 const PAGE_BYTES = 4096;
 const READ_WRITE = 3;
 const READ_EXECUTE = 5;
@@ -68,7 +68,7 @@ const mprotect = declareCFunction<(address: number, bytes: number, protection: n
 );
 
 /** Returns the address of a C function. Throws if the library or the symbol is not found. */
-export function findFunction(name: string, library: string | null = null): number {
+export function findNativeFunctionAddress(name: string, library: string | null = null): number {
   const handle = library === null ? 0 : libdl.open(library, RTLD_NOW);
   const address = library !== null && handle === 0 ? 0 : libdl.symbol(handle, name);
   if (address === 0) throw new Error(`symbol ${name} not found`);
@@ -96,7 +96,7 @@ function makeRunner(): Run | null {
 const ANY_FUNCTION = koffi.proto(`int (${new Array(10).fill('uintptr_t').join(', ')})`);
 type AnyFunction = (...words: number[]) => number;
 
-export class CallList {
+export class NativeCallBatch {
   /** The trampoline, or null if each function is called through koffi. */
   readonly #run: Run | null;
   /**
@@ -104,11 +104,15 @@ export class CallList {
    * up.
    */
   readonly #functions = new Map<number, AnyFunction>();
-  readonly #memory = Memory.low(MAX_CALLS * ENTRY_WORDS * 8);
-  readonly #halves = new Int32Array(this.#memory.bytes.buffer, 0, MAX_CALLS * ENTRY_WORDS * 2);
+  readonly #memory = Memory.low(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
+  readonly #halves = new Int32Array(
+    this.#memory.bytes.buffer,
+    0,
+    MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 2,
+  );
   readonly #address = this.#memory.address;
   /** For each call slot, the ID of the caller whose constant arguments the slot holds. */
-  readonly #owners = new Float64Array(MAX_CALLS);
+  readonly #owners = new Float64Array(MAX_NATIVE_CALLS_PER_BATCH);
   #ownerCount = 0;
 
   /** Creates an empty list. Passing false for `hasRunner` disables the trampoline, for tests. */

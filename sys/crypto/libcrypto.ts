@@ -9,18 +9,18 @@
  */
 import koffi from 'koffi';
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
-import { AddressCache, Memory } from '../memory.js';
+import { BufferAddressCache, Memory } from '../memory.js';
 import {
   AAD_BYTES,
+  AEAD_KEY_BYTES,
+  AEAD_NONCE_COUNTER_BYTES,
+  AEAD_NONCE_SALT_BYTES,
   AEAD_OVERHEAD_BYTES,
   type AeadBackendKey,
-  COUNTER_BYTES,
   createAeadFactory,
-  KEY_BYTES,
-  SALT_BYTES,
   setAadLength,
 } from './aead.js';
-import { CallList, findFunction } from './call-list.js';
+import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
 
 const EVP_CTRL_GCM_SET_IV_FIXED = 0x12;
 const WHOLE_IV = -1;
@@ -44,12 +44,12 @@ interface Evp {
   /** Addresses of the two functions that `calls` invokes for each datagram. */
   readonly setParameters: Address;
   readonly cipher: Address;
-  readonly calls: CallList;
-  readonly buffers: AddressCache;
+  readonly calls: NativeCallBatch;
+  readonly buffers: BufferAddressCache;
 }
 
 /** Binds the OpenSSL functions. Throws if this build of Node does not export them. */
-function declareEvp(calls: CallList): Evp {
+function declareEvp(calls: NativeCallBatch): Evp {
   const self = koffi.load(null);
   const declare = <T>(prototype: string): T => self.func(prototype) as unknown as T;
   return {
@@ -60,20 +60,22 @@ function declareEvp(calls: CallList): Evp {
       'int EVP_CipherInit_ex(uintptr_t, uintptr_t, uintptr_t, uintptr_t, uintptr_t, int)',
     ),
     control: declare('int EVP_CIPHER_CTX_ctrl(uintptr_t, int, int, uintptr_t)'),
-    setParameters: findFunction('EVP_CIPHER_CTX_set_params'),
-    cipher: findFunction('EVP_Cipher'),
+    setParameters: findNativeFunctionAddress('EVP_CIPHER_CTX_set_params'),
+    cipher: findNativeFunctionAddress('EVP_Cipher'),
     calls,
-    buffers: new AddressCache(),
+    buffers: new BufferAddressCache(),
   };
 }
 
 /** Loads the OpenSSL backend. Returns null if this process does not export OpenSSL's functions. */
-export function opensslAead(createCallBatch = () => new CallList()): AeadFactory | null {
+export function loadOpensslGcmBackend(
+  createCallBatch = () => new NativeCallBatch(),
+): AeadFactory | null {
   try {
     // // Use separate call batches for encryption and decryption, so that alternating between them
     // does not overwrite the constant arguments.
     const sealing = declareEvp(createCallBatch());
-    const opening = { ...sealing, calls: createCallBatch(), buffers: new AddressCache() };
+    const opening = { ...sealing, calls: createCallBatch(), buffers: new BufferAddressCache() };
     return createAeadFactory(
       `OpenSSL ${process.versions.openssl}`,
       (isSealing, ...keyMaterial) =>
@@ -131,10 +133,10 @@ class EvpKey implements AeadBackendKey {
     this.#lastAad = aadParameters(context);
     this.#ownerId = evp.calls.newOwner();
     this.#isSealing = isSealing;
-    const secret = new Memory(KEY_BYTES + SALT_BYTES + COUNTER_BYTES);
+    const secret = new Memory(AEAD_KEY_BYTES + AEAD_NONCE_SALT_BYTES + AEAD_NONCE_COUNTER_BYTES);
     secret.bytes.set(key);
-    secret.bytes.set(salt, KEY_BYTES);
-    const iv = secret.address + KEY_BYTES;
+    secret.bytes.set(salt, AEAD_KEY_BYTES);
+    const iv = secret.address + AEAD_KEY_BYTES;
     this.#context = evp.newContext();
     const isMade =
       this.#context !== 0 &&
@@ -193,7 +195,7 @@ class EvpKey implements AeadBackendKey {
     setAadLength(
       aad.bytes,
       0,
-      this.#isSealing ? bytes - AEAD_OVERHEAD_BYTES + COUNTER_BYTES : bytes,
+      this.#isSealing ? bytes - AEAD_OVERHEAD_BYTES + AEAD_NONCE_COUNTER_BYTES : bytes,
     );
   }
 

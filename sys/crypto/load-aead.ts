@@ -3,15 +3,21 @@
  * a self-test before they are used.
  */
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
-import { AEAD_OVERHEAD_BYTES, CONTEXT_BYTES, COUNTER_BYTES, KEY_BYTES, TAG_BYTES } from './aead.js';
-import { aegisAead } from './aegis.js';
-import { opensslAead } from './libcrypto.js';
-import { portableAead } from './node-crypto.js';
+import {
+  AEAD_AAD_PREFIX_BYTES,
+  AEAD_KEY_BYTES,
+  AEAD_NONCE_COUNTER_BYTES,
+  AEAD_OVERHEAD_BYTES,
+  TAG_BYTES,
+} from './aead.js';
+import { loadAegisBackend } from './aegis.js';
+import { loadOpensslGcmBackend } from './libcrypto.js';
+import { createNodeCryptoGcmBackend } from './node-crypto.js';
 
 const SECRETS = [
-  new Uint8Array(KEY_BYTES).map((_, i) => i),
+  new Uint8Array(AEAD_KEY_BYTES).map((_, i) => i),
   Uint8Array.of(1, 2, 3, 4),
-  new Uint8Array(CONTEXT_BYTES).fill(5),
+  new Uint8Array(AEAD_AAD_PREFIX_BYTES).fill(5),
 ] as const;
 const TEXT_BYTES = [0, 20];
 /**
@@ -27,12 +33,12 @@ const AEGIS = [
  * Returns the OpenSSL backend if it passes the self-test, or the node:crypto fallback otherwise.
  */
 export function loadAead(): AeadFactory {
-  const [aead, portable] = [opensslAead(), portableAead()];
+  const [aead, portable] = [loadOpensslGcmBackend(), createNodeCryptoGcmBackend()];
   return aead !== null && passesSelfTest(aead, () => sealTestVectors(portable)) ? aead : portable;
 }
 
 /** Returns the AEGIS-256 backend, or null if it is unavailable or fails the self-test. */
-export function loadAegis(aead = aegisAead()): AeadFactory | null {
+export function loadAegis(aead = loadAegisBackend()): AeadFactory | null {
   return aead !== null && passesSelfTest(aead, () => AEGIS) ? aead : null;
 }
 
@@ -50,7 +56,10 @@ function passesSelfTest(aead: AeadFactory, expected: () => readonly string[]): b
       const isRight =
         !opener.open(forged, 0, forged.length) && opener.open(genuine, 0, genuine.length);
       opener.destroy();
-      return isRight && genuine.subarray(COUNTER_BYTES, -TAG_BYTES).every((byte) => byte === 6);
+      return (
+        isRight &&
+        genuine.subarray(AEAD_NONCE_COUNTER_BYTES, -TAG_BYTES).every((byte) => byte === 6)
+      );
     });
   } catch {
     return false;

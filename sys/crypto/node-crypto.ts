@@ -6,23 +6,23 @@ import { createCipheriv, createDecipheriv } from 'node:crypto';
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import {
   AAD_BYTES,
+  AEAD_NONCE_COUNTER_BYTES,
+  AEAD_NONCE_SALT_BYTES,
   AEAD_OVERHEAD_BYTES,
   type AeadBackendKey,
-  COUNTER_BYTES,
   createAeadFactory,
-  SALT_BYTES,
   setAadLength,
   TAG_BYTES,
 } from './aead.js';
 
-export function portableAead(): AeadFactory {
+export function createNodeCryptoGcmBackend(): AeadFactory {
   return createAeadFactory('node:crypto', (...given) => new PortableKey(...given));
 }
 
 class PortableKey implements AeadBackendKey {
   readonly #isSealing: boolean;
   readonly #key: Uint8Array;
-  readonly #nonce = new Uint8Array(SALT_BYTES + COUNTER_BYTES);
+  readonly #nonce = new Uint8Array(AEAD_NONCE_SALT_BYTES + AEAD_NONCE_COUNTER_BYTES);
   readonly #aad = new Uint8Array(AAD_BYTES);
 
   constructor(isSealing: boolean, key: Uint8Array, salt: Uint8Array, context: Uint8Array) {
@@ -44,9 +44,9 @@ class PortableKey implements AeadBackendKey {
     for (let i = 0; i < count; i++) {
       const at = offset + i * stride;
       const datagram = buffer.subarray(at, at + (i === count - 1 ? lastBytes : bytes));
-      this.#nonce.set(datagram.subarray(0, COUNTER_BYTES), SALT_BYTES);
+      this.#nonce.set(datagram.subarray(0, AEAD_NONCE_COUNTER_BYTES), AEAD_NONCE_SALT_BYTES);
       setAadLength(this.#aad, 0, datagram.length - AEAD_OVERHEAD_BYTES);
-      const text = datagram.subarray(COUNTER_BYTES, datagram.length - TAG_BYTES);
+      const text = datagram.subarray(AEAD_NONCE_COUNTER_BYTES, datagram.length - TAG_BYTES);
       const tag = datagram.subarray(datagram.length - TAG_BYTES);
       results[i] = (this.#isSealing ? this.#seal(text, tag) : this.#open(text, tag)) ? 1 : 0;
     }

@@ -5,8 +5,8 @@
  */
 import koffi from 'koffi';
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { KEY_BYTES, NONCE_BYTES, SEAL_OVERHEAD_BYTES } from '../../core/crypto/nacl-sizes.js';
-import { AddressCache } from '../memory.js';
+import { NACL_KEY_BYTES, NONCE_BYTES, SEAL_OVERHEAD_BYTES } from '../../core/crypto/nacl-sizes.js';
+import { BufferAddressCache } from '../memory.js';
 
 /** Sonames of libsodium 1.0.18 and later. */
 const SYSTEM_LIBRARIES = ['libsodium.so.23', 'libsodium.so.26'];
@@ -14,7 +14,9 @@ const TAG = SEAL_OVERHEAD_BYTES;
 
 /** Returns the fastest available backend. The WebAssembly fallback is always available. */
 export async function loadSecretbox(): Promise<Secretbox> {
-  return systemSecretbox() ?? (await nativeSecretbox()) ?? (await portableSecretbox());
+  return (
+    loadSystemSecretbox() ?? (await loadSodiumNativeSecretbox()) ?? (await loadWasmSecretbox())
+  );
 }
 
 type Detached = (
@@ -29,7 +31,7 @@ type Detached = (
 const DETACHED_ARGUMENTS = '(uintptr_t, uintptr_t, uintptr_t, uint64_t, uintptr_t, uintptr_t)';
 
 /** Loads the system's libsodium, or returns null if no supported version is installed. */
-export function systemSecretbox(): Secretbox | null {
+export function loadSystemSecretbox(): Secretbox | null {
   for (const soname of SYSTEM_LIBRARIES) {
     try {
       const library = koffi.load(soname);
@@ -50,9 +52,9 @@ export function systemSecretbox(): Secretbox | null {
 }
 
 function overAddresses(library: string, seal: Detached, open: Detached): Secretbox {
-  const buffers = new AddressCache();
-  const nonces = new AddressCache();
-  const keys = new AddressCache();
+  const buffers = new BufferAddressCache();
+  const nonces = new BufferAddressCache();
+  const keys = new BufferAddressCache();
   return {
     library,
     seal(buffer, offset, plaintextBytes, nonce, key) {
@@ -83,13 +85,13 @@ function checkBounds(
   key: Uint8Array,
 ): void {
   const inside = offset >= 0 && bytes >= TAG && offset + bytes <= buffer.length;
-  if (!inside || nonce.length !== NONCE_BYTES || key.length !== KEY_BYTES) {
+  if (!inside || nonce.length !== NONCE_BYTES || key.length !== NACL_KEY_BYTES) {
     throw new RangeError('secretbox: a length or offset is out of range');
   }
 }
 
 /** Loads sodium-native, or returns null if it has no build for this platform. */
-export async function nativeSecretbox(): Promise<Secretbox | null> {
+export async function loadSodiumNativeSecretbox(): Promise<Secretbox | null> {
   try {
     const { default: sodium } = await import('sodium-native');
     const asBuffer = (bytes: Uint8Array, from: number, to: number): Buffer =>
@@ -118,7 +120,7 @@ export async function nativeSecretbox(): Promise<Secretbox | null> {
  * Loads the WebAssembly backend, which works everywhere. It is imported on demand because it
  * allocates its memory immediately.
  */
-export async function portableSecretbox(): Promise<Secretbox> {
+export async function loadWasmSecretbox(): Promise<Secretbox> {
   const { default: sodium } = await import('libsodium-wrappers');
   await sodium.ready;
   return {

@@ -10,7 +10,7 @@ import { checkSyscall, Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
 import { SO_ATTACH_FILTER } from '../socket.js';
 import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from '../udp/socket-filter.js';
-import { ARP_FRAME_BYTES, ETH_P_ARP, interfaceMac, writeArpRequest } from './arp.js';
+import { ARP_FRAME_BYTES, ETH_P_ARP, getInterfaceMac, writeArpRequest } from './arp.js';
 import { openPacketSocket } from './packet-socket.js';
 
 const REPLY = 2;
@@ -46,7 +46,7 @@ export class ArpProbeSocket {
    * @throws {SysError} `ENODEV` if the interface does not exist.
    */
   constructor(interfaceName: string) {
-    this.#mac = interfaceMac(interfaceName);
+    this.#mac = getInterfaceMac(interfaceName);
     this.#fd = openPacketSocket(interfaceName, ETH_P_ARP, (fd) =>
       attachSocketFilter(fd, PROBE_REPLY_FILTER, SO_ATTACH_FILTER),
     );

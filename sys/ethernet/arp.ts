@@ -4,7 +4,7 @@
  * Source: packet(7), RFC 5227 section 3.
  */
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
-import { createIfreq, interfaceIoctl } from './link.js';
+import { createIfreq, runInterfaceIoctl } from './link.js';
 import { sendFrame } from './packet-socket.js';
 
 const SIOCGIFHWADDR = 0x8927;
@@ -53,13 +53,13 @@ function writeMac(view: DataView, offset: number, mac: Mac): void {
  */
 export function sendGratuitousArp(interfaceName: string, ip: number): void {
   const frame = new Uint8Array(ARP_FRAME_BYTES);
-  writeGratuitousArp(new DataView(frame.buffer), 0, interfaceMac(interfaceName), ip);
+  writeGratuitousArp(new DataView(frame.buffer), 0, getInterfaceMac(interfaceName), ip);
   sendFrame(interfaceName, frame);
 }
 
-export function interfaceMac(interfaceName: string): Mac {
+export function getInterfaceMac(interfaceName: string): Mac {
   const request = createIfreq(interfaceName.slice(0, INTERFACE_NAME_LIMIT));
-  interfaceIoctl(SIOCGIFHWADDR, request, `MAC address of ${interfaceName}`);
+  runInterfaceIoctl(SIOCGIFHWADDR, request, `MAC address of ${interfaceName}`);
   // The MAC address follows the 16-byte interface name and the 2-byte address family.
   return (request.view.getUint16(18) * 0x1_0000_0000 + request.view.getUint32(20)) as Mac;
 }

@@ -4,7 +4,7 @@
  */
 
 import { Memory } from '../memory.js';
-import { createIfreq, interfaceIoctl } from './link.js';
+import { createIfreq, runInterfaceIoctl } from './link.js';
 
 const SIOCETHTOOL = 0x8946;
 const GET_DRIVER = 0x3;
@@ -42,6 +42,6 @@ function command(name: string, number: number, value: number): Memory {
   argument.setInt(4, value);
   const request = createIfreq(name);
   request.setWord(COMMAND_AT, argument.address);
-  interfaceIoctl(SIOCETHTOOL, request, `ethtool on ${name}`);
+  runInterfaceIoctl(SIOCETHTOOL, request, `ethtool on ${name}`);
   return argument;
 }

@@ -17,21 +17,21 @@ const IFREQ_BYTES = 40;
 /** Brings an interface up. */
 export function setLinkUp(name: string): void {
   const request = createIfreq(name);
-  interfaceIoctl(SIOCGIFFLAGS, request, `flags of ${name}`);
+  runInterfaceIoctl(SIOCGIFFLAGS, request, `flags of ${name}`);
   request.setShort(16, request.getShort(16) | IFF_UP);
-  interfaceIoctl(SIOCSIFFLAGS, request, `set ${name} up`);
+  runInterfaceIoctl(SIOCSIFFLAGS, request, `set ${name} up`);
 }
 
 /** Creates a Linux bridge. */
 export function addBridge(name: string): void {
-  interfaceIoctl(SIOCBRADDBR, createIfreq(name), `add bridge ${name}`);
+  runInterfaceIoctl(SIOCBRADDBR, createIfreq(name), `add bridge ${name}`);
 }
 
 /** Adds an interface to a bridge. */
 export function addBridgePort(bridge: string, port: string): void {
   const request = createIfreq(bridge);
   request.setInt(16, checkSyscall(libc.ifNameToIndex(port) || -1, 'if_nametoindex', port));
-  interfaceIoctl(SIOCBRADDIF, request, `add ${port} to ${bridge}`);
+  runInterfaceIoctl(SIOCBRADDIF, request, `add ${port} to ${bridge}`);
 }
 
 /** Allocates a `struct ifreq` for the named interface. */
@@ -45,7 +45,7 @@ export function createIfreq(name: string): Memory {
  * Runs an interface ioctl on a temporary socket.
  * @param operation Describes the operation in the SysError that is thrown on failure.
  */
-export function interfaceIoctl(request: number, argument: Memory, operation: string): void {
+export function runInterfaceIoctl(request: number, argument: Memory, operation: string): void {
   const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
   try {
     checkSyscall(libc.ioctl(fd, request, argument.address), 'ioctl', operation);

@@ -5,7 +5,7 @@
  * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */
 import { checkSyscall, declareCFunction, Errno, errno, libc } from '../libc.js';
-import { Memory, nativeAddress } from '../memory.js';
+import { getNativeAddress, Memory } from '../memory.js';
 import {
   SO_RCVBUF,
   SO_RCVBUFFORCE,
@@ -105,7 +105,7 @@ export class NetfilterSocket {
     kernel.setShort(0, AF_NETLINK);
     const sent = libc.sendto(
       this.fd,
-      nativeAddress(bytes),
+      getNativeAddress(bytes),
       bytes.length,
       0,
       kernel.address,

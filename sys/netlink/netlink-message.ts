@@ -7,7 +7,7 @@
  */
 import { DecodeError } from '../../core/errors.js';
 
-export const HEADER_BYTES = 16;
+export const NETLINK_HEADER_BYTES = 16;
 const ATTRIBUTE_HEADER_BYTES = 4;
 const NLA_F_NESTED = 0x8000;
 const NLA_TYPE_MASK = 0x3fff;
@@ -43,7 +43,7 @@ export interface NetlinkMessage {
 /** Builds a netlink request by appending fields and attributes. */
 export class NetlinkWriter {
   #bytes = Buffer.allocUnsafe(USUAL_REQUEST_BYTES).fill(0);
-  #length = HEADER_BYTES;
+  #length = NETLINK_HEADER_BYTES;
 
   constructor(type: number, flags: number) {
     this.#bytes.writeUInt16LE(type, 4);
@@ -136,14 +136,14 @@ export class NetlinkWriter {
 export function parseMessages(bytes: Buffer): NetlinkMessage[] {
   const messages: NetlinkMessage[] = [];
   for (let at = 0; at < bytes.length; ) {
-    const length = at + HEADER_BYTES <= bytes.length ? bytes.readUInt32LE(at) : 0;
-    if (length < HEADER_BYTES || at + length > bytes.length) throw badLength('message');
+    const length = at + NETLINK_HEADER_BYTES <= bytes.length ? bytes.readUInt32LE(at) : 0;
+    if (length < NETLINK_HEADER_BYTES || at + length > bytes.length) throw badLength('message');
     messages.push({
       type: bytes.readUInt16LE(at + 4),
       flags: bytes.readUInt16LE(at + 6),
       sequence: bytes.readUInt32LE(at + 8),
       port: bytes.readUInt32LE(at + 12),
-      body: bytes.subarray(at + HEADER_BYTES, at + length),
+      body: bytes.subarray(at + NETLINK_HEADER_BYTES, at + length),
     });
     at += align(length);
   }
@@ -175,7 +175,7 @@ export function parseAttributes(bytes: Buffer, wanted?: ReadonlySet<number>): Ma
  * Returns the values of a list of attributes, ignoring their types.
  * @throws {DecodeError} `netlink-attribute` if a length field is invalid.
  */
-export function parseList(bytes: Buffer = Buffer.alloc(0)): Buffer[] {
+export function parseAttributeList(bytes: Buffer = Buffer.alloc(0)): Buffer[] {
   const values: Buffer[] = [];
   for (let at = 0; at < bytes.length; ) {
     const length = at + ATTRIBUTE_HEADER_BYTES <= bytes.length ? bytes.readUInt16LE(at) : 0;

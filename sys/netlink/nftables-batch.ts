@@ -17,30 +17,30 @@ import {
   parseMessages,
 } from './netlink-message.js';
 import {
-  CHAIN,
-  COMPARE,
-  DATA,
-  EQUAL,
-  EXPRESSION,
-  HOOK,
-  IMMEDIATE,
-  LIST_ELEMENT,
-  META,
-  NFTABLES,
-  RULE,
-  TABLE_NAME,
-  VERDICT,
+  NFNL_SUBSYS_NFTABLES,
+  NFT_CHAIN_ATTRIBUTES,
+  NFT_CMP_ATTRIBUTES,
+  NFT_CMP_EQ,
+  NFT_DATA_ATTRIBUTES,
+  NFT_EXPRESSION_ATTRIBUTES,
+  NFT_HOOK_ATTRIBUTES,
+  NFT_IMMEDIATE_ATTRIBUTES,
+  NFT_META_ATTRIBUTES,
+  NFT_RULE_ATTRIBUTES,
+  NFT_VERDICT_ATTRIBUTES,
+  NFTA_LIST_ELEM,
+  NFTA_TABLE_NAME,
 } from './nftables-attributes.js';
 
 const MESSAGE_BATCH_BEGIN = 0x10;
 const MESSAGE_BATCH_END = 0x11;
 const MESSAGE = {
-  newTable: (NFTABLES << 8) | 0,
-  deleteTable: (NFTABLES << 8) | 2,
-  newChain: (NFTABLES << 8) | 3,
-  deleteChain: (NFTABLES << 8) | 5,
-  newRule: (NFTABLES << 8) | 6,
-  deleteRules: (NFTABLES << 8) | 8,
+  newTable: (NFNL_SUBSYS_NFTABLES << 8) | 0,
+  deleteTable: (NFNL_SUBSYS_NFTABLES << 8) | 2,
+  newChain: (NFNL_SUBSYS_NFTABLES << 8) | 3,
+  deleteChain: (NFNL_SUBSYS_NFTABLES << 8) | 5,
+  newRule: (NFNL_SUBSYS_NFTABLES << 8) | 6,
+  deleteRules: (NFNL_SUBSYS_NFTABLES << 8) | 8,
 } as const;
 const POLICY_ACCEPT = 1;
 const META_IIFNAME = 6;
@@ -87,51 +87,55 @@ export class NftablesBatch {
 
   /** Adds a table unless it already exists. */
   addTable(name: string): this {
-    this.add(MESSAGE.newTable, NLM_F_CREATE).attributeText(TABLE_NAME, name);
+    this.add(MESSAGE.newTable, NLM_F_CREATE).attributeText(NFTA_TABLE_NAME, name);
     return this;
   }
 
   /** Deletes a table and all of its contents. */
   deleteTable(name: string): this {
-    this.add(MESSAGE.deleteTable).attributeText(TABLE_NAME, name);
+    this.add(MESSAGE.deleteTable).attributeText(NFTA_TABLE_NAME, name);
     return this;
   }
 
   /** Adds a base chain with an accept policy, unless it already exists. */
   addChain({ table, name, hook, priority }: BaseChain): this {
     this.add(MESSAGE.newChain, NLM_F_CREATE)
-      .attributeText(CHAIN.table, table)
-      .attributeText(CHAIN.name, name)
-      .nest(CHAIN.hook, (inner) => {
-        inner.attribute(HOOK.number, u32(hook)).attribute(HOOK.priority, u32(priority));
+      .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
+      .attributeText(NFT_CHAIN_ATTRIBUTES.name, name)
+      .nest(NFT_CHAIN_ATTRIBUTES.hook, (inner) => {
+        inner
+          .attribute(NFT_HOOK_ATTRIBUTES.number, u32(hook))
+          .attribute(NFT_HOOK_ATTRIBUTES.priority, u32(priority));
       })
-      .attribute(CHAIN.policy, u32(POLICY_ACCEPT))
-      .attributeText(CHAIN.type, 'filter');
+      .attribute(NFT_CHAIN_ATTRIBUTES.policy, u32(POLICY_ACCEPT))
+      .attributeText(NFT_CHAIN_ATTRIBUTES.type, 'filter');
     return this;
   }
 
   deleteRules({ table, name }: ChainRef): this {
-    const writer = this.add(MESSAGE.deleteRules).attributeText(RULE.table, table);
-    writer.attributeText(RULE.chain, name);
+    const writer = this.add(MESSAGE.deleteRules).attributeText(NFT_RULE_ATTRIBUTES.table, table);
+    writer.attributeText(NFT_RULE_ATTRIBUTES.chain, name);
     return this;
   }
 
   /** Deletes a chain, which must be empty. */
   deleteChain({ table, name }: ChainRef): this {
-    const writer = this.add(MESSAGE.deleteChain).attributeText(CHAIN.table, table);
-    writer.attributeText(CHAIN.name, name);
+    const writer = this.add(MESSAGE.deleteChain).attributeText(NFT_CHAIN_ATTRIBUTES.table, table);
+    writer.attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
     return this;
   }
 
   /** Appends a rule to a chain. */
   addRule({ table, name }: ChainRef, expressions: readonly Expression[]): this {
     this.add(MESSAGE.newRule, NLM_F_CREATE | NLM_F_APPEND)
-      .attributeText(RULE.table, table)
-      .attributeText(RULE.chain, name)
-      .nest(RULE.expressions, (list) => {
+      .attributeText(NFT_RULE_ATTRIBUTES.table, table)
+      .attributeText(NFT_RULE_ATTRIBUTES.chain, name)
+      .nest(NFT_RULE_ATTRIBUTES.expressions, (list) => {
         for (const { name: kind, write } of expressions) {
-          list.nest(LIST_ELEMENT, (expression) => {
-            expression.attributeText(EXPRESSION.name, kind).nest(EXPRESSION.data, write);
+          list.nest(NFTA_LIST_ELEM, (expression) => {
+            expression
+              .attributeText(NFT_EXPRESSION_ATTRIBUTES.name, kind)
+              .nest(NFT_EXPRESSION_ATTRIBUTES.data, write);
           });
         }
       });
@@ -144,7 +148,7 @@ export class NftablesBatch {
    */
   commit(socket: Pick<NetfilterSocket, 'send' | 'receive'>, what: string): void {
     const end = (type: number): NetlinkWriter =>
-      new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFTABLES);
+      new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFNL_SUBSYS_NFTABLES);
     const all = [end(MESSAGE_BATCH_BEGIN), ...this.#messages, end(MESSAGE_BATCH_END)];
     socket.send(Buffer.concat(all.map((writer, index) => writer.finish(index + 1))));
     // // The kernel has already processed the batch when `send` returns. It sends a response only
@@ -169,28 +173,30 @@ const [DROP, ACCEPT, GOTO] = [0, 1, -4];
 const verdict = (code: number, chain?: string): Expression => ({
   name: 'immediate',
   write: (inner) => {
-    inner.attribute(IMMEDIATE.register, u32(VERDICT_REGISTER)).nest(IMMEDIATE.data, (data) => {
-      data.nest(DATA.verdict, (writer) => {
-        writer.attribute(VERDICT.code, u32(code));
-        if (chain !== undefined) writer.attributeText(VERDICT.chain, chain);
+    inner
+      .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(VERDICT_REGISTER))
+      .nest(NFT_IMMEDIATE_ATTRIBUTES.data, (data) => {
+        data.nest(NFT_DATA_ATTRIBUTES.verdict, (writer) => {
+          writer.attribute(NFT_VERDICT_ATTRIBUTES.code, u32(code));
+          if (chain !== undefined) writer.attributeText(NFT_VERDICT_ATTRIBUTES.chain, chain);
+        });
       });
-    });
   },
 });
 
 export const accept: Expression = verdict(ACCEPT);
 export const drop: Expression = verdict(DROP);
 export const goto = (chain: string): Expression => verdict(GOTO, chain);
-export const counter: Expression = { name: 'counter', write: () => {} };
+export const counterExpression: Expression = { name: 'counter', write: () => {} };
 
 const equals = (value: Uint8Array): Expression => ({
   name: 'cmp',
   write: (inner) => {
     inner
-      .attribute(COMPARE.register, u32(REGISTER))
-      .attribute(COMPARE.operation, u32(EQUAL))
-      .nest(COMPARE.data, (data) => {
-        data.attribute(DATA.value, value);
+      .attribute(NFT_CMP_ATTRIBUTES.register, u32(REGISTER))
+      .attribute(NFT_CMP_ATTRIBUTES.operation, u32(NFT_CMP_EQ))
+      .nest(NFT_CMP_ATTRIBUTES.data, (data) => {
+        data.attribute(NFT_DATA_ATTRIBUTES.value, value);
       });
   },
 });
@@ -205,7 +211,9 @@ export function matchInputInterface(interfaceName: string): Expression[] {
   const load: Expression = {
     name: 'meta',
     write: (inner) => {
-      inner.attribute(META.register, u32(REGISTER)).attribute(META.key, u32(META_IIFNAME));
+      inner
+        .attribute(NFT_META_ATTRIBUTES.register, u32(REGISTER))
+        .attribute(NFT_META_ATTRIBUTES.key, u32(META_IIFNAME));
     },
   };
   return [load, equals(name)];
@@ -245,10 +253,10 @@ export function matchNetwork(
         .attribute(BITWISE.target, u32(REGISTER))
         .attribute(BITWISE.bytes, u32(4))
         .nest(BITWISE.mask, (data) => {
-          data.attribute(DATA.value, u32(mask));
+          data.attribute(NFT_DATA_ATTRIBUTES.value, u32(mask));
         })
         .nest(BITWISE.xor, (data) => {
-          data.attribute(DATA.value, u32(0));
+          data.attribute(NFT_DATA_ATTRIBUTES.value, u32(0));
         });
     },
   };

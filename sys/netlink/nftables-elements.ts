@@ -6,7 +6,7 @@
  *   message: header 16 | family 1, version 1, resource 2 | table, set, elements
  *   key of a concatenation: its parts, each padded to 4 bytes
  */
-import type { ChainHook, ListedElement, SetElement } from '../../core/nftables.js';
+import type { NftBaseChainSpec, NftSetElementInfo, SetElement } from '../../core/nftables.js';
 import { sysError } from '../libc.js';
 import { NetfilterSocket } from './netfilter-socket.js';
 import {
@@ -17,30 +17,30 @@ import {
   NLM_F_REQUEST,
   NLMSG_DONE,
   NLMSG_ERROR,
+  parseAttributeList,
   parseAttributes,
-  parseList,
   parseMessages,
   parseStringAttribute,
 } from './netlink-message.js';
 import {
-  DATA,
-  EXPRESSION,
-  LIST_ELEMENT,
   NFGENMSG_BYTES,
-  NFTABLES,
-  USERDATA_COMMENT,
+  NFNL_SUBSYS_NFTABLES,
+  NFT_DATA_ATTRIBUTES,
+  NFT_EXPRESSION_ATTRIBUTES,
+  NFT_USERDATA_COMMENT_TYPE,
+  NFTA_LIST_ELEM,
 } from './nftables-attributes.js';
 import { goto, NftablesBatch } from './nftables-batch.js';
 
-const MESSAGE_NEW_ELEMENTS = (NFTABLES << 8) | 12;
-const MESSAGE_GET_ELEMENTS = (NFTABLES << 8) | 13;
-const MESSAGE_DELETE_ELEMENTS = (NFTABLES << 8) | 14;
+const MESSAGE_NEW_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 12;
+const MESSAGE_GET_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 13;
+const MESSAGE_DELETE_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 14;
 const ATTRIBUTE = { table: 1, set: 2, elements: 3 } as const;
 const ELEMENT = { key: 1, timeout: 4, userdata: 6, expression: 7 } as const;
 const COUNTER_PACKETS = 2;
 const MAX_ATTEMPTS = 5;
 
-export class NftablesElements {
+export class NftablesSetClient {
   readonly #socket = NetfilterSocket.open([]);
   readonly #family: number;
 
@@ -67,7 +67,7 @@ export class NftablesElements {
   change(
     removed: readonly SetElement[],
     added: readonly SetElement[],
-    hooks?: { readonly chains: readonly ChainHook[]; readonly isHooked: boolean },
+    hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean },
   ): void {
     const batch = new NftablesBatch(this.#family);
     for (const element of removed) {
@@ -94,7 +94,7 @@ export class NftablesElements {
    * Returns the elements of a set.
    * @throws {SysError} `ENOENT` if the set does not exist.
    */
-  list(set: string, table: string): ListedElement[] {
+  list(set: string, table: string): NftSetElementInfo[] {
     for (let attempt = 1; ; attempt++) {
       const request = new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
         .u8(this.#family, 0, 0, 0)
@@ -110,8 +110,8 @@ export class NftablesElements {
    * Reads a dump of set elements. The kernel generates each part when the previous one is read, so
    * no waiting is needed.
    */
-  #receiveDump(what: string): { elements: ListedElement[]; isInterrupted: boolean } {
-    const elements: ListedElement[] = [];
+  #receiveDump(what: string): { elements: NftSetElementInfo[]; isInterrupted: boolean } {
+    const elements: NftSetElementInfo[] = [];
     let isInterrupted = false;
     for (;;) {
       const received = this.#socket.receive();
@@ -137,9 +137,9 @@ export class NftablesElements {
       .attributeText(ATTRIBUTE.table, table)
       .attributeText(ATTRIBUTE.set, set)
       .nest(ATTRIBUTE.elements, (list) => {
-        list.nest(LIST_ELEMENT, (writer) => {
+        list.nest(NFTA_LIST_ELEM, (writer) => {
           writer.nest(ELEMENT.key, (data) => {
-            data.attribute(DATA.value, key);
+            data.attribute(NFT_DATA_ATTRIBUTES.value, key);
           });
           if (comment !== undefined && isNew) writer.attribute(ELEMENT.userdata, tlv(comment));
           if (timeoutMs !== undefined && isNew) writer.attribute(ELEMENT.timeout, u64(timeoutMs));
@@ -148,14 +148,17 @@ export class NftablesElements {
   }
 }
 
-function parseElements(body: Buffer): ListedElement[] {
+function parseElements(body: Buffer): NftSetElementInfo[] {
   const list = parseAttributes(body.subarray(NFGENMSG_BYTES)).get(ATTRIBUTE.elements);
-  return parseList(list).map((element) => {
+  return parseAttributeList(list).map((element) => {
     const attributes = parseAttributes(element);
-    const key = parseAttributes(attributes.get(ELEMENT.key) ?? EMPTY).get(DATA.value) ?? EMPTY;
+    const key =
+      parseAttributes(attributes.get(ELEMENT.key) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value) ?? EMPTY;
     const userdata = attributes.get(ELEMENT.userdata);
     const expression = parseAttributes(attributes.get(ELEMENT.expression) ?? EMPTY);
-    const counter = parseAttributes(expression.get(EXPRESSION.data) ?? EMPTY).get(COUNTER_PACKETS);
+    const counter = parseAttributes(expression.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY).get(
+      COUNTER_PACKETS,
+    );
     return {
       key,
       comment: userdata === undefined ? '' : parseStringAttribute(userdata.subarray(2)),
@@ -176,5 +179,5 @@ function u64(value: number): Uint8Array {
 /** Encodes a comment as `nft` does: a type byte, a length byte and a NUL-terminated string. */
 function tlv(comment: string): Uint8Array {
   const text = Buffer.from(`${comment}\0`, 'utf8');
-  return Buffer.concat([Uint8Array.of(USERDATA_COMMENT, text.length), text]);
+  return Buffer.concat([Uint8Array.of(NFT_USERDATA_COMMENT_TYPE, text.length), text]);
 }

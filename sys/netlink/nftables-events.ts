@@ -10,16 +10,16 @@ import {
   parseMessages,
   parseStringAttribute,
 } from './netlink-message.js';
-import { NFGENMSG_BYTES, NFTABLES, TABLE_NAME } from './nftables-attributes.js';
+import { NFGENMSG_BYTES, NFNL_SUBSYS_NFTABLES, NFTA_TABLE_NAME } from './nftables-attributes.js';
 
 /** The multicast group NFNLGRP_NFTABLES. */
 const GROUP = 7;
-const MESSAGE_NEW_GENERATION = (NFTABLES << 8) | 15;
-const MESSAGE_GET_GENERATION = (NFTABLES << 8) | 16;
+const MESSAGE_NEW_GENERATION = (NFNL_SUBSYS_NFTABLES << 8) | 15;
+const MESSAGE_GET_GENERATION = (NFNL_SUBSYS_NFTABLES << 8) | 16;
 /** The attributes to parse from each event. Only the table name is needed. */
-const WANTED: ReadonlySet<number> = new Set([TABLE_NAME]);
+const WANTED: ReadonlySet<number> = new Set([NFTA_TABLE_NAME]);
 
-export interface TableChange {
+export interface NftablesTableChange {
   /** The numeric address family, such as 7 for `bridge`. */
   readonly family: number;
   readonly table: string;
@@ -34,16 +34,20 @@ export interface TableChange {
 const WAIT_MS = 10_000;
 
 /** Extracts the table changes from a datagram. Throws a DecodeError if it is malformed. */
-const parse = (datagram: Buffer): TableChange[] =>
+const parse = (datagram: Buffer): NftablesTableChange[] =>
   parseMessages(datagram).flatMap(({ type, port, body }) => {
-    if (type >> 8 !== NFTABLES || type === MESSAGE_NEW_GENERATION) return [];
+    if (type >> 8 !== NFNL_SUBSYS_NFTABLES || type === MESSAGE_NEW_GENERATION) return [];
     const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES), WANTED);
     return [
-      { family: body.readUInt8(0), table: parseStringAttribute(attributes.get(TABLE_NAME)), port },
+      {
+        family: body.readUInt8(0),
+        table: parseStringAttribute(attributes.get(NFTA_TABLE_NAME)),
+        port,
+      },
     ];
   });
 
-export class NftablesEvents {
+export class NftablesChangeMonitor {
   readonly #socket = NetfilterSocket.open([GROUP]);
   readonly #wake = (): void => this.wake();
 
@@ -53,8 +57,8 @@ export class NftablesEvents {
   }
 
   /** Returns the pending changes without blocking, or null if any events were lost. */
-  take(): readonly TableChange[] | null {
-    const changes: TableChange[] = [];
+  take(): readonly NftablesTableChange[] | null {
+    const changes: NftablesTableChange[] = [];
     let isLost = false;
     for (;;) {
       const received = this.#socket.receive();

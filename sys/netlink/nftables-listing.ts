@@ -4,7 +4,7 @@
  * Source: linux/netfilter/nf_tables.h, nfnetlink.h.
  */
 import { createHash } from 'node:crypto';
-import type { ListedChain, ListedRule } from '../../core/nftables.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables.js';
 import { NETLINK_NETFILTER } from './netfilter-socket.js';
 import { Netlink } from './netlink.js';
 import {
@@ -12,32 +12,32 @@ import {
   NetlinkWriter,
   NLM_F_DUMP,
   NLM_F_REQUEST,
+  parseAttributeList,
   parseAttributes,
-  parseList,
   parseStringAttribute,
 } from './netlink-message.js';
 import {
-  CHAIN,
-  COMPARE,
-  DATA,
-  EQUAL,
-  EXPRESSION,
-  HOOK,
-  IMMEDIATE,
-  META,
   NFGENMSG_BYTES,
-  NFTABLES,
-  RULE,
-  TABLE_NAME,
-  USERDATA_COMMENT,
-  VERDICT,
+  NFNL_SUBSYS_NFTABLES,
+  NFT_CHAIN_ATTRIBUTES,
+  NFT_CMP_ATTRIBUTES,
+  NFT_CMP_EQ,
+  NFT_DATA_ATTRIBUTES,
+  NFT_EXPRESSION_ATTRIBUTES,
+  NFT_HOOK_ATTRIBUTES,
+  NFT_IMMEDIATE_ATTRIBUTES,
+  NFT_META_ATTRIBUTES,
+  NFT_RULE_ATTRIBUTES,
+  NFT_USERDATA_COMMENT_TYPE,
+  NFT_VERDICT_ATTRIBUTES,
+  NFTA_TABLE_NAME,
 } from './nftables-attributes.js';
 
-const MESSAGE_GET_TABLE = (NFTABLES << 8) | 1;
-const MESSAGE_GET_CHAIN = (NFTABLES << 8) | 4;
-const MESSAGE_GET_RULE = (NFTABLES << 8) | 7;
-const MESSAGE_GET_SET = (NFTABLES << 8) | 10;
-const MESSAGE_GET_ELEMENTS = (NFTABLES << 8) | 13;
+const MESSAGE_GET_TABLE = (NFNL_SUBSYS_NFTABLES << 8) | 1;
+const MESSAGE_GET_CHAIN = (NFNL_SUBSYS_NFTABLES << 8) | 4;
+const MESSAGE_GET_RULE = (NFNL_SUBSYS_NFTABLES << 8) | 7;
+const MESSAGE_GET_SET = (NFNL_SUBSYS_NFTABLES << 8) | 10;
+const MESSAGE_GET_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 13;
 const SET = { name: 2, flags: 3, keyType: 4, dataType: 6, timeout: 11 } as const;
 const [SET_CONSTANT, SET_TIMEOUT, SET_FILLED_BY_RULES] = [0x2, 0x10, 0x20];
 const ELEMENTS = 3;
@@ -53,7 +53,7 @@ const VERDICTS = new Map([
 const POLICY_DROP = 0;
 
 /** Returns all nftables chains in the calling thread's network namespace. */
-export function listChains(): ListedChain[] {
+export function listChains(): NftChainInfo[] {
   return dump(() => new NetlinkWriter(MESSAGE_GET_CHAIN, REQUEST).u8(0, 0, 0, 0)).map(parseChain);
 }
 
@@ -68,7 +68,7 @@ export function fingerprintTable(family: number, table: string): string {
   const list = (type: number, set?: string): Buffer[] => {
     const request = (): NetlinkWriter => {
       const writer = new NetlinkWriter(type, REQUEST).u8(family, 0, 0, 0);
-      writer.attributeText(TABLE_NAME, table);
+      writer.attributeText(NFTA_TABLE_NAME, table);
       return set === undefined ? writer : writer.attributeText(SET.name, set);
     };
     return (
@@ -107,7 +107,7 @@ export function fingerprintTable(family: number, table: string): string {
 }
 
 const permanentElements = (elements: Buffer): Buffer[] =>
-  parseList(parseAttributes(elements).get(ELEMENTS)).filter(
+  parseAttributeList(parseAttributes(elements).get(ELEMENTS)).filter(
     (element) => !parseAttributes(element).has(ELEMENT_TIMEOUT),
   );
 
@@ -115,27 +115,29 @@ const permanentElements = (elements: Buffer): Buffer[] =>
  * Returns the rules of a chain in order. Unlike `nft list chain`, this does not fetch set elements,
  * because a set may have hundreds of thousands.
  */
-export function readRules(family: number, table: string, chain: string): ListedRule[] {
+export function readRules(family: number, table: string, chain: string): NftRuleInfo[] {
   const rules = dump(() =>
     new NetlinkWriter(MESSAGE_GET_RULE, REQUEST)
       .u8(family, 0, 0, 0)
-      .attributeText(RULE.table, table)
-      .attributeText(RULE.chain, chain),
+      .attributeText(NFT_RULE_ATTRIBUTES.table, table)
+      .attributeText(NFT_RULE_ATTRIBUTES.chain, chain),
   );
   return rules.flatMap(({ body }) => {
     const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
     const isOf = (type: number, name: string) =>
       parseStringAttribute(attributes.get(type)) === name;
-    return isOf(RULE.table, table) && isOf(RULE.chain, chain) ? [parseRule(attributes)] : [];
+    return isOf(NFT_RULE_ATTRIBUTES.table, table) && isOf(NFT_RULE_ATTRIBUTES.chain, chain)
+      ? [parseRule(attributes)]
+      : [];
   });
 }
 
-function parseRule(attributes: ReadonlyMap<number, Buffer>): ListedRule {
+function parseRule(attributes: ReadonlyMap<number, Buffer>): NftRuleInfo {
   return {
-    handle: Number(attributes.get(RULE.handle)?.readBigUInt64BE() ?? 0),
-    comment: parseComment(attributes.get(RULE.userdata) ?? EMPTY),
+    handle: Number(attributes.get(NFT_RULE_ATTRIBUTES.handle)?.readBigUInt64BE() ?? 0),
+    comment: parseComment(attributes.get(NFT_RULE_ATTRIBUTES.userdata) ?? EMPTY),
     digest: ruleDigest(attributes),
-    steps: parseList(attributes.get(RULE.expressions)).map(describe),
+    steps: parseAttributeList(attributes.get(NFT_RULE_ATTRIBUTES.expressions)).map(describe),
   };
 }
 
@@ -146,7 +148,7 @@ function parseRule(attributes: ReadonlyMap<number, Buffer>): ListedRule {
 function parseComment(userdata: Buffer): string | null {
   for (let at = 0; at + 2 <= userdata.length; at += 2 + userdata.readUInt8(at + 1)) {
     const end = at + 2 + userdata.readUInt8(at + 1);
-    if (userdata.readUInt8(at) === USERDATA_COMMENT)
+    if (userdata.readUInt8(at) === NFT_USERDATA_COMMENT_TYPE)
       return parseStringAttribute(userdata.subarray(at + 2, end));
   }
   return null;
@@ -154,18 +156,20 @@ function parseComment(userdata: Buffer): string | null {
 
 function describe(expression: Buffer): string {
   const parts = parseAttributes(expression);
-  const name = parseStringAttribute(parts.get(EXPRESSION.name));
-  const data = parseAttributes(parts.get(EXPRESSION.data) ?? EMPTY);
+  const name = parseStringAttribute(parts.get(NFT_EXPRESSION_ATTRIBUTES.name));
+  const data = parseAttributes(parts.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY);
   const number = (type: number): number | undefined => data.get(type)?.readInt32BE(0);
   if (name === 'match' || name === 'target') return parseStringAttribute(data.get(EXTENSION_NAME));
-  if (name === 'meta' && number(META.key) === META_OIFNAME) return 'oifname';
-  if (name === 'cmp' && number(COMPARE.operation) === EQUAL) {
-    return `== ${parseStringAttribute(parseAttributes(data.get(COMPARE.data) ?? EMPTY).get(DATA.value))}`;
+  if (name === 'meta' && number(NFT_META_ATTRIBUTES.key) === META_OIFNAME) return 'oifname';
+  if (name === 'cmp' && number(NFT_CMP_ATTRIBUTES.operation) === NFT_CMP_EQ) {
+    return `== ${parseStringAttribute(parseAttributes(data.get(NFT_CMP_ATTRIBUTES.data) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value))}`;
   }
   if (name !== 'immediate') return name;
-  const verdict = parseAttributes(data.get(IMMEDIATE.data) ?? EMPTY).get(DATA.verdict);
+  const verdict = parseAttributes(data.get(NFT_IMMEDIATE_ATTRIBUTES.data) ?? EMPTY).get(
+    NFT_DATA_ATTRIBUTES.verdict,
+  );
   if (verdict === undefined) return name;
-  const { code, chain } = VERDICT;
+  const { code, chain } = NFT_VERDICT_ATTRIBUTES;
   const values = parseAttributes(verdict);
   const text = VERDICTS.get((values.get(code)?.readInt32BE(0) ?? 0) as 0) ?? 'verdict';
   const target = values.get(chain);
@@ -174,36 +178,39 @@ function describe(expression: Buffer): string {
 
 /** Hashes a rule's comment and expressions, ignoring counter values. */
 function ruleDigest(attributes: ReadonlyMap<number, Buffer>): string {
-  const expressions = parseList(attributes.get(RULE.expressions)).flatMap((expression) => {
-    const parts = parseAttributes(expression);
-    const name = parts.get(EXPRESSION.name) ?? EMPTY;
-    return parseStringAttribute(name) === 'counter'
-      ? [name]
-      : [name, parts.get(EXPRESSION.data) ?? EMPTY];
-  });
+  const expressions = parseAttributeList(attributes.get(NFT_RULE_ATTRIBUTES.expressions)).flatMap(
+    (expression) => {
+      const parts = parseAttributes(expression);
+      const name = parts.get(NFT_EXPRESSION_ATTRIBUTES.name) ?? EMPTY;
+      return parseStringAttribute(name) === 'counter'
+        ? [name]
+        : [name, parts.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY];
+    },
+  );
   const hash = createHash('sha256');
-  for (const part of [attributes.get(RULE.userdata) ?? EMPTY, ...expressions]) {
+  for (const part of [attributes.get(NFT_RULE_ATTRIBUTES.userdata) ?? EMPTY, ...expressions]) {
     // Prefix each part with its length, so that the boundaries between parts are unambiguous.
     hash.update(`${part.length} `).update(part);
   }
   return hash.digest('hex');
 }
 
-function parseChain({ body }: NetlinkMessage): ListedChain {
+function parseChain({ body }: NetlinkMessage): NftChainInfo {
   const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
-  const hook = attributes.get(CHAIN.hook);
+  const hook = attributes.get(NFT_CHAIN_ATTRIBUTES.hook);
   const place = hook === undefined ? null : parseAttributes(hook);
   return {
     family: body.readUInt8(0),
-    table: parseStringAttribute(attributes.get(CHAIN.table)),
-    name: parseStringAttribute(attributes.get(CHAIN.name)),
+    table: parseStringAttribute(attributes.get(NFT_CHAIN_ATTRIBUTES.table)),
+    name: parseStringAttribute(attributes.get(NFT_CHAIN_ATTRIBUTES.name)),
     hook:
       place === null
         ? null
         : {
-            number: place.get(HOOK.number)?.readUInt32BE(0) ?? 0,
-            type: parseStringAttribute(attributes.get(CHAIN.type)),
-            dropsByDefault: attributes.get(CHAIN.policy)?.readUInt32BE(0) === POLICY_DROP,
+            number: place.get(NFT_HOOK_ATTRIBUTES.number)?.readUInt32BE(0) ?? 0,
+            type: parseStringAttribute(attributes.get(NFT_CHAIN_ATTRIBUTES.type)),
+            dropsByDefault:
+              attributes.get(NFT_CHAIN_ATTRIBUTES.policy)?.readUInt32BE(0) === POLICY_DROP,
           },
   };
 }

@@ -31,7 +31,7 @@ export interface LoggedPacket {
   readonly payload: Buffer;
 }
 
-export class PacketLog {
+export class NflogReader {
   readonly #socket = NetfilterSocket.open([]);
 
   /**

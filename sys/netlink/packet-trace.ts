@@ -3,13 +3,13 @@
  * trace`. The events cover iptables-nft rules, but not iptables-legacy rules.
  * Source: linux/netfilter/nf_tables.h, NFT_MSG_TRACE.
  */
-import type { TraceStep } from '../../core/nftables.js';
+import type { NftTraceEvent } from '../../core/nftables.js';
 import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
 import { parseAttributes, parseMessages, parseStringAttribute } from './netlink-message.js';
-import { NFGENMSG_BYTES, NFTABLES } from './nftables-attributes.js';
+import { NFGENMSG_BYTES, NFNL_SUBSYS_NFTABLES } from './nftables-attributes.js';
 
 const GROUP = 9;
-const MESSAGE_TRACE = (NFTABLES << 8) | 17;
+const MESSAGE_TRACE = (NFNL_SUBSYS_NFTABLES << 8) | 17;
 const TRACE = {
   table: 1,
   chain: 2,
@@ -31,12 +31,12 @@ const DROP = 0;
  */
 const MAX_READS = 1_000;
 
-export class PacketTrace {
+export class NftablesTraceReader {
   readonly #socket = NetfilterSocket.open([GROUP]);
 
   /** Returns the pending trace events for all traced packets in the socket's network namespace. */
-  read(): TraceStep[] {
-    const steps: TraceStep[] = [];
+  read(): NftTraceEvent[] {
+    const steps: NftTraceEvent[] = [];
     for (let reads = 0; reads < MAX_READS; reads++) {
       const bytes = this.#socket.receive();
       if (bytes === 'nothing') break;
@@ -57,7 +57,7 @@ export class PacketTrace {
   }
 }
 
-function parseStep({ body }: { readonly body: Buffer }): TraceStep {
+function parseStep({ body }: { readonly body: Buffer }): NftTraceEvent {
   const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
   const number = (type: number): number | undefined => attributes.get(type)?.readInt32BE(0);
   const isPolicy = number(TRACE.type) === TYPE_POLICY;

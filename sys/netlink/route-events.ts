@@ -45,7 +45,7 @@ const IFF_UP = 1;
  */
 const MAX_DATAGRAMS = 1_000;
 
-export class RouteEvents {
+export class RouteChangeMonitor {
   readonly #socket: NetfilterSocket;
 
   /** Subscribes to link, address, route and rule events. */

@@ -22,7 +22,7 @@ const RTA_MULTIPATH = 9;
 const RTA_TABLE = 15;
 export const RT_TABLE_MAIN = 254;
 /** The kernel's built-in routing tables: default, main and local. */
-export const KERNEL_TABLES: readonly number[] = [253, RT_TABLE_MAIN, 255];
+export const BUILTIN_ROUTING_TABLE_IDS: readonly number[] = [253, RT_TABLE_MAIN, 255];
 /** Placeholder in the message header for table IDs above 255. */
 const RT_TABLE_COMPAT = 252;
 /** Treats the gateway as directly reachable, even if no route covers it. */
@@ -49,7 +49,7 @@ const ROUTE_BODY_BYTES = 12;
 /** Size of `struct rtnexthop`. */
 const NEXT_HOP_BYTES = 8;
 
-export interface Route {
+export interface KernelRouteEntry {
   readonly destination: Cidr;
   /** The output interface index, or 0 for an unreachable route. */
   readonly device: number;
@@ -109,14 +109,14 @@ const cidrOf = (family: Family, bytes: Buffer | undefined, prefixLength: number)
  * Parses a route message into one route per next hop. Returns an empty list if it belongs to
  * another family or table.
  */
-export function parseRoutes(body: Buffer, family: Family, table: number): Route[] {
+export function parseRoutes(body: Buffer, family: Family, table: number): KernelRouteEntry[] {
   if (!hasAddressFamily(body, family)) return [];
   // Check the table in the header first, to cheaply skip the local table, which is often large.
   if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return [];
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
   if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
   const destination = cidrOf(family, attributes.get(RTA_DST), body.readUInt8(1));
-  const by = (device: number, gateway?: Buffer): Route => ({
+  const by = (device: number, gateway?: Buffer): KernelRouteEntry => ({
     destination,
     device,
     gateway: gateway === undefined ? null : ipFromBytes(gateway),
@@ -125,7 +125,7 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Route[
   if (nextHops === undefined) {
     return [by(attributes.get(RTA_OIF)?.readUInt32LE(0) ?? 0, attributes.get(RTA_GATEWAY))];
   }
-  const routes: Route[] = [];
+  const routes: KernelRouteEntry[] = [];
   // Each next hop is a length-prefixed `struct rtnexthop` followed by its attributes.
   while (nextHops.length >= NEXT_HOP_BYTES) {
     const length = Math.max(nextHops.readUInt16LE(0), NEXT_HOP_BYTES);
@@ -137,7 +137,7 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Route[
 }
 
 /** Parses a routing rule. Returns null if it belongs to another family or is not a table lookup. */
-export function parseRule(body: Buffer, family: Family): RoutingRule | null {
+export function parseRoutingRule(body: Buffer, family: Family): RoutingRule | null {
   if (!hasAddressFamily(body, family) || body.readUInt8(7) !== FR_ACT_TO_TBL) return null;
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
   const suppressPrefixLength = attributes.get(FRA.maxIgnoredPrefix)?.readInt32LE(0) ?? -1;
@@ -166,7 +166,7 @@ const portsOf = <Name extends string>(
       });
 
 /** Builds a request that looks up the route to an address, like `ip route get`. */
-export const routeLookupRequest = (type: number, flags: number, address: Ip): NetlinkWriter =>
+export const buildRouteLookupRequest = (type: number, flags: number, address: Ip): NetlinkWriter =>
   new NetlinkWriter(type, flags)
     .u8(ADDRESS_FAMILIES[ipFamily(address)], addressBits(address), 0, 0, 0, 0, 0, 0)
     .u32(0)
@@ -176,10 +176,10 @@ export const routeLookupRequest = (type: number, flags: number, address: Ip): Ne
 export const parseOutputInterface = (body: Buffer): number =>
   parseAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_OIF)?.readUInt32LE(0) ?? 0;
 
-export function routeWriter(
+export function buildRouteRequest(
   type: number,
   flags: number,
-  route: Route,
+  route: KernelRouteEntry,
   table: number,
 ): NetlinkWriter {
   const { destination, gateway, device } = route;
@@ -198,7 +198,11 @@ export function routeWriter(
 }
 
 /** Builds a routing rule request, which starts with a `struct fib_rule_hdr`. */
-export function ruleWriter(type: number, flags: number, rule: RoutingRule): NetlinkWriter {
+export function buildRoutingRuleRequest(
+  type: number,
+  flags: number,
+  rule: RoutingRule,
+): NetlinkWriter {
   const { source, destination } = rule;
   const writer = new NetlinkWriter(type, flags)
     .u8(

@@ -25,17 +25,17 @@ import {
 } from './netlink-message.js';
 import {
   ADDRESS_FAMILIES,
+  buildRouteLookupRequest,
+  buildRouteRequest,
+  buildRoutingRuleRequest,
   hasAddressFamily,
+  type KernelRouteEntry,
   parseOutputInterface,
   parseRoutes,
-  parseRule,
-  type Route,
+  parseRoutingRule,
   type RoutingRule,
   RT_SCOPE_UNIVERSE,
   RT_TABLE_MAIN,
-  routeLookupRequest,
-  routeWriter,
-  ruleWriter,
 } from './route-messages.js';
 
 const RTM_NEWLINK = 16;
@@ -115,7 +115,7 @@ const CHANGE = NLM_F_REQUEST | NLM_F_ACK;
 const CREATE = CHANGE | NLM_F_CREATE | NLM_F_EXCL;
 const DUMP = NLM_F_REQUEST | NLM_F_DUMP;
 
-export interface Link {
+export interface NetlinkLink {
   readonly index: number;
   readonly name: string;
   readonly isUp: boolean;
@@ -155,10 +155,10 @@ export interface Link {
   /** A tunnel's remote address, or null if the interface is not a point-to-point tunnel. */
   readonly remote: Ip | null;
   /** The bridge options, or null if the interface is not a bridge. */
-  readonly bridge: BridgeOptions | null;
+  readonly bridge: BridgeLinkAttributes | null;
 }
 
-export interface BridgeOptions {
+export interface BridgeLinkAttributes {
   readonly spanningTree: boolean;
   readonly multicastSnooping: boolean;
   /** Whether the bridge sends its own IGMP and MLD queries. */
@@ -216,7 +216,7 @@ export class RouteNetlink {
    * Returns the interface with the given name or index.
    * @throws {SysError} `ENODEV` if it does not exist.
    */
-  link(nameOrIndex: string | number): Link {
+  link(nameOrIndex: string | number): NetlinkLink {
     const writer = linkWriter(
       RTM_GETLINK,
       CHANGE,
@@ -227,7 +227,7 @@ export class RouteNetlink {
     return parseLink(response as NetlinkMessage);
   }
 
-  links(): Link[] {
+  links(): NetlinkLink[] {
     return this.#dumpLinks(RTEXT_FILTER_SKIP_STATS).map(parseLink);
   }
 
@@ -428,7 +428,7 @@ export class RouteNetlink {
    * its MAC address to the current value. The interface must have `arp_notify` enabled. This method
    * avoids opening a packet socket, because closing such a socket takes milliseconds.
    */
-  announce({ index, mac }: Link): void {
+  announce({ index, mac }: NetlinkLink): void {
     this.setMac(index, mac);
   }
 
@@ -506,7 +506,7 @@ export class RouteNetlink {
   }
 
   /** Returns the routes in a routing table. */
-  routes(family: Family, table = RT_TABLE_MAIN): Route[] {
+  routes(family: Family, table = RT_TABLE_MAIN): KernelRouteEntry[] {
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETROUTE, DUMP)
         .u8(ADDRESS_FAMILIES[family], 0, 0, 0, 0, 0, 0, 0)
@@ -521,7 +521,7 @@ export class RouteNetlink {
    * @throws {SysError} `ENETUNREACH` or a similar error if there is no route.
    */
   deviceTo(address: Ip): number {
-    const lookup = routeLookupRequest(RTM_GETROUTE, CHANGE, address);
+    const lookup = buildRouteLookupRequest(RTM_GETROUTE, CHANGE, address);
     const [response] = this.#socket.request(lookup, `find route to ${address}`);
     return parseOutputInterface((response as NetlinkMessage).body);
   }
@@ -531,16 +531,16 @@ export class RouteNetlink {
    * @throws {SysError} `EEXIST` if the route exists, or `ENETUNREACH` if the gateway is
    *   unreachable.
    */
-  addRoute(route: Route, table = RT_TABLE_MAIN): void {
-    this.#socket.request(routeWriter(RTM_NEWROUTE, CREATE, route, table), 'add route');
+  addRoute(route: KernelRouteEntry, table = RT_TABLE_MAIN): void {
+    this.#socket.request(buildRouteRequest(RTM_NEWROUTE, CREATE, route, table), 'add route');
   }
 
   /**
    * Deletes a route.
    * @throws {SysError} `ESRCH` if the route does not exist.
    */
-  deleteRoute(route: Route, table = RT_TABLE_MAIN): void {
-    this.#socket.request(routeWriter(RTM_DELROUTE, CHANGE, route, table), 'delete route');
+  deleteRoute(route: KernelRouteEntry, table = RT_TABLE_MAIN): void {
+    this.#socket.request(buildRouteRequest(RTM_DELROUTE, CHANGE, route, table), 'delete route');
   }
 
   /** Returns the policy routing rules that look up a table. */
@@ -548,7 +548,7 @@ export class RouteNetlink {
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETRULE, DUMP).u8(ADDRESS_FAMILIES[family], 0, 0, 0, 0, 0, 0, 0).u32(0);
     const messages = this.#socket.dump(request, 'list routing rules');
-    return messages.flatMap(({ body }) => parseRule(body, family) ?? []);
+    return messages.flatMap(({ body }) => parseRoutingRule(body, family) ?? []);
   }
 
   /**
@@ -556,7 +556,7 @@ export class RouteNetlink {
    * @throws {SysError} `EEXIST` if the rule exists.
    */
   addRule(rule: RoutingRule): void {
-    this.#socket.request(ruleWriter(RTM_NEWRULE, CREATE, rule), 'add rule');
+    this.#socket.request(buildRoutingRuleRequest(RTM_NEWRULE, CREATE, rule), 'add rule');
   }
 
   /**
@@ -564,7 +564,7 @@ export class RouteNetlink {
    * @throws {SysError} `ENOENT` if the rule does not exist.
    */
   deleteRule(rule: RoutingRule): void {
-    this.#socket.request(ruleWriter(RTM_DELRULE, CHANGE, rule), 'delete rule');
+    this.#socket.request(buildRoutingRuleRequest(RTM_DELRULE, CHANGE, rule), 'delete rule');
   }
 }
 
@@ -601,7 +601,7 @@ function broadcastOf({ address, prefixLength }: Cidr): Uint8Array | null {
 const LINK_ATTRIBUTES: ReadonlySet<number> = new Set(Object.values(IFLA));
 const PORT_ATTRIBUTES: ReadonlySet<number> = new Set(Object.values(IFLA_BRIDGE_PORT));
 
-function parseLink({ body }: NetlinkMessage): Link {
+function parseLink({ body }: NetlinkMessage): NetlinkLink {
   const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES), LINK_ATTRIBUTES);
   const number = (type: number): number => attributes.get(type)?.readUInt32LE(0) ?? 0;
   const info = attributes.get(IFLA.linkInfo);
@@ -634,7 +634,7 @@ function parseLink({ body }: NetlinkMessage): Link {
   };
 }
 
-function parseBridge(data: Buffer): BridgeOptions {
+function parseBridge(data: Buffer): BridgeLinkAttributes {
   const attributes = parseAttributes(data);
   const isOn = (type: number): boolean => attributes.get(type)?.some((byte) => byte !== 0) === true;
   return {

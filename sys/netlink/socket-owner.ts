@@ -35,7 +35,7 @@ export interface TcpEndpoint {
  * this network namespace has no such socket. A closed socket also yields null, because the kernel
  * would report root as its owner.
  */
-export function ownerOfTcpSocket(local: TcpEndpoint, remote: TcpEndpoint): number | null {
+export function findTcpSocketOwnerUid(local: TcpEndpoint, remote: TcpEndpoint): number | null {
   const [localBytes, remoteBytes] = [addressBytes(local.address), addressBytes(remote.address)];
   const id = Buffer.alloc(ID_BYTES);
   id.writeUInt16BE(local.port, 0);

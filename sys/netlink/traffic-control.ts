@@ -4,7 +4,7 @@
  * filters on a clsact qdisc, which runs after TCX.
  * Source: tc(8), tc-bpf(8), linux/pkt_sched.h, linux/pkt_cls.h.
  */
-import { attachTcx, detachTcx, tcxPrograms } from '../bpf/tcx.js';
+import { attachTcx, detachTcx, listTcxPrograms } from '../bpf/tcx.js';
 import { Errno } from '../libc.js';
 import { hasErrno, NETLINK_ROUTE, Netlink } from './netlink.js';
 import {
@@ -39,7 +39,7 @@ const BODY_BYTES = 20;
 const CHANGE = NLM_F_REQUEST | NLM_F_ACK;
 
 /** The attach point on an interface: `in` for ingress or `out` for egress. */
-export type Direction = keyof typeof PARENTS;
+export type TcDirection = keyof typeof PARENTS;
 
 export interface AttachedProgram {
   readonly id: number;
@@ -62,7 +62,7 @@ interface LoadedProgram {
  */
 export function attachProgram(
   device: number,
-  direction: Direction,
+  direction: TcDirection,
   program: LoadedProgram,
 ): boolean {
   const usesTcx = attachTcx(device, direction, program);
@@ -76,7 +76,7 @@ export function attachProgram(
  * Attaches a program as a tc filter, never with TCX, so that any router version on any kernel can
  * remove it.
  */
-export function attachFilter(device: number, direction: Direction, program: LoadedProgram): void {
+export function attachFilter(device: number, direction: TcDirection, program: LoadedProgram): void {
   putFilter(device, direction, program, ALL_PROTOCOLS_INFO);
 }
 
@@ -85,13 +85,13 @@ export function attachFilter(device: number, direction: Direction, program: Load
  * works because the kernel allows only one EtherType per priority.
  * @param fd The descriptor of any loaded program.
  */
-export function refuseFilters(device: number, direction: Direction, fd: number): void {
+export function blockTcFilters(device: number, direction: TcDirection, fd: number): void {
   putFilter(device, direction, { fd, name: 'none' }, NO_PROTOCOL_INFO);
 }
 
 function putFilter(
   device: number,
-  direction: Direction,
+  direction: TcDirection,
   program: LoadedProgram,
   kind: number,
 ): void {
@@ -117,12 +117,12 @@ function putFilter(
  * Detaches the named program, whether it uses TCX or a tc filter. Does nothing if it is not
  * attached.
  */
-export function detachProgram(device: number, direction: Direction, name: string): void {
+export function detachProgram(device: number, direction: TcDirection, name: string): void {
   detachTcx(device, direction, name);
   detachFilter(device, direction, name);
 }
 
-function detachFilter(device: number, direction: Direction, name: string): void {
+function detachFilter(device: number, direction: TcDirection, name: string): void {
   if (!filters(device, direction).some((program) => program.name === name)) return;
   const socket = new Netlink(NETLINK_ROUTE);
   try {
@@ -138,11 +138,11 @@ function detachFilter(device: number, direction: Direction, name: string): void 
  * Returns the ID and name of every attached program in execution order, including those of other
  * processes.
  */
-export function attachedPrograms(device: number, direction: Direction): AttachedProgram[] {
-  return [...tcxPrograms(device, direction), ...filters(device, direction)];
+export function listAttachedPrograms(device: number, direction: TcDirection): AttachedProgram[] {
+  return [...listTcxPrograms(device, direction), ...filters(device, direction)];
 }
 
-function filters(device: number, direction: Direction): AttachedProgram[] {
+function filters(device: number, direction: TcDirection): AttachedProgram[] {
   const socket = new Netlink(NETLINK_ROUTE);
   try {
     const flags = NLM_F_REQUEST | NLM_F_DUMP;

@@ -20,7 +20,7 @@ const CONTROL = 48;
 const CONTROL_SPACE = 64;
 const METADATA_BYTES = CONTROL + CONTROL_SPACE;
 /** Size of a receive slot, which fits the largest GRO-coalesced message. */
-export const SLOT_BYTES = 65536;
+export const RECEIVE_SLOT_BYTES = 65536;
 const SOL_UDP = 17;
 const UDP_GRO = 104;
 const MSG_TRUNC = 0x20;
@@ -60,7 +60,7 @@ export class ReceiveBatch {
   readonly #senders = new SenderAddressCache();
 
   /** Creates a receiver. `data` is the receive buffer, of `slots` × SLOT_BYTES bytes. */
-  constructor(fd: number, slots: number, data = new Memory(slots * SLOT_BYTES)) {
+  constructor(fd: number, slots: number, data = new Memory(slots * RECEIVE_SLOT_BYTES)) {
     this.#fd = fd;
     this.#slots = slots;
     this.#memory = new Memory(slots * (HEADER_BYTES + METADATA_BYTES));
@@ -102,7 +102,7 @@ export class ReceiveBatch {
     memory.setWord(header + 40, CONTROL_SPACE);
     memory.setInt(header + 48, 0);
     if ((flags & MSG_TRUNC) !== 0) return;
-    const start = slot * SLOT_BYTES;
+    const start = slot * RECEIVE_SLOT_BYTES;
     const end = start + bytes;
     const buffer = this.#data.bytes;
     const marks =
@@ -131,8 +131,8 @@ export class ReceiveBatch {
     const header = slot * HEADER_BYTES;
     const metadata = this.#metadataOffset + slot * METADATA_BYTES;
     const memory = this.#memory;
-    memory.setWord(metadata, this.#data.address + slot * SLOT_BYTES);
-    memory.setWord(metadata + 8, SLOT_BYTES);
+    memory.setWord(metadata, this.#data.address + slot * RECEIVE_SLOT_BYTES);
+    memory.setWord(metadata + 8, RECEIVE_SLOT_BYTES);
     memory.setWord(header, memory.address + metadata + ADDRESS);
     memory.setInt(header + 8, SOCKADDR_BYTES);
     memory.setWord(header + 16, memory.address + metadata);

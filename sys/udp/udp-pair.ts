@@ -64,7 +64,7 @@ const ANY_PORT = 9;
 
 export const ANY_ADDRESS = { 4: '0.0.0.0' as Ip, 6: '::' as Ip } as const;
 
-export interface UdpPairOptions {
+export interface UdpSocketPairOptions {
   readonly port: number;
   /** The address to bind, which also determines the family. Defaults to 0.0.0.0. */
   readonly address?: Ip;
@@ -76,7 +76,7 @@ export interface UdpPairOptions {
 /** A reuseport program that steers all datagrams to the `plain` socket, which is bound first. */
 const TO_PLAIN: readonly ClassicBpfInstruction[] = [[Bpf.returnConstant, 0, 0, 0]];
 
-export class UdpPair {
+export class UdpSocketPair {
   readonly family: Family;
   readonly plainFd: number;
   readonly dfFd: number;
@@ -98,7 +98,7 @@ export class UdpPair {
    * @throws {WeaveError} `udp-port-in-use` if another socket is bound to the port.
    * @throws {SysError} For other failures, such as `EAFNOSUPPORT` on a host without IPv6.
    */
-  static open(options: UdpPairOptions): UdpPair {
+  static open(options: UdpSocketPairOptions): UdpSocketPair {
     const fds: number[] = [];
     const { port, address = ANY_ADDRESS[4] } = options;
     const { family } = SocketAddress.of({ ip: address, port });
@@ -119,7 +119,7 @@ export class UdpPair {
       // Enable UDP GRO if available (Linux 5.0 and later). Both sockets need the option, because
       // the kernel checks it on a socket chosen by hash.
       if (options.gro !== false) for (const fd of fds) trySetIntOption(fd, IPPROTO_UDP, UDP_GRO, 1);
-      return new UdpPair(family, plain, df, bound.port);
+      return new UdpSocketPair(family, plain, df, bound.port);
     } catch (error) {
       for (const fd of fds) libc.close(fd);
       throw error;
@@ -136,7 +136,7 @@ function openSocket(
   fds: number[],
   family: Family,
   discovery: number,
-  options: UdpPairOptions,
+  options: UdpSocketPairOptions,
 ): number {
   const { domain, level, mtuDiscover } = OPTIONS[family];
   const kind = SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC;

@@ -12,17 +12,17 @@ import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
 import { type KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
 import {
-  connectedCondition,
-  notConnectedCondition,
+  buildConnectedCondition,
+  buildNotConnectedCondition,
 } from '../../kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
-import { NodePods } from '../../kubernetes/second-network/node-pods.js';
+import { LocalPodCache } from '../../kubernetes/second-network/node-pods.js';
 import { PodApi } from '../../kubernetes/second-network/pod-api.js';
 import {
   buildEndpointSlices,
-  type ServiceSlice,
+  type ServiceEndpointSlice,
 } from '../../kubernetes/second-network/service-slices.js';
-import { SliceWriter } from '../../kubernetes/second-network/slice-writer.js';
+import { EndpointSliceWriter } from '../../kubernetes/second-network/slice-writer.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { requirePrograms } from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';
@@ -195,7 +195,7 @@ test('a router has exactly the API write permissions that it needs, limited to i
     const listed = JSON.parse(await cluster.kubectlOk('get', 'pods', '-o', 'json')) as {
       items: unknown[];
     };
-    const pods = new NodePods({ changed: () => {}, failing: () => {} });
+    const pods = new LocalPodCache({ changed: () => {}, failing: () => {} });
     pods.replaceAll(listed.items);
     const find = (wanted: string) => {
       const found = pods.all.find(({ name }) => name === wanted);
@@ -210,16 +210,16 @@ test('a router has exactly the API write permissions that it needs, limited to i
     const services = [{ ...service, areAllReady: true }];
 
     const conditions = new PodApi(own.client, 'node-1');
-    const writer = new SliceWriter(own.client, 'node-1');
+    const writer = new EndpointSliceWriter(own.client, 'node-1');
     const node = await writer.node();
-    const foreignWriter = new SliceWriter(other.client, 'node-2');
+    const foreignWriter = new EndpointSliceWriter(other.client, 'node-2');
     const foreignNode = await foreignWriter.node();
-    const slices = (...members: ReturnType<typeof connected>[]): ServiceSlice[] =>
+    const slices = (...members: ReturnType<typeof connected>[]): ServiceEndpointSlice[] =>
       buildEndpointSlices(services, members, node);
-    const [slice] = slices(connected('mine', '10.32.0.5')) as [ServiceSlice];
+    const [slice] = slices(connected('mine', '10.32.0.5')) as [ServiceEndpointSlice];
     const foreign = buildEndpointSlices(services, [connected('foreign', '10.32.0.9')], foreignNode);
     await foreignWriter.write(foreign);
-    /** Applies an EndpointSlice directly, bypassing the checks in SliceWriter. */
+    /** Applies an EndpointSlice directly, bypassing the checks in EndpointSliceWriter. */
     const write = async (value: object, name = slice.metadata.name): Promise<unknown> => {
       const path = `/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/${name}`;
       const query = new URLSearchParams({ fieldManager: 'weave-net', force: 'true' });
@@ -240,7 +240,7 @@ test('a router has exactly the API write permissions that it needs, limited to i
     const labels = { ...slice.metadata.labels, 'endpointslice.kubernetes.io/managed-by': 'x' };
     await check('beside/weave-beside.yaml', own, {
       refused: [
-        () => conditions.setCondition(find('foreign'), connectedCondition([])),
+        () => conditions.setCondition(find('foreign'), buildConnectedCondition([])),
         // A slice with ports would attract the service's traffic to the pod.
         () => write({ ...slice, ports: [{ port: 80, protocol: 'TCP' }] }),
         () => write({ ...slice, metadata: { ...slice.metadata, labels } }),
@@ -249,8 +249,8 @@ test('a router has exactly the API write permissions that it needs, limited to i
         () => remove(foreignName),
       ],
       writes: [
-        () => conditions.setCondition(find('mine'), notConnectedCondition('no address')),
-        () => conditions.setCondition(find('mine'), connectedCondition([])),
+        () => conditions.setCondition(find('mine'), buildNotConnectedCondition('no address')),
+        () => conditions.setCondition(find('mine'), buildConnectedCondition([])),
         () => conditions.addEvent(find('mine'), 'Normal', 'NetworkLate', 'a test'),
         ...[connected('mine', '10.32.0.5'), connected('mine', '10.32.0.6', 'fd00::1')].map(
           (member) => () => writer.write(slices(member)),
@@ -258,7 +258,10 @@ test('a router has exactly the API write permissions that it needs, limited to i
         () =>
           writer.write(slices(connected('mine', '10.32.0.6'), connected('second', '10.32.0.7'))),
         // After a restart, the writer must find the slices that it wrote earlier.
-        () => new SliceWriter(own.client, 'node-1').write(slices(connected('second', '10.32.0.7'))),
+        () =>
+          new EndpointSliceWriter(own.client, 'node-1').write(
+            slices(connected('second', '10.32.0.7')),
+          ),
         () => writer.write(slices()),
         () => api.readRecord(),
         () => api.writeRecord({ 'weave.works/test': 'created' }),

@@ -1,13 +1,13 @@
 /** Fuzzes the parser for DHCP messages from VMs. */
 import { DecodeError } from '../../core/errors.js';
 import { parseMac } from '../../core/mac.js';
-import { dhcpServerProbe, parseDhcp } from '../../workloads/vms/dhcp-message.js';
+import { buildDhcpServerProbe, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import type { FuzzTarget } from './target.js';
 
 export const targets: readonly FuzzTarget[] = [
   {
     name: 'DHCP',
-    seeds: [dhcpServerProbe(parseMac('52:54:00:00:00:01'), 7)],
+    seeds: [buildDhcpServerProbe(parseMac('52:54:00:00:00:01'), 7)],
     run: (input) => {
       try {
         parseDhcp(input);

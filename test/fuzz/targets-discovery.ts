@@ -2,17 +2,20 @@
 import { concatBytes } from '../../core/bytes.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { AddressReclaim } from '../../kubernetes/node/address-reclaim.js';
+import { AddressRangeReclaimer } from '../../kubernetes/node/address-reclaim.js';
 import { encodeClusterRecord } from '../../kubernetes/node/cluster-record.js';
-import { announcementKey, encodeAnnouncement } from '../../mesh/lan/lan-announcement.js';
+import {
+  deriveLanAnnouncementKey,
+  encodeLanAnnouncement,
+} from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 
-const KEY = announcementKey(null);
+const KEY = deriveLanAnnouncementKey(null);
 const SELF = 1 as PeerName;
 const announcement = (name: number): Uint8Array =>
-  encodeAnnouncement({ name: name as PeerName, port: 6783, atMs: 1_790_000_000_000 }, KEY);
+  encodeLanAnnouncement({ name: name as PeerName, port: 6783, atMs: 1_790_000_000_000 }, KEY);
 
 /** Delivers the input as an announcement, both unchanged and spliced with a valid announcement. */
 function fuzzAnnouncement(input: Uint8Array): void {
@@ -51,7 +54,7 @@ const record = encodeClusterRecord(
  */
 function fuzzPeerList(input: Uint8Array): void {
   const annotations = { ...record, [PEERS]: Buffer.from(input).toString('utf8'), other: 'kept' };
-  const membership = new AddressReclaim(self, { random: () => 0.5 }, 0);
+  const membership = new AddressRangeReclaimer(self, { random: () => 0.5 }, 0);
   membership.handleNodes(new Set(['node-a']), 0);
   let stored: Readonly<Record<string, string>> = annotations;
   membership.handleTimeout(60_000);

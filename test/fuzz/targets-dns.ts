@@ -6,16 +6,16 @@ import { parseCidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import {
   classifyDnsQuery,
-  encodeAnswer,
-  errorResponseContent,
-  maxResponseBytes,
+  createDnsErrorContent,
+  encodeDnsResponse,
+  getMaxDnsResponseBytes,
 } from '../../dns/encode-answer.js';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
-import { NameGossipUpdate } from '../../dns/legacy/name-channel.js';
-import { decodeNames, encodeNames } from '../../dns/name-records.js';
-import { NameRegistry } from '../../dns/names.js';
-import { isServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
-import { Zone } from '../../dns/zone-answers.js';
+import { DnsGossipUpdate } from '../../dns/legacy/name-channel.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-records.js';
+import { DnsNameRegistry } from '../../dns/names.js';
+import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
+import { LocalDnsZone } from '../../dns/zone-answers.js';
 import { decodeRouteRecord } from '../../host/lan-gateway/route-service.js';
 import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
@@ -24,8 +24,8 @@ import type { FuzzTarget } from './target.js';
 const SELF = 1 as PeerName;
 
 /** Creates a name table. `isGone` reports whether peer 11 has left the mesh. */
-function newNames(isGone: () => boolean = () => false): NameRegistry {
-  return new NameRegistry(
+function newNames(isGone: () => boolean = () => false): DnsNameRegistry {
+  return new DnsNameRegistry(
     { localPeer: SELF, domain: 'weave.local.' },
     {
       clock: { nowMs: () => 0, wallMs: () => 1_700_000_000_000 },
@@ -46,7 +46,7 @@ function queryTarget(): FuzzTarget {
   add('_http._tcp.weave.local.', 'SRV', '10 60 80 many.weave.local.');
   const random = new SeededRandom(1);
   const network = parseCidr('10.32.0.0/16');
-  const zone = new Zone(
+  const zone = new LocalDnsZone(
     { domain: 'weave.local.', ttlSeconds: 1 },
     { table: names.table, overlayNetworks: () => [network] },
   );
@@ -59,10 +59,10 @@ function queryTarget(): FuzzTarget {
       if (verdict.kind === 'drop') return;
       const isError = verdict.kind === 'forward' || verdict.isError;
       const content =
-        verdict.kind === 'forward' ? errorResponseContent('SERVFAIL') : verdict.content;
+        verdict.kind === 'forward' ? createDnsErrorContent('SERVFAIL') : verdict.content;
       for (const transport of ['udp', 'tcp'] as const) {
-        const limit = maxResponseBytes(verdict.query, transport);
-        const answer = encodeAnswer(verdict.query, content, limit, random);
+        const limit = getMaxDnsResponseBytes(verdict.query, transport);
+        const answer = encodeDnsResponse(verdict.query, content, limit, random);
         if (answer.length > limit) throw new Error(`${answer.length} bytes for ${limit}`);
         // An error response may exceed the query's size only by an 11-byte OPT record.
         if (isError && answer.length > query.length + 11)
@@ -112,13 +112,13 @@ function gossipTarget(seeds: Uint8Array[]): FuzzTarget {
     run(input) {
       let isGone = false;
       const names = newNames(() => isGone);
-      names.onBroadcast = (entries) => void new NameGossipUpdate(entries, 0).encode();
+      names.onBroadcast = (entries) => void new DnsGossipUpdate(entries, 0).encode();
       names.register('mine.weave.local.', 'c', { type: 'A', data: '10.0.0.1' });
       try {
         const result = names.handleGossip(nameserverGossipCodec.decode(input), 0);
         if (result === null) return;
-        const news = new NameGossipUpdate(result.relayed, 0).merge(
-          new NameGossipUpdate(result.news, 1),
+        const news = new DnsGossipUpdate(result.relayed, 0).merge(
+          new DnsGossipUpdate(result.news, 1),
         );
         for (const payload of news.encode()) nameserverGossipCodec.decode(payload);
       } catch (error) {
@@ -158,16 +158,16 @@ const addressSeeds = [
 const pages: FuzzTarget = {
   name: 'dns-pages',
   seeds: [
-    encodeNames([
+    encodeDnsNameEntries([
       { ...entry(11, 'fd00::1'), type: 'AAAA' },
       { ...entry(11, '10 60 80 web.weave.local.'), type: 'SRV', containerId: 'ab'.repeat(32) },
     ]),
-    encodeNames([{ ...entry(1, 'web.weave.local.'), type: 'CNAME' }]),
+    encodeDnsNameEntries([{ ...entry(1, 'web.weave.local.'), type: 'CNAME' }]),
   ],
   run(input) {
     const names = newNames();
     try {
-      names.replace(11 as PeerName, decodeNames(input, 11 as PeerName));
+      names.replace(11 as PeerName, decodeDnsNameEntries(input, 11 as PeerName));
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
     }
@@ -181,7 +181,7 @@ const resolvConf: FuzzTarget = {
   run(input) {
     const servers = parseNameServers(Buffer.from(input).toString());
     if (servers.length > 16) throw new Error('too many servers');
-    servers.forEach(isServerAddress);
+    servers.forEach(isNameServerAddress);
   },
 };
 

@@ -1,14 +1,14 @@
 /** Fuzzes IPAM gossip against a complete allocator that has addresses in use. */
 import { ByteReader } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
-import { type Ipv4, parseCidr } from '../../core/ipv4.js';
+import { type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
-import type { IpamInit } from '../../ipam/interfaces.js';
+import type { IpamInitMode } from '../../ipam/interfaces.js';
 import {
   decodeIpamState,
   encodeIpamState,
-  encodeUnicast,
+  encodeIpamUnicast,
   type IpamGossipState,
 } from '../../ipam/peers/codec.js';
 import { Ring } from '../../ipam/ring/ring.js';
@@ -18,9 +18,9 @@ import type { FuzzTarget } from './target.js';
 
 const SELF = 1 as PeerName;
 const OTHER = 2 as PeerName;
-const UNIVERSE = parseCidr('10.0.0.0/24');
+const UNIVERSE = parseIpv4Cidr('10.0.0.0/24');
 
-function newAllocator(init: IpamInit): Allocator {
+function newAllocator(init: IpamInitMode): Allocator {
   const allocator = new Allocator(
     {
       localPeer: SELF,
@@ -79,7 +79,7 @@ function check(allocator: Allocator, nowMs: number): void {
   }
 }
 
-function feed(init: IpamInit, inputs: readonly Uint8Array[]): void {
+function feed(init: IpamInitMode, inputs: readonly Uint8Array[]): void {
   const allocator = newAllocator(init);
   for (const [i, input] of inputs.entries()) {
     const nowMs = 6000 * i;
@@ -151,9 +151,9 @@ const vote: IpamGossipState = {
 const ballot = { step: 'ask', target: OTHER, round: 5n, reason: '' } as const;
 const asking = ringState(() => {});
 const unicasts = [
-  encodeUnicast({ type: 'space-request', range: { start: base, end: base + 256 } }),
-  encodeUnicast({ type: 'denied', range: { start: base + 1, end: (base + 2) as Ipv4 } }),
-  encodeUnicast({
+  encodeIpamUnicast({ type: 'space-request', range: { start: base, end: base + 256 } }),
+  encodeIpamUnicast({ type: 'denied', range: { start: base + 1, end: (base + 2) as Ipv4 } }),
+  encodeIpamUnicast({
     type: 'ring-update',
     state: {
       ...asking,
@@ -177,8 +177,8 @@ function splitMessages(input: Uint8Array): Uint8Array[] {
 const joined = Uint8Array.from(
   all.flatMap((part) => [part.length >> 8, part.length & 255, ...part]),
 );
-const SEEDED: IpamInit = { mode: 'seed', peers: [SELF, OTHER] };
-const VOTING: IpamInit = { mode: 'consensus', peers: 2 };
+const SEEDED: IpamInitMode = { mode: 'seed', peers: [SELF, OTHER] };
+const VOTING: IpamInitMode = { mode: 'consensus', peers: 2 };
 
 export const targets: FuzzTarget[] = [
   { name: 'ipam-message', seeds: all, run: (input) => feed(SEEDED, [input]) },

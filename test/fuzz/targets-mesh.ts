@@ -1,17 +1,27 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
-import { ByteReader, concatBytes, fromHex, utf8 } from '../../core/bytes.js';
-import type { AgreementKey } from '../../core/crypto/agreement-key.js';
+import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../core/bytes.js';
+import type { X25519KeyPair } from '../../core/crypto/agreement-key.js';
 import { KK_PATTERN, NoiseHandshake, XX_PATTERN } from '../../core/crypto/noise.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { GobDecoder, gob, type Schema } from '../../core/gob/index.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { CONTROL_TAG, decodeGossip, decodeOverlayControl } from '../../mesh/control-message.js';
-import { handshakeCredentialsFor } from '../../mesh/members/doorkeeper.js';
-import { Members } from '../../mesh/members/members.js';
-import { decodeMessage as decodeMembers, encodeMessage } from '../../mesh/members/messages.js';
-import { type NatCandidate, readCandidates, writeCandidates } from '../../mesh/pair/candidates.js';
-import { decodeNameMessage, encodeNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
+import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
+import {
+  decodeMembershipMessage as decodeMembers,
+  encodeMembershipMessage,
+} from '../../mesh/members/messages.js';
+import {
+  encodeNatCandidates,
+  type NatCandidate,
+  readNatCandidates,
+} from '../../mesh/pair/candidates.js';
+import {
+  decodePeerNameMessage,
+  encodePeerNameMessage,
+} from '../../mesh/peer/duplicate-peer-name.js';
 import { decodeFeatures, parseFeatures } from '../../mesh/peer/features.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
@@ -92,7 +102,7 @@ function runSession(end: HandshakeEnd, outbound: boolean, input: Uint8Array): vo
   const rig = new ConnectionRig({
     outbound,
     ...(end.private_key === undefined ? {} : { privateKey: end.private_key }),
-    password: utf8(end.password),
+    password: encodeUtf8(end.password),
   }).start();
   const chunkBytes = 1 + (input[0] ?? 0);
   for (let at = 1; at < input.length; at += chunkBytes) {
@@ -121,9 +131,9 @@ const sessionTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget
   };
 });
 
-const PASSWORD = networkPassword(utf8('open sesame'));
+const PASSWORD = networkPassword(encodeUtf8('open sesame'));
 /** Credentials shared by all runs, because deriving them is slower than the code under test. */
-const credentials = handshakeCredentialsFor(hostKeyOf(1 as PeerName), PASSWORD);
+const credentials = createHandshakeCredentials(hostKeyOf(1 as PeerName), PASSWORD);
 const PRIVATE_KEYS = { outbound: '11'.repeat(32), inbound: '22'.repeat(32) };
 
 const rigWithPassword = (side: 'outbound' | 'inbound'): ConnectionRig =>
@@ -172,9 +182,9 @@ const CANDIDATES: readonly NatCandidate[] = ['198.51.100.1', '2001:db8::1'].map(
 /**
  * Creates a member list that skips signature checks, so that mutated messages are still processed.
  */
-function makeMembers(number: number): Members {
+function makeMembers(number: number): NetworkMembership {
   const name = number as PeerName;
-  return new Members(
+  return new NetworkMembership(
     { name, hostKey: hostKeyOf(name), password: PASSWORD },
     { random: new SeededRandom(number), wallMs: () => 0, isSigned: () => true },
   );
@@ -188,8 +198,8 @@ function membersSeeds(): Uint8Array[] {
   const roster = author.rosterBeyond('');
   const [self, digest] = [author.own, '0'.repeat(32)];
   return [
-    encodeMessage({ kind: 'tell', hasMore: false, roster, hosts: [self, other.own] }),
-    encodeMessage({
+    encodeMembershipMessage({ kind: 'tell', hasMore: false, roster, hosts: [self, other.own] }),
+    encodeMembershipMessage({
       kind: 'ask',
       digest,
       self,
@@ -197,7 +207,7 @@ function membersSeeds(): Uint8Array[] {
       after: 0,
       parts: [1n, 2n],
     }),
-    encodeMessage({ kind: 'refuse', reason: 'removed' }),
+    encodeMembershipMessage({ kind: 'refuse', reason: 'removed' }),
   ];
 }
 
@@ -211,14 +221,16 @@ function handleMembersMessage(input: Uint8Array): void {
 }
 
 const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agreement) as [
-  AgreementKey,
-  AgreementKey,
+  X25519KeyPair,
+  X25519KeyPair,
 ];
 /** Targets that feed a mutated first Noise message to the responder of each handshake pattern. */
 const handshakeTargets = [XX_PATTERN, KK_PATTERN].map((pattern): FuzzTarget => {
   const begin = (initiator: boolean): NoiseHandshake => {
     const [own, other] = initiator ? [ours, theirs] : [theirs, ours];
-    const secret = pattern.knowsKeys ? { remoteStatic: other.publicKey } : { psks: [new Uint8Array(32)] };
+    const secret = pattern.knowsKeys
+      ? { remoteStatic: other.publicKey }
+      : { psks: [new Uint8Array(32)] };
     const options = { initiator, prologue: new Uint8Array(0), own, random: new SeededRandom(1) };
     return new NoiseHandshake(pattern, { ...options, ...secret });
   };
@@ -253,9 +265,9 @@ export const targets: FuzzTarget[] = [
   {
     name: 'message about a peer name',
     seeds: (['question', 'kept', 'released'] as const).map((kind) =>
-      encodeNameMessage({ ...claim, kind, about: 7n, proof, nickname: 'web1' }),
+      encodePeerNameMessage({ ...claim, kind, about: 7n, proof, nickname: 'web1' }),
     ),
-    run: (input) => ignoreExpectedErrors(() => decodeNameMessage(input)),
+    run: (input) => ignoreExpectedErrors(() => decodePeerNameMessage(input)),
   },
   {
     name: 'message about members',
@@ -264,8 +276,8 @@ export const targets: FuzzTarget[] = [
   },
   {
     name: 'where a host may be reached',
-    seeds: [writeCandidates(CANDIDATES)],
-    run: (input) => ignoreExpectedErrors(() => readCandidates(new ByteReader(input))),
+    seeds: [encodeNatCandidates(CANDIDATES)],
+    run: (input) => ignoreExpectedErrors(() => readNatCandidates(new ByteReader(input))),
   },
   ...sessionTargets,
   ...passwordTargets,

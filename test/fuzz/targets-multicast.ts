@@ -2,7 +2,11 @@
 import { fromHex } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { Mac } from '../../core/mac.js';
-import { groupMac, type MulticastGroup, readGroup } from '../../core/multicast-group.js';
+import {
+  type MulticastGroup,
+  multicastGroupToMac,
+  readMulticastGroup,
+} from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
 import {
@@ -13,7 +17,7 @@ import {
 import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { RecordStore } from '../../mesh/records/record-store.js';
 import { encodeGroupRecord, type GroupSubscription } from '../../multicast/group-subscriptions.js';
-import { LocalListeners } from '../../multicast/local-listeners.js';
+import { LocalMulticastListenerTable } from '../../multicast/local-listeners.js';
 import { MulticastTable } from '../../multicast/multicast-table.js';
 import type { FuzzTarget } from './target.js';
 
@@ -36,15 +40,16 @@ const frames: FuzzTarget = {
     if (classifyMulticastFrame(frame) !== MulticastFrameKind.report) return;
     const reports = parseMembershipReports(frame);
     if (reports.length * 4 > input.length) throw new Error(`${reports.length} reports`);
-    const table = new LocalListeners(0);
+    const table = new LocalMulticastListenerTable(0);
     table.handle({ type: 'report', mac: frame.sourceMac as Mac, reports }, 0);
     table.handleTimeout(0);
-    for (const group of table.groups) if (groupMac(group) <= 0) throw new Error('no address');
+    for (const group of table.groups)
+      if (multicastGroupToMac(group) <= 0) throw new Error('no address');
   },
 };
 
-const G = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
-const G6 = readGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
+const G = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
+const G6 = readMulticastGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
 const seedOf = (author: PeerName, needs: GroupSubscription): Uint8Array => {
   const content = encodeGroupRecord({ uid: 5n, needs });
   const page = {

@@ -4,13 +4,13 @@ import { ClusterState } from '../../policy/compiler/cluster.js';
 import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
 import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render.js';
-import { startupRuleset } from '../../policy/compiler/ruleset.js';
+import { buildStartupRuleset } from '../../policy/compiler/ruleset.js';
 import { parseFlow } from '../../policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
 import { parseLoggedPackets } from '../../sys/netlink/packet-log.js';
 import type { FuzzTarget } from './target.js';
 
-const START = startupRuleset({ bridge: 'weave', allowMulticast: true });
+const START = buildStartupRuleset({ bridge: 'weave', allowMulticast: true });
 /**
  * The characters allowed in an nft script. Anything else suggests injection through a name or
  * label.

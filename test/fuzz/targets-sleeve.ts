@@ -11,7 +11,7 @@ import { DataPlane } from '../../fastdp/data-plane.js';
 import { writeRecordHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { writeSealedHeader } from '../../fastdp/packet/sealed-frame.js';
 import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
-import type { DataCipher, OverlayPeering } from '../../mesh/overlay.js';
+import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
 import { loadVectors } from '../support/vectors.js';
 import type { FuzzTarget } from './target.js';
 
@@ -89,7 +89,7 @@ const transparentAead: AeadFactory = {
   }),
 };
 
-const peering: OverlayPeering = {
+const peering: OverlayConnectionParams = {
   connId: 1,
   localPeer: LOCAL,
   remotePeer: REMOTE,

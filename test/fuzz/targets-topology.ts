@@ -3,18 +3,18 @@ import { ByteReader } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Dialer } from '../../mesh/peer/dial.js';
-import { encodeChanges } from '../../mesh/topology/changes-codec.js';
+import { encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
 import { PeerTable } from '../../mesh/topology/peer-table.js';
 import { computeRoutes } from '../../mesh/topology/routes.js';
 import { encodeTopology } from '../../mesh/topology/topology-codec.js';
-import { VersionLimits } from '../../mesh/topology/version-limits.js';
+import { TopologyVersionLimits } from '../../mesh/topology/version-limits.js';
 import { entry, link, linkMap, seededRandom } from '../support/topology.js';
 import type { FuzzTarget } from './target.js';
 
 const SELF = 1 as PeerName;
 
 const OWNER = 5 as PeerName;
-const members = new VersionLimits({
+const members = new TopologyVersionLimits({
   self: SELF,
   records: { subscribe: () => {}, publish: () => {} },
   hasKey: (name) => name === OWNER,
@@ -106,8 +106,10 @@ const updates = [
 
 /** Updates in the v3 format: a complete entry, followed by a delta to that entry. */
 const changes = [
-  encodeChanges([{ kind: 'complete', entry: entry(3, { connections: linkMap([link(1)]) }) }]),
-  encodeChanges([
+  encodeCompactTopology([
+    { kind: 'complete', entry: entry(3, { connections: linkMap([link(1)]) }) },
+  ]),
+  encodeCompactTopology([
     {
       kind: 'changes',
       name: 3 as PeerName,

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../core/ipv4.js';
+import { parseIpv4Cidr } from '../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { ClusterWorld } from './world/cluster-world.js';
 import { expectNoLeakedAddresses } from './world/ipam-final.js';
@@ -37,7 +37,7 @@ class ClusterScenario {
     this.world = new IpamWorld(
       {
         hosts: FIRST,
-        universe: parseCidr('10.32.0.0/24'),
+        universe: parseIpv4Cidr('10.32.0.0/24'),
         init: () => ({ mode: 'consensus', peers: FIRST }),
         reclaimAfterMs: null,
         loss: random.pick([0, 0.02]),

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { parseMac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
@@ -50,7 +50,7 @@ class NatScenario {
 
   #start(name: PeerName): Host {
     const uid = this.network.random.uint64() | 1n;
-    return addWorkloadHost(this.network, { name, uid, password: utf8('secret') });
+    return addWorkloadHost(this.network, { name, uid, password: encodeUtf8('secret') });
   }
 
   /** Crashes and restarts the host's router and workload. */

@@ -1,10 +1,10 @@
 /** Tests forged topology entries sent by a malicious member or relayed by a legacy peer. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel } from '../../mesh/gossip-channel.js';
-import { Members } from '../../mesh/members/members.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
 import { encodeTopology } from '../../mesh/topology/topology-codec.js';
 import { hostKeyOf, membersOf, networkPassword } from '../support/members.js';
 import { entry } from '../support/topology.js';
@@ -126,8 +126,8 @@ test('v3 peers separated by a legacy peer have routes to each other, including a
 
 test("v3 peers separated by a legacy peer learn each other's keys", () => {
   forSeeds(9750, 5, (random) => {
-    const { network, nodes, members } = halves(random, utf8('secret'));
-    const knowsAll = (one: Members | null): boolean =>
+    const { network, nodes, members } = halves(random, encodeUtf8('secret'));
+    const knowsAll = (one: NetworkMembership | null): boolean =>
       nodes.every(({ name }) => (one?.keyOf(name) ?? null) !== null);
     network.runUntil(() => members.every(knowsAll), 10_000, 'all keys');
   });
@@ -135,7 +135,7 @@ test("v3 peers separated by a legacy peer learn each other's keys", () => {
 
 test("peers keep a running host's key when a legacy peer connects with that host's name and UID", () => {
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
-  const password = utf8('secret');
+  const password = encodeUtf8('secret');
   const members = [1, 2, 3].map((name) => membersOf(name as PeerName, password));
   const nodes = members.map((one, i) =>
     network.addNode({ name: (i + 1) as PeerName, members: one, discovery: false }),
@@ -154,7 +154,7 @@ test("peers keep a running host's key when a legacy peer connects with that host
 });
 
 test("a member that connects with another member's name and UID is refused", () => {
-  const password = utf8('secret');
+  const password = encodeUtf8('secret');
   for (const isLegacy of [false, true]) {
     const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0, password });
     const nodes = network.addNodes(3, { discovery: false });
@@ -162,7 +162,7 @@ test("a member that connects with another member's name and UID is refused", () 
     for (const node of [victim, other]) node.connect([middle]);
     converge(network, nodes, 10_000);
     const { name, uid } = victim.mesh.topology.self;
-    const members = new Members(
+    const members = new NetworkMembership(
       { name, hostKey: hostKeyOf(9 as PeerName), password: networkPassword(password) },
       { random: network.random, wallMs: () => 0 },
     );
@@ -190,7 +190,7 @@ test('a forged topology entry from a legacy peer does not affect routes between 
 });
 
 test("a forged entry with the victim's current version is replaced once the attacker is removed", () => {
-  const password = utf8('secret');
+  const password = encodeUtf8('secret');
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const members = [1, 2, 3, 4].map((name) => membersOf(name as PeerName, password));
   const nodes = members.map((one, i) =>

@@ -1,7 +1,7 @@
 /** Tests delivery of workload frames while connections between hosts open and close. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { isConverged } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
@@ -44,7 +44,7 @@ function start(random: SeededRandom): {
     isBusy && random.chance(LAG_CHANCE) ? random.float() * MAX_LAG_MS : 0;
   const hosts: WorkloadHost[] = [];
   for (let name = 1; name <= HOSTS; name++) {
-    const options = { eager: EAGER, password: utf8('secret'), channels: [], lagMs };
+    const options = { eager: EAGER, password: encodeUtf8('secret'), channels: [], lagMs };
     const host = addWorkloadHost(network, { name: name as PeerName, ...options });
     if (hosts.length > 0) host.node.connect([random.pick(hosts).node]);
     hosts.push(host);

@@ -5,10 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { isLive, type NameEntry } from '../../dns/name-entry.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { searchSize } from '../support/thoroughness.js';
 import { type FullHost, makeFullHost } from './world/machines.js';
 import { MaliciousMember } from './world/malicious-member.js';
@@ -17,7 +17,7 @@ import { SimNetwork } from './world/sim-network.js';
 
 const MINUTE = 60_000;
 const ATTACKER = 66 as PeerName;
-const PASSWORD = utf8('wfvAwt7sj');
+const PASSWORD = encodeUtf8('wfvAwt7sj');
 
 class Fixture {
   readonly network: SimNetwork;
@@ -83,9 +83,9 @@ class Fixture {
   }
 }
 
-const showNames = (entries: Iterable<NameEntry>): string =>
+const showNames = (entries: Iterable<DnsNameEntry>): string =>
   [...entries]
-    .filter((entry) => isLive(entry) && entry.origin !== ATTACKER)
+    .filter((entry) => isLiveNameEntry(entry) && entry.origin !== ATTACKER)
     .map(({ hostname, origin, data }) => `${hostname} ${origin} ${data}`)
     .sort()
     .join();

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatIpv4, type Ipv4, parseCidr } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
@@ -65,7 +65,7 @@ function start(
   const world = new IpamWorld(
     {
       hosts,
-      universe: parseCidr('10.32.0.0/24'),
+      universe: parseIpv4Cidr('10.32.0.0/24'),
       apart: true,
       targets: (host) => targets.get(host) ?? 0,
       init: () => ({ mode: 'consensus', peers: 1 }),

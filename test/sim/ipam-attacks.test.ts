@@ -7,13 +7,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatIpv4, type Ipv4, parseCidr } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { RingEntry } from '../../ipam/interfaces.js';
 import { decodeIpamState, type IpamGossipState } from '../../ipam/peers/codec.js';
 import { IpamSignatures } from '../../ipam/peers/signatures.js';
-import { findOwnerInRing, MAX_VERSION } from '../../ipam/ring/ring.js';
-import { type AddressRange, mergeAdjacent, rangeContains } from '../../ipam/space/range.js';
+import { findOwnerInRing, MAX_RING_ENTRY_VERSION } from '../../ipam/ring/ring.js';
+import { type AddressRange, mergeAdjacentRanges, rangeContains } from '../../ipam/space/range.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
 import type { IpamHost } from './world/ipam-host.js';
@@ -58,7 +58,7 @@ function forge(
     token: entry.token,
     peer: newOwner,
     free: 0,
-    version: Math.min(version(entry.version), MAX_VERSION),
+    version: Math.min(version(entry.version), MAX_RING_ENTRY_VERSION),
   });
   const added = { token, peer: newOwner, version: version(0), free: 0 };
   const entries = isWhole
@@ -94,7 +94,7 @@ function makeWorld(
   const world = new IpamWorld(
     {
       hosts: random.pick([5, 6, 8]),
-      universe: parseCidr('10.32.0.0/24'),
+      universe: parseIpv4Cidr('10.32.0.0/24'),
       init: (peers, host) =>
         peers.includes(host) ? { mode: 'seed', peers } : { mode: 'observer' },
       keys: new HostKeys(),
@@ -142,7 +142,7 @@ const entriesOf = (entries: ReturnType<IpamHost['status']>['entries']): RingEntr
   entries.map(({ token, peer, version }) => ({ token, peer, version, free: 0 }));
 
 const showRanges = (host: IpamHost): string =>
-  mergeAdjacent(host.ownRanges(host.status()))
+  mergeAdjacentRanges(host.ownRanges(host.status()))
     .map(({ start, end }) => `${start}-${end}`)
     .join();
 
@@ -171,7 +171,7 @@ test('a member cannot steal the ranges of a running host', () => {
             (version) => version,
             (version) => version + 1,
             (version) => version + 2 ** 21,
-            () => MAX_VERSION,
+            () => MAX_RING_ENTRY_VERSION,
           ]),
           receivers: random.pick([[victim, ...others], others, others.slice(0, 1), [victim]]),
           claimKind: random.pick(['honest', 'greedy', 'slander']),
@@ -203,7 +203,7 @@ test('a new host that receives a forged ring first converges on the correct ring
       attacker,
       victim,
       newOwner: attacker.name,
-      version: () => MAX_VERSION,
+      version: () => MAX_RING_ENTRY_VERSION,
       owned: victim.ownRanges(victim.status()),
       receivers: [],
       claimKind: 'greedy',

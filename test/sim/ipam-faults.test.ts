@@ -5,8 +5,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseCidr } from '../../core/ipv4.js';
-import { DEFAULT_TUNING, type IpamTuning } from '../../ipam/tuning.js';
+import { type Ipv4, parseIpv4Cidr } from '../../core/ipv4.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
@@ -22,7 +22,7 @@ const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(4, 250));
  * A deliberately broken merge rule that always keeps the local entry. The simulation must detect
  * it.
  */
-const BROKEN: IpamTuning = { ...DEFAULT_TUNING, resolve: () => 'keep' };
+const BROKEN: IpamTuning = { ...DEFAULT_IPAM_TUNING, resolve: () => 'keep' };
 
 /**
  * Creates a network with a small range, so that hosts run out and request space from each other.
@@ -31,9 +31,9 @@ function makeWorld(
   random: SeededRandom,
   hosts: number,
   reclaimAfterMs: number | null,
-  tuning: IpamTuning = DEFAULT_TUNING,
+  tuning: IpamTuning = DEFAULT_IPAM_TUNING,
 ): IpamWorld {
-  const universe = parseCidr(random.pick(['10.32.0.0/27', '10.32.0.0/26', '10.32.0.0/25']));
+  const universe = parseIpv4Cidr(random.pick(['10.32.0.0/27', '10.32.0.0/26', '10.32.0.0/25']));
   const seeded = random.chance(0.5);
   return new IpamWorld(
     {
@@ -151,7 +151,7 @@ function restoreOlderDisks(random: SeededRandom, tuning: IpamTuning): void {
 }
 
 test('IPAM stays consistent when hosts are restored from an old disk image', () => {
-  forSeeds(70_000, SEEDS, (random) => restoreOlderDisks(random, DEFAULT_TUNING));
+  forSeeds(70_000, SEEDS, (random) => restoreOlderDisks(random, DEFAULT_IPAM_TUNING));
 });
 
 /** Takes over the ranges of a stopped host that has addresses in use, then restarts the host. */
@@ -175,7 +175,7 @@ function comeBack(random: SeededRandom, tuning: IpamTuning): void {
 test('the IPAM simulation detects a broken merge rule', () => {
   forSeeds(75_000, searchSize(2, 10), (random) => {
     const seed = random.uint32();
-    comeBack(new SeededRandom(seed), DEFAULT_TUNING);
+    comeBack(new SeededRandom(seed), DEFAULT_IPAM_TUNING);
     const broken = (): void => comeBack(new SeededRandom(seed), BROKEN);
     assert.throws(broken, /is owned twice|ranges overlap|given out by|does not come to rest/);
   });
@@ -189,21 +189,21 @@ test('a host and its clone allocate no addresses while both are running', () => 
     for (const host of world.hosts) if (!host.isUp) world.start(host);
     world.run(2 * MINUTE);
     const host = random.pick(world.up);
-    const twin = world.clone(host);
+    const duplicate = world.clone(host);
     const before = host.workloads.size;
     for (let i = 0; i < 12; i++) {
-      random.pick([host, twin]).allocate();
+      random.pick([host, duplicate]).allocate();
       const others = world.up.filter(({ name }) => name !== host.name);
       if (others.length > 0) useAddresses(world, random.pick(others), random);
       world.run(random.pick([20, 2000, 20_000]));
     }
-    assert.equal(twin.workloads.size, 0);
+    assert.equal(duplicate.workloads.size, 0);
     assert.equal(host.workloads.size, before);
     assert.match(
       `${ipamCheckLines(host.allocator, world.nowMs)}`,
       /another host may have the same peer name/,
     );
-    world.kill(random.pick([host, twin]));
+    world.kill(random.pick([host, duplicate]));
     world.run(3 * MINUTE);
     expectNoLeakedAddresses(world);
   });

@@ -5,10 +5,10 @@
  * @suite short
  */
 import { test } from 'node:test';
-import { type Cidr, parseCidr, parseIpv4 } from '../../core/ipv4.js';
+import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { IpamInit } from '../../ipam/interfaces.js';
+import type { IpamInitMode } from '../../ipam/interfaces.js';
 import { assertGolden, showStatus } from '../support/golden.js';
 import { ipamCheckLines } from '../support/ipam-advice.js';
 import type { IpamHost } from './world/ipam-host.js';
@@ -20,7 +20,7 @@ const MINUTE = 60 * SECOND;
 
 const IPAM: IpamWorldOptions = {
   hosts: 3,
-  universe: parseCidr('10.32.0.0/27'),
+  universe: parseIpv4Cidr('10.32.0.0/27'),
   init: () => ({ mode: 'consensus', peers: null }),
   reclaimAfterMs: null,
   loss: 0,
@@ -88,7 +88,7 @@ test('merging two networks with duplicate addresses matches the golden transcrip
 });
 
 test('weave ipam check output during and after each problem matches the golden transcript', () => {
-  const consensus = (peers: number | null): IpamInit => ({ mode: 'consensus', peers });
+  const consensus = (peers: number | null): IpamInitMode => ({ mode: 'consensus', peers });
   const lines: string[] = [];
   const recordStatus = (what: string, world: IpamWorld): void => {
     lines.push(`== ${what}`);
@@ -110,7 +110,7 @@ test('weave ipam check output during and after each problem matches the golden t
   observer?.allocate();
   watching.run(20 * SECOND);
   recordStatus('an observer', watching);
-  const universeOf = (host: PeerName): Cidr => parseCidr(`10.32.0.0/${26 + host}`);
+  const universeOf = (host: PeerName): NumericIpv4Cidr => parseIpv4Cidr(`10.32.0.0/${26 + host}`);
   const [unlike, ...differing] = start({ hosts: 2, universeOf });
   for (const host of differing) host.allocate();
   unlike.run(20 * SECOND);

@@ -7,10 +7,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Cidr, formatCidr, parseCidr } from '../../core/ipv4.js';
+import { formatIpv4Cidr, type NumericIpv4Cidr, parseIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { IpamInit } from '../../ipam/interfaces.js';
-import { DEFAULT_TUNING } from '../../ipam/tuning.js';
+import type { IpamInitMode } from '../../ipam/interfaces.js';
+import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
 import { searchSize } from '../support/thoroughness.js';
 import { expectIpamConverged, expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
@@ -21,14 +21,17 @@ const SECOND = 1_000;
 const MINUTE = 60 * SECOND;
 const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(3, 250));
 
-const CONSENSUS = (): IpamInit => ({ mode: 'consensus', peers: null });
-const seedsOf = (...peers: number[]): IpamInit => ({ mode: 'seed', peers: peers as PeerName[] });
+const CONSENSUS = (): IpamInitMode => ({ mode: 'consensus', peers: null });
+const seedsOf = (...peers: number[]): IpamInitMode => ({
+  mode: 'seed',
+  peers: peers as PeerName[],
+});
 
 function makeWorld(random: SeededRandom, options: Partial<IpamWorldOptions>): IpamWorld {
   return new IpamWorld(
     {
       hosts: 3,
-      universe: parseCidr('10.32.0.0/25'),
+      universe: parseIpv4Cidr('10.32.0.0/25'),
       init: CONSENSUS,
       reclaimAfterMs: null,
       loss: random.pick([0, 0, 0.02, 0.2]),
@@ -206,7 +209,8 @@ simulate('IPAM converges when hosts have different seed lists', 160_000, (random
     [seedsOf(1, 2), seedsOf(2, 3), seedsOf(1, 3)],
     [seedsOf(1, 2, 3), seedsOf(1, 2), CONSENSUS()],
   ]);
-  const init = (_: readonly PeerName[], host: PeerName): IpamInit => lists[host - 1] as IpamInit;
+  const init = (_: readonly PeerName[], host: PeerName): IpamInitMode =>
+    lists[host - 1] as IpamInitMode;
   const world = makeWorld(random, { init });
   startAll(world, random);
   keepAllocating(world, random);
@@ -216,8 +220,8 @@ simulate('IPAM converges when hosts have different seed lists', 160_000, (random
 
 simulate('hosts with different allocation ranges report a conflict', 240_000, (random) => {
   const ranges = ['10.32.0.0/25', '10.32.0.0/26', '10.32.0.32/27', '10.32.0.64/26'];
-  const own = [1, 2, 3, 4].map(() => parseCidr(random.pick(ranges)));
-  const universeOf = (host: PeerName): Cidr => own[host - 1] as Cidr;
+  const own = [1, 2, 3, 4].map(() => parseIpv4Cidr(random.pick(ranges)));
+  const universeOf = (host: PeerName): NumericIpv4Cidr => own[host - 1] as NumericIpv4Cidr;
   const world = makeWorld(random, { hosts: 4, targets: () => 1, universeOf });
   startAll(world, random);
   keepAllocating(world, random);
@@ -227,8 +231,8 @@ simulate('hosts with different allocation ranges report a conflict', 240_000, (r
   world.run(MINUTE);
   for (const host of world.up) {
     const { conflict, entries } = host.status();
-    const range = formatCidr(universeOf(host.name));
-    const isOdd = world.up.some(({ name }) => formatCidr(universeOf(name)) !== range);
+    const range = formatIpv4Cidr(universeOf(host.name));
+    const isOdd = world.up.some(({ name }) => formatIpv4Cidr(universeOf(name)) !== range);
     if (isOdd && entries.length > 0) assert.ok(conflict !== null, `host${host.name} says nothing`);
   }
 });
@@ -238,7 +242,7 @@ simulate(
   170_000,
   (random) => {
     const numbers = [2, 2, random.pick([2, 3, 4]), random.pick([1, 2, 5])];
-    const init = (_: readonly PeerName[], host: PeerName): IpamInit => ({
+    const init = (_: readonly PeerName[], host: PeerName): IpamInitMode => ({
       mode: 'consensus',
       peers: numbers[host - 1] as number,
     });
@@ -366,7 +370,7 @@ simulate(
 );
 
 test('the IPAM simulation detects conflicts when the range handshake is disabled', () => {
-  const silent = { ...DEFAULT_TUNING, handshakeEnabled: false };
+  const silent = { ...DEFAULT_IPAM_TUNING, handshakeEnabled: false };
   forSeeds(130_000, 5, (random) => {
     const world = makeWorld(random, { hosts: 2, targets: () => 0, tuning: silent });
     for (const host of world.hosts) world.start(host);

@@ -6,9 +6,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../core/ip.js';
-import { formatIpv4, type Ipv4, parseCidr, toIpv4 } from '../../core/ipv4.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr, toIpv4 } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
-import { type DhcpMessage, DhcpType } from '../../workloads/vms/dhcp-message.js';
+import { type DhcpMessage, DhcpMessageType } from '../../workloads/vms/dhcp-message.js';
 import { type DhcpAction, DhcpServer } from '../../workloads/vms/dhcp-server.js';
 import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
 import { searchSize } from '../support/thoroughness.js';
@@ -33,7 +33,7 @@ class Fixture {
 
   constructor(random: SeededRandom) {
     this.#random = random;
-    const universe = parseCidr('10.32.0.0/20');
+    const universe = parseIpv4Cidr('10.32.0.0/20');
     const init = () => ({ mode: 'consensus', peers: HOSTS }) as const;
     const network = { loss: random.pick([0, 0.05]), maxDelayMs: random.pick([5, 50]) };
     const options = { hosts: HOSTS, universe, init, reclaimAfterMs: null, ...network };
@@ -56,7 +56,7 @@ class Fixture {
 
   /** Boots a VM, which broadcasts DHCPDISCOVER until it has an address. */
   boot(machine: Machine): void {
-    this.#ask(machine, { type: DhcpType.discover, wanted: machine.address });
+    this.#ask(machine, { type: DhcpMessageType.discover, wanted: machine.address });
     this.world.after(5 * SECOND, () => {
       if (machine.address === null && !machine.host.dead) this.boot(machine);
     });
@@ -109,9 +109,9 @@ class Fixture {
       return;
     }
     if (action.type !== 'answer' || action.address === null) return;
-    if (action.message.type === DhcpType.discover) {
+    if (action.message.type === DhcpMessageType.discover) {
       const requested = { wanted: action.address, server: ownAddress(host) };
-      this.#ask(machine, { type: DhcpType.request, ...requested });
+      this.#ask(machine, { type: DhcpMessageType.request, ...requested });
       return;
     }
     this.use(machine, action.address);

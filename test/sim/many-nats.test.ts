@@ -9,7 +9,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { forSeeds } from './world/seeded-random.js';
@@ -24,7 +24,7 @@ test('the relay carries no unicast frames once NATed hosts have communicated for
     const { underlay } = network;
     underlay.delayMs = 10;
     const [relay, ...hosts] = Array.from({ length: 1 + searchSize(22, 50) }, (_, i) =>
-      addWorkloadHost(network, { name: (i + 1) as PeerName, password: utf8('secret') }),
+      addWorkloadHost(network, { name: (i + 1) as PeerName, password: encodeUtf8('secret') }),
     );
     assert.ok(relay);
     for (const { node } of hosts) {

@@ -4,11 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { Members } from '../../mesh/members/members.js';
-import { readRoster, writeRoster } from '../../mesh/members/roster.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
+import { decodeMembershipList, signMembershipList } from '../../mesh/members/membership-list.js';
 import { searchSize } from '../support/thoroughness.js';
 import {
   FIRST_PASSWORD,
@@ -20,9 +20,9 @@ import { forSeeds, SeededRandom } from './world/seeded-random.js';
 
 /** Time after which every host is on the signed membership list. */
 const LISTED_MS = 26 * 3600_000;
-const firstPassword = parseNetworkPassword(utf8(FIRST_PASSWORD));
+const firstPassword = parseNetworkPassword(encodeUtf8(FIRST_PASSWORD));
 
-const newsOf = (members: Members) => ({ roster: members.rosterBeyond(''), hosts: [] });
+const newsOf = (members: NetworkMembership) => ({ roster: members.rosterBeyond(''), hosts: [] });
 
 /**
  * Connects all hosts that can reach each other. Repeats several times, because a refused connection
@@ -345,7 +345,7 @@ test('an attacker cannot block its removal by flooding membership lists or using
     const [a, b] = hosts as [MemberHost, MemberHost];
     const old = attacker.members.state();
     for (let i = 0; i < 200; i++) {
-      const copy = new Members(
+      const copy = new NetworkMembership(
         { name: attacker.name, hostKey: attacker.key, password: firstPassword, state: old },
         { random, wallMs: () => world.nowMs },
       );
@@ -358,8 +358,8 @@ test('an attacker cannot block its removal by flooding membership lists or using
     assertAgreed(hosts);
     assertOut(hosts, attacker);
 
-    const roster = readRoster(a.members.rosterBeyond('') as Uint8Array);
-    const forged = writeRoster({ ...roster, number: 2 ** 48 - 1 }, b.name, b.key);
+    const roster = decodeMembershipList(a.members.rosterBeyond('') as Uint8Array);
+    const forged = signMembershipList({ ...roster, number: 2 ** 48 - 1 }, b.name, b.key);
     const before = a.members.digest();
     a.members.learn({ roster: forged.bytes, hosts: [] }, null);
     assert.deepEqual(a.members.digest(), before, 'nobody can use up the numbers');
@@ -518,7 +518,7 @@ class History {
 }
 
 test('a removal known to most hosts holds in at least 98% of random event sequences', (t) => {
-  const seen = { histories: 0, guests: 0, guestsLost: 0, thiefIn: 0, parted: 0 };
+  const seen = { histories: 0, guests: 0, guestsLost: 0, attackerIn: 0, parted: 0 };
   forSeeds(1, searchSize(40, 3000), (random) => {
     const history = new History(random);
     for (let step = 0; step < 12; step++) history.step();
@@ -531,7 +531,7 @@ test('a removal known to most hosts holds in at least 98% of random event sequen
     const isBad = (host: MemberHost): boolean =>
       [attacker, ...fakes].some((evil) => host.has(evil));
     if (process.env['SHOW']) console.log(JSON.stringify(seen));
-    seen.thiefIn += Number(stay.some(isBad));
+    seen.attackerIn += Number(stay.some(isBad));
     const digests = new Set(stay.map(({ members }) => `${members.digest()}`));
     seen.parted += Number(digests.size > 1 || stay.some((a) => stay.some((b) => !a.has(b))));
     const there = guests.filter(({ by }) => !removed.has(by)).map(({ host }) => host);
@@ -540,5 +540,5 @@ test('a removal known to most hosts holds in at least 98% of random event sequen
   });
   t.diagnostic(JSON.stringify(seen));
   assert.ok(seen.histories > 15 && seen.guests > 10);
-  assert.ok(seen.thiefIn + seen.parted + seen.guestsLost <= seen.histories / 50);
+  assert.ok(seen.attackerIn + seen.parted + seen.guestsLost <= seen.histories / 50);
 });

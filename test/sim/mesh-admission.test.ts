@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { equalBytes, utf8 } from '../../core/bytes.js';
+import { encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { parseCidr } from '../../core/ip.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { converge, isFullMesh } from './world/expect.js';
@@ -56,7 +56,7 @@ for (const [what, left, right, text] of [
 ] as const) {
   test(`a connection with ${what} is refused, and both peers report the reason`, () => {
     forSeeds(3000, 4, (random) => {
-      const passwordOf = (value: string | null) => (value === null ? null : utf8(value));
+      const passwordOf = (value: string | null) => (value === null ? null : encodeUtf8(value));
       const { network, a, b } = pair(
         random,
         { password: passwordOf(left) },
@@ -80,7 +80,7 @@ for (const [what, left, right, text] of [
 
 test('peers with the same password encrypt the session and derive the same overlay key', () => {
   forSeeds(3100, 3, (random) => {
-    const password = utf8('wfvAwt7sj');
+    const password = encodeUtf8('wfvAwt7sj');
     const { network, a, b } = pair(random, { password }, { password });
     network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection');
     assert.equal(only(a).encrypted, true);
@@ -97,7 +97,7 @@ test("frames are unencrypted only if both peers trust each other's subnet", () =
   const trustedSubnets = [parseCidr('10.0.0.0/24')];
   for (const mutual of [true, false]) {
     forSeeds(3200, 2, (random) => {
-      const password = utf8('p');
+      const password = encodeUtf8('p');
       const trusting = { password, trustedSubnets };
       const { network, a, b } = pair(random, trusting, mutual ? trusting : { password });
       network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection');
@@ -111,7 +111,7 @@ test("frames are unencrypted only if both peers trust each other's subnet", () =
 });
 
 test('peers negotiate the best common cipher, including with protocols 1 and 2', () => {
-  const password = utf8('p');
+  const password = encodeUtf8('p');
   for (const [left, right, cipher] of [
     [{}, {}, 'aes-256-gcm'],
     [{ ciphers: CIPHERS }, { ciphers: CIPHERS }, 'aegis-256'],
@@ -137,7 +137,7 @@ test('peers negotiate the best common cipher, including with protocols 1 and 2',
 
 test('a peer with no common cipher is refused, and both peers report the reason', () => {
   forSeeds(3270, 3, (random) => {
-    const password = utf8('p');
+    const password = encodeUtf8('p');
     const strict = { password, ciphers: ['aes-256-gcm'] } as const;
     const old = { password, ciphers: ['nacl'] } as const;
     const { network, a, b } = pair(random, strict, old);
@@ -160,7 +160,7 @@ test('a peer with no common cipher is refused, and both peers report the reason'
 test('protocol 1 is accepted without a password, or with one if neither peer supports protocol 3', () => {
   for (const [password, maxVersion] of [
     [null, 3],
-    [utf8('p'), 2],
+    [encodeUtf8('p'), 2],
   ] as const) {
     forSeeds(3300, 2, (random) => {
       const { network, a, b } = pair(random, { password, maxVersion: 1 }, { password, maxVersion });
@@ -170,7 +170,7 @@ test('protocol 1 is accepted without a password, or with one if neither peer sup
     });
   }
   forSeeds(3310, 2, (random) => {
-    const password = utf8('p');
+    const password = encodeUtf8('p');
     const { network, a, b } = pair(random, { password, maxVersion: 1 }, { password });
     network.run(5_000);
     assert.match(only(b).lastError?.text ?? '', /version|closed/);
@@ -180,10 +180,10 @@ test('protocol 1 is accepted without a password, or with one if neither peer sup
 
 test('peers negotiate the best common protocol version, with and without a password', () => {
   for (const [password, left, right, version] of [
-    [utf8('p'), {}, {}, 3],
-    [utf8('p'), { maxVersion: 2 }, {}, 2],
-    [utf8('p'), {}, { maxVersion: 2 }, 2],
-    [utf8('p'), { minVersion: 3 }, {}, 3],
+    [encodeUtf8('p'), {}, {}, 3],
+    [encodeUtf8('p'), { maxVersion: 2 }, {}, 2],
+    [encodeUtf8('p'), {}, { maxVersion: 2 }, 2],
+    [encodeUtf8('p'), { minVersion: 3 }, {}, 3],
     [null, {}, {}, 2],
   ] as const) {
     forSeeds(3320, 2, (random) => {
@@ -220,7 +220,7 @@ test('a router retries its own address only a few times an hour and counts no te
 
 test('peers connect normally after their connections were reflected back for 10 s', () => {
   forSeeds(3550, 4, (random) => {
-    const password = utf8('p');
+    const password = encodeUtf8('p');
     const { network, a, b } = pair(random, { password }, { password });
     network.reflectsConnections = true;
     network.run(10_000);
@@ -259,7 +259,7 @@ test('peers use the best working overlay, and refuse the connection if they have
 test('a queued inbound connection does not replace a connection established in the meantime', () => {
   forSeeds(3650, 6, (random) => {
     const network = new SimNetwork(random);
-    const [a, b] = network.addNodes(2, { password: utf8('p') }) as [SimNode, SimNode];
+    const [a, b] = network.addNodes(2, { password: encodeUtf8('p') }) as [SimNode, SimNode];
     const localAddr = `${b.ip}:6783`;
     for (let i = 0; i < 100; i++) {
       const stranger = { connId: 1e6 + i, remoteAddr: `10.9.0.${i}:1024`, localAddr };
@@ -283,7 +283,7 @@ test('a protocol 2 initiator omits the Connections feature from its handshake', 
     node.sockets.set(7, { write, close: () => {}, breakOff: () => {} });
     const socket = { connId: 7, remoteAddr: '10.0.0.2:6783', localAddr: '10.0.0.1:1024' };
     node.input((nowMs) => node.mesh.handleDialed(socket, true, nowMs));
-    const hello = Uint8Array.of(...utf8('weave'), 1, 2, 0);
+    const hello = Uint8Array.of(...encodeUtf8('weave'), 1, 2, 0);
     node.input((nowMs) => node.mesh.handleBytes(7, hello, nowMs));
     const text = Buffer.concat(written).toString('latin1');
     assert.match(text, /Overlays/);
@@ -347,7 +347,7 @@ test('stopping the mesh closes all sessions cleanly and rejects new connections'
 test('a host that is cloned while running discards its session keys and reconnects', () => {
   forSeeds(3980, 6, (random) => {
     const network = new SimNetwork(random);
-    const nodes = network.addNodes(4, { password: utf8('p') });
+    const nodes = network.addNodes(4, { password: encodeUtf8('p') });
     for (const node of nodes.slice(1)) node.connect([nodes[0] as SimNode]);
     network.runUntil(() => isFullMesh(nodes), MINUTE, 'full mesh');
     const copied = nodes[random.below(4)] as SimNode;

@@ -5,7 +5,7 @@
  * @suite short
  */
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { assertGolden, showStatus } from '../support/golden.js';
 import { formatTopologyView } from './world/expect.js';
 import { SeededRandom } from './world/seeded-random.js';
@@ -22,8 +22,8 @@ const statusesOf = (nodes: readonly SimNode[]): string[] =>
 
 for (const [name, password, maxVersion] of [
   ['protocol-1', null, 1],
-  ['protocol-2', utf8('secret'), 2],
-  ['protocol-3', utf8('secret'), 3],
+  ['protocol-2', encodeUtf8('secret'), 2],
+  ['protocol-3', encodeUtf8('secret'), 3],
 ] as const) {
   test(`connecting, gossiping and disconnecting match the golden transcript for ${name}`, () => {
     const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0, cutsWrites: false });
@@ -34,7 +34,7 @@ for (const [name, password, maxVersion] of [
     network.run(40 * SECOND);
     a.sender().neighbours(new WordSetGossip(['alpha']));
     a.sender().broadcast(new WordSetGossip(['beta']));
-    b.sender().unicast(a.name, utf8('gamma'));
+    b.sender().unicast(a.name, encodeUtf8('gamma'));
     network.run(SECOND);
     const lines = statusesOf(nodes);
     network.breakConnection();
@@ -86,7 +86,7 @@ test('discovery, a partition, a crash and a restart among seven routers match th
 
 test('user commands and host events in a four-router mesh match the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(5), { blockProbability: 0, cutsWrites: false });
-  const password = utf8('one');
+  const password = encodeUtf8('one');
   const nodes = network.addNodes(4, { password, overlays: ['fastdp', 'sleeve'] });
   const [a, b, c, d] = nodes as [SimNode, SimNode, SimNode, SimNode];
   for (const node of [b, c, d]) node.connect([a]);

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { converge } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { WordSetGossip } from './world/sim-channel.js';
@@ -77,7 +77,7 @@ test('a router relays gossip for channels that it does not implement', () => {
     first.channels.get('secret')?.words.add('one');
     first.sender('secret').neighbours(new WordSetGossip(['one']));
     first.sender('secret').broadcast(new WordSetGossip(['two']));
-    first.sender('secret').unicast(last.name, utf8('three'));
+    first.sender('secret').unicast(last.name, encodeUtf8('three'));
     network.run(10_000);
     const there = last.channels.get('secret');
     assert.deepEqual(there?.words, new Set(['one', 'two']));
@@ -95,11 +95,11 @@ test('a gossip unicast with no route is rejected or dropped without looping', ()
   forSeeds(2300, 2, (random) => {
     const { network, nodes } = chain(random, 3);
     const [first, middle] = nodes as [SimNode, SimNode];
-    assert.equal(first.sender().unicast(77 as SimNode['name'], utf8('x')), false);
+    assert.equal(first.sender().unicast(77 as SimNode['name'], encodeUtf8('x')), false);
     const [, , last] = nodes as [SimNode, SimNode, SimNode];
     last.kill();
     // The first router still has a stale route, but the middle router cannot forward the message.
-    assert.equal(first.sender().unicast(last.name, utf8('x')), true);
+    assert.equal(first.sender().unicast(last.name, encodeUtf8('x')), true);
     network.run(5_000);
     const { counters } = middle.status();
     assert.ok((counters['gossip-unicasts-no-route'] ?? 0) <= 1);

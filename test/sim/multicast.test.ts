@@ -7,10 +7,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../core/mac.js';
 import {
-  groupBytes,
-  groupMac,
   type MulticastGroup,
-  readGroup,
+  multicastGroupToBytes,
+  multicastGroupToMac,
+  readMulticastGroup,
 } from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { MulticastTable } from '../../multicast/multicast-table.js';
@@ -23,7 +23,9 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
-const GROUPS = Array.from({ length: 6 }, (_, i) => readGroup(Uint8Array.of(239, 1, 1, i), 0, 4));
+const GROUPS = Array.from({ length: 6 }, (_, i) =>
+  readMulticastGroup(Uint8Array.of(239, 1, 1, i), 0, 4),
+);
 const WORKLOADS = [0xa, 0xb, 0xc] as Mac[];
 /** Time for a subscription to reach all hosts, including batching and propagation delays. */
 const ANNOUNCE_MS = 400;
@@ -106,13 +108,13 @@ class Host {
   /** Sends a packet to the group, with `mark` (1 to 255) as its last byte. */
   send(group: MulticastGroup, mark: number): void {
     const packet = ipv4Packet({ payloadBytes: 20, df: true });
-    packet.set(groupBytes(group), 16);
+    packet.set(multicastGroupToBytes(group), 16);
     packet[packet.length - 1] = mark;
-    this.#path?.capture(ethernet(0x0800, packet, this.node.name, groupMac(group)));
+    this.#path?.capture(ethernet(0x0800, packet, this.node.name, multicastGroupToMac(group)));
   }
 
   sendsTo(other: Host, group: MulticastGroup): boolean {
-    return this.needs.get(other.node.name)?.has(groupMac(group)) ?? true;
+    return this.needs.get(other.node.name)?.has(multicastGroupToMac(group)) ?? true;
   }
 
   #report(mac: Mac, group: MulticastGroup, isLeaving: boolean): void {
@@ -341,7 +343,7 @@ test('when a relay crashes, multicast recovers at most 500 ms later than broadca
     const mesh = new MulticastMesh(random, 6, ring);
     const [sender, near, , listener] = mesh.hosts as [Host, Host, Host, Host];
     const [G] = GROUPS as [MulticastGroup];
-    const floodedGroup = readGroup(Uint8Array.of(224, 0, 0, 251), 0, 4);
+    const floodedGroup = readMulticastGroup(Uint8Array.of(224, 0, 0, 251), 0, 4);
     listener.toggle(G);
     mesh.network.run(ANNOUNCE_MS);
     const silences = [0, 0];

@@ -8,8 +8,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { isLive, nameEntryKey } from '../../dns/name-entry.js';
-import { type NameRegistry, PEER_GRACE_MS } from '../../dns/names.js';
+import { computeNameEntryKey, isLiveNameEntry } from '../../dns/name-entry.js';
+import { type DnsNameRegistry, LOST_PEER_DNS_GRACE_MS } from '../../dns/names.js';
 import { converge } from './world/expect.js';
 import { addNames } from './world/machines.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
@@ -25,7 +25,7 @@ const HOSTNAMES = ['web', 'Web', 'db', 'a.sub', 'cache'].map((name) => `${name}.
  */
 interface Peer {
   node: SimNode;
-  names: NameRegistry;
+  names: DnsNameRegistry;
 }
 
 class NamesMesh {
@@ -73,11 +73,12 @@ class NamesMesh {
    */
   agrees(peers: readonly Peer[] = this.peers): boolean {
     const wanted = this.#serialise(
-      peers.flatMap(({ names }) => [...names.own()].map(nameEntryKey)),
+      peers.flatMap(({ names }) => [...names.own()].map(computeNameEntryKey)),
     );
     return peers.every(
       ({ names }) =>
-        this.#serialise([...names.table.all()].filter(isLive).map(nameEntryKey)) === wanted,
+        this.#serialise([...names.table.all()].filter(isLiveNameEntry).map(computeNameEntryKey)) ===
+        wanted,
     );
   }
 
@@ -149,7 +150,7 @@ test('the DNS names of a crashed peer are removed after the grace period', () =>
     mesh.network.runUntil(() => mesh.agrees(), MINUTE, 'agreement');
     const [dead] = mesh.peers.splice(2, 1);
     dead?.node.kill();
-    mesh.network.runUntil(() => mesh.agrees(), PEER_GRACE_MS + 5_000, 'its names gone');
+    mesh.network.runUntil(() => mesh.agrees(), LOST_PEER_DNS_GRACE_MS + 5_000, 'its names gone');
   });
 });
 

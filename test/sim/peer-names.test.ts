@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { Members } from '../../mesh/members/members.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { converge, isConverged, isFullMesh } from './world/expect.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
@@ -15,7 +15,7 @@ import type { SimNode, SimNodeOptions } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 const COPY_IP = '10.0.9.1';
-const PASSWORD = utf8('wfvAwt7sj');
+const PASSWORD = encodeUtf8('wfvAwt7sj');
 
 /**
  * Creates a network. Half of the networks have a password, so that clones must prove that they have
@@ -45,9 +45,12 @@ const copyOf = (network: SimNetwork, node: SimNode, ip = COPY_IP): SimNode =>
  * Returns the membership state of a separately installed host with the same name but a different
  * key.
  */
-function withOtherKey({ name }: Pick<SimNode, 'name'>, key = 99): Members {
+function withOtherKey({ name }: Pick<SimNode, 'name'>, key = 99): NetworkMembership {
   const options = { hostKey: hostKeyOf(key as PeerName), password: networkPassword(PASSWORD) };
-  return new Members({ name, ...options }, { random: new SeededRandom(key), wallMs: () => 0 });
+  return new NetworkMembership(
+    { name, ...options },
+    { random: new SeededRandom(key), wallMs: () => 0 },
+  );
 }
 
 /**
@@ -363,7 +366,7 @@ test('exactly one host keeps a peer name after random clones, restarts and parti
         hosts.push(copy);
       }
       hosts = hosts.filter(({ lostTo }) => lostTo === null);
-      assert.ok(hosts.length > 0, 'somebody has the name');
+      assert.ok(hosts.length > 0, 'a host has the name');
     }
     network.heal();
     const owners = (): SimNode[] => hosts.filter(({ lostTo }) => lostTo === null);

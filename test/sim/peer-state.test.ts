@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, utf8 } from '../../core/bytes.js';
+import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
 import type { GossipData } from '../../mesh/gossip-channel.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
@@ -100,7 +100,7 @@ test('a stopped peer that restarts with a different password is reported as fail
     const [first, ...others] = nodes as [SimNode, ...SimNode[]];
     stop(first);
     network.run(5 * SECOND);
-    network.restart(first, { password: utf8('a password that the others lack') });
+    network.restart(first, { password: encodeUtf8('a password that the others lack') });
     network.run(2 * MINUTE);
     assert.deepEqual(statesOf(seenOf(first, others)), ['fault']);
   });

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromUtf8, utf8 } from '../../core/bytes.js';
+import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { converge } from './world/expect.js';
@@ -46,7 +46,7 @@ test('record stores converge on authentic records despite restarts, partitions a
       if (roll < 0.6) {
         const [subject, number] = [random.pick(RECORD_TYPES), random.below(3)];
         const text = random.chance(0.2) ? '' : `${node.name} ${step}`;
-        node.input(() => node.mesh.records.publish(subject, number, utf8(text)));
+        node.input(() => node.mesh.records.publish(subject, number, encodeUtf8(text)));
         published.get(node.name)?.set(`${subject} ${number}`, text);
       } else if (roll < 0.8) attacker.impersonate(node.name);
       else if (roll < 0.87) {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import type { OverlayPeering } from '../../mesh/overlay.js';
+import type { OverlayConnectionParams } from '../../mesh/overlay.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
 import { DataPath } from './world/data-path.js';
 import {
@@ -96,13 +96,17 @@ test('peers reconnect and carry traffic after a connection breaks during a rekey
 
 test('an attacker with a memory dump of a router can decrypt traffic only until the next rekey', (t) => {
   const keys = watchKeys(t);
-  let peering: OverlayPeering | undefined;
+  let peering: OverlayConnectionParams | undefined;
   const { prepare } = DataPath.prototype;
-  t.mock.method(DataPath.prototype, 'prepare', function spy(this: DataPath, given: OverlayPeering) {
-    if (given.localPeer === 2)
-      peering = { ...given, sessionKey: given.sessionKey?.slice() ?? null };
-    prepare.call(this, given);
-  });
+  t.mock.method(
+    DataPath.prototype,
+    'prepare',
+    function spy(this: DataPath, given: OverlayConnectionParams) {
+      if (given.localPeer === 2)
+        peering = { ...given, sessionKey: given.sessionKey?.slice() ?? null };
+      prepare.call(this, given);
+    },
+  );
   forSeeds(1, 1, (random) => {
     const hosts = new TwoHosts(random, false);
     const { network } = hosts;
@@ -113,10 +117,10 @@ test('an attacker with a memory dump of a router can decrypt traffic only until 
     const datagrams = new FakeDatagrams();
     const deps = { datagrams, tap, secretbox: plainSecretbox, aead, aegis: aead };
     const copy = new DataPlane({ localPeer: 2 as PeerName }, deps);
-    const { connId, localPeer, remotePeer } = peering as OverlayPeering;
+    const { connId, localPeer, remotePeer } = peering as OverlayConnectionParams;
     const peers = [localPeer, remotePeer];
     copy.setForwarding(computeForwardingTables(localPeer, peers, [[localPeer, remotePeer]]));
-    copy.prepare(peering as OverlayPeering);
+    copy.prepare(peering as OverlayConnectionParams);
     copy.confirm(connId, network.nowMs);
     const handle = plane.handleDatagram.bind(plane);
     t.mock.method(plane, 'handleDatagram', (...args: Parameters<typeof handle>) => {

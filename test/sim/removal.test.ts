@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { Members, type MembersState } from '../../mesh/members/members.js';
+import { NetworkMembership, type StoredMembershipState } from '../../mesh/members/members.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { converge, isFullMesh } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
@@ -14,17 +14,21 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
-const PASSWORD = utf8('wfvAwt7sj');
+const PASSWORD = encodeUtf8('wfvAwt7sj');
 
 interface Host {
   readonly node: SimNode;
-  readonly members: Members;
+  readonly members: NetworkMembership;
 }
 
-function membersOf(name: PeerName, network: SimNetwork, state?: MembersState): Members {
+function membersOf(
+  name: PeerName,
+  network: SimNetwork,
+  state?: StoredMembershipState,
+): NetworkMembership {
   const { random, hostKeys } = network;
   const options = { name, hostKey: hostKeyOf(name), password: networkPassword(PASSWORD) };
-  return new Members(
+  return new NetworkMembership(
     { ...options, state: state ?? null },
     { random, wallMs: () => 0, isSigned: hostKeys.isSigned },
   );

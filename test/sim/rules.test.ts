@@ -13,10 +13,10 @@ import { RecordStore } from '../../mesh/records/record-store.js';
 import { formatAllowRule, parseRule } from '../../policy/allow/rule.js';
 import { RuleService } from '../../policy/allow/rule-service.js';
 import {
-  activeRules,
+  AllowRuleReplicator,
   encodeRuleRecords,
+  listActiveRules,
   type RuleRecord,
-  SharedRules,
 } from '../../policy/allow/shared-rules.js';
 import { searchSize } from '../support/thoroughness.js';
 import { converge } from './world/expect.js';
@@ -25,13 +25,13 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const shown = (records: readonly RuleRecord[] = []): string =>
-  activeRules(records).map(formatAllowRule).join(', ');
+  listActiveRules(records).map(formatAllowRule).join(', ');
 
 /** A simulated mesh in which every host replicates access rules. */
 class Hosts {
   readonly network: SimNetwork;
   readonly disks = new Map<PeerName, readonly RuleRecord[]>();
-  readonly #rules = new Map<SimNode, SharedRules>();
+  readonly #rules = new Map<SimNode, AllowRuleReplicator>();
 
   constructor(random: SeededRandom) {
     this.network = new SimNetwork(random);
@@ -44,10 +44,10 @@ class Hosts {
   start(number: number, peers = this.nodes.slice(-1)): SimNode {
     const self = number as PeerName;
     const node = this.network.addNode({ name: self, channels: [], eager: 10 });
-    const { records: book, topology } = node.mesh;
-    const rules = new SharedRules(this.disks.get(self) ?? [], {
+    const { records: recordStore, topology } = node.mesh;
+    const rules = new AllowRuleReplicator(this.disks.get(self) ?? [], {
       self,
-      book,
+      recordStore,
       wallMs: () => this.network.nowMs,
       rank: () => [...topology.peers.keys()].filter((one) => one < self).length,
       onChange: (records) => void this.disks.set(self, records),
@@ -198,23 +198,35 @@ test('with 1,000 hosts, a rule is published once and republished only a few time
     const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
     const hosts = [...present].map((self) => {
       const isPresent = (host: PeerName): boolean => present.has(host);
-      const book = new RecordStore({ self, keys: null, isPresent, count: () => {}, ...clock });
+      const recordStore = new RecordStore({
+        self,
+        keys: null,
+        isPresent,
+        count: () => {},
+        ...clock,
+      });
       const disk = { text: '' };
       const onChange = (records: readonly RuleRecord[]) =>
         Object.assign(disk, { text: shown(records) });
-      const rules = new SharedRules([], { self, book, rank: () => self - 1, onChange, ...clock });
-      return { self, book, rules, disk };
+      const rules = new AllowRuleReplicator([], {
+        self,
+        recordStore,
+        rank: () => self - 1,
+        onChange,
+        ...clock,
+      });
+      return { self, recordStore, rules, disk };
     });
-    for (const { self, book } of hosts) {
+    for (const { self, recordStore } of hosts) {
       const broadcast: typeof NOOP_GOSSIP_SENDER.broadcast = (data) => {
         written += 1;
         const [payload = new Uint8Array(0)] = data.encode();
         for (const other of hosts.filter((one) => one.self !== self)) {
-          const deliver = () => other.book.onGossipBroadcast(payload, self, nowMs);
+          const deliver = () => other.recordStore.onGossipBroadcast(payload, self, nowMs);
           inFlight.push({ atMs: nowMs + random.below(2000), deliver });
         }
       };
-      book.sender = { ...NOOP_GOSSIP_SENDER, broadcast };
+      recordStore.sender = { ...NOOP_GOSSIP_SENDER, broadcast };
     }
     /** Advances time. The first `asleep` hosts stay in the mesh but do not republish rules. */
     const run = (seconds: number, asleep = 0): void => {
@@ -222,8 +234,8 @@ test('with 1,000 hosts, a rule is published once and republished only a few time
         const due = inFlight.filter(({ atMs }) => atMs <= nowMs);
         inFlight = inFlight.filter(({ atMs }) => atMs > nowMs);
         for (const { deliver } of due) deliver();
-        for (const { self, book, rules } of hosts.slice(asleep)) {
-          book.handleTimeout(nowMs);
+        for (const { self, recordStore, rules } of hosts.slice(asleep)) {
+          recordStore.handleTimeout(nowMs);
           if (present.has(self)) rules.check(nowMs);
         }
       }
@@ -235,10 +247,12 @@ test('with 1,000 hosts, a rule is published once and republished only a few time
       [new Set(['web -> db']), 1],
     );
     present.delete(1000 as PeerName);
-    for (const { book } of hosts) book.reviewSoon();
+    for (const { recordStore } of hosts) recordStore.reviewSoon();
     run(30, 3);
-    const holders = hosts.filter(({ self, book }) =>
-      book.recordsFrom(self, HOST_RECORD_TYPE.rules).some(({ content }) => content.length > 0),
+    const holders = hosts.filter(({ self, recordStore }) =>
+      recordStore
+        .recordsFrom(self, HOST_RECORD_TYPE.rules)
+        .some(({ content }) => content.length > 0),
     );
     assert.deepEqual(
       holders.map(({ self }) => self),

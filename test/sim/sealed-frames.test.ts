@@ -9,7 +9,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
@@ -28,7 +28,7 @@ function run({ seals }: { readonly seals: boolean }): { readonly read: number; a
   // Protocol 2 is the Weave Net 2 protocol, which has no host keys.
   const maxVersion = seals ? 3 : 2;
   const hosts = NAMES.map((name) =>
-    addWorkloadHost(network, { name, password: utf8('secret'), maxVersion }),
+    addWorkloadHost(network, { name, password: encodeUtf8('secret'), maxVersion }),
   );
   const [h1, h2, h3] = hosts as [WorkloadHost, WorkloadHost, WorkloadHost];
   network.cut(h1.node, h3.node);
@@ -57,7 +57,7 @@ test('traffic fails over to a relay within 1.6 s of a one-way failure, including
     for (const isForward of [true, false]) {
       const network = new SimNetwork(random, { blockProbability: 0, maxLatencyMs: 5 });
       const hosts = NAMES.map((name) =>
-        addWorkloadHost(network, { name, password: utf8('secret') }),
+        addWorkloadHost(network, { name, password: encodeUtf8('secret') }),
       );
       const [h1, h2, h3] = hosts as [WorkloadHost, WorkloadHost, WorkloadHost];
       h2.node.connect([h1.node, h3.node]);

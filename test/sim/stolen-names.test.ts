@@ -5,14 +5,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { type HostKey, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../../mesh/gossip-channel.js';
-import { Members } from '../../mesh/members/members.js';
-import { encodeMessage } from '../../mesh/members/messages.js';
-import { encodeNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
-import { encodeChanges } from '../../mesh/topology/changes-codec.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
+import { encodeMembershipMessage } from '../../mesh/members/messages.js';
+import { encodePeerNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
+import { encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
 import { entry, link, linkMap } from '../support/topology.js';
@@ -22,7 +22,7 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
-const PASSWORD = utf8('wfvAwt7sj');
+const PASSWORD = encodeUtf8('wfvAwt7sj');
 /** The UID that the attacker uses when it impersonates the victim. */
 const UID = 7n;
 
@@ -43,12 +43,15 @@ class Impersonator {
   announceIdentity(): void {
     this.#turn += 1;
     const { name } = this.victim;
-    const { own } = new Members(
+    const { own } = new NetworkMembership(
       { name, hostKey: this.#key, password: networkPassword(PASSWORD) },
       { random: new SeededRandom(1), wallMs: () => 0 },
     );
     const hosts = [{ ...own, card: { ...own.card, turn: this.#turn } }];
-    this.#gossip('cards', encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts }));
+    this.#gossip(
+      'cards',
+      encodeMembershipMessage({ kind: 'tell', hasMore: false, roster: null, hosts }),
+    );
   }
 
   /** Announces a forged topology entry for the victim, with a higher version. */
@@ -56,16 +59,16 @@ class Impersonator {
     const { self } = this.victim.mesh.topology;
     const links = linkMap([link(this.#node.name)]);
     const forged = entry(self.name, { uid: UID, version: self.version + 9n, connections: links });
-    this.#gossip('topology', encodeChanges([{ kind: 'complete', entry: forged }]));
+    this.#gossip('topology', encodeCompactTopology([{ kind: 'complete', entry: forged }]));
   }
 
   /** Announces a signed claim to the victim's peer name. */
   claimName(): void {
     const { name, uid: about } = this.victim.mesh.topology.self;
     const claim = { kind: 'kept', name, uid: UID, seniorityMs: 1e14, about, nickname: '' } as const;
-    const unsigned = encodeNameMessage({ ...claim, proof: new Uint8Array(SIGNATURE_BYTES) });
+    const unsigned = encodePeerNameMessage({ ...claim, proof: new Uint8Array(SIGNATURE_BYTES) });
     const proof = this.#key.sign('weave-net 3 name', unsigned.subarray(0, -SIGNATURE_BYTES));
-    this.#gossip('peer-names', encodeNameMessage({ ...claim, proof }));
+    this.#gossip('peer-names', encodePeerNameMessage({ ...claim, proof }));
   }
 
   #gossip(name: string, payload: Uint8Array): void {
@@ -76,10 +79,13 @@ class Impersonator {
 }
 
 /** Returns the membership state of an existing member after a restart. */
-function restart(name: PeerName): Members {
+function restart(name: PeerName): NetworkMembership {
   const options = { name, hostKey: hostKeyOf(name), password: networkPassword(PASSWORD) };
   const deps = { random: new SeededRandom(name), wallMs: () => 0 };
-  return new Members({ ...options, state: new Members(options, deps).state() }, deps);
+  return new NetworkMembership(
+    { ...options, state: new NetworkMembership(options, deps).state() },
+    deps,
+  );
 }
 
 test("a malicious member cannot take over another host's peer name", () => {

@@ -1,8 +1,8 @@
 /** Formats a simulated allocator's findings as `weave ipam check` would print them. */
-import { formatFinding, ipamFindings } from '../../api/findings.js';
+import { convertIpamProblemsToFindings, formatFinding } from '../../api/findings.js';
 import type { IpamStateMachine } from '../../ipam/interfaces.js';
 
 export const ipamCheckLines = (
   allocator: Pick<IpamStateMachine, 'explain'> | null | undefined,
   nowMs: number,
-): string[] => ipamFindings(allocator?.explain(nowMs) ?? []).map(formatFinding);
+): string[] => convertIpamProblemsToFindings(allocator?.explain(nowMs) ?? []).map(formatFinding);

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { PUBLIC_KEY, ReleaseKey } from '../../deploy/package/release-files.js';
+import { RELEASE_PUBLIC_KEY_FILE, ReleaseKey } from '../../deploy/package/release-files.js';
 
 export function newReleaseKey(t: TestContext): ReleaseKey {
   const home = mkdtempSync(join(tmpdir(), 'release-key-'));
@@ -16,7 +16,7 @@ export function newReleaseKey(t: TestContext): ReleaseKey {
     execFileSync('gpgconf', ['--homedir', home, '--kill', 'all']);
     rmSync(home, { recursive: true });
   });
-  const file = join(home, PUBLIC_KEY);
+  const file = join(home, RELEASE_PUBLIC_KEY_FILE);
   writeFileSync(file, gpg('--armor', '--export'));
   return new ReleaseKey(file);
 }

@@ -8,8 +8,8 @@
  *   hostn 192.0.2.n ──┘
  */
 import type { TestContext } from 'node:test';
-import { type AddressFaultCode, describeFault, type FaultCode } from '../../api/faults.js';
-import type { Finding } from '../../api/findings.js';
+import { describeFault, type FaultCode, type IpamFaultCode } from '../../api/faults.js';
+import type { DiagnosticFinding } from '../../api/findings.js';
 import type { FirewallKind } from '../../cli/doctor/firewall-checks.js';
 import { e2e } from './e2e.js';
 import type { Host } from './lab/host.js';
@@ -117,7 +117,7 @@ const ownUplink = `sysctl -w net.ipv4.ip_forward=1
 const noUplink = 'ip rule delete priority 50; ip link delete uplink; ip route delete default';
 const toService = /blocks connections from the overlay to TCP port 8000/;
 
-export type Remedy = FaultCode | AddressFaultCode | FirewallKind | 'ip6tables' | 'no-such-host';
+export type Remedy = FaultCode | IpamFaultCode | FirewallKind | 'ip6tables' | 'no-such-host';
 
 /**
  * The scenario for each fix, or a string that explains why there is none. The type requires an
@@ -277,9 +277,9 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   },
 };
 
-async function findingsOn(host: WholeHost, about = ''): Promise<readonly Finding[]> {
+async function findingsOn(host: WholeHost, about = ''): Promise<readonly DiagnosticFinding[]> {
   const { output } = await host.type(`weave doctor --output=json ${about} 2>/dev/null`);
-  return (JSON.parse(output) as { findings: Finding[] }).findings;
+  return (JSON.parse(output) as { findings: DiagnosticFinding[] }).findings;
 }
 
 /** Returns true if both hosts are healthy and connected, and otherwise throws with the findings. */
@@ -322,10 +322,10 @@ async function runScenario(name: string, scenario: Scenario, hostPair: HostPair)
   const { inject, expectedFinding, needsTarget = false, rest, cleanUp } = scenario;
   await inject(hostPair);
   const text = expectedFinding ?? describeFault(name as FaultCode).text;
-  const isExpected = (one: Finding): boolean =>
+  const isExpected = (one: DiagnosticFinding): boolean =>
     typeof text === 'string' ? one.text.includes(text) : text.test(one.text);
   const poll = () => findingsOn(hostPair.here, needsTarget ? hostPair.target : '');
-  const find = async (): Promise<Finding> => {
+  const find = async (): Promise<DiagnosticFinding> => {
     const findings = await poll();
     const found = findings.find(isExpected);
     if (found === undefined) throw new Error(JSON.stringify(findings));

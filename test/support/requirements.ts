@@ -8,7 +8,7 @@ import { resolve } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { Family } from '../../core/ip.js';
 import { BpfMap } from '../../sys/bpf/bpf.js';
-import { aegisAead } from '../../sys/crypto/aegis.js';
+import { loadAegisBackend } from '../../sys/crypto/aegis.js';
 import { assertDeclared } from '../runner/declarations.js';
 import { NETWORK_TOOLS } from '../runner/tools.js';
 
@@ -84,7 +84,7 @@ export function requireTool(t: Skippable, name: string): boolean {
 /** Requires the AEGIS-256 library. The test file must declare `@tools aegis`. */
 export function requireAegis(t: Skippable): boolean {
   assertDeclared('aegis');
-  const found = aegisAead() !== null;
+  const found = loadAegisBackend() !== null;
   if (!found) t.skip('needs libaegis (`npm test -- --all-tools` builds it) and a CPU with AES');
   return found;
 }

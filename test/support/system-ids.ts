@@ -1,7 +1,7 @@
 /** Builds a host's `SystemIds` from strings. */
-import { utf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import type { SystemIds } from '../../router/peers/derive-peer-name.js';
 
 export function systemIdsOf(machineId: string, hardwareUuid: string, hostName = ''): SystemIds {
-  return { machineId: utf8(machineId), hardwareUuid: utf8(hardwareUuid), hostName };
+  return { machineId: encodeUtf8(machineId), hardwareUuid: encodeUtf8(hardwareUuid), hostName };
 }

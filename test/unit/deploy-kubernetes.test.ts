@@ -24,7 +24,7 @@ import {
 } from 'kubernetes-models/rbac.authorization.k8s.io/v1';
 import { ConfigMap, Secret, ServiceAccount } from 'kubernetes-models/v1';
 import { parseAllDocuments, parse as parseYaml } from 'yaml';
-import { SUCCESSOR_LIMIT_MS } from '../../kubernetes/node/kubernetes-node.js';
+import { REPLACEMENT_POD_WAIT_MS } from '../../kubernetes/node/kubernetes-node.js';
 import { findProgram } from '../support/cluster/programs.js';
 import { runSync } from '../support/shell.js';
 
@@ -110,7 +110,7 @@ test('a rolling update starts the new pod before stopping the old one', () => {
   }
   // The old router must have time to wait for its successor and exit before the kubelet kills it.
   const graceMs = (template.spec?.terminationGracePeriodSeconds ?? 30) * 1000;
-  assert.ok(SUCCESSOR_LIMIT_MS + 5_000 <= graceMs, `${graceMs} ms`);
+  assert.ok(REPLACEMENT_POD_WAIT_MS + 5_000 <= graceMs, `${graceMs} ms`);
   const [weave, ...others] = template.spec?.containers ?? [];
   assert.equal(others.length, 0);
   const password = weave?.env?.find(({ name }) => name === 'WEAVE_PASSWORD');

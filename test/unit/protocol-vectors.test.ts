@@ -12,29 +12,33 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { JoinExchange, runJoinInitiator, runJoinResponder } from '../../api/join-exchange.js';
 import { formatJoinToken } from '../../api/join-token.js';
-import { ByteReader, concatBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
+import { ByteReader, concatBytes, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { computeHostId, HostKey, isSignedBy } from '../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import { parseEndpoint } from '../../core/ip.js';
-import { readGroup } from '../../core/multicast-group.js';
+import { readMulticastGroup } from '../../core/multicast-group.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { decodeNames, encodeNames } from '../../dns/name-records.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-records.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
-import { PairKeys } from '../../fastdp/keys/pair-keys.js';
+import { EndToEndKeyring } from '../../fastdp/keys/pair-keys.js';
 import { writeRecordHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
-import { createCompareMessage, respondToDigests } from '../../mesh/gossip/digests.js';
+import { createDigestCompareMessage, respondToDigests } from '../../mesh/gossip/digests.js';
 import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import * as lan from '../../mesh/lan/lan-announcement.js';
-import { handshakeCredentialsFor } from '../../mesh/members/doorkeeper.js';
-import { Members } from '../../mesh/members/members.js';
-import { decodeMessage, encodeMessage, partsOf } from '../../mesh/members/messages.js';
-import { readRoster, writeRoster } from '../../mesh/members/roster.js';
-import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
+import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
+import { decodeMembershipList, signMembershipList } from '../../mesh/members/membership-list.js';
+import {
+  computeMemberBucketDigests,
+  decodeMembershipMessage,
+  encodeMembershipMessage,
+} from '../../mesh/members/messages.js';
+import { EndToEndKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
 import * as claims from '../../mesh/peer/duplicate-peer-name.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
 import { PeerStateTracker } from '../../mesh/records/peer-state.js';
@@ -56,7 +60,7 @@ const vectors = loadVectors<Record<string, { input: Input; output?: unknown }[]>
 const ciphers = { aead: loadAead(), aegis: loadAegis() };
 
 const keyOf = ({ seed }: Input): HostKey => new HostKey(fromHex(seed));
-const passwordOf = ({ password }: Input) => parseNetworkPassword(utf8(password));
+const passwordOf = ({ password }: Input) => parseNetworkPassword(encodeUtf8(password));
 
 /** Returns a fake random source that yields the given hex strings in order. */
 function scriptedRandom(numbers: readonly string[], id = '0'): Random {
@@ -93,7 +97,7 @@ function session(input: Input): object {
     const rig = new ConnectionRig({
       outbound: at === 0,
       identity: { name: parsePeerName(name), nickname, uid: BigInt(uid), shortId: null },
-      credentials: handshakeCredentialsFor(keyOf(end), passwordOf(input)),
+      credentials: createHandshakeCredentials(keyOf(end), passwordOf(input)),
       maxVersion: 3,
       ciphers: ['aes-256-gcm'],
       random: scriptedRandom(Object.values(random), conn_id),
@@ -160,26 +164,33 @@ function roster(input: Input): object {
       return { name: parsePeerName(name), by: parsePeerName(by), number };
     }),
   };
-  const made = writeRoster(content, parsePeerName(input.author), keyOf(input));
-  assert.deepEqual(readRoster(made.bytes), made);
+  const made = signMembershipList(content, parsePeerName(input.author), keyOf(input));
+  assert.deepEqual(decodeMembershipList(made.bytes), made);
   return { roster: made.bytes, id: made.id, tag: made.tag, alias: made.alias };
 }
 
 /** Encodes the membership messages sent by the only host of a new network. */
 function members(input: Input): object {
-  const host = new Members(
+  const host = new NetworkMembership(
     { name: parsePeerName(input.name), hostKey: keyOf(input), password: passwordOf(input) },
     { random: scriptedRandom([]), wallMs: () => 0 },
   );
-  const [self, digest, parts] = [host.own, toHex(host.digest()), partsOf(host.hosts())];
+  const [self, digest, parts] = [
+    host.own,
+    toHex(host.digest()),
+    computeMemberBucketDigests(host.hosts()),
+  ];
   const messages = [
     { kind: 'digest', digest, self },
     { kind: 'ask', digest, self, roster: host.rosterId, after: 0, parts },
     { kind: 'tell', hasMore: false, roster: null, hosts: [self] },
     { kind: 'refuse', reason: 'new-password' },
   ] as const;
-  for (const one of messages) assert.deepEqual(decodeMessage(encodeMessage(one)), one);
-  const encoded = Object.fromEntries(messages.map((one) => [one.kind, encodeMessage(one)]));
+  for (const one of messages)
+    assert.deepEqual(decodeMembershipMessage(encodeMembershipMessage(one)), one);
+  const encoded = Object.fromEntries(
+    messages.map((one) => [one.kind, encodeMembershipMessage(one)]),
+  );
   return { mark: self.mark, roster_id: host.rosterId, messages: encoded };
 }
 
@@ -193,8 +204,8 @@ function digests({ channel: name, count, parts }: Input): object {
     const [answer] = respondToDigests(payload, new Map([[name, channel]]));
     return concatBytes(...(answer?.reply?.encode() ?? []));
   };
-  const compare = concatBytes(...createCompareMessage(ours, count).encode());
-  const ask = replyOf(ours, concatBytes(...createCompareMessage(theirs, count).encode()));
+  const compare = concatBytes(...createDigestCompareMessage(ours, count).encode());
+  const ask = replyOf(ours, concatBytes(...createDigestCompareMessage(theirs, count).encode()));
   return { compare, ask_if_the_neighbour_has_nothing: ask, its_want: replyOf(theirs, ask) };
 }
 
@@ -218,14 +229,14 @@ function topology(input: Input): object {
       version,
       uidMark: changes.truncateUid(uid),
       since: BigInt(input.changes_since),
-      sum: changes.entryChecksum(entry),
+      sum: changes.computeTopologyEntryChecksum(entry),
       gone: input.removed.map(parsePeerName),
       links,
     },
   ] as const;
-  const both = changes.encodeChanges(news);
-  assert.deepEqual(changes.decodeChanges(both), news);
-  return { complete: changes.encodeChanges([news[0]]), complete_then_changes: both };
+  const both = changes.encodeCompactTopology(news);
+  assert.deepEqual(changes.decodeCompactTopology(both), news);
+  return { complete: changes.encodeCompactTopology([news[0]]), complete_then_changes: both };
 }
 
 function datagram(input: Input): object {
@@ -261,7 +272,7 @@ function pair({ asker, answerer }: Input): object {
   ].map(([own, other]) => {
     const name = parsePeerName(own.name);
     const endpoint = parseEndpoint(own.address) ?? assert.fail('no address');
-    const pairing = new PairKeyExchange(
+    const pairing = new EndToEndKeyExchange(
       { name, ciphers: ['aegis-256'] },
       {
         keys: { hostKey: keyOf(own), keyOf: () => keyOf(other).publicKey },
@@ -284,9 +295,9 @@ function pair({ asker, answerer }: Input): object {
 }
 
 function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: Input): object {
-  const end = (local: string, remote: string): PairKeys => {
+  const end = (local: string, remote: string): EndToEndKeyring => {
     const names = { localPeer: parsePeerName(local), remotePeer: parsePeerName(remote) };
-    const keys = new PairKeys(names, ciphers);
+    const keys = new EndToEndKeyring(names, ciphers);
     keys.install({ cipher, epoch, key: fromHex(pair_key), isReady: true }, 0);
     return keys;
   };
@@ -329,7 +340,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     const { psk: door, secret } = passwordOf(input);
     const options = { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)) };
     const deps = { random: scriptedRandom([]), wallMs: () => 0 };
-    const { rosterId } = new Members({ ...options, password: passwordOf(input) }, deps);
+    const { rosterId } = new NetworkMembership({ ...options, password: passwordOf(input) }, deps);
     return { door, secret: secret ?? undefined, first_roster_id: rosterId };
   },
   '4.3 host key': (input) => {
@@ -359,17 +370,19 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     const encode = (all: pages.SignedRecord[]) => concatBytes(...pages.encodeSignedRecords(all));
     return {
       ...roundTrip([page], encode, pages.decodeSignedRecords),
-      digest: pages.recordDigest(page),
+      digest: pages.computeRecordDigest(page),
     };
   },
   '8.2 names': ({ names }) => {
     const origin = 1 as PeerName;
     const entries = names.map((name: Input) => ({ ...name, origin, tombstone: 0 }));
-    const content = roundTrip(entries, encodeNames, (bytes) => decodeNames(bytes, origin));
+    const content = roundTrip(entries, encodeDnsNameEntries, (bytes) =>
+      decodeDnsNameEntries(bytes, origin),
+    );
     return { [pages.HOST_RECORD_TYPE.names]: content.bytes };
   },
   '8.2 groups': ({ uid, groups, reason }) => {
-    const read = (hex: string) => readGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
+    const read = (hex: string) => readMulticastGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
     const said = { uid: BigInt(uid), needs: reason ?? new Set(groups.map(read)) };
     return {
       [pages.HOST_RECORD_TYPE.groups]: roundTrip(said, encodeGroupRecord, decodeGroupRecord).bytes,
@@ -396,16 +409,20 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '11.2 name': ({ kind, name, uid, seniority, about, nickname, address }) => {
     const claim = { kind, name: parsePeerName(name), uid: BigInt(uid), about: BigInt(about) };
     const message = { ...claim, seniorityMs: seniority, nickname, proof: new Uint8Array(64) };
-    const { bytes } = roundTrip(message, claims.encodeNameMessage, claims.decodeNameMessage);
-    return { message: bytes, name_taken: claims.encodeNameRefusal(address, bytes) };
+    const { bytes } = roundTrip(
+      message,
+      claims.encodePeerNameMessage,
+      claims.decodePeerNameMessage,
+    );
+    return { message: bytes, name_taken: claims.encodeNameTakenRefusal(address, bytes) };
   },
   '12 join': joining,
   '13 announcement': ({ door, name, port, time }) => {
-    const key = lan.announcementKey(fromHex(door));
+    const key = lan.deriveLanAnnouncementKey(fromHex(door));
     return roundTrip(
       { name: parsePeerName(name), port, atMs: time },
-      (announcement) => lan.encodeAnnouncement(announcement, key),
-      (bytes) => lan.decodeAnnouncement(bytes, key),
+      (announcement) => lan.encodeLanAnnouncement(announcement, key),
+      (bytes) => lan.decodeLanAnnouncement(bytes, key),
     );
   },
 };
@@ -457,9 +474,11 @@ test('a membership list with unknown extension fields is accepted and forwarded 
     const unsigned = concatBytes(content, extension, reader.bytes(6 + 64));
     return concatBytes(unsigned, keyOf(input).sign('weave-net 3 roster', unsigned));
   };
-  const newer = readRoster(extended(utf8('more')));
-  assert.deepEqual(newer.members, readRoster(fromHex(output.roster)).members);
-  assert.deepEqual(newer.bytes, extended(utf8('more')));
+  const newer = decodeMembershipList(extended(encodeUtf8('more')));
+  assert.deepEqual(newer.members, decodeMembershipList(fromHex(output.roster)).members);
+  assert.deepEqual(newer.bytes, extended(encodeUtf8('more')));
   assert.notEqual(newer.id, output.id);
-  assert.throws(() => readRoster(extended(new Uint8Array(4097))), { code: 'roster-invalid' });
+  assert.throws(() => decodeMembershipList(extended(new Uint8Array(4097))), {
+    code: 'roster-invalid',
+  });
 });

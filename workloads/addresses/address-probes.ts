@@ -10,7 +10,7 @@ import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
-import type { HostRoutes } from '../../host/routes/host-routes.js';
+import type { HostRouteManager } from '../../host/routes/host-routes.js';
 import { ArpProbeSocket, type ArpReply } from '../../sys/ethernet/arp-probe.js';
 
 /**
@@ -53,16 +53,16 @@ export interface ProbeSocket {
   close(): void;
 }
 
-export interface AddressProbesDeps {
+export interface ArpAddressProberDeps {
   readonly env: Env;
-  readonly host: { readonly routes: Pick<HostRoutes, 'describeUnderlayOwner'> };
+  readonly host: { readonly routes: Pick<HostRouteManager, 'describeUnderlayOwner'> };
   /** Overrides the probe socket in tests. */
   readonly open?: () => ProbeSocket;
   readonly sleep?: (ms: number) => Promise<void>;
 }
 
-export class AddressProbes {
-  readonly #deps: AddressProbesDeps;
+export class ArpAddressProber {
+  readonly #deps: ArpAddressProberDeps;
   readonly #open: () => ProbeSocket;
   readonly #sleep: (ms: number) => Promise<void>;
   /** Yields to the event loop. */
@@ -86,7 +86,7 @@ export class AddressProbes {
    */
   onLateReply: (reply: ArpReply) => void = () => {};
 
-  constructor(bridge: string, deps: AddressProbesDeps) {
+  constructor(bridge: string, deps: ArpAddressProberDeps) {
     this.#deps = deps;
     this.#open = deps.open ?? (() => new ArpProbeSocket(bridge));
     this.#sleep = deps.sleep ?? ((ms) => delay(ms));

@@ -14,33 +14,33 @@ import { formatIpv4, type Ipv4, toCidr, toIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import { Allocator } from '../../ipam/allocator.js';
 import {
-  EXPOSE_IDENT,
+  EXPOSED_HOST_OWNER_ID,
   type IpamMeshView,
   type StrandedAddressStatus,
 } from '../../ipam/interfaces.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
-import type { KeyBook } from '../../mesh/members/key-book.js';
+import type { MemberKeyring } from '../../mesh/members/keyring.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
-import type { AddressesState } from '../state.js';
-import type { AddressProbes } from './address-probes.js';
+import type { StoredIpamRangeState } from '../state.js';
+import type { ArpAddressProber } from './address-probes.js';
 import {
-  abandonedAddresses,
+  findAbandonedAddresses,
   findConfiguredAddresses,
-  findPreClaims,
-  storedAddressOwners,
+  findExistingAllocations,
+  getStoredAddressOwners,
 } from './addresses-in-use.js';
 import type { IpamControl } from './ipam-control.js';
 import { IpamFileStore } from './ipam-store.js';
 import type { IpamConfig } from './options.js';
-import { formatRenumbered, type Renumbering } from './renumber.js';
+import { formatRenumberedWorkload, type WorkloadRenumberer } from './renumber.js';
 import type { IpamReportInput } from './report.js';
-import { toStoredRange } from './stored-range.js';
+import { toStoredAllocationRange } from './stored-range.js';
 
 /**
  * How often to check whether unmanaged addresses are still in use. An unmanaged address is one that
@@ -61,13 +61,13 @@ export interface AddressServiceDeps {
   readonly env: Env;
   readonly mesh: Mesh;
   /** The members' keys, or null if the network has no password. */
-  readonly members: KeyBook | null;
+  readonly members: MemberKeyring | null;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: Pick<WorkloadStore, 'leasedAddresses'>;
-  readonly store: StoredState<AddressesState>;
-  readonly probes: AddressProbes;
+  readonly store: StoredState<StoredIpamRangeState>;
+  readonly probes: ArpAddressProber;
   /** Returns the number of configured peers, including those whose names have not resolved yet. */
   readonly targetCount: () => number;
 }
@@ -86,7 +86,7 @@ export class AddressService implements IpamControl {
   #lastUnmanagedCheckMs = 0;
   /** Local addresses that lie in another peer's range and are waiting to be renumbered. */
   #stranded: readonly StrandedAddressStatus[] = [];
-  #renumbering: Renumbering | null = null;
+  #renumbering: WorkloadRenumberer | null = null;
   #isRenumbering = false;
   /** Whether external traffic to local workloads keeps its source address. */
   readonly keepsSources: boolean;
@@ -137,7 +137,7 @@ export class AddressService implements IpamControl {
       log,
       readClocks,
       prober: deps.probes,
-      twins: deps.hostDeps.twins,
+      ipv6Mapping: deps.hostDeps.ipv6Mapping,
     });
     this.runner.onArrived = (stranded) => {
       this.#stranded = stranded;
@@ -158,8 +158,15 @@ export class AddressService implements IpamControl {
     const { mesh, host, hostDeps, workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
     const snapshot = this.#store.load();
-    const storedOwners = storedAddressOwners(snapshot, this.#deps.workloadStore.leasedAddresses());
-    const { claims, ports } = await findPreClaims(host, storedOwners, hostDeps.twins);
+    const storedOwners = getStoredAddressOwners(
+      snapshot,
+      this.#deps.workloadStore.leasedAddresses(),
+    );
+    const { claims, ports } = await findExistingAllocations(
+      host,
+      storedOwners,
+      hostDeps.ipv6Mapping,
+    );
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
     workloads.use({ addresses: this.runner });
     const watched = this.runner.list().filter((holder) => holder.watched);
@@ -192,16 +199,16 @@ export class AddressService implements IpamControl {
    * Enables the renumbering of workloads whose addresses belong to another peer, and processes any
    * pending addresses. Call this once workloads can be reconfigured.
    */
-  async renumberWith(renumbering: Renumbering): Promise<void> {
+  async renumberWith(renumbering: WorkloadRenumberer): Promise<void> {
     this.#renumbering = renumbering;
     await this.#renumber();
   }
 
   report(): IpamReportInput {
-    const { range } = this.#deps.hostDeps.twins;
+    const { range } = this.#deps.hostDeps.ipv6Mapping;
     return {
       ipv6Range: range && formatCidr(range),
-      renumbered: (this.#renumbering?.recent ?? []).map(formatRenumbered),
+      renumbered: (this.#renumbering?.recent ?? []).map(formatRenumberedWorkload),
       status: this.runner.status(),
       findings: this.runner.explain(),
       store: this.runner.storeStatus(),
@@ -250,8 +257,8 @@ export class AddressService implements IpamControl {
     const { host, hostDeps } = this.#deps;
     const { log } = this.#deps.env;
     const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: toCidr(cidr) }));
-    const used = await findConfiguredAddresses(host, hostDeps.twins);
-    for (const { ident, address } of abandonedAddresses(held, used)) {
+    const used = await findConfiguredAddresses(host, hostDeps.ipv6Mapping);
+    for (const { ident, address } of findAbandonedAddresses(held, used)) {
       if (this.runner.holderOf(address) !== ident) continue;
       log.info('released an address that moved to another host', {
         address,
@@ -272,8 +279,8 @@ export class AddressService implements IpamControl {
 
   #saveRange(): void {
     const { store } = this.#deps;
-    const isUsed = this.runner.list().some(({ ident }) => ident !== EXPOSE_IDENT);
-    const range = toStoredRange(this.#config, isUsed);
+    const isUsed = this.runner.list().some(({ ident }) => ident !== EXPOSED_HOST_OWNER_ID);
+    const range = toStoredAllocationRange(this.#config, isUsed);
     if (!isDeepStrictEqual(range, store.state.range)) store.update({ range });
   }
 
@@ -290,8 +297,8 @@ export class AddressService implements IpamControl {
       const ends = [token, token + size - 1].map((end) => {
         return { address: formatIpv4(end as Ipv4), prefixLength: 32 };
       });
-      const twins = ends.flatMap((end) => hostDeps.twins.toIpv6(end) ?? []);
-      return [ends, twins].filter(({ length }) => length > 0).map(rangeText);
+      const ipv6Mapping = ends.flatMap((end) => hostDeps.ipv6Mapping.toIpv6(end) ?? []);
+      return [ends, ipv6Mapping].filter(({ length }) => length > 0).map(rangeText);
     });
     await host.keepSourcesTo(ranges);
   }

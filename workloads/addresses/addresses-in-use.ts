@@ -5,11 +5,15 @@ import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import { isWeavePort } from '../../host/linux/interface-names.js';
-import { EXPOSE_IDENT, type ExistingAllocation, type IpamSnapshot } from '../../ipam/interfaces.js';
+import { isWeaveBridgePort } from '../../host/linux/interface-names.js';
+import {
+  EXPOSED_HOST_OWNER_ID,
+  type ExistingAllocation,
+  type IpamSnapshot,
+} from '../../ipam/interfaces.js';
 import { MAX_WORKLOAD_ADDRESSES } from '../registry/connect.js';
 
-export type InspectedHost = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {
+export type HostAddressInspector = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {
   readonly portSecurity: Pick<PortSecurity, 'addressesByPort'>;
 };
 
@@ -21,7 +25,7 @@ type StoredOwners = ReadonlyMap<Ip, { readonly ident: string; readonly watched: 
  * @param leased The CIDRs leased to container engines. Engines keep the addresses of stopped
  *   containers, so these are not released when a container exits.
  */
-export const storedAddressOwners = (
+export const getStoredAddressOwners = (
   snapshot: IpamSnapshot | null,
   leased: readonly string[],
 ): StoredOwners =>
@@ -47,29 +51,29 @@ export const storedAddressOwners = (
  * @param storedOwners The stored owner of each address. It takes precedence over the owner found on
  *   the host.
  */
-export async function findPreClaims(
-  host: InspectedHost,
+export async function findExistingAllocations(
+  host: HostAddressInspector,
   storedOwners: StoredOwners,
-  twins: Ipv6Mapping,
+  ipv6Mapping: Ipv6Mapping,
 ): Promise<{ readonly claims: ExistingAllocation[]; readonly ports: ReadonlyMap<string, string> }> {
   const claims: ExistingAllocation[] = [];
   const ports = new Map<string, string>();
-  const addressesIn = (cidrs: readonly string[]) => twins.allocated(cidrs.map(parseCidr));
+  const addressesIn = (cidrs: readonly string[]) => ipv6Mapping.allocated(cidrs.map(parseCidr));
   for (const cidr of addressesIn((await host.bridgeState()).cidrs)) {
-    claims.push({ ident: EXPOSE_IDENT, cidr: toIpv4Cidr(cidr), watched: false });
+    claims.push({ ident: EXPOSED_HOST_OWNER_ID, cidr: toIpv4Cidr(cidr), watched: false });
   }
   const attachments = await host.attachments();
   const present = new Set(attachments.map(({ ident }) => ident));
   const podAddresses = host.portSecurity.addressesByPort();
   for (const { ident: found, portName, cidrs } of attachments) {
-    const allowed = podAddresses.get(portName)?.map((address) => twins.toIpv4(address));
+    const allowed = podAddresses.get(portName)?.map((address) => ipv6Mapping.toIpv4(address));
     let unrecorded = 0;
     for (const cidr of addressesIn(cidrs)) {
       if (allowed?.includes(cidr.address) === false) continue;
       const owner = storedOwners.get(cidr.address);
       // Skip bridge ports that Weave Net did not create. The VM service (workloads/vms/) claims
       // their addresses under a different ID.
-      if (owner === undefined && !isWeavePort(portName)) continue;
+      if (owner === undefined && !isWeaveBridgePort(portName)) continue;
       if (owner === undefined && ++unrecorded > MAX_WORKLOAD_ADDRESSES) continue;
       const { ident, watched } = owner ?? { ident: found, watched: true };
       if (ident !== found && present.has(ident)) continue;
@@ -86,14 +90,14 @@ export async function findPreClaims(
  */
 export async function findConfiguredAddresses(
   host: Pick<HostNetwork, 'bridgeState' | 'attachments'>,
-  twins: Ipv6Mapping,
+  ipv6Mapping: Ipv6Mapping,
 ): Promise<ReadonlyMap<string, readonly Ip[]>> {
   const used = new Map<string, Ip[]>();
   const note = (ident: string, cidrs: readonly string[]): void => {
-    const addresses = twins.allocated(cidrs.map(parseCidr)).map(({ address }) => address);
+    const addresses = ipv6Mapping.allocated(cidrs.map(parseCidr)).map(({ address }) => address);
     used.set(ident, [...(used.get(ident) ?? []), ...addresses]);
   };
-  note(EXPOSE_IDENT, (await host.bridgeState()).cidrs);
+  note(EXPOSED_HOST_OWNER_ID, (await host.bridgeState()).cidrs);
   for (const { ident, cidrs } of await host.attachments()) note(ident, cidrs);
   return used;
 }
@@ -102,7 +106,7 @@ export async function findConfiguredAddresses(
  * Returns the allocated addresses that are no longer on their owner's interface. Owners without an
  * interface are skipped, because they may be about to start or may use the address elsewhere.
  */
-export function abandonedAddresses(
+export function findAbandonedAddresses(
   held: readonly { readonly ident: string; readonly cidr: Cidr }[],
   used: ReadonlyMap<string, readonly Ip[]>,
 ): { readonly ident: string; readonly address: Ip }[] {

@@ -16,14 +16,14 @@ import { toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
 import type { IpamRequestOptions } from '../../ipam/io/runner.js';
 import { cidrToHostRange, rangeContains } from '../../ipam/space/range.js';
 import type { AttachOptions, ExposeOptions } from '../attach-control.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
-import type { WeaveAttach } from '../registry/weave-attach.js';
+import type { WorkloadInterfaceManager } from '../registry/weave-attach.js';
 import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';
-import type { AddressProbes } from './address-probes.js';
+import type { ArpAddressProber } from './address-probes.js';
 import type { AddressService } from './address-service.js';
 
 export interface AddressAssignerDeps {
@@ -31,10 +31,10 @@ export interface AddressAssignerDeps {
   /** The address service, or null if IPAM is disabled. */
   readonly ipam: Pick<AddressService, 'defaultSubnet' | 'runner'> | null;
   readonly host: HostNetwork;
-  readonly weaveAttach: WeaveAttach;
+  readonly weaveAttach: WorkloadInterfaceManager;
   readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'identify'>;
-  readonly probes: Pick<AddressProbes, 'expectUnused'>;
-  readonly twins: Ipv6Mapping;
+  readonly probes: Pick<ArpAddressProber, 'expectUnused'>;
+  readonly ipv6Mapping: Ipv6Mapping;
 }
 
 interface AddressOwner {
@@ -45,7 +45,7 @@ interface AddressOwner {
 }
 
 /** A workload and the addresses that were added to or removed from it. */
-export interface ChangedWorkload {
+export interface WorkloadAddressChange {
   /** The workload's ID in the registry. */
   readonly id: string;
   /** The affected addresses, in CIDR notation. */
@@ -75,7 +75,7 @@ export class AddressAssigner {
     target: string,
     args: readonly string[],
     options: AttachOptions & IpamRequestOptions,
-  ): Promise<ChangedWorkload> {
+  ): Promise<WorkloadAddressChange> {
     const { host, weaveAttach, workloads } = this.#deps;
     const { log } = this.#deps.env;
     const wanted = this.#parse(args);
@@ -97,7 +97,7 @@ export class AddressAssigner {
    * Removes addresses from a workload and releases them. Returns the removed addresses.
    * @throws {RequestError} If the workload has none of the addresses.
    */
-  async detach(target: string, args: readonly string[]): Promise<ChangedWorkload> {
+  async detach(target: string, args: readonly string[]): Promise<WorkloadAddressChange> {
     const { weaveAttach, workloads } = this.#deps;
     const wanted = this.#parse(args);
     const { id } = await workloads.identify(target);
@@ -135,7 +135,7 @@ export class AddressAssigner {
     const { host } = this.#deps;
     const wanted = this.#parse(args);
     const addresses = host.exposures().map(({ cidr }) => parseCidr(cidr));
-    const owner = { ident: EXPOSE_IDENT, watched: false, addresses };
+    const owner = { ident: EXPOSED_HOST_OWNER_ID, watched: false, addresses };
     return await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       for (const cidr of cidrs) await host.expose(cidr, options);
       return cidrs;
@@ -149,10 +149,10 @@ export class AddressAssigner {
   async hide(args: readonly string[]): Promise<readonly string[]> {
     const { host } = this.#deps;
     const wanted = this.#parse(args);
-    return await this.#queue.run(EXPOSE_IDENT, async () => {
+    return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
       const present = host.exposures().map(({ cidr }) => parseCidr(cidr));
       const chosen = this.#choose(wanted, present);
-      const left = this.#leftOver(wanted, EXPOSE_IDENT, chosen);
+      const left = this.#leftOver(wanted, EXPOSED_HOST_OWNER_ID, chosen);
       for (const cidr of chosen) await host.hide(formatCidr(cidr));
       await this.#release([...chosen, ...left], present);
       return [...chosen, ...left].map(formatCidr);
@@ -163,7 +163,7 @@ export class AddressAssigner {
     const wanted = parseAddressArguments(args);
     for (const argument of wanted) {
       const cidr = argument.kind === 'exact' ? argument.cidr : argument.subnet;
-      const ipv4 = cidr && this.#deps.twins.requireIpv4Cidr(cidr);
+      const ipv4 = cidr && this.#deps.ipv6Mapping.requireIpv4Cidr(cidr);
       if (ipv4 !== null && argument.kind === 'any') parseNetwork(formatCidr(ipv4));
     }
     if (this.#deps.ipam === null && wanted.some(({ kind }) => kind === 'any')) {
@@ -242,8 +242,8 @@ export class AddressAssigner {
 
   /** Returns whether two addresses map to the same IPv4 address in the allocator. */
   #isSame(a: Ip, b: Ip): boolean {
-    const { twins } = this.#deps;
-    return twins.toIpv4(a) === twins.toIpv4(b);
+    const { ipv6Mapping } = this.#deps;
+    return ipv6Mapping.toIpv4(a) === ipv6Mapping.toIpv4(b);
   }
 
   /**
@@ -251,21 +251,21 @@ export class AddressAssigner {
    * are not configured.
    */
   #choose(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
-    const { ipam, twins } = this.#deps;
+    const { ipam, ipv6Mapping } = this.#deps;
     const chosen = new Map<string, Cidr>();
     for (const argument of wanted) {
       if (argument.kind === 'exact') {
         // An IPv4 address and its derived IPv6 address are both identified by the IPv4 form.
-        const name = formatCidr(twins.requireIpv4Cidr(argument.cidr));
-        const cidr = present.find((one) => formatCidr(twins.requireIpv4Cidr(one)) === name);
+        const name = formatCidr(ipv6Mapping.requireIpv4Cidr(argument.cidr));
+        const cidr = present.find((one) => formatCidr(ipv6Mapping.requireIpv4Cidr(one)) === name);
         chosen.set(name, cidr ?? argument.cidr);
         continue;
       }
       const subnet = argument.subnet ?? (ipam as AddressService).defaultSubnet;
-      const range = cidrToHostRange(toIpv4Cidr(twins.requireIpv4Cidr(subnet)));
+      const range = cidrToHostRange(toIpv4Cidr(ipv6Mapping.requireIpv4Cidr(subnet)));
       for (const cidr of present) {
         const isHeld = ipam?.runner.holderOf(cidr.address) != null;
-        const ipv4 = twins.requireIpv4Cidr(cidr);
+        const ipv4 = ipv6Mapping.requireIpv4Cidr(cidr);
         if (isHeld && rangeContains(range, toIpv4(ipv4.address)))
           chosen.set(formatCidr(ipv4), cidr);
       }
@@ -275,12 +275,12 @@ export class AddressAssigner {
 
   /** Returns the addresses that are allocated to `ident` but not configured on any interface. */
   #leftOver(wanted: readonly AddressArgument[], ident: string, chosen: readonly Cidr[]): Cidr[] {
-    const { ipam, twins } = this.#deps;
+    const { ipam, ipv6Mapping } = this.#deps;
     if (ipam === null) return [];
     const allocated = wanted.flatMap((argument) =>
       argument.kind === 'any' ? ipam.runner.lookup(ident, argument.subnet) : [],
     );
-    const seen = new Set(chosen.map(({ address }) => twins.toIpv4(address)));
+    const seen = new Set(chosen.map(({ address }) => ipv6Mapping.toIpv4(address)));
     return allocated.filter(({ address }) => {
       const isNew = !seen.has(address);
       seen.add(address);

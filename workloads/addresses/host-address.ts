@@ -8,7 +8,7 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { toCidr } from '../../core/ipv4.js';
-import type { ExposureRecord } from '../../host/routes/exposures.js';
+import type { ExposedAddressRecord } from '../../host/routes/exposures.js';
 import type { IpamStatus } from '../../ipam/interfaces.js';
 import { cidrSize } from '../../ipam/space/range.js';
 import type { ExposeOptions } from '../attach-control.js';
@@ -34,17 +34,17 @@ export interface MeshSummary {
   readonly hasLegacyPeers: boolean;
 }
 
-export type HostAddressStep =
+export type HostAddressAssignmentStep =
   | { readonly kind: 'rest' }
   /** Wait for other hosts to connect, because one of them may own the whole range. */
   | { readonly kind: 'wait' }
   | { readonly kind: 'take' };
 
-export function nextHostAddressStep(
-  exposures: readonly ExposureRecord[] | null,
+export function decideHostAddressAssignment(
+  exposures: readonly ExposedAddressRecord[] | null,
   { universe, defaultSubnet }: Pick<IpamStatus, 'universe' | 'defaultSubnet'>,
   { targets, hosts, hasLegacyPeers }: MeshSummary,
-): HostAddressStep {
+): HostAddressAssignmentStep {
   const size = Math.min(cidrSize(universe), cidrSize(defaultSubnet));
   const isCrowded = hosts > size * MAX_HOST_FRACTION;
   if (exposures !== null || hasLegacyPeers || isCrowded) return { kind: 'rest' };
@@ -53,7 +53,7 @@ export function nextHostAddressStep(
 
 export interface HostAddressDeps {
   readonly env: Env;
-  readonly exposures: () => readonly ExposureRecord[] | null;
+  readonly exposures: () => readonly ExposedAddressRecord[] | null;
   readonly ipam: () => IpamStatus;
   readonly mesh: () => MeshSummary;
   readonly expose: (
@@ -69,7 +69,7 @@ export interface HostAddressDeps {
 export class HostAddressAssigner {
   readonly #deps: HostAddressDeps;
   readonly #end = new AbortController();
-  #step: HostAddressStep = { kind: 'wait' };
+  #step: HostAddressAssignmentStep = { kind: 'wait' };
   #idleChecks = 0;
 
   constructor(deps: HostAddressDeps) {
@@ -99,7 +99,7 @@ export class HostAddressAssigner {
     const { exposures, ipam, mesh, expose } = this.#deps;
     if (this.#end.signal.aborted) return;
     if (this.#step.kind === 'rest' && ++this.#idleChecks % IDLE_CHECK_RATIO !== 0) return;
-    this.#step = nextHostAddressStep(exposures(), ipam(), mesh());
+    this.#step = decideHostAddressAssignment(exposures(), ipam(), mesh());
     if (this.#step.kind !== 'take' || this.#findsConflict(ipam())) return;
     const options = { masquerade: false, automatic: true, signal: this.#end.signal };
     try {

@@ -17,9 +17,9 @@ import { syncDirectory } from '../../core/io/replace-file.js';
 import type { IpamChange, IpamSnapshot } from '../../ipam/interfaces.js';
 import {
   allocationSchema,
+  type IpamSnapshotHeader,
+  ipamSnapshotHeaderSchema,
   type ParsedAllocation,
-  type SnapshotHead,
-  snapshotHeadSchema,
 } from './ipam-schema.js';
 
 const SUM_LENGTH = 16;
@@ -40,12 +40,12 @@ const headerSchema = z.object({
   after: z.string().nullable(),
 });
 const changeSchema = z.object({
-  head: snapshotHeadSchema.optional(),
+  head: ipamSnapshotHeaderSchema.optional(),
   set: z.array(allocationSchema).optional(),
   gone: z.array(z.string()).optional(),
 });
 interface Change {
-  head?: SnapshotHead;
+  head?: IpamSnapshotHeader;
   set?: readonly ParsedAllocation[];
   gone?: readonly string[];
 }
@@ -70,7 +70,7 @@ export interface JournalReplayResult {
  * @param link The header field that must equal `base`. Use `after` to recover from the previous
  *   snapshot when the journal's own snapshot is lost.
  */
-export function readJournal(
+export function replayIpamJournal(
   text: string,
   base: string,
   snapshot: IpamSnapshot,
@@ -79,7 +79,7 @@ export function readJournal(
   const lines = text.split('\n');
   const rest = lines.pop() as string;
   const owned = new Map(snapshot.owned.map((allocation) => [allocation.ident, allocation]));
-  let head: SnapshotHead = snapshotHead(snapshot);
+  let head: IpamSnapshotHeader = snapshotHead(snapshot);
   let sum = '';
   let changes = 0;
   const result = (fault: JournalReplayResult['fault'], why: string): JournalReplayResult => ({
@@ -178,7 +178,7 @@ export class IpamJournal {
   }
 }
 
-function snapshotHead({ owned: _, ...head }: IpamSnapshot): SnapshotHead {
+function snapshotHead({ owned: _, ...head }: IpamSnapshot): IpamSnapshotHeader {
   return head;
 }
 

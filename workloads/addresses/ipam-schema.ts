@@ -12,7 +12,7 @@ const cidr = z.tuple([u32, z.number().int().min(0).max(32)]);
 
 export type ParsedAllocation = IpamSnapshot['owned'][number];
 /** The part of a snapshot that excludes the allocated addresses. */
-export type SnapshotHead = Omit<IpamSnapshot, 'owned'>;
+export type IpamSnapshotHeader = Omit<IpamSnapshot, 'owned'>;
 
 export const allocationSchema = z.object({
   ident: z.string(),
@@ -22,7 +22,7 @@ export const allocationSchema = z.object({
   anycast: z.array(u32).optional(),
 });
 
-export const snapshotHeadSchema = z.object({
+export const ipamSnapshotHeaderSchema = z.object({
   localPeer: peerName,
   universe: z.object({
     start: u32,
@@ -46,7 +46,7 @@ export interface StoredSnapshot extends IpamSnapshot {
   readonly id: string;
 }
 
-export const snapshotSchema: z.ZodType<StoredSnapshot> = snapshotHeadSchema.extend({
+export const snapshotSchema: z.ZodType<StoredSnapshot> = ipamSnapshotHeaderSchema.extend({
   owned: z.array(allocationSchema),
   id: z.string(),
 });

@@ -12,14 +12,14 @@
 
 import { randomUUID } from 'node:crypto';
 import { existsSync, linkSync, readFileSync, renameSync, rmSync, statSync } from 'node:fs';
-import { StateFile } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resources.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { moveAside } from '../../core/io/move-aside.js';
+import { renameToBackup } from '../../core/io/move-aside.js';
 import type { Logger } from '../../core/log.js';
 import type { IpamChange, IpamSnapshot } from '../../ipam/interfaces.js';
 import type { IpamStore } from '../../ipam/io/runner.js';
-import { IpamJournal, readJournal } from './ipam-journal.js';
+import { IpamJournal, replayIpamJournal } from './ipam-journal.js';
 import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
 
 /** The minimum journal size that triggers a new snapshot. */
@@ -47,8 +47,8 @@ export class IpamFileStore implements IpamStore {
    *   `ipam.journal` are appended to this prefix.
    */
   constructor(options: { dbPrefix: string }, deps: { log: Logger }) {
-    this.#journalPath = `${options.dbPrefix}${StateFile.addressJournal}`;
-    const path = `${options.dbPrefix}${StateFile.addresses}`;
+    this.#journalPath = `${options.dbPrefix}${StateFileName.addressJournal}`;
+    const path = `${options.dbPrefix}${StateFileName.addresses}`;
     const content = snapshotSchema;
     this.#file = new DurableFile({ path, content }, deps);
     this.#previousFile = new DurableFile({ path: previous(path), content }, deps);
@@ -73,7 +73,7 @@ export class IpamFileStore implements IpamStore {
     this.#id = id;
     const text = readText(this.#journalPath);
     if (text === null) return snapshot;
-    const reading = readJournal(text, id, snapshot);
+    const reading = replayIpamJournal(text, id, snapshot);
     const { fault, why, changes } = reading;
     if (fault === 'torn') {
       // An incomplete last entry is harmless, because a change only takes effect once it has been
@@ -179,10 +179,10 @@ export class IpamFileStore implements IpamStore {
     const { id, ...snapshot } = stored;
     let reading = { snapshot, changes: 0 };
     const older = readText(previous(this.#journalPath));
-    if (older !== null) reading = readJournal(older, id, snapshot);
+    if (older !== null) reading = replayIpamJournal(older, id, snapshot);
     const newer = readText(this.#journalPath);
     if (newer !== null) {
-      const { snapshot: last, changes } = readJournal(newer, id, reading.snapshot, 'after');
+      const { snapshot: last, changes } = replayIpamJournal(newer, id, reading.snapshot, 'after');
       reading = { snapshot: last, changes: reading.changes + changes };
     }
     this.#log.warn('recovered IPAM state from the previous snapshot and journals', {
@@ -200,7 +200,7 @@ export class IpamFileStore implements IpamStore {
 
   /** Renames the journal and returns its new path, or null if there is no journal. */
   #moveJournalAside(suffix: string): string | null {
-    return existsSync(this.#journalPath) ? moveAside(this.#journalPath, suffix) : null;
+    return existsSync(this.#journalPath) ? renameToBackup(this.#journalPath, suffix) : null;
   }
 }
 

@@ -2,12 +2,12 @@
  * The Prometheus metrics of the allocator. They are omitted while IPAM is disabled, because values
  * of 0 would trigger alerts. Source: docs/reference/metrics.md 2, 4.
  */
-import type { Report } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import { counter, gauge, type MetricFamily, samplesByLabel } from '../../core/metrics.js';
 
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 
-export const ipamMetrics: readonly MetricFamily<Report>[] = [
+export const ipamMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   gauge('weave_ips', 'Number of IP addresses in use on this peer.', ({ IPAM: ipam }) =>
     ipam == null ? [] : samplesByLabel('state', { 'local-used': ipam.ActiveIPs }),
   ),
@@ -91,7 +91,7 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
 ];
 
 /** Returns the number of unreachable range owners and the fraction of the range that they own. */
-function unreachable({ IPAM: ipam }: Report) {
+function unreachable({ IPAM: ipam }: RouterStatusReport) {
   if (ipam == null) return null;
   const lost = (ipam.Entries ?? []).filter((entry) => !entry.IsKnownPeer);
   const share = lost.reduce((sum, entry) => sum + entry.Size, 0) / ipam.RangeNumIPs;

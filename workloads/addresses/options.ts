@@ -15,15 +15,15 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import { toCidr } from '../../core/ipv4.js';
-import { DERIVED_IPV6_PREFIX_BITS, defaultIpv6Range } from '../../core/ipv6-mapping.js';
+import { DERIVED_IPV6_PREFIX_BITS, deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
 import {
-  checkedString,
+  createOptionSchemaWithErrors,
   flagOption,
   type ParsedOptions,
   valueOption,
 } from '../../core/option-spec.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { IpamInit } from '../../ipam/interfaces.js';
+import type { IpamInitMode } from '../../ipam/interfaces.js';
 import { parseSubnet } from '../../ipam/space/range.js';
 
 /**
@@ -66,7 +66,7 @@ function parseIpv6Range(text: string): Cidr | 'auto' | null {
  * Parses `--ipalloc-init`, which is `consensus`, `consensus=N`, `seed=NAME,NAME…`, `observer` or
  * empty. Throws on any other value.
  */
-function parseIpamInit(text: string): IpamInit {
+function parseIpamInit(text: string): IpamInitMode {
   const [mode = '', ...rest] = text.split('=');
   const parameter = rest.length === 0 ? null : rest.join('=');
   const fail = (why: string): Error => new Error(`Unable to parse --ipalloc-init: ${why}`);
@@ -117,28 +117,28 @@ function parseReclaimAfter(text: string): number | null {
 
 export const ipamOptions = {
   'ipalloc-range': valueOption(
-    checkedString(parseOptionalSubnet),
+    createOptionSchemaWithErrors(parseOptionalSubnet),
     'IP range to allocate addresses from; must match on all hosts; empty disables allocation',
     '10.32.0.0/12',
     'WEAVE_IPALLOC_RANGE',
   ),
   'ipalloc-range6': valueOption(
-    checkedString(parseIpv6Range),
+    createOptionSchemaWithErrors(parseIpv6Range),
     'IPv6 prefix (/96 or shorter) to which the IPv4 address of each workload is appended to form its IPv6 address; must match on all hosts; auto generates a private prefix; empty disables IPv6',
     'auto',
     'WEAVE_IPALLOC_RANGE6',
   ),
   'ipalloc-default-subnet': valueOption(
-    checkedString(parseOptionalSubnet),
+    createOptionSchemaWithErrors(parseOptionalSubnet),
     'subnet to allocate addresses from when a request does not specify a subnet (default: the whole allocation range)',
   ),
   'ipalloc-init': valueOption(
-    checkedString(parseIpamInit),
+    createOptionSchemaWithErrors(parseIpamInit),
     'how the allocation range is initially divided among peers: consensus[=PEERS], seed=NAME,... or observer',
     'consensus',
   ),
   'ipalloc-reclaim-after': valueOption(
-    checkedString(parseReclaimAfter),
+    createOptionSchemaWithErrors(parseReclaimAfter),
     'take over the IP ranges of a peer that has been unreachable for this long; 0 = never',
     '0',
   ),
@@ -181,7 +181,7 @@ export function buildIpamConfig(
     universe,
     defaultSubnet: subnet ?? universe,
     /** The prefix for derived IPv6 addresses, or null if workloads get no IPv6 addresses. */
-    ipv6Range: ipv6Range === 'auto' ? defaultIpv6Range(universe) : ipv6Range,
+    ipv6Range: ipv6Range === 'auto' ? deriveDefaultIpv6Range(universe) : ipv6Range,
     init: values['ipalloc-init'],
     /**
      * How long a peer must be unreachable before its ranges are taken over automatically. If null,
@@ -194,7 +194,7 @@ export function buildIpamConfig(
 }
 
 /** Returns a warning if this peer is missing from its own seed list. */
-export function ipamWarnings(config: IpamConfig | null, name: PeerName | null): string[] {
+export function getIpamConfigWarnings(config: IpamConfig | null, name: PeerName | null): string[] {
   if (config?.init.mode !== 'seed' || name === null || config.init.peers.includes(name)) return [];
   const localName = formatPeerName(name);
   return [

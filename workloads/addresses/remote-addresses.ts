@@ -16,7 +16,7 @@ const RESOLVERS = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf'];
  * Returns the IPv4 addresses of the host's DNS servers and of the remote ends of its established
  * TCP connections.
  */
-export function activeRemoteAddresses(
+export function listActiveRemoteAddresses(
   tables: readonly string[] = TABLES.map(read),
   resolvers: readonly string[] = RESOLVERS.map(read),
 ): readonly Ip[] {

@@ -9,7 +9,7 @@
  *    no known interface  The address is left alone, and both hosts report any conflict.
  */
 
-import { ATTACHMENT_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import type { ContainerEngines } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
@@ -17,8 +17,8 @@ import { formatCidr, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Attachment } from '../../host/linux/link-state.js';
-import type { ExposureRecord } from '../../host/routes/exposures.js';
-import { EXPOSE_IDENT, type StrandedAddressStatus } from '../../ipam/interfaces.js';
+import type { ExposedAddressRecord } from '../../host/routes/exposures.js';
+import { EXPOSED_HOST_OWNER_ID, type StrandedAddressStatus } from '../../ipam/interfaces.js';
 import type { AttachControl } from '../attach-control.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 
@@ -45,12 +45,12 @@ export interface RenumberedWorkload {
   readonly atMs: number;
 }
 
-export interface RenumberDeps {
+export interface WorkloadRenumbererDeps {
   readonly env: Env;
   readonly control: Pick<AttachControl, 'attach' | 'detach' | 'expose' | 'hide'>;
   readonly host: {
     attachments(): Promise<readonly Attachment[]>;
-    exposures(): readonly ExposureRecord[];
+    exposures(): readonly ExposedAddressRecord[];
   };
   readonly engines: Pick<ContainerEngines, 'names'>;
   readonly runner: {
@@ -64,22 +64,22 @@ export interface RenumberDeps {
      */
     renumber(address: Ip): Promise<string | null>;
   } | null;
-  readonly book: Pick<WorkloadRegistry, 'getSpec'>;
+  readonly registry: Pick<WorkloadRegistry, 'getSpec'>;
   readonly names: {
     /** Adds the new address to every DNS name that resolves to the old address. */
     follow(before: string, after: string): void;
   } | null;
   readonly cni: { discard(ident: string): Promise<void> };
-  readonly twins: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv6Mapping;
 }
 
-export class Renumbering {
-  readonly #deps: RenumberDeps;
+export class WorkloadRenumberer {
+  readonly #deps: WorkloadRenumbererDeps;
   /** The most recent renumberings. BOUNDED by MAX_SHOWN. */
   #done: RenumberedWorkload[] = [];
   #limitMs = LIMIT_MS;
 
-  constructor(deps: RenumberDeps) {
+  constructor(deps: WorkloadRenumbererDeps) {
     this.#deps = deps;
   }
 
@@ -97,7 +97,8 @@ export class Renumbering {
     const { log } = this.#deps.env;
     this.#limitMs = LIMIT_MS;
     // Renumber the host first, because it is the workloads' gateway.
-    const order = (one: StrandedAddressStatus): number => (one.ident === EXPOSE_IDENT ? 0 : 1);
+    const order = (one: StrandedAddressStatus): number =>
+      one.ident === EXPOSED_HOST_OWNER_ID ? 0 : 1;
     for (const conflict of [...stranded].sort((a, b) => order(a) - order(b))) {
       const address = formatIpv4(conflict.cidr.address);
       try {
@@ -114,11 +115,11 @@ export class Renumbering {
   }
 
   async #replaceOne(conflict: StrandedAddressStatus, isTaken: boolean) {
-    const { host, docker, twins } = this.#deps;
+    const { host, docker, ipv6Mapping } = this.#deps;
     const address = formatIpv4(conflict.cidr.address);
     const { prefixLength } = conflict.cidr;
     const matches = (text: string): boolean => {
-      const ipv4 = twins.toIpv4Cidr(parseCidr(text));
+      const ipv4 = ipv6Mapping.toIpv4Cidr(parseCidr(text));
       return ipv4?.address === address && ipv4.prefixLength === prefixLength;
     };
     const exposure = host.exposures().find((one) => matches(one.cidr));
@@ -127,9 +128,11 @@ export class Renumbering {
       return;
     }
     const attachment = (await host.attachments()).find(({ cidrs }) => cidrs.some(matches));
-    const held = twins.withoutDerived((attachment?.cidrs ?? []).map(parseCidr)).map(formatCidr);
+    const held = ipv6Mapping
+      .withoutDerived((attachment?.cidrs ?? []).map(parseCidr))
+      .map(formatCidr);
     const cidr = held.find(matches) ?? `${address}/${prefixLength}`;
-    if (conflict.ident.startsWith(ATTACHMENT_PREFIX)) {
+    if (conflict.ident.startsWith(CNI_ATTACHMENT_ID_PREFIX)) {
       if (isTaken) await this.#discardPod(conflict.ident, cidr);
       return;
     }
@@ -140,7 +143,7 @@ export class Renumbering {
       this.#record(name, cidr, await this.#renumberWorkload(conflict, attachment, cidr));
   }
 
-  async #renumberHost(conflict: StrandedAddressStatus, { cidr, ...options }: ExposureRecord) {
+  async #renumberHost(conflict: StrandedAddressStatus, { cidr, ...options }: ExposedAddressRecord) {
     const { control, names } = this.#deps;
     await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {
@@ -152,8 +155,8 @@ export class Renumbering {
   }
 
   async #renumberWorkload(conflict: StrandedAddressStatus, { target }: Attachment, cidr: string) {
-    const { control, book, names } = this.#deps;
-    const spec = book.getSpec(conflict.ident);
+    const { control, registry, names } = this.#deps;
+    const spec = registry.getSpec(conflict.ident);
     const options = {
       multicastRoute: spec?.multicastRoute ?? false,
       names: spec?.nameless.includes(cidr) === true ? null : [],
@@ -217,7 +220,11 @@ export class Renumbering {
 const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
 
 /** Formats a workload's old and new addresses for `weave status`. */
-export const formatRenumbered = ({ workload, before, after }: RenumberedWorkload): string => {
+export const formatRenumberedWorkload = ({
+  workload,
+  before,
+  after,
+}: RenumberedWorkload): string => {
   const addressIn = (cidr: string): string => cidr.replace(/\/.*/, '');
   return after === null
     ? `${workload}: ${addressIn(before)} -> none, because another host uses the address; restart the workload`

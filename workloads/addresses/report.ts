@@ -2,9 +2,9 @@
  * Builds the IPAM sections of the status report. They contain the fields that Weave Net 2 defined
  * and the fields added in version 3.
  */
-import type { ReportIpam, ReportIpamExtras } from '../../api/report.js';
+import type { IpamStatusReport, V3IpamReport } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';
-import { formatCidr, formatIpv4 } from '../../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr } from '../../core/ipv4.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { IpamFinding, IpamStatus } from '../../ipam/interfaces.js';
@@ -21,17 +21,17 @@ export interface IpamReportInput {
   readonly ipv6Range: string | null;
 }
 
-export function buildIpamReport(status: IpamStatus): ReportIpam {
+export function buildIpamReport(status: IpamStatus): IpamStatusReport {
   const { vote } = status;
   return {
     Paxos:
       vote === null
         ? null
         : { Elector: vote.elector, KnownNodes: vote.knownNodes, Quorum: vote.quorum },
-    Range: formatCidr(status.universe),
+    Range: formatIpv4Cidr(status.universe),
     RangeNumIPs: status.universeAddresses,
     ActiveIPs: status.activeAddresses,
-    DefaultSubnet: formatCidr(status.defaultSubnet),
+    DefaultSubnet: formatIpv4Cidr(status.defaultSubnet),
     Entries: status.entries.map((entry) => ({
       Token: formatIpv4(entry.token),
       Size: entry.size,
@@ -45,12 +45,12 @@ export function buildIpamReport(status: IpamStatus): ReportIpam {
       CIDR: { Addr: formatIpv4(cidr.address), PrefixLen: cidr.prefixLength },
     })),
     PendingAllocates: status.pendingAllocates.map(
-      ({ ident, subnet }) => `${escapeUnprintable(ident)} ${formatCidr(subnet)}`,
+      ({ ident, subnet }) => `${escapeUnprintable(ident)} ${formatIpv4Cidr(subnet)}`,
     ),
   };
 }
 
-export function buildIpamExtras(input: IpamReportInput): ReportIpamExtras {
+export function buildIpamReportExtras(input: IpamReportInput): V3IpamReport {
   const { status, store, counters, renumbered } = input;
   return {
     Summary: status.summary,
@@ -74,11 +74,11 @@ export function buildIpamExtras(input: IpamReportInput): ReportIpamExtras {
     })),
     Stranded: status.stranded.map(({ ident, cidr, owner }) => ({
       Ident: escapeUnprintable(ident),
-      Cidr: formatCidr(cidr),
+      Cidr: formatIpv4Cidr(cidr),
       Owner: formatPeerName(owner),
     })),
     Duplicates: status.duplicates.map(({ cidr, ident, peer, peerIdent }) => ({
-      Cidr: formatCidr(cidr),
+      Cidr: formatIpv4Cidr(cidr),
       Ident: escapeUnprintable(ident),
       Peer: formatPeerName(peer),
       PeerIdent: escapeUnprintable(peerIdent),

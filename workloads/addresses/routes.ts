@@ -5,14 +5,14 @@
  * test/vectors/data/http-api-calls.json.
  */
 
-import { ipamFindings } from '../../api/findings.js';
+import { convertIpamProblemsToFindings } from '../../api/findings.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
 import {
-  clientSignal,
-  getRoute,
+  createClientDisconnectSignal,
+  createGetRoute,
   isParameterTrue,
   type Route,
   sendJson,
@@ -20,7 +20,7 @@ import {
 } from '../../core/io/route-helpers.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
-import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
+import { ANONYMOUS_OWNER_ID } from '../../ipam/interfaces.js';
 import { parseNetwork } from './address-arguments.js';
 import type { IpamControl } from './ipam-control.js';
 
@@ -37,7 +37,7 @@ export function ipamRoutes(ipam: IpamControl): Route[] {
       path: ApiPath.ring,
       mayBlock: true,
       handle: async (_request, reply) => {
-        const signal = clientSignal(reply);
+        const signal = createClientDisconnectSignal(reply);
         await ipam.runner.prime({ signal });
         return sendText(reply, 200, '');
       },
@@ -53,8 +53,8 @@ export function ipamRoutes(ipam: IpamControl): Route[] {
       handle: async (_request, reply) =>
         sendText(reply, 200, ipam.keepsSources ? 'no-masq-local\n' : '\n'),
     },
-    getRoute(WorkloadEndpoints.ipamCheck, () => ({
-      findings: ipamFindings(ipam.runner.explain()),
+    createGetRoute(WorkloadEndpoints.ipamCheck, () => ({
+      findings: convertIpamProblemsToFindings(ipam.runner.explain()),
     })),
   ];
 }
@@ -71,11 +71,11 @@ function allocationRoutes(ipam: IpamControl): Route[] {
     { ident, watched }: ReturnType<typeof parseOwner>,
     ask: () => Promise<T>,
   ) => {
-    if (watched && ident !== ANONYMOUS_IDENT) await ipam.expectRunning(ident);
+    if (watched && ident !== ANONYMOUS_OWNER_ID) await ipam.expectRunning(ident);
     return await ask();
   };
   const allocate = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
-    const [owner, signal] = [parseOwner(request), clientSignal(reply)];
+    const [owner, signal] = [parseOwner(request), createClientDisconnectSignal(reply)];
     return await respondOrCancel(reply, async () => {
       const allocation = { ...owner, subnet };
       const { cidr } = await run(owner, () => ipam.runner.allocate(allocation, { signal }));
@@ -97,7 +97,7 @@ function allocationRoutes(ipam: IpamControl): Route[] {
       method: 'PUT',
       path: ApiPath.cidrOf,
       handle: async (request, reply) => {
-        const [owner, signal] = [parseOwner(request), clientSignal(reply)];
+        const [owner, signal] = [parseOwner(request), createClientDisconnectSignal(reply)];
         const optimistic = isParameterTrue(request, 'noErrorOnUnknown');
         const allocation = { ...owner, cidr: cidrOf(request), optimistic };
         return await respondOrCancel(reply, async () => {

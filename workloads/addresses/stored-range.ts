@@ -5,18 +5,21 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { formatCidr, parseCidr } from '../../core/ip.js';
-import { defaultIpv6Range } from '../../core/ipv6-mapping.js';
+import { deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
 import type { IpamConfig } from './options.js';
 
 /** The allocation range in effect, as stored on disk. */
-export interface StoredRange {
+export interface StoredAllocationRange {
   readonly universe: string;
   readonly defaultSubnet: string;
   /** Whether any workload has an address from the range. */
   readonly isUsed: boolean;
 }
 
-export const toStoredRange = (config: IpamConfig, isUsed: boolean): StoredRange => ({
+export const toStoredAllocationRange = (
+  config: IpamConfig,
+  isUsed: boolean,
+): StoredAllocationRange => ({
   universe: formatCidr(config.universe),
   defaultSubnet: formatCidr(config.defaultSubnet),
   isUsed,
@@ -26,16 +29,19 @@ export const toStoredRange = (config: IpamConfig, isUsed: boolean): StoredRange 
  * Returns the effective IPAM configuration, with a warning if the configured range had to be
  * ignored.
  */
-export function effectiveIpamConfig(
+export function resolveEffectiveIpamConfig(
   configured: IpamConfig | null,
-  stored: StoredRange | null,
+  stored: StoredAllocationRange | null,
 ): { readonly ipam: IpamConfig | null; readonly fault: string | null } {
   if (configured === null || stored?.isUsed !== true) return { ipam: configured, fault: null };
-  const wanted = toStoredRange(configured, true);
+  const wanted = toStoredAllocationRange(configured, true);
   if (isDeepStrictEqual(wanted, stored)) return { ipam: configured, fault: null };
   const universe = parseCidr(stored.universe);
-  const isAuto = isDeepStrictEqual(configured.ipv6Range, defaultIpv6Range(configured.universe));
-  const ipv6Range = isAuto ? defaultIpv6Range(universe) : configured.ipv6Range;
+  const isAuto = isDeepStrictEqual(
+    configured.ipv6Range,
+    deriveDefaultIpv6Range(configured.universe),
+  );
+  const ipv6Range = isAuto ? deriveDefaultIpv6Range(universe) : configured.ipv6Range;
   const option = wanted.universe === stored.universe ? 'defaultSubnet' : 'universe';
   const name = { universe: 'ipalloc-range', defaultSubnet: 'ipalloc-default-subnet' }[option];
   const fault = `ignoring ${name} ${wanted[option]} because workloads still use addresses in ${stored[option]}. To change it, run 'weave reset' on all hosts, launch them again and reattach the workloads`;

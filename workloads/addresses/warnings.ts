@@ -1,12 +1,12 @@
 /** Derives the warnings of `weave status` from the status of the allocator. */
-import { formatFinding, ipamFindings } from '../../api/findings.js';
-import type { Health } from '../../core/health.js';
+import { convertIpamProblemsToFindings, formatFinding } from '../../api/findings.js';
+import type { HealthTracker } from '../../core/health.js';
 import { escapeUnprintable } from '../../core/text.js';
 import { formatIpamStoreError } from '../../ipam/io/runner.js';
 import type { IpamReportInput } from './report.js';
 
 export function updateIpamWarnings(
-  health: Health,
+  health: HealthTracker,
   { status, store, findings, renumbered }: IpamReportInput,
 ): void {
   health.set('IPAM storage', store.fault && formatIpamStoreError(store.fault));
@@ -23,6 +23,8 @@ export function updateIpamWarnings(
   );
   health.set(
     'duplicate addresses',
-    ipamFindings(findings.filter(({ code }) => code === 'used-twice')).map(formatFinding),
+    convertIpamProblemsToFindings(findings.filter(({ code }) => code === 'used-twice')).map(
+      formatFinding,
+    ),
   );
 }

@@ -5,7 +5,7 @@
 import type { ContainerInfo } from '../../core/containers.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { replaceAllGo } from './go-regexp.js';
-import type { ContainerNaming } from './options.js';
+import type { ContainerNamingRules } from './options.js';
 
 /** The maximum hostname length on Linux (HOST_NAME_MAX). */
 const MAX_CHARS = 64;
@@ -22,9 +22,9 @@ const SHORT_ID = /^[0-9a-f]{12}$/;
  * label, the custom hostname or the container name, in that order. `--hostname-match` is applied to
  * it, and the domain is appended.
  */
-export function containerFqdn(
+export function deriveContainerFqdn(
   container: ContainerInfo,
-  naming: ContainerNaming,
+  naming: ContainerNamingRules,
   domain: string,
 ): string | null {
   const { name, hostname, domainname, labels } = container;

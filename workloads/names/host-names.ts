@@ -3,19 +3,19 @@
  * `p1.weave.local`. If two hosts have the same nickname, one of them gets a suffix so that each
  * name resolves to a single host.
  */
-import { HOST_IDENT } from '../../api/workloads.js';
-import { canonicalName, isHostLabel } from '../../core/domain-name.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { canonicalizeDomainName, isHostLabel } from '../../core/domain-name.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { NameEntry } from '../../dns/name-entry.js';
-import type { NameRegistry } from '../../dns/names.js';
-import { parseAddress } from '../../dns/record-data.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
+import type { DnsNameRegistry } from '../../dns/names.js';
+import { parseAddressRecord } from '../../dns/record-data.js';
 import type { NamedHost } from './report.js';
 
 const MAX_LABEL_CHARS = 58;
 
-export interface HostNamesDeps {
-  readonly names: NameRegistry;
+export interface HostDnsNameRegistrarDeps {
+  readonly names: DnsNameRegistry;
   /** Returns this host's current nickname. */
   readonly nickname: () => string;
   /** Returns this host's overlay addresses, at most one per address family. */
@@ -28,15 +28,15 @@ export interface HostNamesDeps {
   readonly log: Logger;
 }
 
-export class HostNames {
+export class HostDnsNameRegistrar {
   readonly #localPeer: PeerName;
-  readonly #deps: HostNamesDeps;
+  readonly #deps: HostDnsNameRegistrarDeps;
   /** The host's DNS name in the previous run. */
   #previousName: string | null = null;
   /** The cached result of `list()` and the table revision that it is valid for. */
   #listed: { readonly revision: number; readonly hosts: readonly NamedHost[] } | null = null;
 
-  constructor(localPeer: PeerName, deps: HostNamesDeps) {
+  constructor(localPeer: PeerName, deps: HostDnsNameRegistrarDeps) {
     this.#localPeer = localPeer;
     this.#deps = deps;
   }
@@ -50,19 +50,20 @@ export class HostNames {
   check(): void {
     const { names, addresses: find, isSynced: knowsOthers, log } = this.#deps;
     const addresses = find();
-    const present = [...names.table.entriesOfContainer(HOST_IDENT)];
+    const present = [...names.table.entriesOfContainer(HOST_DNS_PSEUDO_CONTAINER_ID)];
     if (addresses.length > 0 && present.length === 0 && !knowsOthers()) return;
     const hostname = addresses.length === 0 ? null : this.#choose(present[0]?.hostname ?? null);
-    const isRight = ({ hostname: one, data }: NameEntry): boolean =>
+    const isRight = ({ hostname: one, data }: DnsNameEntry): boolean =>
       one === hostname && addresses.includes(data);
     for (const { hostname: former, data } of present.filter((entry) => !isRight(entry))) {
-      const record = parseAddress(data);
-      names.remove({ hostname: former, containerId: HOST_IDENT, record });
+      const record = parseAddressRecord(data);
+      names.remove({ hostname: former, containerId: HOST_DNS_PSEUDO_CONTAINER_ID, record });
     }
     const known = present.filter(isRight).map(({ data }) => data);
     const missing = addresses.filter((address) => !known.includes(address));
     if (hostname === null || missing.length === 0) return;
-    for (const address of missing) names.register(hostname, HOST_IDENT, parseAddress(address));
+    for (const address of missing)
+      names.register(hostname, HOST_DNS_PSEUDO_CONTAINER_ID, parseAddressRecord(address));
     log.info('registered DNS name for this host', { hostname, addresses: missing.join(' ') });
   }
 
@@ -73,7 +74,7 @@ export class HostNames {
     if (this.#listed?.revision === revision) return this.#listed.hosts;
     const hosts = new Map<PeerName, NamedHost>();
     for (const { hostname, containerId, type, data, origin, tombstone } of names.table.all()) {
-      if (containerId !== HOST_IDENT || type !== 'A' || tombstone !== 0) continue;
+      if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID || type !== 'A' || tombstone !== 0) continue;
       // Validate the hostname, because a malicious peer could otherwise inject lines into
       // /etc/hosts.
       const label = hostname.slice(0, -names.domain.length - 1);
@@ -103,8 +104,10 @@ export class HostNames {
       label,
       present: present ?? former,
       suffix: end,
-      isOther: ({ origin, containerId }) => origin !== localPeer || containerId !== HOST_IDENT,
-      hasPriority: ({ origin, containerId }) => containerId !== HOST_IDENT || origin < localPeer,
+      isOther: ({ origin, containerId }) =>
+        origin !== localPeer || containerId !== HOST_DNS_PSEUDO_CONTAINER_ID,
+      hasPriority: ({ origin, containerId }) =>
+        containerId !== HOST_DNS_PSEUDO_CONTAINER_ID || origin < localPeer,
     });
   }
 }
@@ -116,25 +119,25 @@ export interface UniqueNameRequest {
   readonly present: string | null;
   /** The suffix to append if the name is already taken. */
   readonly suffix: string;
-  readonly isOther: (entry: NameEntry) => boolean;
+  readonly isOther: (entry: DnsNameEntry) => boolean;
   /**
    * Returns whether the given entry wins when both owners have already registered the same name,
    * for example after two networks merge.
    */
-  readonly hasPriority: (entry: NameEntry) => boolean;
+  readonly hasPriority: (entry: DnsNameEntry) => boolean;
 }
 
 /**
  * Returns the requested DNS name if it is available, and otherwise the name with a unique suffix.
  */
 export function chooseUniqueDnsName(
-  names: NameRegistry,
+  names: DnsNameRegistry,
   { label, present, suffix: end, isOther, hasPriority: isAhead }: UniqueNameRequest,
 ): string {
   const plain = `${label}.${names.domain}`;
   const unique = `${label}-${end}.${names.domain}`;
   if (present === unique) return unique;
-  const others = [...names.table.lookUp(canonicalName(plain))].filter(isOther);
+  const others = [...names.table.lookUp(canonicalizeDomainName(plain))].filter(isOther);
   return others.some((entry) => present !== plain || isAhead(entry)) ? unique : plain;
 }
 

@@ -2,7 +2,7 @@
  * The Prometheus metrics of the name service. They are omitted while DNS is disabled.
  * Source: docs/reference/metrics.md 2, 4.
  */
-import type { Report } from '../../api/report.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import {
   counter,
   gauge,
@@ -11,7 +11,7 @@ import {
   samplesByLabel,
 } from '../../core/metrics.js';
 
-export const dnsMetrics: readonly MetricFamily<Report>[] = [
+export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   gauge(
     'weave_dns_entries',
     'Number of DNS entries registered by this peer, excluding deleted entries.',

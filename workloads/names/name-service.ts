@@ -6,7 +6,7 @@
  *                         └──> DNS server ── external names ──> upstream resolvers
  */
 
-import { HOST_IDENT } from '../../api/workloads.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
@@ -26,26 +26,30 @@ import {
 import type { PeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
-import { localAddresses } from '../../dns/io/served-networks.js';
-import { registerNameReplication } from '../../dns/legacy/name-channel.js';
-import type { NameTable } from '../../dns/name-table.js';
-import { type NameFilter, NameRegistry } from '../../dns/names.js';
-import { parseAddress, type RecordData } from '../../dns/record-data.js';
+import { listHostInterfaceAddresses } from '../../dns/io/served-networks.js';
+import { registerDnsReplication } from '../../dns/legacy/name-channel.js';
+import type { DnsNameTable } from '../../dns/name-table.js';
+import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
+import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
-import { WORKLOAD_PORT_PREFIX } from '../../host/linux/interface-names.js';
-import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
-import type { Members } from '../../mesh/members/members.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
-import type { StoredName, WorkloadStore } from '../registry/workload-store.js';
-import { HostNames } from './host-names.js';
-import type { AddNameOptions, NamesControl } from './names-control.js';
+import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
+import { HostDnsNameRegistrar } from './host-names.js';
+import type { AddNameOptions, DnsNameControl } from './names-control.js';
 import type { DnsConfig } from './options.js';
 import type { DnsReportInput, NamedHost } from './report.js';
-import { VmNames } from './vm-names.js';
-import { type PreviousContainerNames, stripPrefixLength, WorkloadNames } from './workload-names.js';
+import { VmDnsNameRegistrar } from './vm-names.js';
+import {
+  type PreviousContainerNames,
+  stripPrefixLength,
+  WorkloadDnsNameRegistrar,
+} from './workload-names.js';
 import { HostsFile } from './write-etc-hosts.js';
 
 /**
@@ -76,16 +80,16 @@ export interface NameServiceDeps {
   readonly env: Env;
   readonly mesh: Mesh;
   /** The network's members, or null if it has no password. */
-  readonly members: Members | null;
+  readonly members: NetworkMembership | null;
   readonly host: HostNetwork;
-  readonly hostDeps: Pick<HostDeps, 'twins'>;
+  readonly hostDeps: Pick<HostDeps, 'ipv6Mapping'>;
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /** Returns the number of peers that this router is configured to connect to. */
   readonly targetCount: () => number;
 }
 
-export class NameService implements NamesControl {
+export class NameService implements DnsNameControl {
   /**
    * Called after a workload's DNS names have been registered. The attach operation does not finish
    * until the returned promise resolves.
@@ -93,10 +97,10 @@ export class NameService implements NamesControl {
   onNamed: (id: string) => Promise<void> = async () => {};
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
-  readonly #names: NameRegistry;
+  readonly #names: DnsNameRegistry;
   readonly #server: DnsServer;
-  readonly #workloads: WorkloadNames;
-  readonly #hosts: HostNames | null;
+  readonly #workloads: WorkloadDnsNameRegistrar;
+  readonly #hosts: HostDnsNameRegistrar | null;
   readonly #hostsFile: HostsFile | null;
   #endTable: () => void = () => {};
   #endHosts: () => void = () => {};
@@ -110,7 +114,7 @@ export class NameService implements NamesControl {
     this.#options = options;
     this.#deps = deps;
     const limited = new RateLimitedLog({ log });
-    this.#names = new NameRegistry(
+    this.#names = new DnsNameRegistry(
       { localPeer, domain: config.domain },
       {
         clock,
@@ -138,11 +142,11 @@ export class NameService implements NamesControl {
         onAddresses: (addresses) => void this.#redirectClients(addresses),
       },
     );
-    this.#workloads = new WorkloadNames(config.naming, {
+    this.#workloads = new WorkloadDnsNameRegistrar(config.naming, {
       names: this.#names,
       inspect: (target) => inspectContainer(engineSockets, target),
-      book: workloads.registry,
-      twins: deps.hostDeps.twins,
+      registry: workloads.registry,
+      ipv6Mapping: deps.hostDeps.ipv6Mapping,
       log,
     });
     const { namesHost, hostsRoot } = options;
@@ -154,15 +158,15 @@ export class NameService implements NamesControl {
       isSynced: () => this.#knowsOthers(),
     };
     this.#hosts = namesHost
-      ? new HostNames(localPeer, { names: this.#names, log, ...others })
+      ? new HostDnsNameRegistrar(localPeer, { names: this.#names, log, ...others })
       : null;
   }
 
-  get machines(): VmNames {
-    return new VmNames(this.#names);
+  get machines(): VmDnsNameRegistrar {
+    return new VmDnsNameRegistrar(this.#names);
   }
 
-  get table(): NameTable {
+  get table(): DnsNameTable {
     return this.#names.table;
   }
 
@@ -208,7 +212,7 @@ export class NameService implements NamesControl {
     await this.#nameWorkloads(false);
     workloadStore.keep('names', () => this.#storedNames());
     workloads.use({ names });
-    registerNameReplication(mesh, { names, clock });
+    registerDnsReplication(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
     this.#endTable = scheduler.every(500, 'DNS table maintenance', () => {
       const nowMs = clock.nowMs();
@@ -318,7 +322,9 @@ export class NameService implements NamesControl {
     const { host } = this.#options.config.listen;
     const { addresses } = this.#server.status();
     if (host !== null && host !== '0.0.0.0' && host !== '::') return host;
-    const served = localAddresses().filter(({ address }) => addresses.includes(address));
+    const served = listHostInterfaceAddresses().filter(({ address }) =>
+      addresses.includes(address),
+    );
     const { bridge, dockerBridges } = this.#options;
     const bridgeAddresses = [...dockerBridges, 'docker0', bridge].flatMap((name) =>
       served.filter(({ interfaceName, isIpv4 }) => isIpv4 && interfaceName === name),
@@ -361,7 +367,7 @@ export class NameService implements NamesControl {
 
   async add(
     containerId: string,
-    record: RecordData,
+    record: DnsRecordData,
     name: string | null,
     { checkAlive }: AddNameOptions,
   ): Promise<void> {
@@ -382,9 +388,9 @@ export class NameService implements NamesControl {
     const exposed = this.#deps.host
       .exposures()
       .find(({ cidr }) => stripPrefixLength(cidr) === record.data);
-    if (id === EXPOSE_IDENT && exposed !== undefined) {
+    if (id === EXPOSED_HOST_OWNER_ID && exposed !== undefined) {
       const addresses = this.#withDerivedIpv6([exposed.cidr]).map(stripPrefixLength);
-      for (const one of addresses) this.#names.register(hostname, id, parseAddress(one));
+      for (const one of addresses) this.#names.register(hostname, id, parseAddressRecord(one));
     }
     if (checkAlive && (await this.#isDead(containerId))) {
       this.#names.remove({ containerId: id });
@@ -401,7 +407,7 @@ export class NameService implements NamesControl {
     throw new RequestError('names-unsaved', text, 503);
   }
 
-  async remove(filter: NameFilter): Promise<void> {
+  async remove(filter: DnsEntryFilter): Promise<void> {
     const { containerId } = filter;
     const id = containerId === undefined ? undefined : await this.#identify(containerId);
     this.#names.remove(filter);
@@ -411,10 +417,10 @@ export class NameService implements NamesControl {
   }
 
   #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {
-    return this.#deps.hostDeps.twins.withDerivedStrings(cidrs);
+    return this.#deps.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
   }
 
-  /** Registers the DNS names of a newly attached workload. See `WorkloadNames.attached`. */
+  /** Registers the DNS names of a newly attached workload. See `WorkloadDnsNameRegistrar.attached`. */
   async workloadAttached(
     id: string,
     cidrs: readonly string[],
@@ -441,7 +447,7 @@ export class NameService implements NamesControl {
     for (const { hostname, containerId, data } of this.#names.own()) {
       const address = next[former.indexOf(data)];
       if (address !== undefined) {
-        this.#names.register(hostname, containerId, parseAddress(address));
+        this.#names.register(hostname, containerId, parseAddressRecord(address));
       }
     }
   }
@@ -452,8 +458,8 @@ export class NameService implements NamesControl {
    */
   async exposureChanged(hidden: readonly string[]): Promise<void> {
     for (const cidr of this.#withDerivedIpv6(hidden)) {
-      const record = parseAddress(stripPrefixLength(cidr));
-      this.#names.remove({ containerId: EXPOSE_IDENT, record });
+      const record = parseAddressRecord(stripPrefixLength(cidr));
+      this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
     }
     await this.#learnNetworks();
     await this.#server.refresh();
@@ -473,10 +479,11 @@ export class NameService implements NamesControl {
     return (await inspectContainer(engineSockets, target).catch(() => null))?.id ?? target;
   }
 
-  #storedNames(): StoredName[] {
+  #storedNames(): StoredDnsName[] {
     const { registry: workloadRegistry } = this.#deps.workloads;
     return this.#names.own().map(({ hostname, containerId, type, data }) => {
-      const isHost = containerId === EXPOSE_IDENT || containerId === HOST_IDENT;
+      const isHost =
+        containerId === EXPOSED_HOST_OWNER_ID || containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
       return {
         hostname,
         containerId,
@@ -491,7 +498,9 @@ export class NameService implements NamesControl {
   #isDerivedIpv6(data: string): boolean {
     const address = toIp(data);
     return (
-      address !== null && isIpv6(address) && this.#deps.hostDeps.twins.toIpv4(address) !== null
+      address !== null &&
+      isIpv6(address) &&
+      this.#deps.hostDeps.ipv6Mapping.toIpv4(address) !== null
     );
   }
 
@@ -504,9 +513,9 @@ export class NameService implements NamesControl {
     );
     for (const { hostname, containerId, attached, isDerivedIpv6, ...record } of workloadStore.loaded
       .names) {
-      if (containerId === HOST_IDENT) this.#hosts?.restore(hostname);
+      if (containerId === HOST_DNS_PSEUDO_CONTAINER_ID) this.#hosts?.restore(hostname);
       const isPresent =
-        containerId === EXPOSE_IDENT
+        containerId === EXPOSED_HOST_OWNER_ID
           ? exposed.includes(record.data)
           : workloads.registry.isAttached(containerId);
       if (attached && !isPresent) continue;
@@ -539,7 +548,7 @@ export class NameService implements NamesControl {
     for (const { ident, portName, cidrs } of await host.attachments()) {
       const id = [ports.get(portName) ?? '', ident].find(isContainerId) ?? ident;
       // Containers on Docker networks are named by the Docker plugin instead.
-      if (isContainerId(id) !== areContainers || !portName.startsWith(WORKLOAD_PORT_PREFIX))
+      if (isContainerId(id) !== areContainers || !portName.startsWith(WORKLOAD_VETH_NAME_PREFIX))
         continue;
       const spec = workloads.registry.getSpec(id);
       // Only register the addresses that Weave Net assigned. Other addresses on the interface may
@@ -562,7 +571,7 @@ export class NameService implements NamesControl {
     const { range } = this.#options;
     // Keep the subnets of workloads that were attached while the list was being read.
     const recent = this.#networks.filter((network) => !before.includes(network));
-    const shared = this.#deps.hostDeps.twins.withDerived(range === null ? [] : [range]);
+    const shared = this.#deps.hostDeps.ipv6Mapping.withDerived(range === null ? [] : [range]);
     this.#networks = [...shared, ...networksOf(cidrs), ...recent];
   }
 }

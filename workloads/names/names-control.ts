@@ -1,7 +1,7 @@
 /** The interface through which the API and other features use the name service. */
-import type { NameEntry } from '../../dns/name-entry.js';
-import type { NameFilter } from '../../dns/names.js';
-import type { RecordData } from '../../dns/record-data.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
+import type { DnsEntryFilter } from '../../dns/names.js';
+import type { DnsRecordData } from '../../dns/record-data.js';
 
 export interface AddNameOptions {
   /**
@@ -15,7 +15,7 @@ export interface AddNameOptions {
  * The DNS operations used by the API. Errors that the client can correct are reported as
  * `RequestError`.
  */
-export interface NamesControl {
+export interface DnsNameControl {
   /** The DNS domain, with a trailing dot. */
   readonly domain: string;
   /** Returns the DNS server address that workloads should use. */
@@ -28,12 +28,12 @@ export interface NamesControl {
    */
   add(
     containerId: string,
-    record: RecordData,
+    record: DnsRecordData,
     name: string | null,
     options: AddNameOptions,
   ): Promise<void>;
   /** Removes the matching local records. Idempotent. */
-  remove(filter: NameFilter): Promise<void>;
+  remove(filter: DnsEntryFilter): Promise<void>;
   /** Returns the entries of all peers, including tombstones. */
-  list(): readonly NameEntry[];
+  list(): readonly DnsNameEntry[];
 }

@@ -3,14 +3,14 @@
  * Source: docs/reference/cli.md 6, docs/reference/weavedns.md 1, docs/reference/docker.md 3.
  */
 
-import { canonicalName, parseHostName } from '../../core/domain-name.js';
+import { canonicalizeDomainName, parseHostName } from '../../core/domain-name.js';
 import { parseDuration } from '../../core/duration.js';
 import { formatCidr, toIp } from '../../core/ip.js';
 import { parseListenAddress } from '../../core/listen-address.js';
 import {
   absolutePath,
-  anyString,
-  checkedString,
+  anyStringSchema,
+  createOptionSchemaWithErrors,
   flagOption,
   integerInRange,
   listOf,
@@ -29,7 +29,7 @@ const MAX_DNS_TTL_S = 86_400;
 const MAX_TIMEOUT_MS = 60_000;
 
 /** How to derive a container's DNS name if its hostname is not fully qualified. */
-export interface ContainerNaming {
+export interface ContainerNamingRules {
   /** The container label that holds the name, or null to use the hostname or container name. */
   readonly label: string | null;
   /**
@@ -75,7 +75,7 @@ const RESERVED_DOMAINS = /(^|\.)(localhost|(in-addr|ip6)\.arpa)\.$/;
 
 /** Parses and canonicalises `--dns-domain`. Throws if the domain is invalid or reserved. */
 function parseDnsDomain(text: string): string {
-  const domain = canonicalName(parseHostName(text));
+  const domain = canonicalizeDomainName(parseHostName(text));
   if (RESERVED_DOMAINS.test(domain))
     throw new Error('expected a domain that is not reserved, such as weave.local');
   return domain;
@@ -93,12 +93,12 @@ function parseDnsTimeout(text: string): number {
 export const dnsOptions = {
   'no-dns': flagOption('disable the DNS server'),
   'dns-domain': valueOption(
-    checkedString(parseDnsDomain),
+    createOptionSchemaWithErrors(parseDnsDomain),
     'DNS domain for workload and host names',
     'weave.local.',
   ),
   'dns-listen-address': valueOption(
-    checkedString(parseDnsListenAddress),
+    createOptionSchemaWithErrors(parseDnsListenAddress),
     'UDP and TCP listen address of the DNS server (default: port 53 on the workload bridges)',
   ),
   'dns-ttl': valueOption(integerInRange(0, MAX_DNS_TTL_S), 'TTL of DNS answers, in seconds', '1'),
@@ -112,21 +112,21 @@ export const dnsOptions = {
     '/etc/resolv.conf',
   ),
   'dns-fallback-timeout': valueOption(
-    checkedString(parseDnsTimeout),
+    createOptionSchemaWithErrors(parseDnsTimeout),
     'timeout for queries to upstream DNS resolvers',
     '5s',
   ),
   'hostname-from-label': valueOption(
-    anyString,
+    anyStringSchema,
     "container label whose value is used as the container's DNS name",
   ),
   'hostname-match': valueOption(
-    checkedString(parseGoRegexp),
+    createOptionSchemaWithErrors(parseGoRegexp),
     "regular expression that is matched against a container's name to derive its DNS name",
     '(.*)',
   ),
   'hostname-replacement': valueOption(
-    anyString,
+    anyStringSchema,
     "replacement text for --hostname-match, which produces the container's DNS name",
     '$1',
   ),
@@ -148,7 +148,7 @@ export function buildDnsConfig(values: ParsedOptions<typeof dnsOptions>) {
     resolvConfPath: values['resolv-conf'] === '' ? null : values['resolv-conf'],
     /** The networks allowed to send queries, in addition to this host's local networks. */
     allowed: Object.freeze(values['dns-allow'].map(formatCidr)),
-    naming: Object.freeze<ContainerNaming>({
+    naming: Object.freeze<ContainerNamingRules>({
       label: label === '' ? null : label,
       match: values['hostname-match'],
       replacement: values['hostname-replacement'],

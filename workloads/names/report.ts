@@ -2,13 +2,17 @@
  * Builds the DNS sections of the status report. They contain the fields that Weave Net 2 defined
  * and the fields added in version 3.
  */
-import type { ReportDns, ReportDnsExtras } from '../../api/report.js';
+import type { DnsStatusReport, V3DnsReport } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
-import { DURATION_BUCKETS_S } from '../../dns/dns-counters.js';
+import { DNS_LATENCY_BUCKETS_SECONDS } from '../../dns/dns-counters.js';
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
-import { compareForDisplay, isLive, type NameEntry } from '../../dns/name-entry.js';
+import {
+  compareNameEntriesForDisplay,
+  type DnsNameEntry,
+  isLiveNameEntry,
+} from '../../dns/name-entry.js';
 
 /** A host that has a DNS name on the overlay. */
 export interface NamedHost {
@@ -25,7 +29,7 @@ export interface DnsReportInput {
   readonly ttlSeconds: number;
   /** The DNS server's address and port. */
   readonly address: string;
-  readonly entries: readonly NameEntry[];
+  readonly entries: readonly DnsNameEntry[];
   readonly tombstones: number;
   readonly counters: Readonly<Record<string, number>>;
   /**
@@ -36,13 +40,13 @@ export interface DnsReportInput {
   readonly server: DnsServerStatus;
 }
 
-export function buildDnsReport(input: DnsReportInput): ReportDns {
+export function buildDnsReport(input: DnsReportInput): DnsStatusReport {
   return {
     Domain: input.domain,
     Upstream: [...input.server.upstreams],
     Address: input.address,
     TTL: input.ttlSeconds,
-    Entries: [...input.entries].sort(compareForDisplay).map((entry) => ({
+    Entries: [...input.entries].sort(compareNameEntriesForDisplay).map((entry) => ({
       Hostname: escapeUnprintable(entry.hostname),
       Origin: formatPeerName(entry.origin),
       ContainerID: escapeUnprintable(entry.containerId),
@@ -54,15 +58,15 @@ export function buildDnsReport(input: DnsReportInput): ReportDns {
 }
 
 /** Formats a record's data. Records other than A and AAAA are prefixed with their type. */
-function dataText({ type, data }: NameEntry): string {
+function dataText({ type, data }: DnsNameEntry): string {
   return type === 'A' || type === 'AAAA' ? data : `${type} ${escapeUnprintable(data)}`;
 }
 
-export function buildDnsExtras(input: DnsReportInput): ReportDnsExtras {
+export function buildDnsReportExtras(input: DnsReportInput): V3DnsReport {
   const { counts, addresses } = input.server;
   return {
     Addresses: [...addresses],
-    LiveEntries: input.entries.filter(isLive).length,
+    LiveEntries: input.entries.filter(isLiveNameEntry).length,
     Tombstones: input.tombstones,
     Queries: counts.queries.map(({ type, rcode, count }) => ({
       Type: type,
@@ -73,7 +77,7 @@ export function buildDnsExtras(input: DnsReportInput): ReportDnsExtras {
     Drops: toGoMap(counts.drops),
     UpstreamFailures: toGoMap(counts.upstreamFailures),
     Events: toGoMap(input.counters),
-    DurationBuckets: [...DURATION_BUCKETS_S],
+    DurationBuckets: [...DNS_LATENCY_BUCKETS_SECONDS],
     DurationCounts: [...counts.durationCounts],
     DurationSum: counts.durationSumS,
   };

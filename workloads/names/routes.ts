@@ -5,26 +5,34 @@
 import { ApiPath } from '../../api/http-paths.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
-import { expectHostAddress } from '../../core/host-cidr.js';
+import { assertAssignableAddress } from '../../core/host-cidr.js';
 import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
 import {
-  booleanParameter,
-  parameterValues,
+  getParameterValues,
+  parseBooleanParameter,
   type Route,
   sendText,
 } from '../../core/io/route-helpers.js';
 import { addressBits, parseIp } from '../../core/ip.js';
-import { compareForDisplay, MAX_CONTAINER_ID_CHARS, type NameEntry } from '../../dns/name-entry.js';
-import type { NameFilter } from '../../dns/names.js';
-import { parseAddress, parseRecord, type RecordData } from '../../dns/record-data.js';
-import type { NamesControl } from './names-control.js';
+import {
+  compareNameEntriesForDisplay,
+  type DnsNameEntry,
+  MAX_CONTAINER_ID_CHARS,
+} from '../../dns/name-entry.js';
+import type { DnsEntryFilter } from '../../dns/names.js';
+import {
+  type DnsRecordData,
+  parseAddressRecord,
+  parseDnsRecordData,
+} from '../../dns/record-data.js';
+import type { DnsNameControl } from './names-control.js';
 
 interface Path {
   readonly container?: string;
   readonly ip?: string;
 }
 
-export function nameRoutes(names: NamesControl): Route[] {
+export function nameRoutes(names: DnsNameControl): Route[] {
   const text = (path: string, value: () => string): Route => ({
     method: 'GET',
     path,
@@ -65,7 +73,7 @@ export function nameRoutes(names: NamesControl): Route[] {
   ];
 }
 
-async function addName(names: NamesControl, request: HttpRequest, reply: HttpResponse) {
+async function addName(names: DnsNameControl, request: HttpRequest, reply: HttpResponse) {
   const { container = '' } = request.params as Path;
   const record = recordOf(request);
   if (record === undefined) {
@@ -82,20 +90,20 @@ async function addName(names: NamesControl, request: HttpRequest, reply: HttpRes
   }
   if (record.type === 'A' || record.type === 'AAAA') {
     const address = parseIp(record.data);
-    expectHostAddress({ address, prefixLength: addressBits(address) });
+    assertAssignableAddress({ address, prefixLength: addressBits(address) });
   }
-  const checkAlive = booleanParameter(request, 'check-alive');
+  const checkAlive = parseBooleanParameter(request, 'check-alive');
   await names.add(container, record, nameOf(request) ?? null, { checkAlive });
   return sendText(reply, 204, '');
 }
 
-async function listNames(names: NamesControl, request: HttpRequest, reply: HttpResponse) {
+async function listNames(names: DnsNameControl, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept !== 'application/json') return sendText(reply, 405, '');
-  const entries = [...names.list()].sort(compareForDisplay).map(viewOf);
+  const entries = [...names.list()].sort(compareNameEntriesForDisplay).map(viewOf);
   return sendText(reply, 200, `${entries.length === 0 ? 'null' : JSON.stringify(entries)}\n`);
 }
 
-const viewOf = (entry: NameEntry) => ({
+const viewOf = (entry: DnsNameEntry) => ({
   ContainerID: entry.containerId,
   Origin: entry.origin,
   // Weave Net 2 only has A records, so other record types use additional fields.
@@ -109,7 +117,7 @@ const viewOf = (entry: NameEntry) => ({
  * Builds the filter for a DELETE request. Both the query string and the form body are read, because
  * overlooking a parameter would delete too many records.
  */
-function filterOf(request: HttpRequest): NameFilter {
+function filterOf(request: HttpRequest): DnsEntryFilter {
   const { container } = request.params as Path;
   const [hostname, record] = [nameOf(request), recordOf(request)];
   return {
@@ -120,23 +128,23 @@ function filterOf(request: HttpRequest): NameFilter {
 }
 
 function nameOf(request: HttpRequest): string | undefined {
-  const [fqdn = ''] = parameterValues(request, 'fqdn');
+  const [fqdn = ''] = getParameterValues(request, 'fqdn');
   return fqdn === '' ? undefined : checked(() => parseHostName(fqdn));
 }
 
-function recordOf(request: HttpRequest): RecordData | undefined {
+function recordOf(request: HttpRequest): DnsRecordData | undefined {
   const { ip } = request.params as Path;
   if (ip !== undefined) {
     return checked(
-      () => parseAddress(ip),
+      () => parseAddressRecord(ip),
       () => `invalid IP Address: ${ip}`,
     );
   }
   const [[type], [data = '']] = [
-    parameterValues(request, 'type'),
-    parameterValues(request, 'data'),
+    getParameterValues(request, 'type'),
+    getParameterValues(request, 'data'),
   ];
-  return type === undefined ? undefined : checked(() => parseRecord(type, data));
+  return type === undefined ? undefined : checked(() => parseDnsRecordData(type, data));
 }
 
 function checked<T>(parse: () => T, text?: () => string): T {

@@ -1,14 +1,14 @@
 /** Registers each VM's self-reported hostname in the overlay's DNS domain. */
 import type { Ip } from '../../core/ip.js';
-import type { NameRegistry } from '../../dns/names.js';
-import { parseAddress } from '../../dns/record-data.js';
-import { VM_IDENT_PREFIX } from '../../ipam/interfaces.js';
+import type { DnsNameRegistry } from '../../dns/names.js';
+import { parseAddressRecord } from '../../dns/record-data.js';
+import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 import { chooseUniqueDnsName, toDnsLabel } from './host-names.js';
 
-export class VmNames {
-  readonly #names: NameRegistry;
+export class VmDnsNameRegistrar {
+  readonly #names: DnsNameRegistry;
 
-  constructor(names: NameRegistry) {
+  constructor(names: DnsNameRegistry) {
     this.#names = names;
   }
 
@@ -30,13 +30,13 @@ export class VmNames {
     const wanted = label === null || addresses.length === 0 ? null : this.#choose(id, label);
     for (const { hostname, data } of present) {
       if (hostname === wanted && addresses.includes(data as Ip)) continue;
-      names.remove({ hostname, containerId: id, record: parseAddress(data) });
+      names.remove({ hostname, containerId: id, record: parseAddressRecord(data) });
     }
     if (wanted === null) return;
     const isKnown = (address: Ip): boolean =>
       present.some(({ hostname, data }) => hostname === wanted && data === address);
     for (const address of addresses.filter((one) => !isKnown(one))) {
-      names.register(wanted, id, parseAddress(address));
+      names.register(wanted, id, parseAddressRecord(address));
     }
   }
 
@@ -51,7 +51,7 @@ export class VmNames {
       suffix: id.replaceAll(':', '').slice(-4),
       isOther: ({ containerId }) => containerId !== id,
       hasPriority: ({ containerId }) =>
-        !containerId.startsWith(VM_IDENT_PREFIX) || containerId < id,
+        !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,
     });
   }
 }

@@ -1,12 +1,12 @@
 /** Derives the warnings of `weave status` from the status of the name service. */
-import { canonicalName, isWithinDomain } from '../../core/domain-name.js';
-import type { Health } from '../../core/health.js';
+import { canonicalizeDomainName, isWithinDomain } from '../../core/domain-name.js';
+import type { HealthTracker } from '../../core/health.js';
 import { formatPeerName } from '../../core/peer-name.js';
-import { isLive } from '../../dns/name-entry.js';
+import { isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsReportInput } from './report.js';
 
 export function updateDnsWarnings(
-  health: Health,
+  health: HealthTracker,
   { server, clockSkewS, domain, entries }: DnsReportInput,
 ): void {
   const { failures, loops, silent, addresses, emptyResolvConf } = server;
@@ -39,7 +39,8 @@ export function updateDnsWarnings(
       : `this host's clock is ${minutes} minutes ${skewS > 0 ? 'behind' : 'ahead of'} a peer's, so names from other hosts may not resolve here. Check 'date' on each host, and run 'timedatectl set-ntp true' where it is wrong`,
   );
   const elsewhere = entries.find(
-    (entry) => isLive(entry) && !isWithinDomain(canonicalName(entry.hostname), domain),
+    (entry) =>
+      isLiveNameEntry(entry) && !isWithinDomain(canonicalizeDomainName(entry.hostname), domain),
   );
   health.set(
     'domain',

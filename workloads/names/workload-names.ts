@@ -5,15 +5,15 @@
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';
-import { canonicalName, isSingleLabel } from '../../core/domain-name.js';
+import { canonicalizeDomainName, isSingleLabel } from '../../core/domain-name.js';
 import { errorText } from '../../core/errors.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
-import type { NameFilter, NameRegistry } from '../../dns/names.js';
-import { parseAddress } from '../../dns/record-data.js';
+import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
+import { parseAddressRecord } from '../../dns/record-data.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
-import { containerFqdn } from './container-name.js';
-import type { ContainerNaming } from './options.js';
+import { deriveContainerFqdn } from './container-name.js';
+import type { ContainerNamingRules } from './options.js';
 
 /** A container's names before it was renamed. */
 export interface PreviousContainerNames {
@@ -22,22 +22,22 @@ export interface PreviousContainerNames {
   readonly given: readonly string[];
 }
 
-export interface WorkloadNamesDeps {
-  readonly names: NameRegistry;
+export interface WorkloadDnsNameRegistrarDeps {
+  readonly names: DnsNameRegistry;
   /** Inspects a container, or returns null if no engine knows it. */
   readonly inspect: (container: string) => Promise<ContainerInfo | null>;
-  readonly book: Pick<WorkloadRegistry, 'getSpec'>;
-  readonly twins: Ipv6Mapping;
+  readonly registry: Pick<WorkloadRegistry, 'getSpec'>;
+  readonly ipv6Mapping: Ipv6Mapping;
   readonly log: Logger;
 }
 
 export const stripPrefixLength = (cidr: string): string => cidr.split('/')[0] as string;
 
-export class WorkloadNames {
-  readonly #naming: ContainerNaming;
-  readonly #deps: WorkloadNamesDeps;
+export class WorkloadDnsNameRegistrar {
+  readonly #naming: ContainerNamingRules;
+  readonly #deps: WorkloadDnsNameRegistrarDeps;
 
-  constructor(naming: ContainerNaming, deps: WorkloadNamesDeps) {
+  constructor(naming: ContainerNamingRules, deps: WorkloadDnsNameRegistrarDeps) {
     this.#naming = naming;
     this.#deps = deps;
   }
@@ -56,8 +56,8 @@ export class WorkloadNames {
     former: PreviousContainerNames | null = null,
   ): Promise<void> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
-    const { book, twins } = this.#deps;
-    const nameless = twins.withDerivedStrings(book.getSpec(id)?.nameless ?? []);
+    const { registry, ipv6Mapping } = this.#deps;
+    const nameless = ipv6Mapping.withDerivedStrings(registry.getSpec(id)?.nameless ?? []);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
       // Remove the name from addresses that should no longer have a DNS name, in case an earlier
@@ -69,16 +69,17 @@ export class WorkloadNames {
     const names = [...this.#ownNames(container), ...given.map(complete)];
     this.#register(names, id, named);
     if (former === null || container === null) return;
-    const kept = new Set(names.map(canonicalName));
+    const kept = new Set(names.map(canonicalizeDomainName));
     const before = this.#ownNames({ ...container, name: former.container });
     for (const hostname of [...before, ...former.given.map(complete)]) {
-      if (!kept.has(canonicalName(hostname))) this.#remove({ hostname, containerId: id }, cidrs);
+      if (!kept.has(canonicalizeDomainName(hostname)))
+        this.#remove({ hostname, containerId: id }, cidrs);
     }
   }
 
   /** Removes a workload's records for the given addresses and their derived IPv6 addresses. */
   detached(id: string, cidrs: readonly string[]): void {
-    this.#remove({ containerId: id }, this.#deps.twins.withDerivedStrings(cidrs));
+    this.#remove({ containerId: id }, this.#deps.ipv6Mapping.withDerivedStrings(cidrs));
   }
 
   /** Returns the DNS name derived from a container, or null if there is none. */
@@ -90,7 +91,7 @@ export class WorkloadNames {
     const { names, log } = this.#deps;
     // A container that has exited may still have a port on the bridge.
     if (container === null || !container.isRunning) return [];
-    const name = containerFqdn(container, this.#naming, names.domain);
+    const name = deriveContainerFqdn(container, this.#naming, names.domain);
     if (name === null)
       log.info('cannot derive a DNS name for the container', { container: container.id });
     return name === null ? [] : [name];
@@ -100,14 +101,14 @@ export class WorkloadNames {
     for (const name of names) {
       if (!this.#deps.names.isLocal(name)) continue;
       for (const cidr of cidrs) {
-        this.#deps.names.register(name, containerId, parseAddress(stripPrefixLength(cidr)));
+        this.#deps.names.register(name, containerId, parseAddressRecord(stripPrefixLength(cidr)));
       }
     }
   }
 
-  #remove(filter: NameFilter, cidrs: readonly string[]): void {
+  #remove(filter: DnsEntryFilter, cidrs: readonly string[]): void {
     for (const cidr of cidrs) {
-      this.#deps.names.remove({ ...filter, record: parseAddress(stripPrefixLength(cidr)) });
+      this.#deps.names.remove({ ...filter, record: parseAddressRecord(stripPrefixLength(cidr)) });
     }
   }
 

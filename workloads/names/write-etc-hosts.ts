@@ -6,18 +6,18 @@
 import { statSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { errorText } from '../../core/errors.js';
-import { HOSTS_FILE, withMeshHosts } from '../../core/etc-hosts-of-host.js';
-import type { Health } from '../../core/health.js';
+import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts-of-host.js';
+import type { HealthTracker } from '../../core/health.js';
 import { editFile } from '../../core/io/edit-file.js';
-import { hostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
+import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
 
 /**
  * Returns the root directory that contains the host's /etc. Returns null if the router runs in a
  * separate network namespace, because /etc/hosts applies to the host's initial network namespace.
  * @param hostRoot The value of `--host-root`.
  */
-export const findHostsRoot = (hostRoot: string): string | null =>
-  hostRoot || hostRootForNetns(statSync('/proc/self/ns/net').ino);
+export const findEtcHostsRoot = (hostRoot: string): string | null =>
+  hostRoot || findHostRootForNetns(statSync('/proc/self/ns/net').ino);
 
 /** Returns a string that changes whenever the file is modified. */
 function versionOf(path: string): string {
@@ -27,14 +27,14 @@ function versionOf(path: string): string {
 
 export class HostsFile {
   readonly #root: string;
-  readonly #health: Health;
+  readonly #health: HealthTracker;
   /**
    * A fingerprint of the file's metadata and of the lines last written. It is used to skip
    * redundant writes.
    */
   #written = '';
 
-  constructor(root: string, health: Health) {
+  constructor(root: string, health: HealthTracker) {
     this.#root = root;
     this.#health = health;
   }
@@ -48,7 +48,7 @@ export class HostsFile {
       const path = resolveHostPath(this.#root, HOSTS_FILE);
       const state = (): string => [versionOf(path), hostname(), ...lines].join('\n');
       if (state() !== this.#written) {
-        editFile(path, (text) => withMeshHosts(text, lines, hostname()), {
+        editFile(path, (text) => replaceManagedHostsLines(text, lines, hostname()), {
           create: lines.length > 0,
           encoding: 'latin1',
         });

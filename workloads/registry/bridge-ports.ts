@@ -5,7 +5,7 @@ import { readdirSync } from 'node:fs';
  * Returns the sorted port names, or null if the bridge does not exist. Source: sysfs-class-net,
  * brif.
  */
-export function bridgePorts(bridge: string): readonly string[] | null {
+export function listBridgePortNames(bridge: string): readonly string[] | null {
   try {
     return readdirSync(`/sys/class/net/${bridge}/brif`).sort();
   } catch {

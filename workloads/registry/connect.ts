@@ -8,7 +8,7 @@
  * Everything is done over netlink, because forking a process blocks the router for about 10 ms. A
  * failed attach is rolled back, and an interrupted attach is completed by the next call.
  */
-import { ATTACHMENT_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import { hasAddress, hasCidr } from '../../core/host-cidr.js';
@@ -16,15 +16,18 @@ import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '..
 import { type Mac, parseMac } from '../../core/mac.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
-import { bridgePortSysctls, neighbourSysctls } from '../../host/bridge/sysctls.js';
-import { multicastGuard, multicastGuardChainName } from '../../host/firewall/host-ruleset.js';
-import type { PodPort } from '../../host/firewall/port-elements.js';
-import type { PortSecurity } from '../../host/firewall/port-security.js';
-import type { HostDeps, NetnsHandle } from '../../host/linux/host-modules.js';
+import { buildBridgePortSysctls, buildNeighbourSysctls } from '../../host/bridge/sysctls.js';
 import {
-  podPortName,
-  WORKLOAD_PORT_GROUP,
-  workloadPortName,
+  buildMulticastSourceFilter,
+  getMulticastFilterChainName,
+} from '../../host/firewall/host-ruleset.js';
+import type { PodBridgePort } from '../../host/firewall/port-elements.js';
+import type { PortSecurity } from '../../host/firewall/port-security.js';
+import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
+import {
+  derivePodVethName,
+  deriveWorkloadVethName,
+  WORKLOAD_INTERFACE_GROUP,
 } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import type { GatewayRoute } from './workload-registry.js';
@@ -41,7 +44,7 @@ export interface PlannedRoute {
   readonly gateway: Ip | null;
 }
 
-export interface ConnectPlan {
+export interface WorkloadInterfaceSpec {
   /**
    * The network namespace in which to create the interface. This is the workload's namespace, or
    * the host's namespace if a container engine will move the interface later.
@@ -89,11 +92,14 @@ export interface WorkloadVeth {
 }
 
 type Port = Pick<LinkState, 'index' | 'name' | 'mac' | 'alias' | 'master' | 'up'>;
-type InterfaceRef = Pick<ConnectPlan, 'netns' | 'interfaceName' | 'guardsMulticast'> & {
+type InterfaceRef = Pick<WorkloadInterfaceSpec, 'netns' | 'interfaceName' | 'guardsMulticast'> & {
   readonly port: Port;
 };
 
-export type ConnectorDeps = Pick<HostDeps, 'ip' | 'nft' | 'netns' | 'sysctl' | 'twins' | 'env'> & {
+export type WorkloadConnectorDeps = Pick<
+  HostDeps,
+  'ip' | 'nft' | 'netns' | 'sysctl' | 'ipv6Mapping' | 'env'
+> & {
   readonly portSecurity: Pick<PortSecurity, 'add' | 'delete' | 'ports'>;
 };
 
@@ -103,14 +109,14 @@ export type ConnectorDeps = Pick<HostDeps, 'ip' | 'nft' | 'netns' | 'sysctl' | '
  */
 export class WorkloadConnector {
   readonly #bridge: string;
-  readonly #deps: ConnectorDeps;
+  readonly #deps: WorkloadConnectorDeps;
   /**
    * Lets only one attach start per event loop iteration. BOUNDED by the number of calls in
    * progress.
    */
   readonly #attachQueue = new SerialQueue();
 
-  constructor(bridge: string, deps: ConnectorDeps) {
+  constructor(bridge: string, deps: WorkloadConnectorDeps) {
     this.#bridge = bridge;
     this.#deps = deps;
   }
@@ -123,7 +129,7 @@ export class WorkloadConnector {
    * @throws {WeaveError} `bridge-missing` or `ip-failed`.
    */
   async attach(
-    plan: ConnectPlan,
+    plan: WorkloadInterfaceSpec,
   ): Promise<WorkloadVeth & { readonly routedElsewhere: readonly Cidr[] }> {
     // Yield to the event loop between attaches. Dozens of requests arrive together after a boot,
     // and each blocks the loop for several milliseconds.
@@ -168,7 +174,7 @@ export class WorkloadConnector {
   }
 
   /** Returns the ports of local pods that are covered by port security. */
-  podPorts(): readonly PodPort[] {
+  podPorts(): readonly PodBridgePort[] {
     return this.#deps.portSecurity.ports() ?? [];
   }
 
@@ -227,7 +233,7 @@ export class WorkloadConnector {
     { port, link }: WorkloadVeth,
     requested: readonly Cidr[],
   ): Promise<void> {
-    const { missing, stale } = this.#deps.twins.diff(link.addresses, requested);
+    const { missing, stale } = this.#deps.ipv6Mapping.diff(link.addresses, requested);
     const place = { netns, interfaceName: link.name, port, guardsMulticast: true };
     const all = [...link.addresses, ...missing];
     if (missing.length > 0) await this.#setUp(place, all, missing);
@@ -255,22 +261,22 @@ export class WorkloadConnector {
     rest: readonly Cidr[],
     removed: readonly Cidr[],
   ): Promise<void> {
-    const { ip, nft, sysctl, twins } = this.#deps;
+    const { ip, nft, sysctl, ipv6Mapping } = this.#deps;
     // Delete the interface once no assigned address remains. IPv6 addresses that were configured
     // automatically do not count.
-    if (twins.withoutDerived(rest).length === 0) {
+    if (ipv6Mapping.withoutDerived(rest).length === 0) {
       await this.detach(port);
-      if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, multicastGuardChainName(dev));
+      if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, getMulticastFilterChainName(dev));
       return;
     }
     // Enable promote_secondaries first, because Weave Net 2 did not set it. Without it, deleting a
     // primary address also deletes the other addresses in its subnet.
-    sysctl.writeAll(netns, neighbourSysctls(dev));
+    sysctl.writeAll(netns, buildNeighbourSysctls(dev));
     ip.change(
       netns,
       removed.map((cidr) => ({ deleteAddress: cidr, dev })),
     );
-    if (guardsMulticast) nft.guardMulticast(netns, multicastGuard(dev, rest));
+    if (guardsMulticast) nft.guardMulticast(netns, buildMulticastSourceFilter(dev, rest));
   }
 
   /**
@@ -291,7 +297,7 @@ export class WorkloadConnector {
     for (const cidr of wanted) {
       if (!hasAddress(present, cidr) && !hasAddress(missing, cidr)) missing.push(cidr);
     }
-    const count = this.#deps.twins.withoutDerived([...present, ...missing]).length;
+    const count = this.#deps.ipv6Mapping.withoutDerived([...present, ...missing]).length;
     if (count <= MAX_WORKLOAD_ADDRESSES) return missing;
     const text = `a workload may have at most ${MAX_WORKLOAD_ADDRESSES} addresses`;
     throw new RequestError('too-many-addresses', text);
@@ -303,7 +309,7 @@ export class WorkloadConnector {
     return port.peerNetnsId !== null && port.peerNetnsId === namespaces.idOf(netns);
   }
 
-  async #addPair(plan: ConnectPlan): Promise<Port> {
+  async #addPair(plan: WorkloadInterfaceSpec): Promise<Port> {
     const { ip, netns: namespaces } = this.#deps;
     const { netns, interfaceName, mac, mtu, alias } = plan;
     const name = plan.portName ?? portNameFor(alias, netns);
@@ -340,7 +346,7 @@ export class WorkloadConnector {
     return add();
   }
 
-  #createdLink({ netns, interfaceName }: ConnectPlan): LinkState {
+  #createdLink({ netns, interfaceName }: WorkloadInterfaceSpec): LinkState {
     const link = this.#deps.ip.link(netns, interfaceName);
     if (link !== null) return link;
     throw new WeaveError(
@@ -349,7 +355,7 @@ export class WorkloadConnector {
     );
   }
 
-  async #openPort(plan: ConnectPlan, { port, link }: WorkloadVeth): Promise<void> {
+  async #openPort(plan: WorkloadInterfaceSpec, { port, link }: WorkloadVeth): Promise<void> {
     const { ip, netns, sysctl, portSecurity } = this.#deps;
     const { pod, alias, hairpin } = plan;
     const { name } = port;
@@ -358,11 +364,11 @@ export class WorkloadConnector {
       const addresses = plan.addresses.map(({ address }) => address);
       await portSecurity.add({ name, mac: parseMac(link.mac), addresses, pod });
     }
-    sysctl.writeAll(netns.host, bridgePortSysctls(name));
+    sysctl.writeAll(netns.host, buildBridgePortSysctls(name));
     ip.change(netns.host, [
       {
         setLink: name,
-        group: WORKLOAD_PORT_GROUP,
+        group: WORKLOAD_INTERFACE_GROUP,
         hairpin,
         up: true,
         ...(port.master === null ? { master: this.#bridge } : {}),
@@ -380,8 +386,8 @@ export class WorkloadConnector {
   ): Promise<void> {
     const { ip, nft, sysctl, netns: namespaces } = this.#deps;
     const { log } = this.#deps.env;
-    sysctl.writeAll(netns, neighbourSysctls(dev, missing));
-    if (guardsMulticast) nft.guardMulticast(netns, multicastGuard(dev, addresses));
+    sysctl.writeAll(netns, buildNeighbourSysctls(dev, missing));
+    if (guardsMulticast) nft.guardMulticast(netns, buildMulticastSourceFilter(dev, addresses));
     const added = missing.map((cidr) => ({ addAddress: cidr, dev }));
     ip.change(netns, [...added, { setLink: dev, up: true }]);
     try {
@@ -395,14 +401,14 @@ export class WorkloadConnector {
   }
 }
 
-const isPodAlias = (alias: string): boolean => alias.startsWith(ATTACHMENT_PREFIX);
+const isPodAlias = (alias: string): boolean => alias.startsWith(CNI_ATTACHMENT_ID_PREFIX);
 
 const portNameFor = (alias: string, netns: NetnsHandle): string =>
-  isPodAlias(alias) ? podPortName(alias) : workloadPortName(netns.inode);
+  isPodAlias(alias) ? derivePodVethName(alias) : deriveWorkloadVethName(netns.inode);
 
 /**
  * Returns whether the bridge port belongs to the attachment with this alias. Each CNI attachment
  * has a dedicated port, whereas all other attachments of a workload share one port.
  */
 const ownsPort = (alias: string, port: LinkState): boolean =>
-  isPodAlias(alias) ? port.name === podPortName(alias) : !isPodAlias(port.alias);
+  isPodAlias(alias) ? port.name === derivePodVethName(alias) : !isPodAlias(port.alias);

@@ -1,8 +1,8 @@
 /** Queries container engines for a container's main PID, full ID and name. */
 import type { ContainerEngines, RunningContainer } from '../../core/containers.js';
 import { RequestError } from '../../core/errors.js';
-import { engineGet } from './engine-api.js';
-import { isEngineAwake } from './engine-presence.js';
+import { getContainerEngineJson } from './engine-api.js';
+import { isContainerEngineAvailable } from './engine-presence.js';
 
 /**
  * Creates a client that queries each engine socket in turn.
@@ -16,16 +16,19 @@ export function createContainerEngines(
   return {
     description: sockets.length === 0 ? 'no engine configured' : `asked: ${sockets.join(', ')}`,
     async find(id): Promise<RunningContainer | null> {
-      for (const socketPath of sockets.filter((path) => isEngineAwake(path))) {
-        const response = await engineGet(socketPath, `/containers/${encodeURIComponent(id)}/json`);
+      for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
+        const response = await getContainerEngineJson(
+          socketPath,
+          `/containers/${encodeURIComponent(id)}/json`,
+        );
         if (response !== null) return runningContainer(response, id);
       }
       return null;
     },
     async names(): Promise<ReadonlyMap<string, string>> {
       const names = new Map(await podNames().catch(() => []));
-      for (const socketPath of sockets.filter((path) => isEngineAwake(path))) {
-        const list = await engineGet(socketPath, '/containers/json').catch(() => null);
+      for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
+        const list = await getContainerEngineJson(socketPath, '/containers/json').catch(() => null);
         for (const [id, name] of namesOf(list)) names.set(id, name);
       }
       return names;

@@ -4,8 +4,8 @@
  */
 import { z } from 'zod';
 import type { ContainerInfo } from '../../core/containers.js';
-import { engineGet } from './engine-api.js';
-import { isEngineAwake } from './engine-presence.js';
+import { getContainerEngineJson } from './engine-api.js';
+import { isContainerEngineAvailable } from './engine-presence.js';
 
 const inspection = z.object({
   Id: z.string(),
@@ -26,8 +26,11 @@ export async function inspectContainer(
   sockets: readonly string[],
   target: string,
 ): Promise<ContainerInfo | null> {
-  for (const socketPath of sockets.filter((path) => isEngineAwake(path))) {
-    const response = await engineGet(socketPath, `/containers/${encodeURIComponent(target)}/json`);
+  for (const socketPath of sockets.filter((path) => isContainerEngineAvailable(path))) {
+    const response = await getContainerEngineJson(
+      socketPath,
+      `/containers/${encodeURIComponent(target)}/json`,
+    );
     const parsed = inspection.safeParse(response);
     if (!parsed.success) continue;
     const { Id, Name, State, Config } = parsed.data;

@@ -8,8 +8,8 @@ import { z } from 'zod';
 import type { ContainerState } from '../../core/containers.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
-import { type ContainerEvent, engineGet, watchContainerEvents } from './engine-api.js';
-import { isEngineUp } from './engine-presence.js';
+import { type ContainerEvent, getContainerEngineJson, watchContainerEvents } from './engine-api.js';
+import { isContainerEngineReady } from './engine-presence.js';
 
 /** The initial backoff between attempts to connect to an engine. */
 const FIRST_DELAY_MS = 1000;
@@ -33,7 +33,7 @@ export interface ContainerWatchHandlers {
   readonly onListed: () => void;
 }
 
-export class ContainerWatch {
+export class ContainerEngineWatcher {
   readonly #engines: readonly Engine[];
 
   /**
@@ -46,7 +46,7 @@ export class ContainerWatch {
     sockets: readonly string[],
     handlers: ContainerWatchHandlers,
     log: Logger,
-    isUp = isEngineUp,
+    isUp = isContainerEngineReady,
   ) {
     this.#engines = sockets.map((socketPath) => new Engine(socketPath, handlers, log, isUp));
   }
@@ -161,7 +161,7 @@ class Engine {
   async #list(): Promise<void> {
     const stream = this.#endStream;
     try {
-      const response = await engineGet(this.socketPath, '/containers/json?all=true');
+      const response = await getContainerEngineJson(this.socketPath, '/containers/json?all=true');
       if (this.#endStream !== stream || stream === null) return;
       const list = containers.parse(response);
       this.isRunning = new Map(list.map(({ Id, State }) => [Id, !STOPPED.has(State)]));

@@ -32,7 +32,7 @@ export const DEFAULT_ROUTES: readonly GatewayRoute[] = ['0.0.0.0/0', '::/0'].map
 }));
 
 /** Returns the routes and resolver for a workload that has the given IPv4 and IPv6 addresses. */
-export function desiredNetworkConfig(
+export function computeDesiredNetworkConfig(
   { routes }: Pick<StoredWorkload, 'routes'>,
   cidrs: readonly Cidr[],
   { addresses, forwardsIpv6, resolverForGateway }: HostGatewayState,

@@ -51,7 +51,7 @@ export interface ContainerEventHandlers {
  * Sends a GET request and returns the parsed JSON, or null if the engine responds with 400 or 404.
  * @throws {WeaveError} `container-engine-failed` on any other failure.
  */
-export async function engineGet(socketPath: string, path: string): Promise<unknown> {
+export async function getContainerEngineJson(socketPath: string, path: string): Promise<unknown> {
   const text = await get(socketPath, path);
   try {
     return text === null ? null : JSON.parse(text);
@@ -125,7 +125,7 @@ function parseEvent(line: string): ContainerEvent | null {
 }
 
 async function get(socketPath: string, path: string): Promise<string | null> {
-  const { status, body } = await engineCall(socketPath, { path });
+  const { status, body } = await sendContainerEngineRequest(socketPath, { path });
   if (status === 200) return body;
   if (status === 404 || status === 400) return null;
   throw failed(`HTTP ${status} from ${socketPath}`);
@@ -135,7 +135,7 @@ async function get(socketPath: string, path: string): Promise<string | null> {
  * Sends a request, and returns the response's status and body even if the status is an error.
  * @throws {WeaveError} `container-engine-failed` if the request fails or times out.
  */
-export function engineCall(
+export function sendContainerEngineRequest(
   socketPath: string,
   { method = 'GET', path, json, timeoutMs = TIMEOUT_MS }: EngineRequest,
 ): Promise<{ readonly status: number; readonly body: string }> {

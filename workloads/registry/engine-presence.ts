@@ -26,17 +26,17 @@ let newestWithout = '';
  * through socket activation.
  * @param root The root of the host's file system. Only tests override it.
  */
-export function isEngineAwake(socketPath: string, root = ''): boolean {
+export function isContainerEngineAvailable(socketPath: string, root = ''): boolean {
   const path = join(root, socketPath);
   return existsSync(path) && (!isActivated(path, root) || hasDockerProcess(root));
 }
 
 /**
- * Like `isEngineAwake`, but also returns false while Docker is shutting down. A connection attempt
+ * Like `isContainerEngineAvailable`, but also returns false while Docker is shutting down. A connection attempt
  * at that point would make systemd restart Docker.
  */
-export async function isEngineUp(socketPath: string): Promise<boolean> {
-  if (!isEngineAwake(socketPath)) return false;
+export async function isContainerEngineReady(socketPath: string): Promise<boolean> {
+  if (!isContainerEngineAvailable(socketPath)) return false;
   return !isActivated(socketPath, '') || (await unitState()) !== 'deactivating';
 }
 

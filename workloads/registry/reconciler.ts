@@ -6,7 +6,7 @@
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
-import { ATTACHMENT_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
@@ -15,19 +15,19 @@ import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../..
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
-import { WORKLOAD_INTERFACE } from '../../host/linux/interface-names.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { Attachment } from '../../host/linux/link-state.js';
 import type { WorkloadConnector } from './connect.js';
 import {
+  computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
-  desiredNetworkConfig,
   type HostGatewayState,
   type WorkloadNetworkConfig,
 } from './desired-config.js';
 import type { WorkloadRegistryRunner } from './registry-runner.js';
 import type { StoredWorkload } from './workload-registry.js';
-import { openTarget } from './workload-target.js';
+import { openTargetNetns } from './workload-target.js';
 
 export interface ReconcilerDeps {
   readonly env: Env;
@@ -35,7 +35,7 @@ export interface ReconcilerDeps {
   readonly host: Pick<HostNetwork, 'attachments' | 'exposures' | 'expose' | 'ipv6Forwarding'>;
   readonly hostDeps: Pick<HostDeps, 'netns' | 'engines'>;
   readonly connector: Pick<WorkloadConnector, 'find' | 'moveRoutes' | 'syncDerivedIpv6'>;
-  readonly twins: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv6Mapping;
   /**
    * The allocation range, or null if IPAM is disabled. For any workload in this range, the host can
    * allocate itself a gateway address.
@@ -99,7 +99,7 @@ export class WorkloadReconciler {
 
   /** Returns the gateway and DNS settings to offer to a VM with this address. */
   async configurationOf(cidr: Cidr): Promise<WorkloadNetworkConfig> {
-    const wanted = desiredNetworkConfig({ routes: DEFAULT_ROUTES }, [cidr], this.#state());
+    const wanted = computeDesiredNetworkConfig({ routes: DEFAULT_ROUTES }, [cidr], this.#state());
     await this.#promoteGateways([{ wanted }]);
     return wanted;
   }
@@ -139,19 +139,19 @@ export class WorkloadReconciler {
   }
 
   #desiredState(entry: StoredWorkload, state: HostGatewayState): DesiredState {
-    const cidrs = this.#deps.twins.withDerived((entry.spec?.cidrs ?? []).map(parseCidr));
+    const cidrs = this.#deps.ipv6Mapping.withDerived((entry.spec?.cidrs ?? []).map(parseCidr));
     // A pod keeps the routes that were reported to its runtime, even if IPv6 forwarding is disabled
     // later.
-    const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(ATTACHMENT_PREFIX);
-    const wanted = desiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
+    const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
+    const wanted = computeDesiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
     return { entry, wanted, key: JSON.stringify([entry.port, wanted]) };
   }
 
   #state(): HostGatewayState {
-    const { host, twins, resolverForGateway } = this.#deps;
+    const { host, ipv6Mapping, resolverForGateway } = this.#deps;
     const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
-      addresses: exposed.flatMap((cidr) => twins.withDerived([cidr])),
+      addresses: exposed.flatMap((cidr) => ipv6Mapping.withDerived([cidr])),
       forwardsIpv6: host.ipv6Forwarding.isOn,
       resolverForGateway,
     };
@@ -162,10 +162,12 @@ export class WorkloadReconciler {
    * Those addresses are then treated as if the user had exposed them.
    */
   async #promoteGateways(all: readonly Pick<DesiredState, 'wanted'>[]): Promise<void> {
-    const { host, twins } = this.#deps;
+    const { host, ipv6Mapping } = this.#deps;
     const used = new Set(all.flatMap(({ wanted }) => wanted.routes.map(({ gateway }) => gateway)));
     for (const { cidr, automatic } of host.exposures()) {
-      const isUsed = twins.withDerived([parseCidr(cidr)]).some(({ address }) => used.has(address));
+      const isUsed = ipv6Mapping
+        .withDerived([parseCidr(cidr)])
+        .some(({ address }) => used.has(address));
       if (automatic && isUsed) await host.expose(cidr, { masquerade: true });
     }
   }
@@ -175,10 +177,10 @@ export class WorkloadReconciler {
     const { id, port, spec, routes } = entry;
     const place = attachments.find(({ portName }) => portName === port);
     if (place === undefined && !isNamespace(entry)) return;
-    const { interfaceName: dev = WORKLOAD_INTERFACE, netnsPath = id } = place ?? {};
-    const netns = await openTarget(netnsPath, hostDeps);
+    const { interfaceName: dev = WORKLOAD_INTERFACE_NAME, netnsPath = id } = place ?? {};
+    const netns = await openTargetNetns(netnsPath, hostDeps);
     try {
-      const isPod = id.startsWith(ATTACHMENT_PREFIX);
+      const isPod = id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
       const found = connector.find(netns, dev, isPod ? id : '');
       if (found?.port.name !== port) return;
       // Skip pods, whose addresses cannot change, and containers on Docker networks, whose
@@ -206,7 +208,7 @@ export class WorkloadReconciler {
     if (first === undefined) return null;
     const workloadName =
       others.length === 0 ? displayName(first) : `${displayName(first)} and ${others.length} more`;
-    return missingGatewayWarning(workloadName, first.spec?.cidrs ?? []);
+    return formatMissingGatewayWarning(workloadName, first.spec?.cidrs ?? []);
   }
 }
 
@@ -214,7 +216,10 @@ export class WorkloadReconciler {
  * Returns the warning for a workload that has no gateway. The warning names the subnet of the
  * workload's first address.
  */
-export function missingGatewayWarning(workloadName: string, [first]: readonly string[]): string {
+export function formatMissingGatewayWarning(
+  workloadName: string,
+  [first]: readonly string[],
+): string {
   const network = first === undefined ? 'its subnet' : formatCidr(networkOf(parseCidr(first)));
   return `${workloadName}: no default route or DNS server, because this host has no address in ${network}. To add one, run 'weave expose'`;
 }
@@ -223,4 +228,4 @@ const displayName = ({ id }: StoredWorkload): string => id.slice(0, 64);
 
 /** Returns whether the workload is a plain network namespace, identified by name, path or PID. */
 const isNamespace = ({ id }: StoredWorkload): boolean =>
-  !isContainerId(id) && !id.startsWith(ATTACHMENT_PREFIX);
+  !isContainerId(id) && !id.startsWith(CNI_ATTACHMENT_ID_PREFIX);

@@ -7,18 +7,18 @@
  *                                               └──> reattach restarted containers
  */
 
-import { ATTACHMENT_PREFIX } from '../../api/cni.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import type { ContainerState } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import type { NameRegistry } from '../../dns/names.js';
+import type { DnsNameRegistry } from '../../dns/names.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
-import { bridgePorts } from './bridge-ports.js';
-import { ContainerWatch } from './container-watch.js';
+import { listBridgePortNames } from './bridge-ports.js';
+import { ContainerEngineWatcher } from './container-watch.js';
 import type { ContainerEvent } from './engine-api.js';
-import type { WeaveAttach, WorkloadIdentity } from './weave-attach.js';
+import type { WorkloadIdentity, WorkloadInterfaceManager } from './weave-attach.js';
 import {
   type AttachSpec,
   type GatewayRoute,
@@ -55,7 +55,7 @@ export interface WorkloadListener {
  */
 export interface RegistryActionHandlers {
   readonly addresses: Pick<IpamRunner, 'cancelRequestsFor' | 'holderOf' | 'workloadGone'>;
-  readonly names: Pick<NameRegistry, 'remove'>;
+  readonly names: Pick<DnsNameRegistry, 'remove'>;
   /** Reattaches a restarted container. */
   readonly attach: (
     id: string,
@@ -74,7 +74,7 @@ export interface WorkloadRegistryRunnerDeps {
   readonly env: Env;
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch'>;
   readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
-  readonly weaveAttach: Pick<WeaveAttach, 'identify'>;
+  readonly weaveAttach: Pick<WorkloadInterfaceManager, 'identify'>;
   /** Returns whether a namespace name, path or PID refers to an existing network namespace. */
   readonly namespaceExists: (target: string) => boolean;
   /**
@@ -88,7 +88,7 @@ export class WorkloadRegistryRunner {
   readonly #bridge: string;
   readonly #deps: WorkloadRegistryRunnerDeps;
   readonly #registry: WorkloadRegistry;
-  readonly #containers: ContainerWatch;
+  readonly #containers: ContainerEngineWatcher;
   #endChecks: () => void = () => {};
   #executors: Partial<RegistryActionHandlers> = {};
   /** The registered listeners. BOUNDED by the number of services in the router. */
@@ -114,7 +114,7 @@ export class WorkloadRegistryRunner {
     this.#bridge = bridge;
     this.#deps = deps;
     this.#ports = this.#readPorts() ?? '';
-    this.#containers = new ContainerWatch(
+    this.#containers = new ContainerEngineWatcher(
       engineSockets,
       {
         onEvent: (event) => this.#handleContainer(event),
@@ -189,7 +189,7 @@ export class WorkloadRegistryRunner {
     const addressOwners = found.addresses.map(
       ({ address }) => addresses?.holderOf(address) ?? null,
     );
-    const first = addressOwners.find((owner) => owner !== null && owner !== EXPOSE_IDENT);
+    const first = addressOwners.find((owner) => owner !== null && owner !== EXPOSED_HOST_OWNER_ID);
     return { ...found, id: first ?? found.ident };
   }
 
@@ -241,7 +241,7 @@ export class WorkloadRegistryRunner {
   }
 
   #readPorts(): string | null {
-    const { ports = bridgePorts } = this.#deps;
+    const { ports = listBridgePortNames } = this.#deps;
     return ports(this.#bridge)?.join(' ') ?? null;
   }
 
@@ -291,7 +291,8 @@ export class WorkloadRegistryRunner {
         names?.remove({ containerId: action.id });
         // Don't cancel a pod's pending address requests, because the runtime may already be
         // recreating the pod. The runtime cancels its requests itself.
-        if (!action.id.startsWith(ATTACHMENT_PREFIX)) addresses?.cancelRequestsFor(action.id);
+        if (!action.id.startsWith(CNI_ATTACHMENT_ID_PREFIX))
+          addresses?.cancelRequestsFor(action.id);
         return;
       case 'release-addresses':
         addresses?.workloadGone(action.id);

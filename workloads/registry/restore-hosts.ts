@@ -4,27 +4,27 @@
  */
 import type { EtcHostsSpec } from '../../api/workloads.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import { addToHosts } from '../../core/etc-hosts-of-container.js';
-import { containerHosts } from '../../core/io/edit-container-hosts.js';
+import { addHostsFileEntries } from '../../core/etc-hosts-of-container.js';
+import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
 import type { Logger } from '../../core/log.js';
-import { engineCall } from './engine-api.js';
+import { sendContainerEngineRequest } from './engine-api.js';
 
 /**
  * Adds the stored entries back to a container's /etc/hosts. Errors are only logged, because the
  * container is already attached.
  */
-export async function restoreHosts(
+export async function restoreContainerEtcHosts(
   container: string,
   cidrs: readonly string[],
   { own, others }: EtcHostsSpec,
   { engineSockets, log }: { readonly engineSockets: readonly string[]; readonly log: Logger },
 ): Promise<void> {
   try {
-    const hosts = await containerHosts(container, engineSockets, (socket, path) =>
-      engineCall(socket, { path }),
+    const hosts = await findContainerHostsFile(container, engineSockets, (socket, path) =>
+      sendContainerEngineRequest(socket, { path }),
     );
     const addresses = own ? cidrs.map((cidr) => cidr.replace(/\/.*/, '')) : [];
-    hosts?.change((text) => addToHosts(text, { names: hosts.names, addresses, others }));
+    hosts?.change((text) => addHostsFileEntries(text, { names: hosts.names, addresses, others }));
   } catch (error) {
     log.warn('failed to restore /etc/hosts entries in a restarted container', {
       container: container.slice(0, 12),

@@ -6,10 +6,13 @@
 import { RequestError } from '../../core/errors.js';
 import { hasCidr, MULTICAST_NETWORK, parseHostCidr } from '../../core/host-cidr.js';
 import { type Cidr, formatCidr, parseCidr } from '../../core/ip.js';
-import type { HostDeps, NetnsHandle } from '../../host/linux/host-modules.js';
-import { WORKLOAD_INTERFACE, workloadPortName } from '../../host/linux/interface-names.js';
+import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
+import {
+  deriveWorkloadVethName,
+  WORKLOAD_INTERFACE_NAME,
+} from '../../host/linux/interface-names.js';
 import type { WorkloadConnector } from './connect.js';
-import { identifyTarget, openTarget } from './workload-target.js';
+import { identifyTargetWorkload, openTargetNetns } from './workload-target.js';
 
 /** The properties of a workload that address allocation needs. */
 export interface WorkloadIdentity {
@@ -31,7 +34,7 @@ const MULTICAST_ROUTE = { destination: parseCidr(MULTICAST_NETWORK), gateway: nu
  * Attaches and detaches workloads. Each workload is specified by a target: a network namespace, a
  * PID or a container. Every method throws `RequestError` if the target is not a workload.
  */
-export class WeaveAttach {
+export class WorkloadInterfaceManager {
   readonly #connector: WorkloadConnector;
   readonly #deps: HostDeps;
 
@@ -42,14 +45,14 @@ export class WeaveAttach {
 
   /** Returns a target's identity and current addresses, without changing anything. */
   async identify(target: string): Promise<WorkloadIdentity> {
-    const { netns, ident } = await identifyTarget(target, this.#deps);
+    const { netns, ident } = await identifyTargetWorkload(target, this.#deps);
     try {
-      const found = this.#connector.find(netns, WORKLOAD_INTERFACE, '');
-      const addresses = this.#deps.twins.withoutDerived(found?.link.addresses ?? []);
+      const found = this.#connector.find(netns, WORKLOAD_INTERFACE_NAME, '');
+      const addresses = this.#deps.ipv6Mapping.withoutDerived(found?.link.addresses ?? []);
       return {
         ident,
         addresses,
-        portName: found?.port.name ?? workloadPortName(netns.inode),
+        portName: found?.port.name ?? deriveWorkloadVethName(netns.inode),
         isHalfAttached: found !== null && addresses.length === 0,
       };
     } finally {
@@ -75,9 +78,9 @@ export class WeaveAttach {
     return await this.#inside(target, async (netns) => {
       const { link, routedElsewhere } = await this.#connector.attach({
         netns,
-        interfaceName: WORKLOAD_INTERFACE,
+        interfaceName: WORKLOAD_INTERFACE_NAME,
         alias: aliasOf(target),
-        addresses: this.#deps.twins.withDerived(addresses),
+        addresses: this.#deps.ipv6Mapping.withDerived(addresses),
         routes: multicastRoute ? [MULTICAST_ROUTE] : [],
         mac: null,
         mtu: null,
@@ -109,13 +112,13 @@ export class WeaveAttach {
   async detach(target: string, cidrs: readonly string[]): Promise<string[]> {
     const wanted = cidrs.map(parseHostCidr);
     return await this.#inside(target, async (netns) => {
-      const found = this.#connector.find(netns, WORKLOAD_INTERFACE, '');
+      const found = this.#connector.find(netns, WORKLOAD_INTERFACE_NAME, '');
       if (found === null) {
-        const text = `Link not found: "${target}" has no interface "${WORKLOAD_INTERFACE}"`;
+        const text = `Link not found: "${target}" has no interface "${WORKLOAD_INTERFACE_NAME}"`;
         throw new RequestError('link-not-found', text, 409);
       }
-      const { twins } = this.#deps;
-      const addresses = twins.withoutDerived(found.link.addresses);
+      const { ipv6Mapping } = this.#deps;
+      const addresses = ipv6Mapping.withoutDerived(found.link.addresses);
       const absent = wanted.find((cidr) => !hasCidr(addresses, cidr));
       if (absent !== undefined) {
         const text = `${formatCidr(absent)} is not attached to "${target}"`;
@@ -127,13 +130,13 @@ export class WeaveAttach {
       }
       const isSelected = (cidr: Cidr): boolean => wanted.length === 0 || hasCidr(wanted, cidr);
       const removed = addresses.filter(isSelected);
-      await this.#connector.removeAddresses(netns, found, twins.withDerived(removed));
+      await this.#connector.removeAddresses(netns, found, ipv6Mapping.withDerived(removed));
       return removed.map(formatCidr);
     });
   }
 
   async #inside<T>(target: string, work: (netns: NetnsHandle) => Promise<T>): Promise<T> {
-    const netns = await openTarget(target, this.#deps);
+    const netns = await openTargetNetns(target, this.#deps);
     try {
       return await work(netns);
     } finally {

@@ -127,7 +127,7 @@ interface Entry {
    * restarted since.
    */
   isDetached: boolean;
-  attaching: 'no' | 'as-before' | 'anew';
+  attaching: 'no' | 'as-before' | 'with-new-addresses';
   /** The addresses that were requested when the current attach operation began. */
   requested: readonly string[];
   /** Whether the container restarted again during the current attach. */
@@ -396,7 +396,7 @@ export class WorkloadRegistry {
       const { requested } = entry;
       const { nameless: unnamed } = entry.spec;
       const toArguments =
-        entry.attaching === 'anew' ? networksOf : (same: readonly string[]) => same;
+        entry.attaching === 'with-new-addresses' ? networksOf : (same: readonly string[]) => same;
       const args = toArguments(requested);
       const named = new Set(toArguments(requested.filter((cidr) => !unnamed.includes(cidr))));
       const nameless = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
@@ -427,7 +427,7 @@ export class WorkloadRegistry {
     if (isReplaceable && ADDRESS_TAKEN_ERRORS.has(code)) {
       // The container's previous addresses were reallocated while it was stopped, so request new
       // addresses.
-      entry.attaching = 'anew';
+      entry.attaching = 'with-new-addresses';
       this.#requestAttach(entry);
       return;
     }
@@ -533,7 +533,7 @@ export class WorkloadRegistry {
     const { id, spec, attaching } = entry;
     if (spec === null) return;
     entry.requested = spec.cidrs;
-    const addresses = attaching === 'anew' ? networksOf(spec.cidrs) : spec.cidrs;
+    const addresses = attaching === 'with-new-addresses' ? networksOf(spec.cidrs) : spec.cidrs;
     this.#actions.push({ type: 'attach', id, addresses, spec });
   }
 

@@ -5,13 +5,13 @@
  */
 
 import { z } from 'zod';
-import { StateFile } from '../../api/host-resources.js';
+import { StateFileName } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
-import { DelayedSave } from '../../core/io/delayed-save.js';
+import { DebouncedSaver } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { copyAside } from '../../core/io/move-aside.js';
+import { hardLinkToBackup } from '../../core/io/move-aside.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { RECORD_TYPES } from '../../dns/record-data.js';
+import { DNS_RECORD_TYPES } from '../../dns/record-data.js';
 
 const texts = z.array(z.string()).readonly();
 /** The schema of `StoredWorkload`. */
@@ -37,7 +37,7 @@ const machine = z.object({ id: z.string(), label: z.string().nullable(), seenMs:
 const name = z.object({
   hostname: z.string(),
   containerId: z.string(),
-  type: z.enum(RECORD_TYPES),
+  type: z.enum(DNS_RECORD_TYPES),
   data: z.string(),
   /**
    * Whether the DNS name belongs to an interface on the bridge. If so, the name is dropped at
@@ -56,7 +56,7 @@ const content = z.object({
 });
 
 type Content = z.infer<typeof content>;
-export type StoredName = Readonly<z.infer<typeof name>>;
+export type StoredDnsName = Readonly<z.infer<typeof name>>;
 type ReadonlyParts<State> = { readonly [Part in keyof State]: Readonly<State[Part]> };
 /** A read-only view of the file's contents, without the peer name. */
 export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peer'>>;
@@ -66,7 +66,7 @@ export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peer'>>;
  * validated and preserved even while that feature is disabled, so its data is still there when it
  * is enabled again.
  */
-export interface StoreSection<State extends object = object> {
+export interface WorkloadStoreSectionSpec<State extends object = object> {
   readonly schema: z.ZodType<State> & Pick<z.ZodObject, 'shape'>;
   /** The values to use if there is no file. */
   readonly empty: State;
@@ -75,7 +75,8 @@ export interface StoreSection<State extends object = object> {
 }
 
 /** Gives a feature access to its section of `workloads.json`. */
-export interface SectionStore<State> extends Pick<WorkloadStore, 'touch' | 'saved' | 'flush'> {
+export interface WorkloadStoreSectionAccessor<State>
+  extends Pick<WorkloadStore, 'touch' | 'saved' | 'flush'> {
   /** The content of the section when the router started. */
   readonly loaded: ReadonlyParts<State>;
   /**
@@ -89,20 +90,20 @@ export interface WorkloadStoreOptions {
   readonly dbPrefix: string;
   readonly localPeer: PeerName;
   /** The sections of all other features, including disabled ones. */
-  readonly sections: readonly StoreSection[];
+  readonly sections: readonly WorkloadStoreSectionSpec[];
 }
 
 export class WorkloadStore {
   /** The file's contents at startup. */
   readonly loaded: StoredWorkloads;
   readonly #file: DurableFile<Content>;
-  readonly #save: DelayedSave;
+  readonly #save: DebouncedSaver;
   /**
    * The callbacks that supply the current value of each key. A key without a callback keeps the
    * value that was loaded at startup.
    */
   readonly #providers = new Map<PropertyKey, () => unknown>();
-  readonly #sections: readonly StoreSection[];
+  readonly #sections: readonly WorkloadStoreSectionSpec[];
 
   /**
    * Loads the file.
@@ -112,7 +113,7 @@ export class WorkloadStore {
     { dbPrefix, localPeer, sections }: WorkloadStoreOptions,
     { log, health }: Pick<Env, 'log' | 'health'>,
   ) {
-    const path = `${dbPrefix}${StateFile.workloads}`;
+    const path = `${dbPrefix}${StateFileName.workloads}`;
     const shape: z.ZodRawShape = Object.assign({}, ...sections.map(({ schema }) => schema.shape));
     const empty: Content = Object.assign({}, EMPTY, ...sections.map((section) => section.empty));
     this.#sections = sections;
@@ -120,7 +121,7 @@ export class WorkloadStore {
       { path, content: z.object({ ...shape, ...content.shape }) },
       { log },
     );
-    this.#save = new DelayedSave('workload names and attachments', {
+    this.#save = new DebouncedSaver('workload names and attachments', {
       save: () => this.#file.replace(this.#content(localPeer)),
       health,
     });
@@ -129,7 +130,7 @@ export class WorkloadStore {
     if (peer === localPeer || stored.names.length === 0) return;
     // The stored peer name differs, so either this host is a clone or its peer name has changed.
     const text = 'stored DNS names belong to a different peer name; discarding them';
-    log.warn(text, { file: path, kept: copyAside(path, 'other-peer') });
+    log.warn(text, { file: path, kept: hardLinkToBackup(path, 'other-peer') });
     this.loaded = { ...stored, names: [] };
     this.touch();
   }
@@ -145,7 +146,9 @@ export class WorkloadStore {
    * Returns an accessor for one section of the file. The section must have been passed to the
    * constructor.
    */
-  section<State extends object>(section: StoreSection<State>): SectionStore<State> {
+  section<State extends object>(
+    section: WorkloadStoreSectionSpec<State>,
+  ): WorkloadStoreSectionAccessor<State> {
     if (!this.#sections.includes(section)) {
       throw new Error('the section was not registered with the workload store');
     }

@@ -6,13 +6,13 @@
  */
 import type { ContainerEngines } from '../../core/containers.js';
 import { isResourceExhaustion, RequestError } from '../../core/errors.js';
-import type { NetnsHandle, NetnsTool } from '../../host/linux/host-modules.js';
+import type { NetnsHandle, NetnsTool } from '../../host/linux/host-deps.js';
 
 const MAX_TARGET_LENGTH = 4096;
 /** The number of digits in the largest PID (PID_MAX_LIMIT is 2^22). */
 const MAX_PID_DIGITS = 7;
 
-export interface TargetDeps {
+export interface WorkloadTargetDeps {
   readonly netns: NetnsTool;
   readonly engines: ContainerEngines;
 }
@@ -29,18 +29,21 @@ interface Found {
  * @throws {RequestError} `target-invalid`, `target-not-found` or `container-*`, or `host-netns` if
  *   it is the host's own namespace.
  */
-export async function openTarget(target: string, deps: TargetDeps): Promise<NetnsHandle> {
+export async function openTargetNetns(
+  target: string,
+  deps: WorkloadTargetDeps,
+): Promise<NetnsHandle> {
   return openFound(target, await find(target, deps), deps);
 }
 
 /**
  * Opens a target's network namespace and returns it with the workload's ID. A container or named
  * namespace always gets the same ID, whether the target is a name, a path or a PID.
- * @throws {RequestError} See `openTarget`.
+ * @throws {RequestError} See `openTargetNetns`.
  */
-export async function identifyTarget(
+export async function identifyTargetWorkload(
   target: string,
-  deps: TargetDeps,
+  deps: WorkloadTargetDeps,
 ): Promise<{ readonly netns: NetnsHandle; readonly ident: string }> {
   const found = await find(target, deps);
   const netns = openFound(target, found, deps);
@@ -60,7 +63,7 @@ function identOfNetns(
 }
 
 /** Returns whether a name in /run/netns, a path or a PID refers to an existing namespace. */
-export function targetExists(target: string, netns: NetnsTool): boolean {
+export function targetNetnsExists(target: string, netns: NetnsTool): boolean {
   if (!target.startsWith('/')) {
     const isPid = /^\d+$/.test(target) && target.length <= MAX_PID_DIGITS;
     return (
@@ -77,7 +80,7 @@ export function targetExists(target: string, netns: NetnsTool): boolean {
   }
 }
 
-function openFound(target: string, found: Found, deps: TargetDeps): NetnsHandle {
+function openFound(target: string, found: Found, deps: WorkloadTargetDeps): NetnsHandle {
   const handle = deps.netns.open(found.path);
   if (handle.inode === deps.netns.host.inode) {
     handle.close();
@@ -89,7 +92,7 @@ function openFound(target: string, found: Found, deps: TargetDeps): NetnsHandle 
   return handle;
 }
 
-async function find(target: string, { netns, engines }: TargetDeps): Promise<Found> {
+async function find(target: string, { netns, engines }: WorkloadTargetDeps): Promise<Found> {
   const plain = (path: string): Found => ({ path, container: null });
   if (target === '' || target.length > MAX_TARGET_LENGTH || target.includes('\0')) {
     throw new RequestError(

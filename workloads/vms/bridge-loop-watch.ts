@@ -9,7 +9,7 @@
 import { ByteWriter } from '../../core/bytes.js';
 import type { Env } from '../../core/env.js';
 import { parseMac } from '../../core/mac.js';
-import { LOOP_PROBE } from '../../host/firewall/anti-spoofing-rules.js';
+import { BRIDGE_LOOP_PROBE } from '../../host/firewall/anti-spoofing-rules.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 
@@ -17,14 +17,14 @@ import { sendFrame } from '../../sys/ethernet/packet-socket.js';
  * Receives the list of bridge ports on which a loop was detected, and publishes it to the other
  * hosts. It is called once a second.
  */
-export interface LoopListener {
+export interface BridgeLoopListener {
   publish(loopedPorts: readonly string[]): void;
 }
 
-export interface LoopWatchDeps {
+export interface BridgeLoopWatchDeps {
   readonly env: Env;
   readonly host: Pick<HostNetwork, 'portSecurity'>;
-  readonly facts: LoopListener;
+  readonly facts: BridgeLoopListener;
 }
 
 const TICK_MS = 1000;
@@ -37,7 +37,7 @@ const VM_PROBE_INTERVAL_MS = 60_000;
 const ETHER_TYPE = 0x88b6;
 const MIN_PAYLOAD_BYTES = 46;
 
-export function watchLoops(name: string, { host, facts, env }: LoopWatchDeps): void {
+export function watchForBridgeLoops(name: string, { host, facts, env }: BridgeLoopWatchDeps): void {
   const { clock, scheduler } = env;
   let known = '';
   let nextMs = 0;
@@ -54,8 +54,8 @@ export function watchLoops(name: string, { host, facts, env }: LoopWatchDeps): v
     if (!isDue) return;
     nextMs =
       clock.nowMs() +
-      (hasNetworks || looped.length > 0 ? LOOP_PROBE.everyMs : VM_PROBE_INTERVAL_MS);
-    const head = new ByteWriter().u48be(parseMac(LOOP_PROBE.to)).u48be(parseMac(mac));
+      (hasNetworks || looped.length > 0 ? BRIDGE_LOOP_PROBE.everyMs : VM_PROBE_INTERVAL_MS);
+    const head = new ByteWriter().u48be(parseMac(BRIDGE_LOOP_PROBE.to)).u48be(parseMac(mac));
     sendFrame(name, head.u16be(ETHER_TYPE).bytes(new Uint8Array(MIN_PAYLOAD_BYTES)).finish());
   });
 }

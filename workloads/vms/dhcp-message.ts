@@ -3,15 +3,15 @@
  * do not have an IP address yet.
  * Source: RFC 791, 951, 2131, 2132.
  */
-import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
-import { foldSum, sumWords } from '../../fastdp/packet/checksum.js';
+import { foldChecksum, sumWords } from '../../fastdp/packet/checksum.js';
 
 /** The DHCP message types (option 53). */
-export const DhcpType = {
+export const DhcpMessageType = {
   discover: 1,
   offer: 2,
   request: 3,
@@ -66,7 +66,7 @@ export const DHCP_PROBE_MAC = 0x02_57_4e_44_00_00 as Mac;
 const SEARCH_VENDOR = 'weave-net-search';
 
 export interface DhcpMessage {
-  /** The message type, as a `DhcpType` value. */
+  /** The message type, as a `DhcpMessageType` value. */
   readonly type: number;
   readonly isReply: boolean;
   readonly transaction: number;
@@ -153,17 +153,17 @@ function readOptions(reader: ByteReader): Map<number, Uint8Array> {
  * always sent to the client's MAC address, even if the destination IP is the broadcast address. No
  * ARP lookup is needed, which the client might not answer yet.
  */
-export function dhcpReply(
+export function buildDhcpReply(
   { type, transaction, clientMac, current, client }: DhcpMessage,
   from: DhcpSender,
   address: Ip | null,
   settings: DhcpLeaseSettings,
 ): Uint8Array {
-  const granted = type === DhcpType.discover ? DhcpType.offer : DhcpType.ack;
+  const granted = type === DhcpMessageType.discover ? DhcpMessageType.offer : DhcpMessageType.ack;
   const { prefixLength, gateway, nameServer, domain, mtuBytes } = settings;
   const mask = networkOf({ address: BROADCAST_IP, prefixLength }).address;
   const options: Options = [
-    [Option.type, Uint8Array.of(address === null ? DhcpType.nak : granted)],
+    [Option.type, Uint8Array.of(address === null ? DhcpMessageType.nak : granted)],
     [Option.server, ipBytes(from.address)],
     [Option.client, client.length > 0 ? client : null],
   ];
@@ -175,7 +175,7 @@ export function dhcpReply(
     [Option.mask, ipBytes(mask)],
     [Option.gateway, gateway && ipBytes(gateway)],
     [Option.nameServer, nameServer && ipBytes(nameServer)],
-    [Option.domain, domain === null ? null : utf8(domain)],
+    [Option.domain, domain === null ? null : encodeUtf8(domain)],
     [Option.mtu, new ByteWriter(2).u16be(mtuBytes).finish()],
   ];
   const head = {
@@ -191,7 +191,7 @@ export function dhcpReply(
 }
 
 /** Builds a DHCPDISCOVER that probes for other DHCP servers and requests a broadcast reply. */
-export function dhcpServerProbe(mac: Mac, transaction: number): Uint8Array {
+export function buildDhcpServerProbe(mac: Mac, transaction: number): Uint8Array {
   const head = {
     isReply: false,
     transaction,
@@ -200,8 +200,8 @@ export function dhcpServerProbe(mac: Mac, transaction: number): Uint8Array {
     given: null,
   };
   const message = bootp(head, [
-    [Option.type, Uint8Array.of(DhcpType.discover)],
-    [Option.vendor, utf8(SEARCH_VENDOR)],
+    [Option.type, Uint8Array.of(DhcpMessageType.discover)],
+    [Option.vendor, encodeUtf8(SEARCH_VENDOR)],
   ]);
   const from = { mac, address: ANY };
   const ports = [CLIENT_PORT, SERVER_PORT] as const;
@@ -268,6 +268,6 @@ function toFrame(message: Uint8Array, { from, to, mac, ports }: Endpoints): Uint
     .finish();
   const view = new DataView(frame.buffer);
   const header = ETHERNET_HEADER_BYTES;
-  view.setUint16(header + 10, ~foldSum(sumWords(view, header, IP_BYTES)) & 0xffff);
+  view.setUint16(header + 10, ~foldChecksum(sumWords(view, header, IP_BYTES)) & 0xffff);
   return frame;
 }

@@ -10,13 +10,13 @@
  * by dhcp-service.ts.
  * Source: RFC 2131 section 4.3.
  */
-import type { Timeout } from '../../core/clock.js';
+import type { TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import type { Mac } from '../../core/mac.js';
-import { type DhcpMessage, DhcpType } from './dhcp-message.js';
+import { type DhcpMessage, DhcpMessageType } from './dhcp-message.js';
 
 /** The host state that the DHCP server can query at any time. */
-export interface LeaseView {
+export interface DhcpLeaseView {
   /** Returns this host's overlay address, or null if it has none. */
   readonly ownAddress: () => Ip | null;
   /** Returns the addresses allocated to the MAC address on this host. */
@@ -43,12 +43,12 @@ const REPLY_DELAY_MS = 500;
 const MAX_WAITING = 1000;
 
 export class DhcpServer {
-  readonly #view: LeaseView;
+  readonly #view: DhcpLeaseView;
   /** The pending requests by client MAC address, oldest first. BOUNDED by MAX_WAITING. */
   readonly #waiting = new Map<Mac, { readonly message: DhcpMessage; readonly atMs: number }>();
   readonly #actions: DhcpAction[] = [];
 
-  constructor(view: LeaseView) {
+  constructor(view: DhcpLeaseView) {
     this.#view = view;
   }
 
@@ -66,14 +66,14 @@ export class DhcpServer {
     }
     const requested = wanted ?? current;
     const held = this.#view.held(clientMac);
-    if (type === DhcpType.decline && requested !== null && held.includes(requested)) {
+    if (type === DhcpMessageType.decline && requested !== null && held.includes(requested)) {
       this.#actions.push({ type: 'declined', clientMac, address: requested });
-    } else if (type === DhcpType.discover) {
+    } else if (type === DhcpMessageType.discover) {
       const good = held.filter((address) => !this.#view.isLost(address));
       const address = good.find((one) => one === requested) ?? good[0];
       if (address !== undefined) this.#reply(message, address);
       else if (isLocal) this.#wait(message, nowMs);
-    } else if (type === DhcpType.request && requested !== null) {
+    } else if (type === DhcpMessageType.request && requested !== null) {
       if (held.includes(requested))
         this.#reply(message, this.#view.isLost(requested) ? null : requested);
       // Only the host on which the VM runs can be sure that the requested address is wrong, so
@@ -93,7 +93,7 @@ export class DhcpServer {
     }
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const [first] = this.#waiting.values();
     return first === undefined ? null : { atMs: first.atMs, reason: 'pending DHCP request' };
   }

@@ -10,7 +10,7 @@ import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { type Mac, parseMac } from '../../core/mac.js';
 import { randomBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
@@ -18,11 +18,11 @@ import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 import { toDnsLabel } from '../names/host-names.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-config.js';
 import {
+  buildDhcpReply,
+  buildDhcpServerProbe,
   DHCP_PROBE_MAC,
   type DhcpMessage,
-  DhcpType,
-  dhcpReply,
-  dhcpServerProbe,
+  DhcpMessageType,
   parseDhcp,
 } from './dhcp-message.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
@@ -225,7 +225,7 @@ export class DhcpService {
     this.#search = { number, atMs: nowMs, ports: this.#deps.machines.externalPortNames, reach };
     this.#readyMs = Math.min(this.#readyMs, nowMs + PROBE_TIMEOUT_MS);
     this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
-    sendFrame(this.#options.bridge, dhcpServerProbe(parseMac(this.#bridge().mac), number));
+    sendFrame(this.#options.bridge, buildDhcpServerProbe(parseMac(this.#bridge().mac), number));
   }
 
   async #perform(action: DhcpAction): Promise<void> {
@@ -255,7 +255,7 @@ export class DhcpService {
     for (const { address } of this.#held(ident)) await runner.free(ident, address);
     const signal = AbortSignal.timeout(OBTAIN_MS);
     if (wanted !== null && (await this.#claim(ident, wanted, signal))) return wanted;
-    if (type === DhcpType.request) return null;
+    if (type === DhcpMessageType.request) return null;
     const request = { ident, subnet: null, watched: false };
     return (await runner.allocate(request, { signal })).cidr.address;
   }
@@ -282,7 +282,7 @@ export class DhcpService {
     if (hostAddress === null || (address !== null && cidr === undefined)) return;
     const { routes, resolver } = cidr ? await configurationOf(cidr) : EMPTY_CONFIGURATION;
     const { mac, mtu } = this.#bridge();
-    const frame = dhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
+    const frame = buildDhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
       prefixLength: cidr?.prefixLength ?? 0,
       gateway: routes.flatMap(({ gateway }) => gateway ?? [])[0] as Ip | null,
       nameServer: (resolver?.address ?? null) as Ip | null,

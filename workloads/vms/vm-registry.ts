@@ -12,7 +12,7 @@
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
 import type { ObservedNic } from '../../host/firewall/port-elements.js';
-import { VM_IDENT_PREFIX } from '../../ipam/interfaces.js';
+import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 
 /** The stored form of a VM. */
 export interface StoredVm {
@@ -37,7 +37,7 @@ interface Entry {
 }
 
 /** A bridge port that Weave Net did not create, such as a VM's tap device or a physical NIC. */
-export interface ExternalPort {
+export interface ExternalBridgePort {
   readonly index: number;
   /** Whether the port has carrier. */
   readonly isOn: boolean;
@@ -77,9 +77,9 @@ export interface VmAllocationView {
   readonly countOf: (id: string) => number;
 }
 
-export const vmIdForMac = (mac: Mac): string => VM_IDENT_PREFIX + formatMac(mac);
-export const macFromVmId = (id: string): Mac => parseMac(id.slice(VM_IDENT_PREFIX.length));
-export const isVmId = (id: string): boolean => id.startsWith(VM_IDENT_PREFIX);
+export const vmIdForMac = (mac: Mac): string => VM_OWNER_ID_PREFIX + formatMac(mac);
+export const macFromVmId = (id: string): Mac => parseMac(id.slice(VM_OWNER_ID_PREFIX.length));
+export const isVmId = (id: string): boolean => id.startsWith(VM_OWNER_ID_PREFIX);
 
 export class VmRegistry {
   /** The VMs by ID. BOUNDED by MAX_VMS. */
@@ -175,7 +175,7 @@ export class VmRegistry {
    * @param nics The NICs seen in the last few seconds.
    */
   update(
-    ports: ReadonlyMap<string, ExternalPort>,
+    ports: ReadonlyMap<string, ExternalBridgePort>,
     nics: readonly ObservedNic[],
     wallMs: number,
   ): VmAction[] {

@@ -5,22 +5,22 @@
  *    nftables: observed NICs ──> VM registry ──> allocator: claim, release ──> other hosts
  */
 
-import type { AttachmentView } from '../../api/workloads.js';
+import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-modules.js';
-import { isVmPort, isWeavePort } from '../../host/linux/interface-names.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
+import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
-import type { AddressProbes } from '../addresses/address-probes.js';
-import type { VmNames } from '../names/vm-names.js';
-import { bridgePorts } from '../registry/bridge-ports.js';
+import type { ArpAddressProber } from '../addresses/address-probes.js';
+import type { VmDnsNameRegistrar } from '../names/vm-names.js';
+import { listBridgePortNames } from '../registry/bridge-ports.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
 import {
-  type ExternalPort,
+  type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,
   MAX_VMS,
   macFromVmId,
@@ -40,11 +40,11 @@ export interface VmServiceOptions {
 export interface VmServiceDeps {
   readonly env: Env;
   readonly runner: IpamRunner;
-  readonly probes: Pick<AddressProbes, 'findAllOwners'>;
+  readonly probes: Pick<ArpAddressProber, 'findAllOwners'>;
   readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
   /** The VMs' DNS names, or null if DNS is disabled. */
-  readonly names: VmNames | null;
+  readonly names: VmDnsNameRegistrar | null;
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
 }
 
@@ -95,7 +95,7 @@ export class VmService {
   }
 
   /** Returns all VMs that hold addresses on this host, including those that are shut down. */
-  list(): readonly AttachmentView[] {
+  list(): readonly WorkloadAttachmentInfo[] {
     return this.#registry.list().map(({ id, label }) => {
       const mac = formatMac(macFromVmId(id));
       const isOff = !this.#registry.isOn(id);
@@ -194,26 +194,26 @@ export class VmService {
    * Raises a warning for bridge ports that have exceeded an address limit. The warning remains
    * until the port goes down, because the VM keeps using the address that was not reserved.
    */
-  #reportRefused(ports: ReadonlyMap<string, ExternalPort>): void {
+  #reportRefused(ports: ReadonlyMap<string, ExternalBridgePort>): void {
     const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
     this.#refused = new Set(refused.map(([, { index }]) => index));
     const text = `the VM on port ${refused.map(([name]) => name).join(', ')} exceeds the limit of ${MAX_ADDRESSES_PER_PORT} addresses per port or ${MAX_VMS} NICs per host, so further addresses are neither reserved nor offered by DHCP. Use addresses outside --ipalloc-range, or detach the unused NICs listed by 'weave ps'`;
     this.#deps.env.health.set('VM address limit', refused.length === 0 ? null : text);
   }
 
-  #ports(): ReadonlyMap<string, ExternalPort> {
+  #ports(): ReadonlyMap<string, ExternalBridgePort> {
     const { bridge } = this.#options;
     const { ip, netns } = this.#deps.hostDeps;
     // Check sysfs first, because most hosts have no external ports and listing all interfaces is
     // slow.
-    if (bridgePorts(bridge)?.every(isWeavePort) !== false) return new Map();
+    if (listBridgePortNames(bridge)?.every(isWeaveBridgePort) !== false) return new Map();
     const links = ip.links(netns.host).filter((link) => link.master === bridge);
     return new Map(
       links
-        .filter(({ name }) => !isWeavePort(name))
+        .filter(({ name }) => !isWeaveBridgePort(name))
         .map((link) => {
           const { name, index, carrier } = link;
-          return [name, { index, isOn: carrier, isVm: isVmPort(link) }];
+          return [name, { index, isOn: carrier, isVm: isVmBridgePort(link) }];
         }),
     );
   }

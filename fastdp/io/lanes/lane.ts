@@ -4,16 +4,16 @@
  */
 
 import type { PeerName } from '../../../core/peer-name.js';
-import { lanePort } from '../../../core/ports.js';
+import { getLaneUdpPort } from '../../../core/ports.js';
 import type {
   ForwardingTables,
-  Overlay,
+  OverlayConnectionParams,
   OverlayEvent,
-  OverlayPeering,
+  OverlayTransport,
 } from '../../../mesh/overlay.js';
 import { ControlTag } from '../../link/contact-interface.js';
 import type { SleeveOverlay } from '../sleeve-overlay.js';
-import type { QueueSteering } from '../steering.js';
+import type { TapQueueSteering } from '../steering.js';
 
 const MAX_PORT = 65_535;
 
@@ -36,14 +36,14 @@ interface LaneLink {
 const isLinkUsable = (link: LaneLink): boolean =>
   link.isUpLocally && link.isUpRemotely && link.hasMtu;
 
-export class Lane implements Overlay {
+export class Lane implements OverlayTransport {
   readonly name: string;
   readonly isPartial = true;
   readonly isLane = true;
   onEvent: (event: OverlayEvent) => void = () => {};
   readonly #number: number;
   readonly #plane: SleeveOverlay;
-  readonly #steering: QueueSteering;
+  readonly #steering: TapQueueSteering;
   /** Links by connection ID, oldest first. BOUNDED by the number of connections. */
   readonly #links = new Map<number, LaneLink>();
   /** Peers that are reachable without a relay. */
@@ -54,7 +54,7 @@ export class Lane implements Overlay {
   #stopReason: string | null = null;
 
   /** Creates a lane. `number` starts at 1 and is also the index of the lane's TAP queue. */
-  constructor(number: number, plane: SleeveOverlay, steering: QueueSteering) {
+  constructor(number: number, plane: SleeveOverlay, steering: TapQueueSteering) {
     this.name = `lane${number}`;
     this.#number = number;
     this.#plane = plane;
@@ -62,9 +62,9 @@ export class Lane implements Overlay {
     plane.onEvent = (event) => this.#handleEvent(event);
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     const { connId, remotePeer: peer, remotePort, alternativeEndpoints: others = [] } = peering;
-    const port = remotePort === null ? null : lanePort(remotePort, this.#number);
+    const port = remotePort === null ? null : getLaneUdpPort(remotePort, this.#number);
     const failureReason =
       (port ?? 0) > MAX_PORT
         ? "the peer's UDP port for this data plane thread would exceed 65535"
@@ -75,7 +75,7 @@ export class Lane implements Overlay {
       return;
     }
     this.#links.set(connId, { peer, isUpLocally: false, isUpRemotely: false, hasMtu: false });
-    const moved = others.map(({ ip, port }) => ({ ip, port: lanePort(port, this.#number) }));
+    const moved = others.map(({ ip, port }) => ({ ip, port: getLaneUdpPort(port, this.#number) }));
     const usable = moved.filter(({ port }) => port <= MAX_PORT);
     this.#plane.prepare({ ...peering, remotePort: port, alternativeEndpoints: usable });
     this.#steer();

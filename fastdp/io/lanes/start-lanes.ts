@@ -5,12 +5,12 @@
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
-import { MAX_LANES } from '../../../core/limits.js';
+import { MAX_DATA_PLANE_LANES } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
-import { lanePort } from '../../../core/ports.js';
+import { getLaneUdpPort } from '../../../core/ports.js';
 import type { SleeveOptions } from '../messages.js';
 import { SleeveOverlay } from '../sleeve-overlay.js';
-import type { QueueSteering } from '../steering.js';
+import type { TapQueueSteering } from '../steering.js';
 import { Lane } from './lane.js';
 
 /**
@@ -19,16 +19,16 @@ import { Lane } from './lane.js';
  */
 export function defaultLaneCount(): number {
   const cores = availableParallelism();
-  return cores >= 16 ? MAX_LANES : cores >= 8 ? 1 : 0;
+  return cores >= 16 ? MAX_DATA_PLANE_LANES : cores >= 8 ? 1 : 0;
 }
 
-export interface LanesDeps {
+export interface LaneStartupDeps {
   /**
    * The primary data plane, which must have been started with the same options and steering
    * handles.
    */
   readonly starting: Promise<SleeveOverlay>;
-  readonly steering: QueueSteering;
+  readonly steering: TapQueueSteering;
   readonly log: Logger;
   /**
    * Called when fewer lanes (additional data plane threads) are running than requested. Receives
@@ -44,7 +44,7 @@ export interface LanesDeps {
 export async function startLanes(
   count: number,
   options: SleeveOptions,
-  { starting, steering, log, onFault }: LanesDeps,
+  { starting, steering, log, onFault }: LaneStartupDeps,
 ): Promise<readonly Lane[]> {
   // // All threads load concurrently. Offloads are per-device settings, so every thread must use
   // the same offloads as the primary thread.
@@ -59,7 +59,7 @@ export async function startLanes(
     const laneOptions = {
       ...options,
       lane,
-      port: lanePort(options.port, lane),
+      port: getLaneUdpPort(options.port, lane),
       offloadsTested: true,
     };
     const start = SleeveOverlay.start(laneOptions, { log, openAfter: previous.then(() => {}) });

@@ -9,20 +9,19 @@
  * the checksum of the result. The conditions match those of the kernel's GRO.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { foldSum, sumWords } from '../../packet/checksum.js';
+import { foldChecksum, sumWords } from '../../packet/checksum.js';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from '../../packet/frame.js';
 import { findTransportProtocol, TCP, type TransportProtocol, UDP } from '../../packet/transport.js';
 import {
-  ETHERTYPE_IPV4,
-  ETHERTYPE_IPV6,
   GSO_TCPV4,
   GSO_TCPV6,
   GSO_UDP,
   IPV6_HEADER_BYTES,
-  NEEDS_CHECKSUM,
   TCP_ACK,
   TCP_PSH,
+  VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
-  VnetField,
+  VnetHeaderOffset,
 } from './vnet-header.js';
 
 const ETHERNET_BYTES = 14;
@@ -294,17 +293,17 @@ export class SegmentCoalescer {
       // would hide any corruption.
       const perSegmentSum =
         view.getUint16(at + 16) + view.getUint16(at + 18) + view.getUint16(at + 24);
-      if (foldSum(this.#ipSum + perSegmentSum) !== 0xffff) return false;
+      if (foldChecksum(this.#ipSum + perSegmentSum) !== 0xffff) return false;
     }
     const start = at + this.#start;
     const bytes = frameBytes - this.#start;
     const pseudo = this.#flowSum + bytes;
     const checksum = view.getUint16(start + this.#transport.checksumField);
-    if (mayBePartial && checksum === foldSum(pseudo)) return true;
+    if (mayBePartial && checksum === foldChecksum(pseudo)) return true;
     // // Do not coalesce UDP datagrams that have no checksum, because coalescing would add a
     // checksum.
     if (checksum === 0 && this.#transport === UDP) return false;
-    return foldSum(pseudo + sumWords(view, start, bytes)) === 0xffff;
+    return foldChecksum(pseudo + sumWords(view, start, bytes)) === 0xffff;
   }
 
   /** Precomputes the checksum terms that all segments of the flow share. */
@@ -349,12 +348,12 @@ export class SegmentCoalescer {
       view.setUint16(start + 4, bytes);
     }
     const { checksumField } = this.#transport;
-    view.setUint16(start + checksumField, foldSum(this.#pseudoSum(view, at) + bytes));
-    view.setUint8(VnetField.flags, NEEDS_CHECKSUM);
-    view.setUint8(VnetField.gsoType, gsoType);
-    view.setUint16(VnetField.headerBytes, this.#headerBytes, true);
-    view.setUint16(VnetField.gsoSize, this.#segmentBytes, true);
-    view.setUint16(VnetField.checksumStart, this.#start, true);
-    view.setUint16(VnetField.checksumOffset, checksumField, true);
+    view.setUint16(start + checksumField, foldChecksum(this.#pseudoSum(view, at) + bytes));
+    view.setUint8(VnetHeaderOffset.flags, VNET_FLAG_NEEDS_CHECKSUM);
+    view.setUint8(VnetHeaderOffset.gsoType, gsoType);
+    view.setUint16(VnetHeaderOffset.headerBytes, this.#headerBytes, true);
+    view.setUint16(VnetHeaderOffset.gsoSize, this.#segmentBytes, true);
+    view.setUint16(VnetHeaderOffset.checksumStart, this.#start, true);
+    view.setUint16(VnetHeaderOffset.checksumOffset, checksumField, true);
   }
 }

@@ -3,7 +3,7 @@
  * holds its VNI (see ../../kernel/map-layout.ts).
  */
 import { PUNT_HEADER_BYTES } from '../../kernel/map-layout.js';
-import { VNET_HEADER_BYTES, VnetField } from './vnet-header.js';
+import { VNET_HEADER_BYTES, VnetHeaderOffset } from './vnet-header.js';
 
 const VNI_AT = 10;
 
@@ -28,7 +28,7 @@ export function stripPuntHeader(buffer: Uint8Array, view: DataView, bytes: numbe
   if (view.getUint32(at) !== 0 || view.getUint16(at + 4) !== 0) return -1;
   const vni = view.getUint32(at + VNI_AT, true);
   buffer.copyWithin(at, at + PUNT_HEADER_BYTES, bytes);
-  for (const field of [VnetField.headerBytes, VnetField.checksumStart]) {
+  for (const field of [VnetHeaderOffset.headerBytes, VnetHeaderOffset.checksumStart]) {
     const value = view.getUint16(field, true);
     if (value >= PUNT_HEADER_BYTES) view.setUint16(field, value - PUNT_HEADER_BYTES, true);
   }

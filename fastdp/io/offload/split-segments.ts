@@ -10,15 +10,15 @@ import { GsoFrame } from '../../packet/gso-frame.js';
 import { PartialChecksum } from '../../packet/partial-checksum.js';
 import { TCP, UDP } from '../../packet/transport.js';
 import {
+  findNetworkHeaderOffset,
   GSO_ECN,
   GSO_NONE,
   GSO_TCPV4,
   GSO_TCPV6,
   GSO_UDP,
-  NEEDS_CHECKSUM,
-  networkOffset,
+  VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
-  VnetField,
+  VnetHeaderOffset,
 } from './vnet-header.js';
 
 /** Receives one frame. Returns false to skip the remaining segments of the same GSO frame. */
@@ -48,12 +48,12 @@ export class FrameSplitter {
   ): number {
     const frameBytes = bytes - VNET_HEADER_BYTES;
     if (frameBytes < 14) return -1;
-    const gsoType = view.getUint8(VnetField.gsoType) & ~GSO_ECN;
+    const gsoType = view.getUint8(VnetHeaderOffset.gsoType) & ~GSO_ECN;
     if (gsoType !== GSO_NONE) {
       if (!this.#describe(buffer, view, gsoType, frameBytes)) return -1;
       return onGsoFrame?.(this.#gsoFrame) || this.#segment(view, sink);
     }
-    if ((view.getUint8(VnetField.flags) & NEEDS_CHECKSUM) !== 0) {
+    if ((view.getUint8(VnetHeaderOffset.flags) & VNET_FLAG_NEEDS_CHECKSUM) !== 0) {
       if (!this.#checkPartialChecksum(buffer, view, frameBytes)) return -1;
     }
     sink(buffer, VNET_HEADER_BYTES, frameBytes);
@@ -64,9 +64,9 @@ export class FrameSplitter {
     const transport = gsoType === GSO_UDP ? UDP : TCP;
     if (transport === TCP && gsoType !== GSO_TCPV4 && gsoType !== GSO_TCPV6) return false;
     const at = VNET_HEADER_BYTES;
-    const ip = networkOffset(view, at, frameBytes);
-    const start = view.getUint16(VnetField.checksumStart, true);
-    const segmentBytes = view.getUint16(VnetField.gsoSize, true);
+    const ip = findNetworkHeaderOffset(view, at, frameBytes);
+    const start = view.getUint16(VnetHeaderOffset.checksumStart, true);
+    const segmentBytes = view.getUint16(VnetHeaderOffset.gsoSize, true);
     return this.#gsoFrame.describe(
       buffer,
       view,
@@ -96,8 +96,8 @@ export class FrameSplitter {
    * Completes the checksum if later stages would not recognise it as partial.
    */
   #checkPartialChecksum(buffer: Uint8Array, view: DataView, frameBytes: number): boolean {
-    const start = view.getUint16(VnetField.checksumStart, true);
-    const field = view.getUint16(VnetField.checksumOffset, true);
+    const start = view.getUint16(VnetHeaderOffset.checksumStart, true);
+    const field = view.getUint16(VnetHeaderOffset.checksumOffset, true);
     if (start + field + 2 > frameBytes) return false;
     const open = this.#partialChecksum;
     if (open.find(buffer, VNET_HEADER_BYTES, frameBytes)) {

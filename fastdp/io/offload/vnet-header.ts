@@ -9,7 +9,7 @@
  * Source: VIRTIO 1.2 section 5.1.6, linux/virtio_net.h.
  */
 export const VNET_HEADER_BYTES = 10;
-export const VnetField = {
+export const VnetHeaderOffset = {
   flags: 0,
   gsoType: 1,
   headerBytes: 2,
@@ -18,7 +18,7 @@ export const VnetField = {
   checksumOffset: 8,
 } as const;
 /** VIRTIO_NET_HDR_F_NEEDS_CSUM: the checksum field holds only the pseudo-header sum. */
-export const NEEDS_CHECKSUM = 1;
+export const VNET_FLAG_NEEDS_CHECKSUM = 1;
 export const GSO_NONE = 0;
 export const GSO_TCPV4 = 1;
 export const GSO_TCPV6 = 4;
@@ -27,8 +27,6 @@ export const GSO_UDP = 5;
 /** ECN flag that may be set in gso_type. It needs no special handling and is masked off. */
 export const GSO_ECN = 0x80;
 
-export const ETHERTYPE_IPV4 = 0x0800;
-export const ETHERTYPE_IPV6 = 0x86dd;
 export const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_SERVICE_VLAN = 0x88a8;
 export const IPV6_HEADER_BYTES = 40;
@@ -39,7 +37,11 @@ export const TCP_ACK = 0x10;
  * Returns the offset of the network header, after any VLAN tags. The EtherType is in the two
  * preceding bytes.
  */
-export function networkOffset(view: DataView, frameAt: number, frameBytes: number): number {
+export function findNetworkHeaderOffset(
+  view: DataView,
+  frameAt: number,
+  frameBytes: number,
+): number {
   let at = 14;
   while (at + 4 <= frameBytes) {
     const type = view.getUint16(frameAt + at - 2);

@@ -19,22 +19,22 @@ import { Verdict } from '../../../sys/netlink/traffic-control.js';
 import { MIN_SEGMENT_BYTES } from '../../outbound/segment-limit.js';
 import {
   ADDRESSES_MAP_LAYOUT,
+  ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,
+  BPF_TUNNEL_KEY_LAYOUT,
   HEARTBEATS_MAP_LAYOUT,
   KERNEL_DROP_REASONS,
   type KernelDropReason,
-  PAIRS_MAP_LAYOUT,
   PUNT_HEADER_BYTES,
   ROUTES_MAP_LAYOUT,
-  SHORT_ID_COUNT,
+  SHORT_ID_MAP_ENTRIES,
   TRAFFIC_MAP_LAYOUT,
-  TUNNEL_KEY,
   TunnelFlag,
   VXLAN_PRIORITY,
 } from '../map-layout.js';
 
 /** File descriptors of the maps that the programs use. */
-export type MapFds = Readonly<
+export type FastPathMapFds = Readonly<
   Record<
     'addresses' | 'routes' | 'senders' | 'pairs' | 'heartbeats' | 'traffic' | 'refused',
     number
@@ -97,7 +97,7 @@ const LONGEST_HEADERS = 18 + 40 + 60;
  * Assembles the egress program, which handles frames leaving the bridge. `tap` is the TAP device's
  * interface index.
  */
-export function buildEgressProgram(maps: MapFds, tapIfindex: number): Uint8Array {
+export function buildEgressProgram(maps: FastPathMapFds, tapIfindex: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   loadAddresses(code, Stack.source, 6, 'drop');
   code.storeConstant(2, 10, Stack.source + 6, 0);
@@ -113,9 +113,9 @@ export function buildEgressProgram(maps: MapFds, tapIfindex: number): Uint8Array
   puntSyn(code);
   checkSize(code);
   code.label('fits');
-  setTunnelKey(code, TUNNEL_KEY.bytes);
+  setTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.bytes);
   code.jumpIf(0, '==', 0, 'sent');
-  setTunnelKey(code, TUNNEL_KEY.oldBytes);
+  setTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.oldBytes);
   code.jumpIf(0, '!=', 0, 'router').label('sent');
   code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
   count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.sent);
@@ -161,16 +161,16 @@ function getTunnelKey(code: BpfAssembler, bytes: number, flags: number): void {
  * allowed senders (`pairs`).
  */
 function findSender(code: BpfAssembler): void {
-  const remote = Stack.tunnelKey + TUNNEL_KEY.remote;
+  const remote = Stack.tunnelKey + BPF_TUNNEL_KEY_LAYOUT.remote;
   // // Try the current size of `struct bpf_tunnel_key` first, because the kernel is slower with the
   // older layout.
-  getTunnelKey(code, TUNNEL_KEY.bytes, 0);
+  getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.bytes, 0);
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EPROTO, 'over IPv6');
-  getTunnelKey(code, TUNNEL_KEY.oldBytes, 0);
+  getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.oldBytes, 0);
   // A frame without tunnel metadata was injected by the router.
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EINVAL, 'pass').jump('stranger');
   code.label('over IPv6');
-  getTunnelKey(code, TUNNEL_KEY.oldBytes, TunnelFlag.ipv6);
+  getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.oldBytes, TunnelFlag.ipv6);
   code.jumpIf(0, '!=', 0, 'stranger');
   for (let at = 0; at < 16; at += 4) {
     code.load(4, 1, 10, remote + at).store(4, 10, Stack.pair + at, 1);
@@ -184,9 +184,9 @@ function findSender(code: BpfAssembler): void {
     .storeConstant(4, 10, Stack.pair + 8, IPV4_MAPPED)
     .store(4, 10, Stack.pair + 12, 1)
     .label('sender')
-    .load(4, 1, 10, Stack.tunnelKey + TUNNEL_KEY.vni)
-    .store(4, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni, 1)
-    .storeConstant(4, 10, Stack.pair + PAIRS_MAP_LAYOUT.mark, 1);
+    .load(4, 1, 10, Stack.tunnelKey + BPF_TUNNEL_KEY_LAYOUT.vni)
+    .store(4, 10, Stack.pair + ALLOWED_SENDERS_MAP_LAYOUT.vni, 1)
+    .storeConstant(4, 10, Stack.pair + ALLOWED_SENDERS_MAP_LAYOUT.mark, 1);
 }
 
 /**
@@ -279,7 +279,7 @@ function checkSize(code: BpfAssembler): void {
  * Assembles the ingress program, which handles frames received over VXLAN or injected by the
  * router.
  */
-export function buildIngressProgram(maps: MapFds, tapIfindex: number): Uint8Array {
+export function buildIngressProgram(maps: FastPathMapFds, tapIfindex: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   findSender(code);
   loadAddresses(code, Stack.destination, 12, 'malformed');
@@ -290,11 +290,11 @@ export function buildIngressProgram(maps: MapFds, tapIfindex: number): Uint8Arra
   // // Check the cached sender for this VNI first. On a miss, search the hash map of allowed
   // senders.
   code
-    .load(4, 7, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni)
-    .and(7, SHORT_ID_COUNT - 1)
+    .load(4, 7, 10, Stack.pair + ALLOWED_SENDERS_MAP_LAYOUT.vni)
+    .and(7, SHORT_ID_MAP_ENTRIES - 1)
     .store(4, 10, Stack.index, 7);
   lookUp(code, maps.senders, Stack.index, 'search');
-  for (let at = 0; at < PAIRS_MAP_LAYOUT.keyBytes; at += 8) {
+  for (let at = 0; at < ALLOWED_SENDERS_MAP_LAYOUT.keyBytes; at += 8) {
     code
       .load(8, 1, 0, at)
       .load(8, 2, 10, Stack.pair + at)
@@ -317,7 +317,9 @@ export function buildIngressProgram(maps: MapFds, tapIfindex: number): Uint8Arra
     .label('pass')
     .set(0, Verdict.pass)
     .exit();
-  code.label('relayed').storeConstant(4, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni, ANY_VNI | 0);
+  code
+    .label('relayed')
+    .storeConstant(4, 10, Stack.pair + ALLOWED_SENDERS_MAP_LAYOUT.vni, ANY_VNI | 0);
   lookUp(code, maps.pairs, Stack.pair, 'stranger');
   puntToRouter(code, tapIfindex);
   recordHeartbeat(code, maps);
@@ -339,9 +341,9 @@ function puntToRouter(code: BpfAssembler, tapIfindex: number): void {
     .jumpIf(0, '!=', 0, 'not-handed-on')
     .storeConstant(8, 10, Stack.header, 0)
     .storeConstant(8, 10, Stack.header + 8, 0)
-    .load(2, 1, 10, Stack.tunnelKey + TUNNEL_KEY.vni)
+    .load(2, 1, 10, Stack.tunnelKey + BPF_TUNNEL_KEY_LAYOUT.vni)
     .store(2, 10, Stack.header + 10, 1)
-    .load(2, 1, 10, Stack.tunnelKey + TUNNEL_KEY.vni + 2)
+    .load(2, 1, 10, Stack.tunnelKey + BPF_TUNNEL_KEY_LAYOUT.vni + 2)
     .store(2, 10, Stack.header + 12, 1)
     .copy(1, CONTEXT)
     .set(2, 0)
@@ -360,7 +362,7 @@ function puntToRouter(code: BpfAssembler, tapIfindex: number): void {
  * Emits code that records a heartbeat in a map, which the router polls. Unknown heartbeats are
  * counted and dropped.
  */
-function recordHeartbeat(code: BpfAssembler, maps: MapFds): void {
+function recordHeartbeat(code: BpfAssembler, maps: FastPathMapFds): void {
   code.label('heartbeat');
   loadBytes(code, 14, Stack.uid, 8, 'bad-heartbeat');
   loadBytes(code, 22, Stack.rest, 8, 'bad-heartbeat');
@@ -387,7 +389,12 @@ function recordHeartbeat(code: BpfAssembler, maps: MapFds): void {
     .exit();
 }
 
-function refuse(code: BpfAssembler, maps: MapFds, reason: KernelDropReason, label: string): void {
+function refuse(
+  code: BpfAssembler,
+  maps: FastPathMapFds,
+  reason: KernelDropReason,
+  label: string,
+): void {
   code.label(label).storeConstant(4, 10, Stack.index, KERNEL_DROP_REASONS.indexOf(reason));
   lookUp(code, maps.refused, Stack.index, `${label} uncounted`);
   code.set(1, 1).atomicAdd(8, 0, 0, 1).label(`${label} uncounted`).set(0, Verdict.drop).exit();
@@ -397,12 +404,12 @@ function refuse(code: BpfAssembler, maps: MapFds, reason: KernelDropReason, labe
  * Assembles a feature probe that returns 0 if the kernel supports setting the tunnel source address
  * (Linux 6.0).
  */
-export function sourceTestProgram(): Uint8Array {
+export function buildTunnelSourceProbeProgram(): Uint8Array {
   const code = new BpfAssembler();
   for (let at = 0; at < 48; at += 8) code.storeConstant(8, 10, Stack.tunnelKey + at, 0);
   return code
     .stackAddress(2, Stack.tunnelKey)
-    .set(3, TUNNEL_KEY.bytes)
+    .set(3, BPF_TUNNEL_KEY_LAYOUT.bytes)
     .set(4, 0)
     .call(Helper.setTunnelKey)
     .exit()

@@ -8,34 +8,34 @@ import type { Logger } from '../../../core/log.js';
 import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../sys/bpf/bpf.js';
 import { Errno, libc, sysError } from '../../../sys/libc.js';
 import { hasErrno } from '../../../sys/netlink/netlink.js';
-import { type Link, RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
+import { type NetlinkLink, RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import {
-  attachedPrograms,
   attachFilter,
   attachProgram,
-  type Direction,
+  blockTcFilters,
   detachProgram,
-  refuseFilters,
+  listAttachedPrograms,
+  type TcDirection,
 } from '../../../sys/netlink/traffic-control.js';
 import {
+  ALLOWED_SENDERS_MAP_LAYOUT,
   HEARTBEATS_MAP_LAYOUT,
   KERNEL_DROP_REASONS,
   MAP_LAYOUT_VERSION,
-  PAIRS_MAP_LAYOUT,
   ROUTES_MAP_LAYOUT,
   SENDERS_MAP_LAYOUT,
-  SHORT_ID_COUNT,
+  SHORT_ID_MAP_ENTRIES,
   TRAFFIC_MAP_LAYOUT,
 } from '../map-layout.js';
 import {
   buildEgressProgram,
   buildIngressProgram,
   buildInjectProgram,
-  type MapFds,
-  sourceTestProgram,
+  buildTunnelSourceProbeProgram,
+  type FastPathMapFds,
 } from './ebpf-programs.js';
-import { ADDRESSES_SHAPE } from './mac-map.js';
-import { avoidFaultyChecksums } from './nic-checksum-faults.js';
+import { MAC_ADDRESS_MAP_SPEC } from './mac-map.js';
+import { disableFaultyChecksumOffload } from './nic-checksum-faults.js';
 
 const MAX_PAIRS = 16_384;
 /**
@@ -50,16 +50,16 @@ const array = (valueBytes: number, maxEntries: number): BpfMapSpec => ({
   valueBytes,
   maxEntries,
 });
-const SHAPES: Readonly<Record<keyof MapFds, BpfMapSpec>> = {
-  addresses: ADDRESSES_SHAPE,
-  routes: array(ROUTES_MAP_LAYOUT.valueBytes, SHORT_ID_COUNT),
-  senders: array(SENDERS_MAP_LAYOUT.valueBytes, SHORT_ID_COUNT),
-  pairs: { type: 'hash', ...pick(PAIRS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
+const SHAPES: Readonly<Record<keyof FastPathMapFds, BpfMapSpec>> = {
+  addresses: MAC_ADDRESS_MAP_SPEC,
+  routes: array(ROUTES_MAP_LAYOUT.valueBytes, SHORT_ID_MAP_ENTRIES),
+  senders: array(SENDERS_MAP_LAYOUT.valueBytes, SHORT_ID_MAP_ENTRIES),
+  pairs: { type: 'hash', ...pick(ALLOWED_SENDERS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
   heartbeats: { type: 'hash', ...pick(HEARTBEATS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
-  traffic: array(TRAFFIC_MAP_LAYOUT.valueBytes, SHORT_ID_COUNT),
+  traffic: array(TRAFFIC_MAP_LAYOUT.valueBytes, SHORT_ID_MAP_ENTRIES),
   refused: array(8, KERNEL_DROP_REASONS.length),
 };
-const NAMES = Object.keys(SHAPES) as (keyof MapFds)[];
+const NAMES = Object.keys(SHAPES) as (keyof FastPathMapFds)[];
 
 function pick(shape: { readonly keyBytes: number; readonly valueBytes: number }): {
   keyBytes: number;
@@ -71,9 +71,9 @@ function pick(shape: { readonly keyBytes: number; readonly valueBytes: number })
 /** Name of the eBPF program attached to the TAP device. */
 const INJECT = 'weave_inject';
 
-type AttachPoint = readonly [name: string, device: number, direction: Direction];
+type AttachPoint = readonly [name: string, device: number, direction: TcDirection];
 
-export type KernelMaps = Readonly<Record<keyof MapFds, BpfMap>>;
+export type FastPathBpfMaps = Readonly<Record<keyof FastPathMapFds, BpfMap>>;
 
 export interface KernelDeviceOptions {
   readonly name: string;
@@ -86,7 +86,7 @@ export interface KernelDeviceOptions {
 
 export class KernelDevice {
   readonly index: number;
-  readonly maps: KernelMaps;
+  readonly maps: FastPathBpfMaps;
   /** Whether the maps and their contents were adopted from the previous router. */
   readonly adopted: boolean;
   readonly #options: KernelDeviceOptions;
@@ -97,7 +97,7 @@ export class KernelDevice {
   private constructor(
     options: KernelDeviceOptions,
     index: number,
-    maps: KernelMaps,
+    maps: FastPathBpfMaps,
     adopted: boolean,
   ) {
     this.#options = options;
@@ -113,7 +113,7 @@ export class KernelDevice {
    */
   static open(options: KernelDeviceOptions, log: Logger): KernelDevice {
     const netlink = new RouteNetlink();
-    let createdLink: Link | null = null;
+    let createdLink: NetlinkLink | null = null;
     try {
       const present = findLink(netlink, options.name);
       const isReusable = present?.kind === 'vxlan' && present.vxlanPort === options.port;
@@ -129,7 +129,7 @@ export class KernelDevice {
         createdLink = link;
       }
       if (link.mtu !== VXLAN_MTU) netlink.setMtu(link.index, VXLAN_MTU);
-      avoidFaultyChecksums(netlink, options, log);
+      disableFaultyChecksumOffload(netlink, options, log);
       const maps = inherited ?? createMaps();
       const device = new KernelDevice(options, link.index, maps, inherited !== null);
       device.bindTap();
@@ -153,9 +153,11 @@ export class KernelDevice {
     const tap = libc.ifNameToIndex(tapName);
     if (tap === 0) throw sysError('if_nametoindex', tapName, Errno.ENODEV);
     if (tap === this.#tapIndex) return;
-    const fds = Object.fromEntries(NAMES.map((name) => [name, this.maps[name].fd])) as MapFds;
+    const fds = Object.fromEntries(
+      NAMES.map((name) => [name, this.maps[name].fd]),
+    ) as FastPathMapFds;
     const attachPoints: AttachPoint[] = [];
-    const attach = (device: number, direction: Direction, name: string, code: Uint8Array) => {
+    const attach = (device: number, direction: TcDirection, name: string, code: Uint8Array) => {
       const program = BpfProgram.load(name, code);
       try {
         if (device === tap) {
@@ -165,7 +167,7 @@ export class KernelDevice {
         } else if (attachProgram(device, direction, program)) {
           // // Weave Net versions without TCX support would adopt the device without noticing the
           // TCX programs. Blocking tc filters forces those versions to delete the device instead.
-          refuseFilters(device, direction, program.fd);
+          blockTcFilters(device, direction, program.fd);
         }
       } finally {
         program.close();
@@ -198,7 +200,7 @@ export class KernelDevice {
 
   #repair(): string | null {
     const isAttached = ([name, device, direction]: AttachPoint): boolean =>
-      attachedPrograms(device, direction).some((program) => program.name === name);
+      listAttachedPrograms(device, direction).some((program) => program.name === name);
     if (!this.#attachPoints.every(isAttached)) {
       this.#tapIndex = 0;
       this.bindTap();
@@ -242,7 +244,7 @@ export function removeKernelDevice(name: string, tapName: string): void {
  * @throws {SysError}
  */
 export function supportsTunnelSourceAddress(): boolean {
-  const program = BpfProgram.load('weave_test', sourceTestProgram());
+  const program = BpfProgram.load('weave_test', buildTunnelSourceProbeProgram());
   try {
     return program.test(new Uint8Array(64)).result === 0;
   } finally {
@@ -250,7 +252,7 @@ export function supportsTunnelSourceAddress(): boolean {
   }
 }
 
-function findLink(netlink: RouteNetlink, name: string): Link | null {
+function findLink(netlink: RouteNetlink, name: string): NetlinkLink | null {
   try {
     return netlink.link(name);
   } catch (error) {
@@ -286,13 +288,13 @@ function explainPortConflict(
 /** Name prefix of Weave Net's eBPF programs. */
 const PROGRAM_PREFIX = 'weave_';
 
-const kernelName = (name: keyof MapFds): string => `wn${MAP_LAYOUT_VERSION}_${name}`;
+const kernelName = (name: keyof FastPathMapFds): string => `wn${MAP_LAYOUT_VERSION}_${name}`;
 
-function createMaps(): KernelMaps {
-  const maps: Partial<Record<keyof MapFds, BpfMap>> = {};
+function createMaps(): FastPathBpfMaps {
+  const maps: Partial<Record<keyof FastPathMapFds, BpfMap>> = {};
   try {
     for (const name of NAMES) maps[name] = BpfMap.create(kernelName(name), SHAPES[name]);
-    return maps as KernelMaps;
+    return maps as FastPathBpfMaps;
   } catch (error) {
     for (const map of Object.values(maps)) map.close();
     throw error;
@@ -303,11 +305,11 @@ function createMaps(): KernelMaps {
  * Returns the maps of the programs attached to the device, or null if they are missing or
  * incompatible.
  */
-function inheritMaps(device: number, log: Logger): KernelMaps | null {
+function inheritMaps(device: number, log: Logger): FastPathBpfMaps | null {
   const found: BpfMap[] = [];
   try {
     for (const direction of ['in', 'out'] as const) {
-      const program = attachedPrograms(device, direction).find(({ name }) =>
+      const program = listAttachedPrograms(device, direction).find(({ name }) =>
         name.startsWith(PROGRAM_PREFIX),
       );
       if (program !== undefined) found.push(...openProgramMaps(program.id));
@@ -323,7 +325,9 @@ function inheritMaps(device: number, log: Logger): KernelMaps | null {
   const complete = chosen.every((map) => map !== undefined);
   for (const map of found) if (!complete || !chosen.includes(map)) map.close();
   if (!complete) return null;
-  return Object.fromEntries(NAMES.map((name, i) => [name, chosen[i]])) as unknown as KernelMaps;
+  return Object.fromEntries(
+    NAMES.map((name, i) => [name, chosen[i]]),
+  ) as unknown as FastPathBpfMaps;
 }
 
 const matchesSpec = (map: BpfMap, shape: BpfMapSpec): boolean =>

@@ -9,25 +9,25 @@ import type { Logger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { createUnderlayPath } from '../../../core/socket-address.js';
 import {
-  ACTIVE_INTERVAL_MS,
   type ForwardingTables,
-  type Overlay,
+  type OverlayConnectionParams,
   type OverlayEvent,
-  type OverlayPeering,
+  type OverlayTransport,
+  PEER_ACTIVITY_REPORT_INTERVAL_MS,
 } from '../../../mesh/overlay.js';
 import { pathMtu } from '../../../sys/udp/udp-pair.js';
 import type { PeerTraffic } from '../../status.js';
-import { KernelPaths, type KernelRoute } from '../kernel-paths.js';
-import { type KernelDropReason, vniSource } from '../map-layout.js';
+import { KernelPathManager, type KernelRoute } from '../kernel-paths.js';
+import { getVniSourceShortId, type KernelDropReason } from '../map-layout.js';
 import { KernelDevice, removeKernelDevice, supportsTunnelSourceAddress } from './kernel-device.js';
-import { KernelTables, type KernelTraffic } from './kernel-tables.js';
+import { KernelTables, type KernelTrafficCounters } from './kernel-tables.js';
 import { VxlanSocket } from './vxlan-socket.js';
 
 /** The standard Ethernet MTU, assumed if the kernel cannot report a path MTU. */
 const DEFAULT_MTU = 1500;
 /** Placeholder port for route lookups. Nothing is sent to it. */
 const ANY_PORT = 9;
-const NO_TRAFFIC: KernelTraffic = {
+const NO_TRAFFIC: KernelTrafficCounters = {
   framesSent: 0,
   bytesSent: 0,
   framesReceived: 0,
@@ -50,12 +50,12 @@ export interface KernelOverlayOptions {
 }
 
 /** A snapshot of the kernel fast path's counters. */
-export interface KernelStatus {
+export interface FastPathCounters {
   readonly traffic: readonly Omit<PeerTraffic, 'datagramsSent' | 'datagramsReceived'>[];
   readonly refused: Readonly<Record<KernelDropReason, number>>;
 }
 
-export class KernelOverlay implements Overlay {
+export class KernelOverlay implements OverlayTransport {
   readonly name = 'fastdp';
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
@@ -68,16 +68,19 @@ export class KernelOverlay implements Overlay {
   readonly #device: KernelDevice;
   readonly #tables: KernelTables;
   readonly #socket: VxlanSocket;
-  readonly #paths: KernelPaths;
+  readonly #paths: KernelPathManager;
   readonly #log: Logger;
   /**
    * Each neighbour's traffic counters at the time it got its short ID, used as a baseline. BOUNDED
    * by the number of peers.
    */
-  readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTraffic }>();
+  readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTrafficCounters }>();
   /** Each neighbour's frame count at the last activity check. BOUNDED by the number of peers. */
   #framesSeen = new Map<PeerName, number>();
-  readonly #activityTimer = setInterval(() => this.#reportActive(), ACTIVE_INTERVAL_MS).unref();
+  readonly #activityTimer = setInterval(
+    () => this.#reportActive(),
+    PEER_ACTIVITY_REPORT_INTERVAL_MS,
+  ).unref();
   #timer: NodeJS.Timeout | null = null;
   #isClosed = false;
   #isAbandoned = false;
@@ -94,7 +97,7 @@ export class KernelOverlay implements Overlay {
     this.#socket = socket;
     this.#tables = new KernelTables(device.maps);
     const choosesSource = supportsTunnelSourceAddress();
-    this.#paths = new KernelPaths(options, {
+    this.#paths = new KernelPathManager(options, {
       tables: this.#tables,
       // Send heartbeats from the same address as data frames, because the peer only accepts frames
       // from that address.
@@ -111,7 +114,7 @@ export class KernelOverlay implements Overlay {
     for (const shortId of inherited.keys()) this.#tables.resetTraffic(shortId);
     this.#paths.inherit(inherited, this.#tables.pairs(), performance.now());
     const [first] = inherited.values();
-    this.inheritedShortId = first === undefined ? null : vniSource(first.vni);
+    this.inheritedShortId = first === undefined ? null : getVniSourceShortId(first.vni);
   }
 
   /**
@@ -158,7 +161,7 @@ export class KernelOverlay implements Overlay {
     return true;
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     this.#run((nowMs) => this.#paths.prepare(peering, nowMs));
   }
 
@@ -216,7 +219,7 @@ export class KernelOverlay implements Overlay {
    * Reads the traffic and drop counters from the eBPF maps.
    * @throws {SysError}
    */
-  status(): KernelStatus {
+  status(): FastPathCounters {
     const traffic = [...this.#paths.neighbours()].map(([peer, shortId]) => {
       const now = this.#tables.traffic(shortId);
       let known = this.#traffic.get(peer);

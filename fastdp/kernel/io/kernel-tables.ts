@@ -2,28 +2,33 @@
  * Typed access to the eBPF maps of the kernel fast path. See ../map-layout.ts for their layouts.
  */
 import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
-import type { KernelRoute, PathTables, RecordedHeartbeats, VxlanSender } from '../kernel-paths.js';
+import type {
+  FastPathMapOperations,
+  KernelRoute,
+  RecordedHeartbeats,
+  VxlanSender,
+} from '../kernel-paths.js';
 import {
+  ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,
+  BPF_TUNNEL_KEY_LAYOUT,
+  getVniSourceShortId,
   HEARTBEATS_MAP_LAYOUT,
   KERNEL_DROP_REASONS,
   type KernelDropReason,
-  PAIRS_MAP_LAYOUT,
   ROUTES_MAP_LAYOUT,
   SENDERS_MAP_LAYOUT,
-  SHORT_ID_COUNT,
+  SHORT_ID_MAP_ENTRIES,
   TRAFFIC_MAP_LAYOUT,
-  TUNNEL_KEY,
   TunnelFlag,
-  vniSource,
 } from '../map-layout.js';
-import type { KernelMaps } from './kernel-device.js';
+import type { FastPathBpfMaps } from './kernel-device.js';
 
 const TTL = 64;
 const IPV6_BYTES = 16;
 
 /** Cumulative traffic counters for a peer. A GSO frame counts as the number of its segments. */
-export interface KernelTraffic {
+export interface KernelTrafficCounters {
   readonly framesSent: number;
   readonly bytesSent: number;
   readonly framesReceived: number;
@@ -34,10 +39,10 @@ export interface KernelTraffic {
  * Reads and writes the eBPF maps. Methods throw `SysError` on failure, for example if a map is
  * full.
  */
-export class KernelTables implements PathTables {
-  readonly #maps: KernelMaps;
+export class KernelTables implements FastPathMapOperations {
+  readonly #maps: FastPathBpfMaps;
 
-  constructor(maps: KernelMaps) {
+  constructor(maps: FastPathBpfMaps) {
     this.#maps = maps;
   }
 
@@ -46,10 +51,10 @@ export class KernelTables implements PathTables {
     const value = new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes);
     const view = viewOf(value);
     const family = isIpv6(remoteIp) ? TunnelFlag.ipv6 : TunnelFlag.noChecksum;
-    view.setUint32(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.vni, vni, true);
-    value.set(tunnelAddress(remoteIp), ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.remote);
-    view.setUint8(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.ttl, TTL);
-    value.set(tunnelAddress(localIp), ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.local);
+    view.setUint32(ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.vni, vni, true);
+    value.set(tunnelAddress(remoteIp), ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.remote);
+    view.setUint8(ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.ttl, TTL);
+    value.set(tunnelAddress(localIp), ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.local);
     view.setUint32(ROUTES_MAP_LAYOUT.flags, family | TunnelFlag.dontFragment, true);
     view.setUint32(ROUTES_MAP_LAYOUT.maxFrame, maxFrameBytes, true);
     view.setUint32(ROUTES_MAP_LAYOUT.clamps, clamps ? 1 : 0, true);
@@ -70,7 +75,7 @@ export class KernelTables implements PathTables {
   routes(): Map<number, KernelRoute> {
     const found = new Map<number, KernelRoute>();
     const values = this.#maps.routes.values();
-    for (let shortId = 0; shortId < SHORT_ID_COUNT; shortId++) {
+    for (let shortId = 0; shortId < SHORT_ID_MAP_ENTRIES; shortId++) {
       const at = shortId * ROUTES_MAP_LAYOUT.valueBytes;
       const route = decodeRoute(values.subarray(at, at + ROUTES_MAP_LAYOUT.valueBytes));
       if (route !== null) found.set(shortId, route);
@@ -90,7 +95,7 @@ export class KernelTables implements PathTables {
 
   refuse(pair: VxlanSender): void {
     const key = pairKey(pair);
-    const index = encodeU32s(vniSource(pair.vni));
+    const index = encodeU32s(getVniSourceShortId(pair.vni));
     const last = this.#maps.senders.get(index);
     if (last !== null && Buffer.compare(last, key) === 0) {
       this.#maps.senders.set(index, new Uint8Array(SENDERS_MAP_LAYOUT.valueBytes));
@@ -101,8 +106,8 @@ export class KernelTables implements PathTables {
   /** Returns all allowed senders. */
   pairs(): VxlanSender[] {
     return this.#maps.pairs.keys().map((key) => {
-      const vni = viewOf(key).getUint32(PAIRS_MAP_LAYOUT.vni, true);
-      return { remoteIp: ipFromBytes(key.subarray(0, PAIRS_MAP_LAYOUT.vni)), vni };
+      const vni = viewOf(key).getUint32(ALLOWED_SENDERS_MAP_LAYOUT.vni, true);
+      return { remoteIp: ipFromBytes(key.subarray(0, ALLOWED_SENDERS_MAP_LAYOUT.vni)), vni };
     });
   }
 
@@ -132,7 +137,7 @@ export class KernelTables implements PathTables {
     };
   }
 
-  traffic(shortId: number): KernelTraffic {
+  traffic(shortId: number): KernelTrafficCounters {
     const view = viewOf(this.#maps.traffic.get(encodeU32s(shortId)));
     const at = (offset: number): number => Number(view?.getBigUint64(offset, true) ?? 0n);
     return {
@@ -165,9 +170,9 @@ function decodeRoute(value: Uint8Array): KernelRoute | null {
     return ipFromBytes((flags & TunnelFlag.ipv6) === 0 ? bytes.subarray(0, 4).reverse() : bytes);
   };
   return {
-    remoteIp: addressAt(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.remote),
-    localIp: addressAt(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.local),
-    vni: view.getUint32(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.vni, true),
+    remoteIp: addressAt(ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.remote),
+    localIp: addressAt(ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.local),
+    vni: view.getUint32(ROUTES_MAP_LAYOUT.key + BPF_TUNNEL_KEY_LAYOUT.vni, true),
     maxFrameBytes: view.getUint32(ROUTES_MAP_LAYOUT.maxFrame, true),
   };
 }
@@ -176,12 +181,12 @@ function decodeRoute(value: Uint8Array): KernelRoute | null {
 const tunnelAddress = (ip: Ip): Uint8Array => (isIpv6(ip) ? ipBytes(ip) : ipBytes(ip).reverse());
 
 function pairKey({ remoteIp, vni }: VxlanSender): Uint8Array {
-  const key = new Uint8Array(PAIRS_MAP_LAYOUT.keyBytes);
+  const key = new Uint8Array(ALLOWED_SENDERS_MAP_LAYOUT.keyBytes);
   const bytes = ipBytes(remoteIp);
   key.set(bytes, IPV6_BYTES - bytes.length);
   if (!isIpv6(remoteIp)) key.fill(0xff, 10, 12);
-  viewOf(key).setUint32(PAIRS_MAP_LAYOUT.vni, vni, true);
-  viewOf(key).setUint32(PAIRS_MAP_LAYOUT.mark, 1, true);
+  viewOf(key).setUint32(ALLOWED_SENDERS_MAP_LAYOUT.vni, vni, true);
+  viewOf(key).setUint32(ALLOWED_SENDERS_MAP_LAYOUT.mark, 1, true);
   return key;
 }
 

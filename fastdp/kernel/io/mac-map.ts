@@ -9,7 +9,7 @@ import { ADDRESSES_MAP_LAYOUT } from '../map-layout.js';
  * go through the router.
  */
 const MAX_ADDRESSES = 65_536;
-export const ADDRESSES_SHAPE = {
+export const MAC_ADDRESS_MAP_SPEC = {
   type: 'hash',
   keyBytes: ADDRESSES_MAP_LAYOUT.keyBytes,
   valueBytes: ADDRESSES_MAP_LAYOUT.valueBytes,
@@ -26,7 +26,7 @@ export class KernelAddressTable implements KernelMacMap {
 
   /** Wraps a map that another thread opened. That thread must keep the descriptor open. */
   static fromFd(fd: number): KernelAddressTable {
-    return new KernelAddressTable(BpfMap.adopt(fd, 'addresses', ADDRESSES_SHAPE));
+    return new KernelAddressTable(BpfMap.adopt(fd, 'addresses', MAC_ADDRESS_MAP_SPEC));
   }
 
   setAddress(mac: number, shortId: number): boolean {

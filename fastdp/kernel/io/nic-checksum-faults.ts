@@ -22,7 +22,7 @@ const STANDARD_PORT = 4789;
  * Disables checksum offload on the VXLAN device if the host has an affected NIC. This also disables
  * segmentation offload. Returns the NIC's driver name, or null if nothing was changed.
  */
-export function avoidFaultyChecksums(
+export function disableFaultyChecksumOffload(
   netlink: RouteNetlink,
   { name, port }: { readonly name: string; readonly port: number },
   log: Logger,

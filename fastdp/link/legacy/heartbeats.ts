@@ -7,7 +7,7 @@
  * MTU probes check the outbound direction. The inbound direction can be checked only through the
  * peer's heartbeats, which come every ten seconds.
  */
-import { earliestTimeout, type Timeout } from '../../../core/clock.js';
+import { earliestTimeout, type TimerDeadline } from '../../../core/clock.js';
 import type { SocketAddress, UnderlayPath } from '../../../core/socket-address.js';
 import {
   ControlTag,
@@ -16,7 +16,7 @@ import {
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-  SILENCE_CHECK_MS,
+  SILENCE_CHECK_INTERVAL_MS,
 } from '../contact-interface.js';
 
 const FAST_HEARTBEAT_MS = 500;
@@ -25,20 +25,20 @@ const FAST_HEARTBEAT_MS = 500;
  * until it has accepted the connection.
  */
 const FIRST_WAITS_MS = [40, 80, 160];
-export const SLOW_HEARTBEAT_MS = 10_000;
+export const SLOW_HEARTBEAT_INTERVAL_MS = 10_000;
 /**
  * After this many heartbeats in quick succession, assume that the peer missed the acknowledgement
  * and send it again.
  */
 const HEARTBEATS_BEFORE_REACK = 8;
 /** Heartbeat timeout. It allows one heartbeat to be lost and the next to arrive late. */
-const SILENT_MS = 2.5 * SLOW_HEARTBEAT_MS;
+const SILENT_MS = 2.5 * SLOW_HEARTBEAT_INTERVAL_MS;
 /**
  * Timeout for a probe acknowledgement. It is long enough to allow for a busy control connection.
  */
 const PROBE_TIMEOUT_MS = 1_000;
 
-export class LegacyHeartbeats implements ReachabilityMonitor {
+export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
   readonly #options: ReachabilityOptions;
   #path: UnderlayPath | null;
   /** Whether a datagram has arrived from the peer within the last SILENT_MS. */
@@ -124,7 +124,7 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
     else if (this.works && isSending && this.#firstProbeMs === null) this.#sendProbe(nowMs);
   }
 
-  nextTimeout(): Timeout | null {
+  nextTimeout(): TimerDeadline | null {
     const silentAtMs = this.#isInboundWorking ? this.#lastHeardMs + SILENT_MS : null;
     let next = timeoutAt(this.#heartbeatAtMs, 'heartbeat');
     next = earliestTimeout(next, timeoutAt(this.#probeAtMs, 'path-probe'));
@@ -144,7 +144,7 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
 
   /** Records that the peer is receiving our datagrams. */
   #recordAck(nowMs: number): void {
-    if (!this.#isOutboundWorking) this.#heartbeatAtMs = nowMs + SLOW_HEARTBEAT_MS;
+    if (!this.#isOutboundWorking) this.#heartbeatAtMs = nowMs + SLOW_HEARTBEAT_INTERVAL_MS;
     this.#isOutboundWorking = true;
     this.#firstProbeMs = null;
     this.#probeAtMs = null;
@@ -153,7 +153,8 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
   #sendProbe(nowMs: number): void {
     this.#firstProbeMs ??= nowMs;
     if (nowMs >= this.#firstProbeMs + PROBE_TIMEOUT_MS) this.#isOutboundWorking = false;
-    this.#probeAtMs = nowMs + (this.#isOutboundWorking ? SILENCE_CHECK_MS : FAST_HEARTBEAT_MS);
+    this.#probeAtMs =
+      nowMs + (this.#isOutboundWorking ? SILENCE_CHECK_INTERVAL_MS : FAST_HEARTBEAT_MS);
     this.#actions.push({ type: 'test-way' });
   }
 
@@ -162,10 +163,10 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
     this.#actions.push({ type: 'send-contact', frameBytes: ReachabilityFrame.heartbeat, way });
     const quickMs = FIRST_WAITS_MS[this.#heartbeatsSent] ?? FAST_HEARTBEAT_MS;
     this.#heartbeatsSent += 1;
-    this.#heartbeatAtMs = nowMs + (this.#isOutboundWorking ? SLOW_HEARTBEAT_MS : quickMs);
+    this.#heartbeatAtMs = nowMs + (this.#isOutboundWorking ? SLOW_HEARTBEAT_INTERVAL_MS : quickMs);
   }
 }
 
-function timeoutAt(atMs: number | null, reason: string): Timeout | null {
+function timeoutAt(atMs: number | null, reason: string): TimerDeadline | null {
   return atMs === null ? null : { atMs, reason };
 }

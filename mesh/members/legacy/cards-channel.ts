@@ -15,14 +15,18 @@ import type {
   PartialGossipChannel,
   TopologyGossipSender,
 } from '../../gossip-channel.js';
-import type { Members } from '../members.js';
-import { decodeMessage, encodeMessage, MAX_HOSTS } from '../messages.js';
+import type { NetworkMembership } from '../members.js';
+import {
+  decodeMembershipMessage,
+  encodeMembershipMessage,
+  MAX_MEMBERS_PER_MESSAGE,
+} from '../messages.js';
 
-export class CardsChannel implements PartialGossipChannel {
+export class MemberIdentityChannel implements PartialGossipChannel {
   readonly name = 'cards';
   /** Sends this channel's gossip. The owner of the channel sets it. */
   sender: TopologyGossipSender | null = null;
-  readonly #members: Members;
+  readonly #members: NetworkMembership;
   readonly #state: GossipData = {
     encode: () => this.#encode(),
     // v3 neighbours receive identities through the membership exchange, so they get nothing here.
@@ -33,7 +37,7 @@ export class CardsChannel implements PartialGossipChannel {
   /** The value of `Members.keyChanges` when the identities were last sent. */
   #sentKeyChanges = -1;
 
-  constructor(members: Members) {
+  constructor(members: NetworkMembership) {
     this.#members = members;
   }
 
@@ -53,7 +57,7 @@ export class CardsChannel implements PartialGossipChannel {
    * @throws {DecodeError} If the payload is malformed.
    */
   onGossip(payload: Uint8Array): null {
-    const message = decodeMessage(payload);
+    const message = decodeMembershipMessage(payload);
     if (message.kind === 'tell') {
       this.#members.learn({ roster: null, hosts: message.hosts }, null);
     }
@@ -66,9 +70,9 @@ export class CardsChannel implements PartialGossipChannel {
 
   *#encode(): Iterable<Uint8Array> {
     const cards = this.#members.cards();
-    for (let offset = 0; offset < cards.length; offset += MAX_HOSTS) {
-      const hosts = cards.slice(offset, offset + MAX_HOSTS);
-      yield encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
+    for (let offset = 0; offset < cards.length; offset += MAX_MEMBERS_PER_MESSAGE) {
+      const hosts = cards.slice(offset, offset + MAX_MEMBERS_PER_MESSAGE);
+      yield encodeMembershipMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
     }
   }
 }

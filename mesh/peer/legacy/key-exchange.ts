@@ -12,22 +12,22 @@
  *
  * Source: docs/reference/wire-protocol.md 3.3 to 3.7.
  */
-import { concatBytes, fromHex, toHex, wipe } from '../../../core/bytes.js';
+import { concatBytes, fromHex, toHex, wipeBytes } from '../../../core/bytes.js';
 import { deriveSessionKey, type KeyPair, keyPairFromPrivate } from '../../../core/crypto/nacl.js';
-import { KEY_BYTES } from '../../../core/crypto/nacl-sizes.js';
+import { NACL_KEY_BYTES } from '../../../core/crypto/nacl-sizes.js';
 import { ProtocolError } from '../../../core/errors.js';
 import { GobEncoder, GobMessageDecoder } from '../../../core/gob/index.js';
 import {
   decodeFeatures,
   decodeFeaturesMessage,
   encodeFeatures,
-  type FeatureMap,
   featureMapSchema,
+  type HandshakeFeatureMap,
+  keepProtocol1Features,
   type LocalIdentity,
-  type ParsedFeatures,
-  PUBLIC_KEY_FEATURE,
+  type ParsedHandshakeFeatures,
+  PUBLIC_KEY_FEATURE_NAME,
   parseFeatures,
-  reduceToProtocol1,
 } from '../features.js';
 import {
   FrameCodec,
@@ -38,15 +38,15 @@ import {
 } from '../framing.js';
 import type { InputBuffer } from '../input-buffer.js';
 import {
-  checkBothEncrypt,
-  FLAG_ENCRYPTED,
-  FLAG_PLAIN,
+  assertEncryptionMatches,
+  buildLocalFeatureMap,
+  ENCRYPTION_FLAG_OFF,
+  ENCRYPTION_FLAG_ON,
   type HandshakeOptions,
   type HandshakeResult,
   type KeyExchange,
   type KeyExchangeDeps,
-  localFeatures,
-  MAX_FEATURES_BYTES,
+  MAX_FEATURE_MAP_BYTES,
   parseEncryptionFlag,
 } from '../key-exchange.js';
 import { LegacyMessageCipher } from './session-crypto.js';
@@ -98,7 +98,7 @@ export class LegacyKeyExchange implements KeyExchange {
     this.#options = options;
     this.#deps = deps;
     if (options.password !== null) {
-      this.#keyPair = keyPairFromPrivate(deps.random.bytes(KEY_BYTES));
+      this.#keyPair = keyPairFromPrivate(deps.random.bytes(NACL_KEY_BYTES));
     }
   }
 
@@ -112,8 +112,8 @@ export class LegacyKeyExchange implements KeyExchange {
       const publicKey = this.#keyPair?.publicKey;
       this.#deps.write(
         publicKey === undefined
-          ? Uint8Array.of(FLAG_PLAIN)
-          : concatBytes(Uint8Array.of(FLAG_ENCRYPTED), publicKey),
+          ? Uint8Array.of(ENCRYPTION_FLAG_OFF)
+          : concatBytes(Uint8Array.of(ENCRYPTION_FLAG_ON), publicKey),
       );
     }
   }
@@ -125,35 +125,38 @@ export class LegacyKeyExchange implements KeyExchange {
   }
 
   dispose(): void {
-    if (this.#keyPair !== null) wipe(this.#keyPair.privateKey);
+    if (this.#keyPair !== null) wipeBytes(this.#keyPair.privateKey);
     this.#keyPair = null;
-    if (!this.#isDone && this.#sessionKey !== null) wipe(this.#sessionKey);
+    if (!this.#isDone && this.#sessionKey !== null) wipeBytes(this.#sessionKey);
   }
 
   /** Reads the peer's encryption flag and public key. Returns null if more input is needed. */
   #readFlag(input: InputBuffer): FrameCodec | null {
     const [flag] = input.peek(1);
     if (flag === undefined) return null;
-    checkBothEncrypt(this.#keyPair !== null, parseEncryptionFlag(flag));
+    assertEncryptionMatches(this.#keyPair !== null, parseEncryptionFlag(flag));
     if (this.#keyPair === null) {
       input.take(1);
-      const frames = new FrameCodec(null, MAX_FEATURES_BYTES);
+      const frames = new FrameCodec(null, MAX_FEATURE_MAP_BYTES);
       this.#sendFeatures(frames);
       return frames;
     }
-    if (input.length < 1 + KEY_BYTES) return null;
-    const seals = this.#agreeOnKey(input.take(1 + KEY_BYTES).subarray(1));
+    if (input.length < 1 + NACL_KEY_BYTES) return null;
+    const seals = this.#agreeOnKey(input.take(1 + NACL_KEY_BYTES).subarray(1));
     // Either the peer lacks protocol 3, or an attacker has altered its header. Two v3 peers would
     // both wait here, so a downgrade to protocol 2 cannot succeed.
     const { waitsForProof } = this.#options;
-    const frames = new FrameCodec(seals, waitsForProof ? MAX_PROOF_BYTES : MAX_FEATURES_BYTES);
+    const frames = new FrameCodec(seals, waitsForProof ? MAX_PROOF_BYTES : MAX_FEATURE_MAP_BYTES);
     if (!waitsForProof) this.#sendFeatures(frames);
     return frames;
   }
 
-  #features(): FeatureMap {
+  #features(): HandshakeFeatureMap {
     const { connectionId, identity } = this.#options;
-    return localFeatures({ ...this.#options, identity: this.#mirrored ?? identity }, connectionId);
+    return buildLocalFeatureMap(
+      { ...this.#options, identity: this.#mirrored ?? identity },
+      connectionId,
+    );
   }
 
   #sendFeatures(frames: FrameCodec): void {
@@ -184,14 +187,15 @@ export class LegacyKeyExchange implements KeyExchange {
 
   #sendGobFeatures(): void {
     if (this.#options.isProbe === true) return;
-    const features = reduceToProtocol1(this.#features());
-    if (this.#keyPair !== null) features.set(PUBLIC_KEY_FEATURE, toHex(this.#keyPair.publicKey));
+    const features = keepProtocol1Features(this.#features());
+    if (this.#keyPair !== null)
+      features.set(PUBLIC_KEY_FEATURE_NAME, toHex(this.#keyPair.publicKey));
     this.#deps.write(this.#encoder.encode(featureMapSchema, features).finish());
   }
 
   #readGobFeatures(input: InputBuffer): HandshakeResult | null {
     for (;;) {
-      const message = takeGobMessage(input, MAX_FEATURES_BYTES);
+      const message = takeGobMessage(input, MAX_FEATURE_MAP_BYTES);
       if (message === null) return null;
       const features = decodeFeaturesMessage(this.#decoder, message);
       if (features !== undefined) return this.#finishProtocol1(features);
@@ -204,12 +208,12 @@ export class LegacyKeyExchange implements KeyExchange {
     }
   }
 
-  #finishProtocol1(features: FeatureMap): HandshakeResult {
-    const publicKey = features.get(PUBLIC_KEY_FEATURE);
-    checkBothEncrypt(this.#keyPair !== null, publicKey !== undefined);
+  #finishProtocol1(features: HandshakeFeatureMap): HandshakeResult {
+    const publicKey = features.get(PUBLIC_KEY_FEATURE_NAME);
+    assertEncryptionMatches(this.#keyPair !== null, publicKey !== undefined);
     const seals = publicKey === undefined ? null : this.#agreeOnKey(fromHex(publicKey));
     const codec = new GobCodec(this.#encoder, this.#decoder, seals);
-    const kept = reduceToProtocol1(features);
+    const kept = keepProtocol1Features(features);
     return this.#finish(kept, parseFeatures(kept), codec);
   }
 
@@ -221,7 +225,7 @@ export class LegacyKeyExchange implements KeyExchange {
   #agreeOnKey(theirPublicKey: Uint8Array): SessionCiphers {
     const keyPair = this.#keyPair as KeyPair;
     const key = deriveSessionKey(keyPair, theirPublicKey, this.#options.password as Uint8Array);
-    wipe(keyPair.privateKey);
+    wipeBytes(keyPair.privateKey);
     this.#sessionKey = key;
     const { outbound } = this.#options;
     return {
@@ -230,7 +234,11 @@ export class LegacyKeyExchange implements KeyExchange {
     };
   }
 
-  #finish(features: FeatureMap, parsed: ParsedFeatures, codec: MessageCodec): HandshakeResult {
+  #finish(
+    features: HandshakeFeatureMap,
+    parsed: ParsedHandshakeFeatures,
+    codec: MessageCodec,
+  ): HandshakeResult {
     const { connectionId, ...peerInfo } = parsed;
     this.#isDone = true;
     return {

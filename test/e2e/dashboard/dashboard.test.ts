@@ -9,7 +9,7 @@ import { mkdirSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../core/log.js';
-import { ApiCounters } from '../../../router/http/counters.js';
+import { ApiRejectionCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { Browser, requireBrowser, type View } from '../../support/browser/browser.js';
 import {
@@ -124,7 +124,7 @@ async function openSyntheticNetwork(
     },
     {
       routes: control.routes(),
-      counters: new ApiCounters(),
+      counters: new ApiRejectionCounters(),
       lookUpClientUid: null,
       log: silentLogger,
     },

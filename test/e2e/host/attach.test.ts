@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
-import type { HostDeps } from '../../../host/linux/host-modules.js';
+import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { holdFor } from '../../support/wait.js';
 import { HostFixture, hasErrorCode, run } from './rig.js';

@@ -6,11 +6,11 @@
 import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
-import { PORT_TABLE } from '../../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../api/host-resources.js';
 import { parseIp } from '../../../core/ip.js';
 import { parseMac } from '../../../core/mac.js';
 import { readBridgeMac } from '../../../host/bridge/bridge.js';
-import { createHostDeps } from '../../../host/create-host-modules.js';
+import { createHostDeps } from '../../../host/create-host-deps.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
 import { Memory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
@@ -181,7 +181,7 @@ test("a pod's port that was removed from the bridge is restored with its rules",
   assert.equal(await network.reconcile(), false);
   assert.equal(network.portSecurity.report().Pods, 1);
   assert.match(
-    await rig.inside(rig.host, 'nft', 'list', 'set', 'bridge', PORT_TABLE, 'pods'),
+    await rig.inside(rig.host, 'nft', 'list', 'set', 'bridge', BRIDGE_PORT_NFT_TABLE, 'pods'),
     new RegExp(port),
   );
 });
@@ -205,7 +205,7 @@ test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the 
   // pair.
   const [decoy, decoyHost] = [await rig.addNetns('0'), await rig.addNetns('1')];
   const decoyPair = ['index', '5', 'type', 'veth', 'peer', 'name', 'ethwe', 'index', '2'];
-  await run('ip', '-n', decoyHost, 'link', 'add', 'twin', ...decoyPair, 'netns', decoy);
+  await run('ip', '-n', decoyHost, 'link', 'add', 'clone', ...decoyPair, 'netns', decoy);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   await addLegacyBridge(rig);
   await rig.ip('link', 'add', 'vethwepl4711', 'type', 'veth', 'peer', 'name', 'ethwe', 'netns', a);

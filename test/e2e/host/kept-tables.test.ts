@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../core/clock.js';
-import { createHostDeps } from '../../../host/create-host-modules.js';
-import type { RulesObserver } from '../../../host/firewall/enforcer.js';
-import { FirewallWriter, type ManagedTables } from '../../../host/firewall/firewall-writer.js';
+import { createHostDeps } from '../../../host/create-host-deps.js';
+import type { NftRuleObserver } from '../../../host/firewall/enforcer.js';
+import { FirewallWriter, type ManagedNftTables } from '../../../host/firewall/firewall-writer.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';
@@ -18,7 +18,7 @@ import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
 const LIMIT_MS = 5000;
 
 interface Kept {
-  readonly rules: ManagedTables<readonly string[]>;
+  readonly rules: ManagedNftTables<readonly string[]>;
   /** Advances the clock far enough for the table's fingerprint to be recorded. */
   readonly note: () => void;
   wanted: readonly string[];
@@ -34,7 +34,7 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
     testEnv({ clock }),
   );
   const writer = new FirewallWriter(deps);
-  const observer: RulesObserver<readonly string[]> = {
+  const observer: NftRuleObserver<readonly string[]> = {
     repaired: () => {
       kept.repairs += 1;
     },

@@ -10,14 +10,14 @@ import { PodNetwork } from '../../../cni/pod-network.js';
 import type { Cidr } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
 import { parseMac } from '../../../core/mac.js';
-import { createHostDeps } from '../../../host/create-host-modules.js';
+import { createHostDeps } from '../../../host/create-host-deps.js';
 import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network.js';
-import type { HostDeps } from '../../../host/linux/host-modules.js';
+import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { DEFAULT_TAP_NAME } from '../../../host/linux/interface-names.js';
-import type { ExposureRecord, ExposureStore } from '../../../host/routes/exposures.js';
+import type { ExposedAddressRecord, ExposedAddressStore } from '../../../host/routes/exposures.js';
 import { WorkloadConnector } from '../../../workloads/registry/connect.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
-import { WeaveAttach } from '../../../workloads/registry/weave-attach.js';
+import { WorkloadInterfaceManager } from '../../../workloads/registry/weave-attach.js';
 import { newHealth, testEnv } from '../../support/env.js';
 import { generousTimeoutMs } from '../../support/wait.js';
 
@@ -29,7 +29,7 @@ let rigs = 0;
 
 /** A HostNetwork with the components that attach workloads, wired together as in compose.ts. */
 export class FixtureNetwork extends HostNetwork {
-  readonly weaveAttach: WeaveAttach;
+  readonly weaveAttach: WorkloadInterfaceManager;
   readonly pods: PodNetwork;
 
   constructor(options: HostNetworkOptions, deps: HostDeps) {
@@ -37,7 +37,7 @@ export class FixtureNetwork extends HostNetwork {
     const { portSecurity } = this;
     const { bridge } = options;
     const connector = new WorkloadConnector(bridge, { ...deps, portSecurity });
-    this.weaveAttach = new WeaveAttach(connector, deps);
+    this.weaveAttach = new WorkloadInterfaceManager(connector, deps);
     this.pods = new PodNetwork({ bridge, procPath: '/proc' }, { ...deps, connector });
   }
 }
@@ -181,7 +181,9 @@ export class HostFixture {
 }
 
 /** Returns an in-memory exposure store that initially contains `stored`. */
-export function memoryExposureStore(stored: readonly ExposureRecord[] | null): ExposureStore {
+export function memoryExposureStore(
+  stored: readonly ExposedAddressRecord[] | null,
+): ExposedAddressStore {
   let exposures = stored;
   return {
     read: () => exposures,

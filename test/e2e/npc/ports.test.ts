@@ -9,11 +9,11 @@ import assert from 'node:assert/strict';
 import { parseIp } from '../../../core/ip.js';
 import { parseMac } from '../../../core/mac.js';
 import {
-  EMPTY_BRIDGE,
-  type PortRules,
-  renderPortRuleset,
+  EMPTY_BRIDGE_SNAPSHOT,
+  type PortSecurityRuleState,
+  renderPortSecurityRuleset,
 } from '../../../host/firewall/anti-spoofing-rules.js';
-import type { PortLimits } from '../../../host/firewall/traffic-limit.js';
+import type { BridgePortRateLimits } from '../../../host/firewall/traffic-limit.js';
 import { ClusterState } from '../../../policy/compiler/cluster.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
@@ -42,9 +42,9 @@ import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
 const NODE = 'node1';
-const NO_PORTS: PortRules = {
+const NO_PORTS: PortSecurityRuleState = {
   ports: [],
-  bridge: EMPTY_BRIDGE,
+  bridge: EMPTY_BRIDGE_SNAPSHOT,
   hasClosed: false,
   isForPods: false,
   isOldNft: false,
@@ -85,7 +85,7 @@ class PortFixture {
   static async start(
     lab: Lab,
     isForPods: boolean,
-    limits?: PortLimits,
+    limits?: BridgePortRateLimits,
     policy: object = {},
   ): Promise<PortFixture> {
     const fixture = new PortFixture(lab);
@@ -98,7 +98,10 @@ class PortFixture {
       mac: parseMac(mac),
       addresses: [parseIp(ip)],
     }));
-    lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, ports: filed, isForPods }, limits));
+    lab.nft(
+      fixture.host,
+      renderPortSecurityRuleset({ ...NO_PORTS, ports: filed, isForPods }, limits),
+    );
     const cluster = clusterOf(fixture.pods, policy);
     cluster.setPorts(
       ports.map((port) => ({
@@ -325,8 +328,8 @@ e2e('broadcasts from a VM or NIC port are rate-limited', [], async (lab) => {
   const fixture = await PortFixture.start(lab, false, limits);
   const [near] = fixture.pods;
   const machine = await fixture.addOverlay('tap9');
-  const bridge = { ...EMPTY_BRIDGE, externalPorts: ['tap9'] };
-  lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, bridge }, limits));
+  const bridge = { ...EMPTY_BRIDGE_SNAPSHOT, externalPorts: ['tap9'] };
+  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, bridge }, limits));
   const marks = Array.from({ length: 1000 }, () => fixture.mark());
   const macs = { from: machine.mac, to: BROADCAST };
   const frames = marks.map((mark) => ethernet(macs, 0x88b5, marked(mark)));
@@ -416,7 +419,7 @@ e2e(
     };
     assert.deepEqual(await arrivals(overlay), [false, false, false, true], 'of another host');
     assert.deepEqual(await arrivals(mallory), [false, false, false, true]);
-    lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, allowsRouters: true }));
+    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsRouters: true }));
     assert.deepEqual(await arrivals(mallory), [true, true, true, true]);
   },
 );
@@ -438,7 +441,7 @@ e2e('a router advertisement with a VLAN 0 tag is dropped', [], async (lab) => {
   assert.deepEqual(await arrivals(near.mac, 134), [false, false, false, true, true]);
   const { stdout } = await lab.exec(near.netns, ['ip', '-6', 'route', 'show', 'default']);
   assert.equal(stdout, '');
-  lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, allowsRouters: true }));
+  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsRouters: true }));
   assert.deepEqual(await arrivals(near.mac, 134), [true, true, true, true, true]);
 });
 
@@ -460,7 +463,7 @@ e2e(
       return fixture.arrivals(overlay, near, [{ mark, frames }]);
     };
     assert.deepEqual([await arrivals([]), await arrivals([0])], [[false], [false]]);
-    lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, allowsRouters: true }));
+    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsRouters: true }));
     assert.deepEqual(await arrivals([0]), [true]);
   },
 );
@@ -488,7 +491,7 @@ e2e('port and policy rules load without /etc/protocols', ['unshare'], async (lab
       ['unshare', '-m', 'sh', '-c', `mount --bind /dev/null /etc/protocols && ${script}`],
       { input },
     );
-  const ports = await withoutNames('nft -f -', renderPortRuleset(NO_PORTS));
+  const ports = await withoutNames('nft -f -', renderPortSecurityRuleset(NO_PORTS));
   assert.equal(ports.code, 0, ports.stderr);
   const cluster = clusterOf([{ name: 'victim', ip: '10.36.0.1' }], {
     ingress: [{ ports: [{ protocol: 'UDP' }, { protocol: 'TCP', port: 80 }] }],

@@ -6,7 +6,7 @@
  * @tools aegis
  */
 import assert from 'node:assert/strict';
-import { aegisAead } from '../../../sys/crypto/aegis.js';
+import { loadAegisBackend } from '../../../sys/crypto/aegis.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -31,7 +31,7 @@ async function negotiatedCiphers(hosts: readonly [Host, Host]): Promise<(string 
 }
 
 /** The cipher that two routers negotiate when both accept every cipher. */
-const BEST = aegisAead() === null ? 'aes-256-gcm' : 'aegis-256';
+const BEST = loadAegisBackend() === null ? 'aes-256-gcm' : 'aegis-256';
 
 e2e('two v3 routers negotiate the fastest cipher by default', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { COUNTER_POLL_MS } from '../../../fastdp/kernel/reply-monitor.js';
+import { COUNTER_POLL_INTERVAL_MS } from '../../../fastdp/kernel/reply-monitor.js';
 import { attachWorkloadPerHost, e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -101,7 +101,7 @@ e2e(
     );
     // Let h1 acknowledge h2's last frame at its next poll. If that acknowledgement were dropped, h2
     // would detect the failure first.
-    await holdFor(3 * COUNTER_POLL_MS);
+    await holdFor(3 * COUNTER_POLL_INTERVAL_MS);
     // Block VXLAN in one direction only.
     const fault =
       'add table inet no_vxlan; add chain inet no_vxlan in { type filter hook input priority 0; }';

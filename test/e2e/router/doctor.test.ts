@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Finding } from '../../../api/findings.js';
+import type { DiagnosticFinding } from '../../../api/findings.js';
 import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -24,7 +24,7 @@ const POLL_INTERVAL_MS = 1_000;
 async function expectFault(host: Host, text: RegExp, fix: RegExp): Promise<void> {
   const isNamed = async (): Promise<boolean> => {
     const { stdout } = await host.weave('doctor', '--output=json');
-    const { findings } = JSON.parse(stdout) as { findings: Finding[] };
+    const { findings } = JSON.parse(stdout) as { findings: DiagnosticFinding[] };
     const problems = findings.filter(({ state }) => state !== 'ok');
     if (problems.some((one) => text.test(one.text) && fix.test(one.fix ?? one.text))) return true;
     throw new Error(JSON.stringify(problems));
@@ -78,7 +78,7 @@ e2e('weave doctor reports a port conflict, a small path MTU and packet loss', []
   const mtu = sealedMtu(1300);
   await expectFault(
     h2,
-    new RegExp(`larger than the path MTU of ${mtu}.* now 1376`),
+    new RegExp(`larger than the path MTU of ${mtu}.* currently 1376`),
     new RegExp(`^ip link set weave mtu ${mtu}`),
   );
   // The suggested command fixes the problem, and the router does not revert it.

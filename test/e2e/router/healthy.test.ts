@@ -5,7 +5,7 @@
  * @tools conntrack
  */
 import assert from 'node:assert/strict';
-import type { Overview } from '../../../api/overview.js';
+import type { NetworkOverview } from '../../../api/overview.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
@@ -121,7 +121,7 @@ async function reportedProblems(host: Host): Promise<string> {
   const [doctor, status, overview, metrics] = [
     await host.weave('doctor'),
     await host.weaveOk('status'),
-    JSON.parse((await host.api('GET', '/overview')).body) as Overview,
+    JSON.parse((await host.api('GET', '/overview')).body) as NetworkOverview,
     (await host.api('GET', '/metrics')).body,
   ];
   return [

@@ -77,8 +77,8 @@ e2e(
     // The native libraries still load after they have been stripped.
     const print = `
     const { loadAead } = await import('${lib}/dist/sys/crypto/load-aead.js');
-    const { nativeSecretbox } = await import('${lib}/dist/sys/crypto/secretbox.js');
-    console.log(loadAead().library, (await nativeSecretbox())?.library);`;
+    const { loadSodiumNativeSecretbox } = await import('${lib}/dist/sys/crypto/secretbox.js');
+    console.log(loadAead().library, (await loadSodiumNativeSecretbox())?.library);`;
     const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
     assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
     await h1.startRouter({ args: ARGS });
@@ -119,8 +119,8 @@ e2e(
     // ciphers.
     const print = `
     const { loadAead } = await import('${lib}/dist/sys/crypto/load-aead.js');
-    const { aegisAead } = await import('${lib}/dist/sys/crypto/aegis.js');
-    console.log(loadAead().library, aegisAead()?.library);`;
+    const { loadAegisBackend } = await import('${lib}/dist/sys/crypto/aegis.js');
+    console.log(loadAead().library, loadAegisBackend()?.library);`;
     const node = [...ON_ARM64, join(lib, 'node'), '--input-type=module'];
     const { stdout } = await run([...node, '--eval', print], { timeoutMs: 60_000 });
     const aegis = existsSync(join(lib, 'dist/aegis/arm64.so')) ? 'libaegis' : 'undefined';

@@ -1,6 +1,6 @@
 /**
  * Tests that the router starts, and reports the problem, when its ports and sockets (OFFERS) are in
- * use or its state files (StateFile) are unusable.
+ * use or its state files (StateFileName) are unusable.
  *
  *   w ── [h1], with another program listening on each address
  *
@@ -10,7 +10,7 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, symlinkSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { StateFile } from '../../../api/host-resources.js';
+import { StateFileName } from '../../../api/host-resources.js';
 import {
   OPTIONAL_LISTENERS,
   type OptionalListenerName,
@@ -100,7 +100,7 @@ e2e(
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
-    const files = Object.values(StateFile);
+    const files = Object.values(StateFileName);
     for (const [kind, make] of Object.entries(KINDS)) {
       const prefix = join(h1.folder, kind.replace(' ', '-'));
       for (const file of files) make(`${prefix}${file}`);
@@ -118,7 +118,7 @@ e2e(
     // A dangling symlink is fatal, because the state may be on an unmounted disk and the router
     // must not take a new identity.
     const prefix = join(h1.folder, 'link-');
-    symlinkSync('/mnt/nowhere/state', `${prefix}${StateFile.router}`);
+    symlinkSync('/mnt/nowhere/state', `${prefix}${StateFileName.router}`);
     await h1.spawnRouter({ args: ['--db-prefix', prefix] }).ended;
     assert.match(
       logOf(h1),

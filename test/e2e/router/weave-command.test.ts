@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { weaveCommand } from '../../../deploy/package/weave-command.js';
+import { renderWeaveWrapperScript } from '../../../deploy/package/weave-command.js';
 import { e2e } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -11,7 +11,7 @@ import { waitFor } from '../../support/wait.js';
 e2e('the packaged weave wrapper script prints the same status as the CLI', [], async (lab) => {
   const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
   const script = join(h1.folder, 'weave');
-  writeFileSync(script, weaveCommand('echo the program:'), { mode: 0o755 });
+  writeFileSync(script, renderWeaveWrapperScript('echo the program:'), { mode: 0o755 });
   const weave = async (args: readonly string[], socket = h1.socketPath): Promise<string> => {
     const env = { WEAVE_SOCKET: socket };
     return (await lab.exec(h1.netns, [script, ...args], { env })).stdout;

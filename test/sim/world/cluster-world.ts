@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
 import {
-  AddressReclaim,
+  AddressRangeReclaimer,
   type AddressReclaimAction,
   type StoredClusterRecord,
 } from '../../../kubernetes/node/address-reclaim.js';
@@ -22,7 +22,7 @@ const MAX_LAG_MS = 3_000;
 interface Agent {
   readonly node: string;
   readonly host: IpamHost;
-  readonly membership: AddressReclaim;
+  readonly membership: AddressRangeReclaimer;
   /** Version of the latest node list that this agent has seen. */
   version: number;
 }
@@ -80,7 +80,7 @@ export class ClusterWorld {
   startAgent(node: string, host: IpamHost): void {
     const self = { peer: formatPeerName(host.name), node };
     const random = (): number => this.#random.float();
-    const membership = new AddressReclaim(self, { random }, this.world.nowMs);
+    const membership = new AddressRangeReclaimer(self, { random }, this.world.nowMs);
     const agent: Agent = { node, host, membership, version: -1 };
     this.#agents.set(host, agent);
     this.#listLater(agent);
@@ -164,7 +164,7 @@ export class ClusterWorld {
   }
 
   /** Applies an API request immediately and returns a function that delivers the response. */
-  #serve(action: AddressReclaimAction): (membership: AddressReclaim) => void {
+  #serve(action: AddressReclaimAction): (membership: AddressRangeReclaimer) => void {
     const now = (): number => this.world.nowMs;
     if (action.kind === 'look-up') {
       const exists = this.nodes.has(action.node);

@@ -6,18 +6,18 @@
 import type { PeerName } from '../../../core/peer-name.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import type {
+  EndToEndKey,
   ForwardingTables,
-  Overlay,
+  OverlayConnectionParams,
   OverlayEvent,
-  OverlayPeering,
-  PairKey,
+  OverlayTransport,
 } from '../../../mesh/overlay.js';
 import { aead, FakeDatagrams, plainSecretbox } from './data-planes.js';
 import { Driver } from './driver.js';
 import type { EventQueue } from './event-queue.js';
 import { ipOfName, type SimNetwork } from './sim-network.js';
 
-export class DataPath implements Overlay {
+export class DataPath implements OverlayTransport {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
   /** Called for each frame that is written to the bridge. */
@@ -61,7 +61,7 @@ export class DataPath implements Overlay {
     this.#driver.input((nowMs) => this.plane.handleFrame(frame, 0, frame.length, nowMs));
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     this.#driver.input(() => this.plane.prepare(peering));
   }
 
@@ -93,7 +93,7 @@ export class DataPath implements Overlay {
     this.#driver.input(() => this.plane.setForwarding(tables));
   }
 
-  setPairKey(peer: PeerName, key: PairKey): void {
+  setPairKey(peer: PeerName, key: EndToEndKey): void {
     this.#driver.input((nowMs) => this.plane.setPairKey(peer, key, nowMs));
   }
 

@@ -5,7 +5,7 @@
 import { concatBytes, equalBytes } from '../../../core/bytes.js';
 import { isSignedBy } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { KeyBook } from '../../../mesh/members/key-book.js';
+import type { MemberKeyring } from '../../../mesh/members/keyring.js';
 import { hostKeyOf } from '../../support/members.js';
 
 const MAX_CHECKS = 100_000;
@@ -22,7 +22,7 @@ export class HostKeys {
   readonly #checks = new Map<string, Check>();
 
   /** Returns the keyring for a peer. The key depends only on the name, so clones share it. */
-  of(name: PeerName): KeyBook {
+  of(name: PeerName): MemberKeyring {
     const hostKey = hostKeyOf(name);
     this.#publicKeys.set(name, hostKey.publicKey);
     return { hostKey, keyOf: (peer) => this.#publicKeys.get(peer) ?? null };

@@ -8,7 +8,7 @@
  * v3 peer.
  */
 import assert from 'node:assert/strict';
-import { formatCidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { IpamStatus } from '../../../ipam/interfaces.js';
 import type { IpamHost } from './ipam-host.js';
@@ -84,7 +84,7 @@ export class IpamInvariantChecker {
       const legacyHosts = [a, b].filter(({ name }) => this.#isLegacy(name));
       // Hosts with different allocation ranges do not merge their rings, so skip the overlap check
       // for them.
-      const isOneRange = formatCidr(seenByA.universe) === formatCidr(seenByB.universe);
+      const isOneRange = formatIpv4Cidr(seenByA.universe) === formatIpv4Cidr(seenByB.universe);
       const isSettled = isOneRange && seenByA.pauseReason === null && seenByB.pauseReason === null;
       if (isSettled && legacyHosts.length === 0) checkRanges(a, seenByA, b, seenByB);
       for (const address of a.workloads.keys()) {

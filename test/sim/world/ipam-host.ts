@@ -3,21 +3,21 @@
  * can happen between any two allocator actions, and preserves only the disk and the workloads.
  */
 import assert from 'node:assert/strict';
-import { type Cidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {
   ExistingAllocation,
   IpamAction,
   IpamChange,
-  IpamInit,
+  IpamInitMode,
   IpamMeshView,
+  IpamRequestId,
   IpamSnapshot,
   IpamStatus,
-  RequestId,
   StrandedAddressStatus,
 } from '../../../ipam/interfaces.js';
-import type { SignaturesDeps } from '../../../ipam/peers/signatures.js';
+import type { IpamSignaturesDeps } from '../../../ipam/peers/signatures.js';
 import { type AddressRange, rangeContains } from '../../../ipam/space/range.js';
 import type { IpamTuning } from '../../../ipam/tuning.js';
 import { showBytes } from '../../support/golden.js';
@@ -25,13 +25,13 @@ import type { SeededRandom } from './seeded-random.js';
 
 export interface IpamHostOptions {
   readonly name: PeerName;
-  readonly universe: Cidr;
-  readonly init: IpamInit;
+  readonly universe: NumericIpv4Cidr;
+  readonly init: IpamInitMode;
   readonly reclaimAfterMs: number | null;
   readonly tuning: IpamTuning;
 }
 
-export interface IpamHostDeps extends SignaturesDeps {
+export interface IpamHostDeps extends IpamSignaturesDeps {
   readonly random: SeededRandom;
   readonly mesh: IpamMeshView;
   readonly nowMs: () => number;
@@ -67,8 +67,8 @@ export class IpamHost {
   readonly oldDisks: IpamSnapshot[] = [];
   /** Running workloads by address. They keep their addresses while the allocator is down. */
   readonly workloads = new Map<Ipv4, Workload>();
-  readonly waiting = new Map<RequestId, string>();
-  readonly #settling = new Map<RequestId, (refusal: string | null) => void>();
+  readonly waiting = new Map<IpamRequestId, string>();
+  readonly #settling = new Map<IpamRequestId, (refusal: string | null) => void>();
   readonly refusals: string[] = [];
   /** Number of actions to perform before crashing, or null if no crash is scheduled. */
   crashAfter: number | null = null;

@@ -1,15 +1,21 @@
 /** Test harness for a few allocators. Messages are queued until the test delivers them. */
-import { type Cidr, formatIpv4, type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
+import {
+  formatIpv4,
+  type Ipv4,
+  type NumericIpv4Cidr,
+  parseIpv4,
+  parseIpv4Cidr,
+} from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {
   ExistingAllocation,
-  IpamInit,
+  IpamInitMode,
   IpamOptions,
   IpamResult,
   IpamSnapshot,
 } from '../../../ipam/interfaces.js';
-import { DEFAULT_TUNING, type IpamTuning, LEGACY_TUNING } from '../../../ipam/tuning.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning, LEGACY_IPAM_TUNING } from '../../../ipam/tuning.js';
 import type { HostKeys } from './host-keys.js';
 import { toLegacyIpamMessage } from './ipam-legacy.js';
 import { SeededRandom } from './seeded-random.js';
@@ -30,7 +36,7 @@ export interface RigPeer {
 
 export interface IpamRigOptions {
   readonly universe?: string;
-  readonly init?: IpamInit;
+  readonly init?: IpamInitMode;
   readonly tuning?: IpamTuning;
   readonly reclaimAfterMs?: number;
   /** Peers that behave like Weave Net 2 and send no v3 fields. */
@@ -70,8 +76,8 @@ export class IpamRig {
     this.deliver();
   }
 
-  get universe(): Cidr {
-    return parseCidr(this.#options.universe ?? '10.0.0.0/24');
+  get universe(): NumericIpv4Cidr {
+    return parseIpv4Cidr(this.#options.universe ?? '10.0.0.0/24');
   }
 
   add(
@@ -87,7 +93,7 @@ export class IpamRig {
       uid: BigInt(100 + name),
       universe: this.universe,
       defaultSubnet: this.universe,
-      init: this.#options.init as IpamInit,
+      init: this.#options.init as IpamInitMode,
       reclaimAfterMs: this.#options.reclaimAfterMs ?? null,
     };
     const mesh = {
@@ -106,8 +112,8 @@ export class IpamRig {
     const random = new SeededRandom(this.peers.has(localPeer) ? name + this.nowMs : name);
     const deps = { random, mesh, keys: this.#options.keys?.of(localPeer) ?? null };
     const tuning = this.#isLegacy(localPeer)
-      ? LEGACY_TUNING
-      : (this.#options.tuning ?? DEFAULT_TUNING);
+      ? LEGACY_IPAM_TUNING
+      : (this.#options.tuning ?? DEFAULT_IPAM_TUNING);
     const allocator = new Allocator(options, deps, tuning);
     const peer: RigPeer = { name: localPeer, allocator, results: new Map(), disk };
     this.peers.set(localPeer, peer);
@@ -191,7 +197,7 @@ export class IpamRig {
    */
   allocate(name: number, ident: string, subnet: string | null = null): string | null {
     const peer = this.get(name);
-    const cidr = subnet === null ? null : parseCidr(subnet);
+    const cidr = subnet === null ? null : parseIpv4Cidr(subnet);
     const id = peer.allocator.allocate({ ident, subnet: cidr, watched: true }, this.nowMs);
     this.drain(peer);
     return this.resultOf(name, id);

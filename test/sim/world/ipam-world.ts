@@ -4,12 +4,16 @@
  * checked after each step.
  */
 import assert from 'node:assert/strict';
-import { type Cidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { IpamInit, IpamStatus } from '../../../ipam/interfaces.js';
-import { encodeIpamState, encodeUnicast, type IpamGossipState } from '../../../ipam/peers/codec.js';
+import type { IpamInitMode, IpamStatus } from '../../../ipam/interfaces.js';
+import {
+  encodeIpamState,
+  encodeIpamUnicast,
+  type IpamGossipState,
+} from '../../../ipam/peers/codec.js';
 import { cidrToRange } from '../../../ipam/space/range.js';
-import { DEFAULT_TUNING, type IpamTuning, LEGACY_TUNING } from '../../../ipam/tuning.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning, LEGACY_IPAM_TUNING } from '../../../ipam/tuning.js';
 import { EventQueue } from './event-queue.js';
 import type { HostKeys } from './host-keys.js';
 import { IpamInvariantChecker } from './ipam-contacts.js';
@@ -19,10 +23,10 @@ import type { SeededRandom } from './seeded-random.js';
 
 export interface IpamWorldOptions {
   readonly hosts: number;
-  readonly universe: Cidr;
+  readonly universe: NumericIpv4Cidr;
   /** Returns a host's allocation range, for tests in which the ranges differ. */
-  readonly universeOf?: (host: PeerName) => Cidr;
-  readonly init: (hosts: readonly PeerName[], host: PeerName) => IpamInit;
+  readonly universeOf?: (host: PeerName) => NumericIpv4Cidr;
+  readonly init: (hosts: readonly PeerName[], host: PeerName) => IpamInitMode;
   /** Returns the number of peers configured on a host at startup. Defaults to all other hosts. */
   readonly targets?: (host: PeerName) => number;
   /** Hosts that run Weave Net 2. */
@@ -224,7 +228,7 @@ export class IpamWorld {
       if (way === 'gossip') allocator?.onGossip(payload, attacker, this.nowMs);
       else if (way === 'broadcast') allocator?.onGossipBroadcast(payload, speaker, this.nowMs);
       else {
-        const unicast = encodeUnicast({ type: 'ring-update', state });
+        const unicast = encodeIpamUnicast({ type: 'ring-update', state });
         allocator?.onGossipUnicast(unicast, speaker, this.nowMs);
       }
     });
@@ -259,7 +263,9 @@ export class IpamWorld {
     const init = this.options.init(this.#names, name);
     const { reclaimAfterMs } = this.options;
     const universe = this.options.universeOf?.(name) ?? this.options.universe;
-    const tuning = this.#isLegacy(name) ? LEGACY_TUNING : (this.options.tuning ?? DEFAULT_TUNING);
+    const tuning = this.#isLegacy(name)
+      ? LEGACY_IPAM_TUNING
+      : (this.options.tuning ?? DEFAULT_IPAM_TUNING);
     const host = new IpamHost(
       { name, universe, init, reclaimAfterMs, tuning },
       {

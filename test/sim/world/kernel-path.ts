@@ -7,18 +7,18 @@ import { type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.js';
 import {
+  type FastPathMapOperations,
   type FrameCounts,
-  KernelPaths,
+  KernelPathManager,
   type KernelRoute,
-  type PathTables,
   type RecordedHeartbeats,
   type VxlanSender,
 } from '../../../fastdp/kernel/kernel-paths.js';
 import type {
   ForwardingTables,
-  Overlay,
+  OverlayConnectionParams,
   OverlayEvent,
-  OverlayPeering,
+  OverlayTransport,
 } from '../../../mesh/overlay.js';
 import { Driver } from './driver.js';
 import { ipOfName, type SimNetwork } from './sim-network.js';
@@ -29,7 +29,7 @@ const UNSPECIFIED_IP = parseIp('0.0.0.0');
 /** The `WNK` marker that v3 routers put in their heartbeats. */
 const MARK = [0x57, 0x4e, 0x4b, 1];
 
-class Tables implements PathTables {
+class Tables implements FastPathMapOperations {
   readonly routes = new Map<number, KernelRoute>();
   readonly noted = new Map<bigint, RecordedHeartbeats>();
   readonly frames = { framesSent: 0, framesReceived: 0 };
@@ -63,7 +63,7 @@ class Tables implements PathTables {
   }
 }
 
-export class KernelPath implements Overlay {
+export class KernelPath implements OverlayTransport {
   readonly name = 'fastdp';
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
@@ -71,7 +71,7 @@ export class KernelPath implements Overlay {
   readonly #others: Map<Ip, KernelPath>;
   readonly #ip: Ip;
   readonly #tables = new Tables();
-  readonly #paths: KernelPaths;
+  readonly #paths: KernelPathManager;
   readonly #driver: Driver;
 
   /**
@@ -83,7 +83,7 @@ export class KernelPath implements Overlay {
     this.#others = others;
     this.#ip = ipOfName(name);
     others.set(this.#ip, this);
-    this.#paths = new KernelPaths(
+    this.#paths = new KernelPathManager(
       { localPeer: name, port: 6783, workloadMtu: WORKLOAD_MTU },
       {
         tables: this.#tables,
@@ -113,7 +113,7 @@ export class KernelPath implements Overlay {
     return true;
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     this.#driver.input((nowMs) => this.#paths.prepare(peering, nowMs));
   }
 

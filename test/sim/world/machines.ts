@@ -2,10 +2,10 @@
  * Adds the DNS and IPAM state machines to a simulated router. Add them before advancing time, so
  * that they are registered before the first connection.
  */
-import type { Cidr, Ipv4 } from '../../../core/ipv4.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { registerNameReplication } from '../../../dns/legacy/name-channel.js';
-import { NameRegistry } from '../../../dns/names.js';
+import { registerDnsReplication } from '../../../dns/legacy/name-channel.js';
+import { DnsNameRegistry } from '../../../dns/names.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamMeshView } from '../../../ipam/interfaces.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
@@ -13,17 +13,17 @@ import type { Driver } from './driver.js';
 import type { SimNode } from './sim-node.js';
 
 const NAMES_TICK_MS = 500;
-const UNIVERSE: Cidr = { address: 0x0a20_0000 as Ipv4, prefixLength: 12 };
+const UNIVERSE: NumericIpv4Cidr = { address: 0x0a20_0000 as Ipv4, prefixLength: 12 };
 /** The peers that initially share the allocation range. */
 const SEEDS = [1, 2, 3] as PeerName[];
 
-export function addNames(node: SimNode): NameRegistry {
+export function addNames(node: SimNode): DnsNameRegistry {
   const { mesh, clock } = node;
-  const names = new NameRegistry(
+  const names = new DnsNameRegistry(
     { localPeer: node.name, domain: 'weave.local.' },
     { clock, isKnownPeer: (peer) => mesh.topology.peers.has(peer), warn: () => {} },
   );
-  registerNameReplication(mesh, { names, clock });
+  registerDnsReplication(mesh, { names, clock });
   mesh.onPeerGone((gone) => names.handlePeerGone(gone, clock.nowMs()));
   node.poll(names, NAMES_TICK_MS);
   return names;
@@ -118,7 +118,7 @@ function meshViewOf({ mesh, clock }: SimNode): IpamMeshView {
 /** A simulated router with DNS names and an allocator. */
 export interface FullHost {
   readonly node: SimNode;
-  readonly names: NameRegistry;
+  readonly names: DnsNameRegistry;
   readonly allocator: SimAllocator;
 }
 

@@ -3,19 +3,19 @@
  * but it gossips forged messages built by FORGERS. It also tampers with the broadcasts that it
  * relays, which keep their original source. To add an attack, add an entry to FORGERS.
  */
-import { concatBytes, utf8 } from '../../../core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
 import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/codec.js';
-import { MAX_VERSION } from '../../../ipam/ring/ring.js';
+import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
 import type {
   GossipData,
   GossipSender,
   PartialGossipChannel,
 } from '../../../mesh/gossip-channel.js';
 import { encodeSignedRecords, signRecord } from '../../../mesh/records/record.js';
-import { encodeChanges } from '../../../mesh/topology/changes-codec.js';
+import { encodeCompactTopology } from '../../../mesh/topology/changes-codec.js';
 import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
 import { entry, link, linkMap } from '../../support/topology.js';
 import type { SimNetwork } from './sim-network.js';
@@ -36,7 +36,7 @@ const FORGERS: Readonly<Record<string, Forger>> = {
     const version = random.pick([MAX_UINT64, MAX_UINT64 / 2n, 2n ** 32n, 1_000n]);
     const forged = entry(victim, { uid, version, shortId: 1, connections: linkMap(links) });
     if (random.chance(0.5)) return encodeTopology([forged]);
-    return encodeChanges([{ kind: 'complete', entry: forged }]);
+    return encodeCompactTopology([{ kind: 'complete', entry: forged }]);
   },
   nameserver: ({ network: { random } }, origin) => {
     const record = { type: 'A', data: '10.32.0.1', hostname: HOSTNAME, containerId: 'c' } as const;
@@ -47,7 +47,7 @@ const FORGERS: Readonly<Record<string, Forger>> = {
   IPallocation: ({ network: { random }, node }, victim, heard) => {
     const state = decodeIpamState(heard);
     if (state.ring === null) return heard;
-    const version = random.pick([MAX_VERSION, 2 ** 21]);
+    const version = random.pick([MAX_RING_ENTRY_VERSION, 2 ** 21]);
     const entries = state.ring.entries.map((one) =>
       one.peer === victim ? { ...one, peer: node.name, version } : one,
     );
@@ -60,7 +60,11 @@ const FORGERS: Readonly<Record<string, Forger>> = {
   },
   book: ({ network: { random }, keys }, author, heard) => {
     if (random.chance(0.3)) return heard;
-    const content = random.pick([new Uint8Array(0), utf8('stolen'), new Uint8Array(9).fill(1)]);
+    const content = random.pick([
+      new Uint8Array(0),
+      encodeUtf8('stolen'),
+      new Uint8Array(9).fill(1),
+    ]);
     const subject = random.pick([1, 2, 77, 128, 140]);
     const page = { origin: author, recordType: subject, number: 0, version: 2 ** 48 - 1, content };
     const signature = random.chance(0.8) ? signRecord(keys.hostKey, page) : null;
@@ -120,7 +124,11 @@ export class MaliciousMember {
     const forger = FORGERS[channel] as Forger;
     const needsSource = forger === damaged || channel === 'IPallocation';
     if (needsSource && heard.length === 0) return null;
-    return forger(this, victim, heard.length === 0 ? utf8('') : this.network.random.pick(heard));
+    return forger(
+      this,
+      victim,
+      heard.length === 0 ? encodeUtf8('') : this.network.random.pick(heard),
+    );
   }
 
   #maliciousChannel(name: string): PartialGossipChannel {

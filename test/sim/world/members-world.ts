@@ -4,14 +4,17 @@
  */
 
 import assert from 'node:assert/strict';
-import { toHex, utf8 } from '../../../core/bytes.js';
+import { encodeUtf8, toHex } from '../../../core/bytes.js';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../../core/crypto/network-password.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { Members, type MembersState } from '../../../mesh/members/members.js';
-import { MembersExchange, type Rejection } from '../../../mesh/members/members-exchange.js';
-import { decodeMessage } from '../../../mesh/members/messages.js';
-import { readRoster } from '../../../mesh/members/roster.js';
+import { NetworkMembership, type StoredMembershipState } from '../../../mesh/members/members.js';
+import {
+  MembershipExchange,
+  type MembershipRejection,
+} from '../../../mesh/members/members-exchange.js';
+import { decodeMembershipList } from '../../../mesh/members/membership-list.js';
+import { decodeMembershipMessage } from '../../../mesh/members/messages.js';
 import { HostKeys } from './host-keys.js';
 import { SeededRandom } from './seeded-random.js';
 
@@ -52,14 +55,14 @@ export interface MemberHostOptions {
   readonly name: number;
   readonly password?: string;
   readonly key?: HostKey;
-  readonly state?: MembersState;
+  readonly state?: StoredMembershipState;
 }
 
 export class MemberHost {
   readonly name: PeerName;
   readonly key: HostKey;
-  readonly members: Members;
-  readonly exchange: MembersExchange;
+  readonly members: NetworkMembership;
+  readonly exchange: MembershipExchange;
   /** Bitmask of the partitions that this host can reach. */
   side = 1;
   isOn = true;
@@ -71,12 +74,12 @@ export class MemberHost {
   constructor({ name, password, key, state }: MemberHostOptions, world: MembersWorld) {
     this.name = name as PeerName;
     this.key = key ?? numberedHostKey(name);
-    const given = parseNetworkPassword(utf8(password ?? FIRST_PASSWORD));
-    this.members = new Members(
+    const given = parseNetworkPassword(encodeUtf8(password ?? FIRST_PASSWORD));
+    this.members = new NetworkMembership(
       { name: this.name, hostKey: this.key, password: given, state: state ?? null },
       { random: world.random, wallMs: () => world.nowMs, isSigned },
     );
-    this.exchange = new MembersExchange({
+    this.exchange = new MembershipExchange({
       members: this.members,
       send: (connId, payload) => world.send(this, connId, payload),
       onDecided: (connId, rejection) => world.decide(this, connId, rejection),
@@ -185,7 +188,7 @@ export class MembersWorld {
     if (queue.push(payload) === 1) this.#waiting.push({ connId, to, queue });
   }
 
-  decide(host: MemberHost, connId: number, rejection: Rejection | null): void {
+  decide(host: MemberHost, connId: number, rejection: MembershipRejection | null): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
     const other = link.ends[0] === host ? link.ends[1] : link.ends[0];
@@ -257,8 +260,8 @@ const areTogether = (a: MemberHost, b: MemberHost): boolean =>
 /** Asserts that a host is never sent a membership list from which it has been removed. */
 function checkSecrecy(payload: Uint8Array, to: MemberHost): void {
   if (payload[0] !== TELL) return;
-  const message = decodeMessage(payload);
+  const message = decodeMembershipMessage(payload);
   if (message.kind !== 'tell' || message.roster === null) return;
-  const { removed } = readRoster(message.roster, () => true);
+  const { removed } = decodeMembershipList(message.roster, () => true);
   assert.ok(!removed.has(to.id), `host ${to.name} hears the password that it must not know`);
 }

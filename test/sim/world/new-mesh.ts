@@ -3,14 +3,14 @@ import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Mesh } from '../../../mesh/mesh.js';
 import type { MeshDeps, MeshOptions } from '../../../mesh/mesh-types.js';
-import type { Overlay } from '../../../mesh/overlay.js';
+import type { OverlayTransport } from '../../../mesh/overlay.js';
 import { membersOf } from '../../support/members.js';
 import { SeededRandom } from './seeded-random.js';
 
 const noop = (): void => {};
 
 /** Returns a stub overlay that never establishes a connection. */
-const quietOverlay = (): Overlay => ({
+const quietOverlay = (): OverlayTransport => ({
   name: 'sleeve',
   onEvent: noop,
   prepare: noop,

@@ -2,7 +2,7 @@
  * A gossip channel for simulations. Its state is a grow-only set of words, and it records the
  * broadcasts and unicasts that it receives.
  */
-import { fromUtf8, utf8 } from '../../../core/bytes.js';
+import { encodeUtf8, fromUtf8 } from '../../../core/bytes.js';
 import { DecodeError } from '../../../core/errors.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { GossipChannel, GossipData } from '../../../mesh/gossip-channel.js';
@@ -15,7 +15,7 @@ export class WordSetGossip implements GossipData {
   }
 
   encode(): readonly Uint8Array[] {
-    return [utf8([...this.words].join(' '))];
+    return [encodeUtf8([...this.words].join(' '))];
   }
 
   merge(other: GossipData): GossipData {

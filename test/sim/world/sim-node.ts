@@ -7,10 +7,10 @@ import type { Clock } from '../../../core/clock.js';
 import type { Ip } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
-import type { Members } from '../../../mesh/members/members.js';
+import type { NetworkMembership } from '../../../mesh/members/members.js';
 import type { Mesh } from '../../../mesh/mesh.js';
 import type { MeshAction } from '../../../mesh/mesh-types.js';
-import type { Overlay } from '../../../mesh/overlay.js';
+import type { OverlayTransport } from '../../../mesh/overlay.js';
 import type { ResolvedTarget } from '../../../mesh/peer/configured-peers.js';
 import type { PeerNameOwner } from '../../../mesh/peer/duplicate-peer-name.js';
 import type { MeshStatus } from '../../../mesh/status.js';
@@ -35,7 +35,7 @@ export interface SimNodeOptions extends NewMeshOptions {
   readonly channels?: readonly string[];
   readonly overlays?: readonly string[];
   /** Overlay implementations to use instead of `overlays`, such as a real data plane. */
-  readonly dataPaths?: readonly (Overlay & { kill(): void })[];
+  readonly dataPaths?: readonly (OverlayTransport & { kill(): void })[];
   /**
    * Returns the delay in milliseconds before the router processes its next input. Defaults to no
    * delay.
@@ -53,7 +53,7 @@ export class SimNode implements SimHost {
   };
   readonly mesh: Mesh;
   /** The membership state, or null if the host has no password. */
-  readonly members: Members | null;
+  readonly members: NetworkMembership | null;
   readonly overlays: readonly SimOverlay[];
   readonly channels = new Map<string, SimChannel>();
   readonly senders = new Map<string, GossipSender>();

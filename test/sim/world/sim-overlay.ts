@@ -5,9 +5,9 @@
 import type { PeerName } from '../../../core/peer-name.js';
 import type {
   ForwardingTables,
-  Overlay,
+  OverlayConnectionParams,
   OverlayEvent,
-  OverlayPeering,
+  OverlayTransport,
 } from '../../../mesh/overlay.js';
 import type { SimWorld } from './sim-world.js';
 
@@ -17,13 +17,13 @@ const TIMEOUT_MS = 60_000;
 const ESTABLISHED = 1;
 
 interface Link {
-  readonly peering: OverlayPeering;
+  readonly peering: OverlayConnectionParams;
   acknowledged: boolean;
   heard: boolean;
   lastHeardMs: number;
 }
 
-export class SimOverlay implements Overlay {
+export class SimOverlay implements OverlayTransport {
   readonly name: string;
   onEvent: (event: OverlayEvent) => void = () => {};
   forwarding: ForwardingTables = { peers: new Set(), unicast: new Map(), broadcast: new Map() };
@@ -39,7 +39,7 @@ export class SimOverlay implements Overlay {
     this.#network = network;
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     const lastHeardMs = this.#network.nowMs;
     this.links.set(peering.connId, { peering, acknowledged: false, heard: false, lastHeardMs });
   }

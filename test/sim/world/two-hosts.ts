@@ -2,7 +2,7 @@
  * Two simulated hosts with both overlays and one workload each, connected by an underlay that
  * supports fault injection.
  */
-import { utf8 } from '../../../core/bytes.js';
+import { encodeUtf8 } from '../../../core/bytes.js';
 import type { Ip } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { LinkStatus } from '../../../fastdp/status.js';
@@ -53,7 +53,7 @@ export class TwoHosts {
     this.underlay = this.network.underlay;
     this.underlay.delayMs = delayMs;
     const kernels = new Map<Ip, KernelPath>();
-    const password = inKernel ? null : utf8('secret');
+    const password = inKernel ? null : encodeUtf8('secret');
     const [a, b] = [1, 2].map((number): Host => {
       const name = number as PeerName;
       const sleeve = new DataPath(this.network, name, lagMs);

@@ -1,10 +1,14 @@
 /** Generates a synthetic router report and history for a fully meshed network of any size. */
 import type { HealthLevel } from '../../../api/host-health.js';
-import { type HostHistory, type NetworkHistory, RTT_ENCODING } from '../../../api/overview.js';
-import type { Report } from '../../../api/report.js';
+import {
+  type HostConnectionHistory,
+  type NetworkHistory,
+  RTT_ENCODING,
+} from '../../../api/overview.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { RecordedHistory } from '../../../dashboard/routes.js';
+import type { DashboardHistorySource } from '../../../dashboard/routes.js';
 import { emptyReport } from '../fakes/reporter.js';
 
 /** Faults to simulate. Each value is a host index. */
@@ -31,10 +35,10 @@ export function syntheticHistory(
   count: number,
   faults: SimulatedFaults,
   nowSeconds: number,
-): RecordedHistory {
+): DashboardHistorySource {
   const minutes = Array.from({ length: 60 }, (_, at) => at);
   const away = count - 1 - (count >> 2);
-  const hours = Array.from({ length: count - 1 }, (_, index): [string, HostHistory] => {
+  const hours = Array.from({ length: count - 1 }, (_, index): [string, HostConnectionHistory] => {
     const host = index + 1;
     const isFaulty = (at: number): boolean =>
       host === faults.stopped ? at > 54 : host === away && at === 30;
@@ -103,7 +107,11 @@ const overlayOf = (index: number, part: number): string =>
 /**
  * Generates the first host's report. `seconds` is how long its traffic counters have been running.
  */
-export function syntheticReport(count: number, faults: SimulatedFaults = {}, seconds = 0): Report {
+export function syntheticReport(
+  count: number,
+  faults: SimulatedFaults = {},
+  seconds = 0,
+): RouterStatusReport {
   const { stopped = -1, lossy = -1, relayed = -1, oneWay: [from, to] = [-1, -1] } = faults;
   const base = emptyReport();
   const all = Array.from({ length: count }, (_, index) => index);
@@ -220,6 +228,6 @@ export function syntheticReport(count: number, faults: SimulatedFaults = {}, sec
         Address: overlayOf(index, 0),
       })),
       DataPlane: { Drops: { 'no-route': 17, 'mac-reflected': 4211, forged: 3 }, Traffic: traffic },
-    } as unknown as NonNullable<Report['WeaveNet']>,
+    } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   };
 }

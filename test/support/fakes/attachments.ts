@@ -2,13 +2,13 @@
  * In-memory fake of workload attachments and exposed addresses, for testing the routes in
  * workloads/.
  */
-import type { AttachmentView, ExposureView } from '../../../api/workloads.js';
+import type { ExposedAddressInfo, WorkloadAttachmentInfo } from '../../../api/workloads.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type {
   AttachControl,
   AttachOptions,
-  CallOptions,
+  CancellableCallOptions,
 } from '../../../workloads/attach-control.js';
 
 /**
@@ -23,8 +23,8 @@ function addressesOf(words: readonly string[], chosen: string): readonly string[
 const CONTAINER_ID = /^[0-9a-f]{64}$/;
 
 export class FakeAttachments implements AttachControl {
-  readonly exposed = new Map<string, ExposureView>();
-  attached: AttachmentView[] = [];
+  readonly exposed = new Map<string, ExposedAddressInfo>();
+  attached: WorkloadAttachmentInfo[] = [];
   /** `attach` waits for this promise before it returns. */
   hold: Promise<void> = Promise.resolve();
   /** The error that the next attach, detach or expose throws. */
@@ -39,7 +39,11 @@ export class FakeAttachments implements AttachControl {
     this.#calls = calls;
   }
 
-  async attach(target: string, addresses: readonly string[], options: AttachOptions & CallOptions) {
+  async attach(
+    target: string,
+    addresses: readonly string[],
+    options: AttachOptions & CancellableCallOptions,
+  ) {
     this.#fail();
     const cidrs = addressesOf(addresses, '10.32.0.1/12');
     const { multicastRoute, names = [] } = options;

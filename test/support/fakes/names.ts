@@ -2,17 +2,17 @@
  * Fake DNS service for API tests. It has a real name table, but no DNS server or container engine.
  */
 
-import type { ReportDns } from '../../../api/report.js';
+import type { DnsStatusReport } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
-import { type NameFilter, NameRegistry } from '../../../dns/names.js';
-import type { RecordData } from '../../../dns/record-data.js';
-import type { AddNameOptions, NamesControl } from '../../../workloads/names/names-control.js';
+import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/names.js';
+import type { DnsRecordData } from '../../../dns/record-data.js';
+import type { AddNameOptions, DnsNameControl } from '../../../workloads/names/names-control.js';
 import { buildDnsReport } from '../../../workloads/names/report.js';
 
 const NOW_S = 1_795_380_805;
 
-export class FakeNames implements NamesControl {
-  readonly names = new NameRegistry(
+export class FakeNames implements DnsNameControl {
+  readonly names = new DnsNameRegistry(
     { localPeer: parsePeerName('82:00:00:00:00:01'), domain: 'weave.local.' },
     {
       clock: { nowMs: () => 0, wallMs: () => NOW_S * 1000 },
@@ -34,7 +34,7 @@ export class FakeNames implements NamesControl {
 
   async add(
     containerId: string,
-    record: RecordData,
+    record: DnsRecordData,
     name: string | null,
     { checkAlive }: AddNameOptions,
   ): Promise<void> {
@@ -44,7 +44,7 @@ export class FakeNames implements NamesControl {
     this.names.register(hostname, containerId, record);
   }
 
-  async remove(filter: NameFilter): Promise<void> {
+  async remove(filter: DnsEntryFilter): Promise<void> {
     this.names.remove(filter);
   }
 
@@ -52,7 +52,7 @@ export class FakeNames implements NamesControl {
     return [...this.names.table.all()];
   }
 
-  report(): ReportDns {
+  report(): DnsStatusReport {
     const counts = {
       queries: [],
       drops: {} as never,

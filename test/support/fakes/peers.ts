@@ -7,8 +7,8 @@ import type { PingReply, PingTarget } from '../../../api/ping.js';
 import { errorText } from '../../../core/errors.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
 import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
-import type { RemovedPeer } from '../../../router/peers/remove-peer.js';
-import type { PeerControl } from '../../../router/peers/routes.js';
+import type { PeerRemovalResult } from '../../../router/peers/remove-peer.js';
+import type { PeerCommandHandlers } from '../../../router/peers/routes.js';
 import type { FakeIpam } from './ipam.js';
 
 /** Returns the error message for an invalid target, or null if it is valid. */
@@ -21,7 +21,7 @@ function parseTarget(text: string): string | null {
   }
 }
 
-export class FakePeers implements PeerControl {
+export class FakePeers implements PeerCommandHandlers {
   targets: string[] = [];
   /** The replies to pings, by `PEER BYTES` or by address. Any other ping times out. */
   readonly pings = new Map<string, PingReply>();
@@ -50,7 +50,7 @@ export class FakePeers implements PeerControl {
     return peers.filter((peer) => !before.includes(peer));
   }
 
-  async removePeer(peer: string, options: PeerRemovalOptions): Promise<RemovedPeer> {
+  async removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {
     const addresses = (await this.#ipam()?.runner.takeOver(peer, options)) ?? 0;
     return { addresses, wasTarget: peer === 'neighbour' };
   }

@@ -1,9 +1,9 @@
 /** Fake reporter that serves a fixed report to the real status routes. */
-import type { Report } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import type { HealthProbeResult } from '../../../router/report/readiness.js';
-import type { ReportControl } from '../../../router/report/routes.js';
+import type { ReportProvider } from '../../../router/report/routes.js';
 
-export function emptyReport(): Report {
+export function emptyReport(): RouterStatusReport {
   return {
     Ready: true,
     Version: 'unreleased',
@@ -48,9 +48,9 @@ export function emptyReport(): Report {
   };
 }
 
-export class FakeReporter implements ReportControl {
+export class FakeReporter implements ReportProvider {
   isReady = true;
-  base: Report = emptyReport();
+  base: RouterStatusReport = emptyReport();
   healthy: HealthProbeResult = { ok: true, text: 'ok' };
   readonly health = {
     ready: async (): Promise<HealthProbeResult> => this.healthy,
@@ -67,7 +67,7 @@ export class FakeReporter implements ReportControl {
     return this.isReady;
   }
 
-  async report(): Promise<Report> {
+  async report(): Promise<RouterStatusReport> {
     return { ...this.base, Router: { ...this.base.Router, Targets: this.#peers.targets } };
   }
 

@@ -1,21 +1,21 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
 import { cniRoutes } from '../../../cni/routes.js';
 import type { Route } from '../../../core/io/route-helpers.js';
-import { dashboardRoutes, type RecordedHistory } from '../../../dashboard/routes.js';
-import { hostRoutes } from '../../../host/http-routes.js';
-import { lanGatewayRoutes } from '../../../host/lan-gateway/routes.js';
-import { allowRoutes } from '../../../policy/allow/routes.js';
+import { createDashboardRoutes, type DashboardHistorySource } from '../../../dashboard/routes.js';
+import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
+import { createLanGatewayApiRoutes } from '../../../host/lan-gateway/routes.js';
+import { createAllowRuleRoutes } from '../../../policy/allow/routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
-import { type PolicyControl, policyRoutes } from '../../../policy/network-policy/routes.js';
-import { memberRoutes, peerRoutes } from '../../../router/peers/routes.js';
-import { lifecycleRoutes } from '../../../router/process/routes.js';
+import { createPolicyRoutes, type PolicyControl } from '../../../policy/network-policy/routes.js';
+import { createMemberApiRoutes, createPeerApiRoutes } from '../../../router/peers/routes.js';
+import { createLifecycleRoutes } from '../../../router/process/routes.js';
 import {
-  type EndpointSources,
-  endpointFinder,
-  endpointRoute,
-  reportRoutes,
+  createEndpointLookupRoute,
+  createEndpointResolver,
+  createReportRoutes,
+  type EndpointLookupSources,
 } from '../../../router/report/routes.js';
-import type { NamesControl } from '../../../workloads/names/names-control.js';
+import type { DnsNameControl } from '../../../workloads/names/names-control.js';
 import { workloadRoutes } from '../../../workloads/routes.js';
 import { FakeAttachments } from './attachments.js';
 import type { FakeIpam } from './ipam.js';
@@ -27,13 +27,16 @@ export class FakeRouter {
   readonly calls: string[] = [];
   /** A service that is null is disabled. Set these before calling `routes`. */
   ipam: FakeIpam | null = null;
-  names: NamesControl | null = null;
-  policies: (PolicyControl & Pick<EndpointSources, 'podAddresses'>) | null = null;
+  names: DnsNameControl | null = null;
+  policies: (PolicyControl & Pick<EndpointLookupSources, 'podAddresses'>) | null = null;
   readonly peers = new FakePeers(this.calls, () => this.ipam);
   readonly members = new FakeMembers();
   readonly attachments = new FakeAttachments(this.calls);
   readonly reporter = new FakeReporter(this.peers);
-  readonly recorder: RecordedHistory = { events: [], history: { hosts: {}, roundTrips: {} } };
+  readonly recorder: DashboardHistorySource = {
+    events: [],
+    history: { hosts: {}, roundTrips: {} },
+  };
 
   /** Returns the routes of all listeners. */
   routes(): Route[] {
@@ -44,20 +47,20 @@ export class FakeRouter {
       attachments: () => this.attachments.list(),
       podAddresses: (pod: string) => policies?.podAddresses(pod) ?? [],
     };
-    const findEndpoint = endpointFinder(sources);
+    const findEndpoint = createEndpointResolver(sources);
     return [
-      ...reportRoutes(reporter),
-      endpointRoute(findEndpoint),
-      ...peerRoutes(this.peers),
-      ...memberRoutes(this.members),
+      ...createReportRoutes(reporter),
+      createEndpointLookupRoute(findEndpoint),
+      ...createPeerApiRoutes(this.peers),
+      ...createMemberApiRoutes(this.members),
       ...workloadRoutes(this),
-      ...dashboardRoutes(sources, this.recorder),
-      ...(policies === null ? [] : policyRoutes(policies, findEndpoint)),
-      ...hostRoutes({
+      ...createDashboardRoutes(sources, this.recorder),
+      ...(policies === null ? [] : createPolicyRoutes(policies, findEndpoint)),
+      ...createFirewallProbeRoutes({
         probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),
-      ...lanGatewayRoutes({ change: async () => {}, list: () => [] }),
-      ...allowRoutes({
+      ...createLanGatewayApiRoutes({ change: async () => {}, list: () => [] }),
+      ...createAllowRuleRoutes({
         change: async ({ from, to, action }) => {
           calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);
           return { target: to, rules: [], unknown: [], cutOff: [], restrictedHosts: [] };
@@ -70,7 +73,7 @@ export class FakeRouter {
           return { result: null };
         },
       }),
-      ...lifecycleRoutes({
+      ...createLifecycleRoutes({
         reset: async () => {
           calls.push('reset');
           return '/var/lib/weave/weave';

@@ -9,7 +9,7 @@ import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
 import { declareCFunction } from '../../../sys/libc.js';
-import { nativeAddress } from '../../../sys/memory.js';
+import { getNativeAddress } from '../../../sys/memory.js';
 import { projectRoot } from '../vectors.js';
 
 const PRELOAD = new URL('load-filter.js', import.meta.url).href;
@@ -143,7 +143,7 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
       bytes.writeUInt32LE(comparison, 4);
       bytes.writeBigUInt64LE(BigInt(a), 8);
       bytes.writeBigUInt64LE(BigInt(b), 16);
-      if (add(filter, action, number, condition === null ? 0 : 1, nativeAddress(bytes)) !== 0) {
+      if (add(filter, action, number, condition === null ? 0 : 1, getNativeAddress(bytes)) !== 0) {
         throw new Error(`no filter for ${call}`);
       }
     }

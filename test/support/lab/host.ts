@@ -6,9 +6,9 @@ import { mkdirSync, readFileSync } from 'node:fs';
 import { request } from 'node:http';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { httpTransport } from '../../../api/io/http-transport.js';
-import type { Report, ReportConnection } from '../../../api/report.js';
-import { candidateApiAddresses } from '../../../api/router-address.js';
+import { createHttpTransport } from '../../../api/io/http-transport.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../../api/report.js';
+import { listCandidateApiAddresses } from '../../../api/router-address.js';
 import { createHostActions } from '../../../cli/io/host.js';
 import { runCli } from '../../../cli/run.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
@@ -47,7 +47,7 @@ async function runInProcess(
   const code = await runCli(words, {
     env,
     host: createHostActions(),
-    connect: (endpoint) => httpTransport(candidateApiAddresses(endpoint, env)),
+    connect: (endpoint) => createHttpTransport(listCandidateApiAddresses(endpoint, env)),
     stdout: (text) => {
       stdout += text;
     },
@@ -257,17 +257,20 @@ export class Host {
     });
   }
 
-  async report(): Promise<Report> {
+  async report(): Promise<RouterStatusReport> {
     const answer = await this.api('GET', '/report', '', { Accept: 'application/json' });
-    return JSON.parse(answer.body) as Report;
+    return JSON.parse(answer.body) as RouterStatusReport;
   }
 
-  async connections(): Promise<readonly ReportConnection[]> {
+  async connections(): Promise<readonly ConnectionStatusReport[]> {
     return (await this.report()).Router.Connections ?? [];
   }
 
   /** Waits for an established connection to another host and returns it. */
-  waitEstablished(other: Host, deadlineMs = ESTABLISH_DEADLINE_MS): Promise<ReportConnection> {
+  waitEstablished(
+    other: Host,
+    deadlineMs = ESTABLISH_DEADLINE_MS,
+  ): Promise<ConnectionStatusReport> {
     const what = `established connection of ${this.label} to ${other.label}`;
     return waitFor(what, deadlineMs, async () =>
       (await this.connections()).find(

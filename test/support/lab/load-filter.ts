@@ -8,7 +8,7 @@
 import { readFileSync } from 'node:fs';
 import { isMainThread } from 'node:worker_threads';
 import { checkSyscall, declareCFunction } from '../../../sys/libc.js';
-import { nativeAddress } from '../../../sys/memory.js';
+import { getNativeAddress } from '../../../sys/memory.js';
 
 const SECCOMP_CALL = process.arch === 'arm64' ? 277 : 317;
 const SET_MODE_FILTER = 1;
@@ -25,8 +25,8 @@ const syscall = declareCFunction<
 export function loadFilter(code: Uint8Array): void {
   const program = new DataView(new ArrayBuffer(16));
   program.setUint16(0, code.length / INSTRUCTION_BYTES, true);
-  program.setBigUint64(8, BigInt(nativeAddress(code)), true);
-  const address = nativeAddress(new Uint8Array(program.buffer));
+  program.setBigUint64(8, BigInt(getNativeAddress(code)), true);
+  const address = getNativeAddress(new Uint8Array(program.buffer));
   checkSyscall(syscall(SECCOMP_CALL, SET_MODE_FILTER, ALL_THREADS, address), 'seccomp', 'filter');
 }
 

@@ -8,8 +8,8 @@ import { createHash } from 'node:crypto';
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
-import { AFTER_INSTALLATION } from '../../../deploy/package/maintainer-scripts.js';
-import { weaveCommand } from '../../../deploy/package/weave-command.js';
+import { POST_INSTALL_SCRIPT } from '../../../deploy/package/maintainer-scripts.js';
+import { renderWeaveWrapperScript } from '../../../deploy/package/weave-command.js';
 import { type RunResult, run, runOk } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
@@ -75,14 +75,14 @@ export class WholeHost {
     });
     const booted = new WholeHost(started);
     booted.#install(nickname, names);
-    await booted.ok(AFTER_INSTALLATION);
+    await booted.ok(POST_INSTALL_SCRIPT);
     return booted;
   }
 
   #install(name: string, names: Readonly<Record<string, string>>): void {
     const dist = join(projectRoot, 'dist');
     const node = (program: string): string => `${process.execPath} ${join(dist, program)}`;
-    this.#write('/usr/bin/weave', weaveCommand(node('cli/weave.js')), 0o755);
+    this.#write('/usr/bin/weave', renderWeaveWrapperScript(node('cli/weave.js')), 0o755);
     this.#write('/usr/bin/weaver', `#!/bin/sh\nexec ${node('router/main.js')} "$@"\n`, 0o755);
     const lines = Object.entries({ localhost: '127.0.0.1', ...names });
     this.#write('/etc/machine-id', `${createHash('md5').update(name).digest('hex')}\n`);

@@ -4,7 +4,7 @@
  *   WEAVE_PASSWORD=… node gossip-agent.js ADDRESS CHANNEL HEX
  */
 import { connect } from 'node:net';
-import { fromHex, utf8 } from '../../../core/bytes.js';
+import { encodeUtf8, fromHex } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
@@ -18,7 +18,7 @@ const [host = '', channel = '', hex = ''] = process.argv.slice(2);
 const socket = connect({ host, port: 6783 });
 const connection = new Connection(
   {
-    credentials: membersOf(NAME, utf8(process.env['WEAVE_PASSWORD'] ?? '')),
+    credentials: membersOf(NAME, encodeUtf8(process.env['WEAVE_PASSWORD'] ?? '')),
     identity: { name: NAME, nickname: 'agent', uid: 1n, shortId: null },
     connId: 1,
     outbound: true,

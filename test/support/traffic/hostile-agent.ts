@@ -15,7 +15,7 @@
  */
 import { connect, type Socket } from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
-import { concatBytes, utf8 } from '../../../core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
@@ -61,7 +61,7 @@ class Session {
           uid: systemRandom.uint64(),
           shortId: 1,
         },
-        credentials: membersOf(this.name, utf8(password)),
+        credentials: membersOf(this.name, encodeUtf8(password)),
         minVersion: 1,
         // Use protocol version 2, which requires only the password.
         maxVersion: 2,
@@ -153,7 +153,7 @@ async function untilEnd(act: (round: number) => Promise<void>): Promise<void> {
 
 async function strangers(): Promise<void> {
   const sockets = await Promise.all(Array.from({ length: 1000 }, openSocket));
-  const header = utf8('weave');
+  const header = encodeUtf8('weave');
   await untilEnd(async (round) => {
     for (const [index, socket] of sockets.entries()) {
       if (index % 2 === 0 && round < header.length)
@@ -194,7 +194,7 @@ async function topology(): Promise<void> {
     // Broadcast from thousands of sources, each of which needs its own broadcast route.
     for (let i = 0; i < 50; i++) {
       const from = (1 + ((round * 50 + i) % PEERS)) as PeerName;
-      const message = { channel: 'words', source: from, payload: utf8(`${round} ${i}`) };
+      const message = { channel: 'words', source: from, payload: encodeUtf8(`${round} ${i}`) };
       await session?.say(CONTROL_TAG.gossipBroadcast, encodeGossip(message));
     }
   });
@@ -220,7 +220,7 @@ async function surrogates(): Promise<void> {
   const source = session?.name as PeerName;
   await untilEnd(async (round) => {
     const channel = `channel-${round % 10_000}`;
-    const payload = utf8(`${round}`.repeat(100));
+    const payload = encodeUtf8(`${round}`.repeat(100));
     await session?.say(CONTROL_TAG.gossip, encodeGossip({ channel, source, payload }));
     await session?.say(CONTROL_TAG.gossipBroadcast, encodeGossip({ channel, source, payload }));
     const destination = (round % 2 === 0 ? 0 : source) as PeerName;

@@ -9,7 +9,7 @@ import {
   type HostHealth,
   isUnencryptedConnection,
 } from '../../../api/host-health.js';
-import type { Report } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 
 interface Neighbour {
@@ -29,7 +29,7 @@ interface Neighbour {
   readonly isUnknown?: boolean;
 }
 
-function reportOf(neighbours: readonly Neighbour[]): Report {
+function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
   const base = emptyReport();
   const [self] = base.Router.Peers ?? [];
   const all = neighbours.map((one, index) => ({
@@ -82,7 +82,7 @@ function reportOf(neighbours: readonly Neighbour[]): Report {
           })),
       },
     },
-  } as unknown as Report;
+  } as unknown as RouterStatusReport;
 }
 
 const established = { state: 'established' } as const;
@@ -159,7 +159,7 @@ test('shows the nickname of an offline member that this router has never connect
 
 test('does not list a removed host that keeps trying to connect', () => {
   const calls = { state: 'failed', code: 'peer-removed', outbound: false };
-  for (const nickname of ['thief', '']) {
+  for (const nickname of ['attacker', '']) {
     const hosts = assessHostHealth(reportOf([{ nickname, ...calls, isUnknown: nickname === '' }]));
     assert.equal(hosts.length, 1);
   }
@@ -200,7 +200,7 @@ test('lists each host once, even if it has several connections', () => {
     ...report,
     Router: { ...report.Router, Connections: [other, connection] },
     WeaveNet: { ...report.WeaveNet, Connections: [{ ...extra, RoundTrip: null }, extra] },
-  } as Report;
+  } as RouterStatusReport;
   assert.deepEqual(
     assessHostHealth(twice).map(({ state }) => state),
     ['self', 'connected'],
@@ -272,6 +272,6 @@ test('reports a fault when a stopped host reconnects with a different password',
     ...report,
     Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
     WeaveNet: { ...WeaveNet, Connections: [...(WeaveNet?.Connections ?? []), extra] },
-  } as Report);
+  } as RouterStatusReport);
   assert.equal(host?.fault, 'unreachable for 5 s: the peer has a different password');
 });

@@ -8,9 +8,9 @@ import { createServer, type RequestListener } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { ApiPath, fillPath } from '../../../api/http-paths.js';
-import { httpTransport } from '../../../api/io/http-transport.js';
-import { CONNECT_TIMEOUT_MS } from '../../../api/limits.js';
+import { ApiPath, fillPathPlaceholders } from '../../../api/http-paths.js';
+import { createHttpTransport } from '../../../api/io/http-transport.js';
+import { API_CONNECT_TIMEOUT_MS } from '../../../api/limits.js';
 import { RouterClient } from '../../../api/router-client.js';
 import { WorkloadEndpoints } from '../../../api/workloads.js';
 import { requireRealRoot, requireTool } from '../../support/requirements.js';
@@ -31,7 +31,7 @@ async function listen(t: TestContext, path: string, handle: RequestListener): Pr
 
 test('skips an endpoint with no listener, and names it in the error if all endpoints fail', async (t) => {
   const [none, other] = [join(tempDirectory(t), 'none'), join(tempDirectory(t), 'socket')];
-  await assert.rejects(httpTransport([unix(none)]).send({ method: 'GET', path: '/' }), {
+  await assert.rejects(createHttpTransport([unix(none)]).send({ method: 'GET', path: '/' }), {
     code: 'router-unreachable',
     reason: 'refused',
     endpoints: [none],
@@ -42,7 +42,7 @@ test('skips an endpoint with no listener, and names it in the error if all endpo
     response.end('hello');
   });
   const query = [['a', '1&2']] as const;
-  const transport = httpTransport([unix(none), unix(other)]);
+  const transport = createHttpTransport([unix(none), unix(other)]);
   const answer = await transport.send({ method: 'GET', path: '/x', query });
   assert.deepEqual(answer, { status: 200, body: 'hello' });
   assert.deepEqual(seen, ['GET /x?a=1%262']);
@@ -59,9 +59,9 @@ test('does not trust an unprivileged process listening on the default API port',
     t.after(() => listener.kill());
     const [port] = (await once(listener.stdout, 'data')) as [Buffer];
     const endpoint = { kind: 'tcp', host: '127.0.0.1', port: Number(port) } as const;
-    const named = await httpTransport([endpoint]).send({ method: 'GET', path: '/' });
+    const named = await createHttpTransport([endpoint]).send({ method: 'GET', path: '/' });
     assert.equal(named.body, 'hello', 'who names an address knows why');
-    const guessed = httpTransport([{ ...endpoint, isGuess: true }]);
+    const guessed = createHttpTransport([{ ...endpoint, isGuess: true }]);
     return (await guessed.send({ method: 'GET', path: '/' })).body;
   };
   assert.equal(await ask(['env']), 'hello');
@@ -76,7 +76,7 @@ test('does not retry a request on another endpoint once it has reached a router'
     seconds += 1;
     response.end();
   });
-  const client = new RouterClient(httpTransport([unix(first), unix(second)]));
+  const client = new RouterClient(createHttpTransport([unix(first), unix(second)]));
   await assert.rejects(client.stop(), { code: 'router-unreachable', reason: 'refused' });
   assert.equal(seconds, 0);
 });
@@ -84,7 +84,7 @@ test('does not retry a request on another endpoint once it has reached a router'
 test('reports a timeout when the router does not respond in time', async (t) => {
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, () => {});
-  const client = new RouterClient(httpTransport([unix(path)]));
+  const client = new RouterClient(createHttpTransport([unix(path)]));
   const request = client.call(
     WorkloadEndpoints.attach,
     { target: 'a', addresses: [] },
@@ -100,8 +100,8 @@ test('does not report a connect timeout when the connection succeeded while the 
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (_request, response) => response.end('late'));
   t.mock.timers.enable({ apis: ['setTimeout'] });
-  const request = httpTransport([unix(path)]).send({ method: 'GET', path: '/' });
-  t.mock.timers.tick(CONNECT_TIMEOUT_MS);
+  const request = createHttpTransport([unix(path)]).send({ method: 'GET', path: '/' });
+  t.mock.timers.tick(API_CONNECT_TIMEOUT_MS);
   assert.deepEqual(await request, { status: 200, body: 'late' });
 });
 
@@ -112,7 +112,7 @@ test('includes the HTTP status and the reason in the error for a rejected reques
       response.writeHead(400).end('no such address\n');
     else response.writeHead(404).end('404 page not found\n');
   });
-  const client = new RouterClient(httpTransport([unix(path)]));
+  const client = new RouterClient(createHttpTransport([unix(path)]));
   const hide = client.call(WorkloadEndpoints.hide, { addresses: ['10.2.1.1/24'] });
   await assert.rejects(hide, { status: 400, message: 'no such address' });
   await assert.rejects(client.dnsDomain(), {
@@ -128,7 +128,7 @@ test('includes the HTTP status and the reason in the error for a rejected reques
 test('reports an error when the response does not come from a Weave router', async (t) => {
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (_request, response) => response.end('<html>'));
-  const client = new RouterClient(httpTransport([unix(path)]));
+  const client = new RouterClient(createHttpTransport([unix(path)]));
   await assert.rejects(client.call(WorkloadEndpoints.attachments, {}), {
     code: 'router-refused',
     message: /did not come from a Weave router/,
@@ -136,9 +136,9 @@ test('reports an error when the response does not come from a Weave router', asy
 });
 
 test('percent-encodes values in request paths', () => {
-  assert.equal(fillPath(ApiPath.peer, 'a/b c'), '/peer/a%2Fb%20c');
+  assert.equal(fillPathPlaceholders(ApiPath.peer, 'a/b c'), '/peer/a%2Fb%20c');
   assert.equal(
-    fillPath(ApiPath.nameOf, 'weave:extern', 'fd00::1'),
+    fillPathPlaceholders(ApiPath.nameOf, 'weave:extern', 'fd00::1'),
     '/name/weave%3Aextern/fd00%3A%3A1',
   );
 });

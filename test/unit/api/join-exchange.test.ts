@@ -5,16 +5,16 @@ import fc from 'fast-check';
 import {
   JOIN_GREETING,
   JoinExchange,
-  type JoinIssuer,
   type JoinOutcome,
-  JoinRefusal,
+  JoinRejectionCode,
+  type JoinTokenIssuer,
   type NetworkSecrets,
   runJoinInitiator,
   runJoinResponder,
 } from '../../../api/join-exchange.js';
 import { formatJoinToken, type JoinToken, parseJoinToken } from '../../../api/join-token.js';
-import { concatBytes, utf8 } from '../../../core/bytes.js';
-import type { AgreementKey } from '../../../core/crypto/agreement-key.js';
+import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
+import type { X25519KeyPair } from '../../../core/crypto/agreement-key.js';
 import { deriveKey } from '../../../core/crypto/cpace.js';
 import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
 import { KEM_PUBLIC_KEY_BYTES } from '../../../core/crypto/ml-kem.js';
@@ -37,7 +37,7 @@ const TOKEN: JoinToken = {
 };
 const NOTHING = new Uint8Array(0);
 
-const router = (changes: Partial<JoinIssuer> = {}): JoinExchange<JoinOutcome> =>
+const router = (changes: Partial<JoinTokenIssuer> = {}): JoinExchange<JoinOutcome> =>
   new JoinExchange(
     runJoinResponder(
       { identity: ISSUER, find: () => TOKEN.secret, admit: () => SECRETS, ...changes },
@@ -57,7 +57,7 @@ const newcomer = (token = TOKEN): JoinExchange<NetworkSecrets> =>
 function join(
   responder: JoinExchange<JoinOutcome>,
   host = newcomer(),
-  greeting = utf8('weave\x01\x03'),
+  greeting = encodeUtf8('weave\x01\x03'),
   size = Infinity,
 ): NetworkSecrets {
   const deliver = (end: JoinExchange<unknown>, bytes: Uint8Array): Uint8Array => {
@@ -86,12 +86,12 @@ test("a host with a valid token receives the secrets, with or without the router
 });
 
 test('completes the join exchange when data arrives one byte at a time', () => {
-  assert.deepEqual(join(router(), newcomer(), utf8('weave\x01\x03'), 1), SECRETS);
+  assert.deepEqual(join(router(), newcomer(), encodeUtf8('weave\x01\x03'), 1), SECRETS);
 });
 
 test('the router learns the name and authenticated public key of the joining host', () => {
   const seen: unknown[] = [];
-  const admit: JoinIssuer['admit'] = (id, host) => {
+  const admit: JoinTokenIssuer['admit'] = (id, host) => {
     seen.push(id, host);
     return SECRETS;
   };
@@ -103,13 +103,16 @@ test('the router learns the name and authenticated public key of the joining hos
 test('a rejected host receives the reason why its token was refused', () => {
   const refused = (text: RegExp) => (error: unknown) =>
     error instanceof ProtocolError && text.test(error.message);
-  const because = (reason: JoinRefusal) => router({ find: () => reason });
-  assert.throws(() => join(because(JoinRefusal.unknownToken)), refused(/did not issue/));
-  assert.throws(() => join(because(JoinRefusal.expired)), refused(/expired/));
-  assert.throws(() => join(because(JoinRefusal.usedUp)), refused(/already been used/));
-  assert.throws(() => join(because(JoinRefusal.replaced)), refused(/token is no longer valid/));
+  const because = (reason: JoinRejectionCode) => router({ find: () => reason });
+  assert.throws(() => join(because(JoinRejectionCode.unknownToken)), refused(/did not issue/));
+  assert.throws(() => join(because(JoinRejectionCode.expired)), refused(/expired/));
+  assert.throws(() => join(because(JoinRejectionCode.usedUp)), refused(/already been used/));
+  assert.throws(
+    () => join(because(JoinRejectionCode.replaced)),
+    refused(/token is no longer valid/),
+  );
   // The token is used up between the host's first and last messages.
-  const late = router({ admit: () => JoinRefusal.usedUp });
+  const late = router({ admit: () => JoinRejectionCode.usedUp });
   assert.throws(() => join(late), refused(/already been used/));
   assert.equal(late.result, 'refused');
 });
@@ -118,7 +121,7 @@ test('rejects a host that has the token secret but sends an invalid ML-KEM key',
   const head = concatBytes(JOIN_GREETING, Uint8Array.of(3), TOKEN.id);
   // Send an invalid ML-KEM key using the Noise `s` token, which encrypts it the same way as
   // `e1`.
-  const own = { publicKey: new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff) } as AgreementKey;
+  const own = { publicKey: new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff) } as X25519KeyPair;
   const psks = [deriveKey(TOKEN.secret, KeyPurpose.join)];
   const hello = new NoiseHandshake(
     { ...XX_PATTERN, messages: ['psk e s'] },
@@ -127,7 +130,10 @@ test('rejects a host that has the token secret but sends an invalid ML-KEM key',
   const responder = router();
   const length = Uint8Array.of(hello.length >> 8, hello.length & 0xff);
   const answer = responder.handleBytes(concatBytes(head, length, hello));
-  assert.deepEqual(answer, concatBytes(JOIN_GREETING, Uint8Array.of(JoinRefusal.unknownToken)));
+  assert.deepEqual(
+    answer,
+    concatBytes(JOIN_GREETING, Uint8Array.of(JoinRejectionCode.unknownToken)),
+  );
   assert.equal(responder.result, 'refused');
 });
 
@@ -138,7 +144,10 @@ test('both sides abort the join exchange when the token secret is wrong', () => 
   const admit = () => assert.fail('let in');
   const responder = router({ admit });
   const answer = responder.handleBytes(newcomer(other).handleBytes());
-  assert.deepEqual(answer, concatBytes(JOIN_GREETING, Uint8Array.of(JoinRefusal.unknownToken)));
+  assert.deepEqual(
+    answer,
+    concatBytes(JOIN_GREETING, Uint8Array.of(JoinRejectionCode.unknownToken)),
+  );
   assert.equal(responder.result, 'refused');
 });
 

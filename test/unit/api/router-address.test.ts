@@ -1,25 +1,27 @@
 /** Tests which API endpoints a client tries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { candidateApiAddresses, parseApiAddress } from '../../../api/router-address.js';
+import { listCandidateApiAddresses, parseApiAddress } from '../../../api/router-address.js';
 
 test('selects router endpoints from the socket option, the environment or the defaults', () => {
   const unix = (path: string) => ({ kind: 'unix', path });
   const tcp = (host: string, port: number) => ({ kind: 'tcp', host, port });
   const guess = { ...tcp('127.0.0.1', 6784), isGuess: true };
   const standard = [unix('/run/weave/weave.sock'), guess];
-  assert.deepEqual(candidateApiAddresses(null, {}), standard);
+  assert.deepEqual(listCandidateApiAddresses(null, {}), standard);
   assert.deepEqual(
-    candidateApiAddresses(null, { WEAVE_SOCKET: '', WEAVE_HTTP_ADDR: '' }),
+    listCandidateApiAddresses(null, { WEAVE_SOCKET: '', WEAVE_HTTP_ADDR: '' }),
     standard,
   );
-  assert.deepEqual(candidateApiAddresses('/s', { WEAVE_HTTP_ADDR: ':1' }), [unix('/s')]);
-  assert.deepEqual(candidateApiAddresses(null, { WEAVE_SOCKET: '/s' }), [unix('/s')]);
-  assert.deepEqual(candidateApiAddresses(null, { WEAVE_HTTP_ADDR: ':1' }), [tcp('127.0.0.1', 1)]);
-  assert.deepEqual(candidateApiAddresses(null, { WEAVE_SOCKET: '/s', WEAVE_HTTP_ADDR: 'h:2' }), [
-    unix('/s'),
-    tcp('h', 2),
+  assert.deepEqual(listCandidateApiAddresses('/s', { WEAVE_HTTP_ADDR: ':1' }), [unix('/s')]);
+  assert.deepEqual(listCandidateApiAddresses(null, { WEAVE_SOCKET: '/s' }), [unix('/s')]);
+  assert.deepEqual(listCandidateApiAddresses(null, { WEAVE_HTTP_ADDR: ':1' }), [
+    tcp('127.0.0.1', 1),
   ]);
+  assert.deepEqual(
+    listCandidateApiAddresses(null, { WEAVE_SOCKET: '/s', WEAVE_HTTP_ADDR: 'h:2' }),
+    [unix('/s'), tcp('h', 2)],
+  );
   assert.deepEqual(parseApiAddress('10.1.1.1'), tcp('10.1.1.1', 6784));
   assert.deepEqual(parseApiAddress('[::1]:5'), tcp('::1', 5));
   assert.deepEqual(parseApiAddress('0.0.0.0:5'), tcp('127.0.0.1', 5));

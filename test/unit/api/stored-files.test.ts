@@ -23,8 +23,8 @@ test('finds all state files and their backups, but not the lock file', (t) => {
 test('removes keys that a killed router copied for its dry run', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'stored-files-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  mkdirSync(join(folder, 'weaverehearsal'));
-  writeFileSync(join(folder, 'weaverehearsal', 'host-key'), '');
+  mkdirSync(join(folder, 'weavedry-run'));
+  writeFileSync(join(folder, 'weavedry-run', 'host-key'), '');
   assert.deepEqual(removeStateFiles(join(folder, 'weave')), []);
   assert.deepEqual(readdirSync(folder), []);
 });

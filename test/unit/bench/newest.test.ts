@@ -4,8 +4,8 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { prepareRelease, type RunTool } from '../../../bench/newest.js';
-import { formatRelease, labelWithRelease } from '../../../bench/report/table.js';
+import { type BuildCommandRunner, prepareCompetitorRelease } from '../../../bench/newest.js';
+import { appendVersionToLabel, formatRelease } from '../../../bench/report/table.js';
 import { describeOffloads, nebula } from '../../../bench/systems/nebula.js';
 
 interface FakeHost {
@@ -27,7 +27,7 @@ function prepareNebula(t: TestContext, { go, cached }: FakeHost) {
   if (cached !== undefined) install(cached);
   const ok = (stdout = '') => ({ stdout, error: null });
   const fail = (error: string) => ({ stdout: '', error });
-  const run: RunTool = (argv) => {
+  const run: BuildCommandRunner = (argv) => {
     const command = argv.join(' ');
     if (command.startsWith('dpkg-query')) return ok('nebula\t1.6.1+dfsg-3\n');
     if (command.endsWith('nebula --version')) return ok(`Version: ${installed?.slice(1)}\n`);
@@ -47,7 +47,7 @@ function prepareNebula(t: TestContext, { go, cached }: FakeHost) {
     install(version);
     return ok();
   };
-  return prepareRelease(nebula, cache, run);
+  return prepareCompetitorRelease(nebula, cache, run);
 }
 
 const NEWEST = 'nebula 1.12.0: the newest release, built from source';
@@ -85,7 +85,10 @@ for (const [title, host, expected] of CASES) {
   test(title, (t) => {
     const release = prepareNebula(t, host);
     assert.equal(formatRelease('nebula', release), expected);
-    assert.equal(labelWithRelease('Nebula', release).endsWith('(fallback)'), expected !== NEWEST);
+    assert.equal(
+      appendVersionToLabel('Nebula', release).endsWith('(fallback)'),
+      expected !== NEWEST,
+    );
   });
 }
 

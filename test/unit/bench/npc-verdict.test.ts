@@ -1,10 +1,10 @@
 /** Tests the evaluation of network policy churn results. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ChurnResult } from '../../../bench/npc/churn.js';
+import type { PolicyChurnResult } from '../../../bench/npc/churn.js';
 import { evaluateChurnResult } from '../../../bench/soak/npc-verdict.js';
 
-const HEALTHY: ChurnResult = {
+const HEALTHY: PolicyChurnResult = {
   changes: 1000,
   tries: 1000,
   succeeded: 400,
@@ -19,7 +19,7 @@ const HEALTHY: ChurnResult = {
   failures: 0,
 };
 
-const failed = (change: Partial<ChurnResult>): string[] =>
+const failed = (change: Partial<PolicyChurnResult>): string[] =>
   evaluateChurnResult({ ...HEALTHY, ...change })
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);

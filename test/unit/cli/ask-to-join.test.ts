@@ -8,7 +8,7 @@ import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { JoinExchange, JoinRefusal, runJoinResponder } from '../../../api/join-exchange.js';
+import { JoinExchange, JoinRejectionCode, runJoinResponder } from '../../../api/join-exchange.js';
 import { formatJoinToken } from '../../../api/join-token.js';
 import { redeemJoinToken } from '../../../cli/io/join.js';
 import { computeHostId } from '../../../core/crypto/host-key.js';
@@ -19,7 +19,7 @@ import { hostKeyOf } from '../../support/members.js';
 const SECRETS = { password: 'wfvAwt7sj', options: {} };
 const name = 2 as PeerName;
 
-async function network(t: TestContext, refusal: JoinRefusal | null = null) {
+async function network(t: TestContext, refusal: JoinRejectionCode | null = null) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const identity = { name: 1 as PeerName, hostKey: hostKeyOf(1 as PeerName) };
@@ -47,7 +47,7 @@ test('an admitted host gets a new key and deletes the member list of its previou
 });
 
 test('a rejected join leaves the local state unchanged', async (t) => {
-  const { folder, ask } = await network(t, JoinRefusal.usedUp);
+  const { folder, ask } = await network(t, JoinRejectionCode.usedUp);
   writeFileSync(join(folder, 'members.json'), '');
   await assert.rejects(ask(`${folder}/`), /already been used/);
   assert.equal(existsSync(join(folder, 'host-key')), false);

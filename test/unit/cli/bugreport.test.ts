@@ -1,7 +1,7 @@
 /** Tests that `weave bugreport` redacts secrets, and tests the output of `weave top`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { collectHostDiagnostics, lastLines } from '../../../cli/io/collect-bugreport.js';
+import { collectHostDiagnostics, truncateToLastLines } from '../../../cli/io/collect-bugreport.js';
 import { REDACTED } from '../../../cli/redact-bugreport.js';
 import { fixture } from './fixture.js';
 
@@ -151,7 +151,7 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
 
 test('truncates a long log at a line boundary', () => {
   const log = 'password: correct-horse\nlast line\n';
-  assert.equal(lastLines(log, 20), 'last line\n');
-  assert.equal(lastLines(log, 10), 'last line\n');
-  assert.equal(lastLines(log, 100), log);
+  assert.equal(truncateToLastLines(log, 20), 'last line\n');
+  assert.equal(truncateToLastLines(log, 10), 'last line\n');
+  assert.equal(truncateToLastLines(log, 100), log);
 });

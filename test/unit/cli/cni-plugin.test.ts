@@ -30,9 +30,9 @@ test('installs the CNI plugin as weave-net and weave-ipam, replacing the Weave N
   installCniPlugin(folders, { hairpin: false });
   const path = join(folders.configurations, '10-weave.conflist');
   assert.match(readFileSync(path, 'utf8'), /"hairpinMode": false/);
-  writeFileSync(path, 'changed by somebody');
+  writeFileSync(path, 'changed by another process');
   installCniPlugin(folders, { hairpin: false });
-  assert.equal(readFileSync(path, 'utf8'), 'changed by somebody');
+  assert.equal(readFileSync(path, 'utf8'), 'changed by another process');
   assert.deepEqual(readdirSync(folders.configurations), ['10-weave.conflist']);
   // The plugin must work even if Node is not on the runtime's PATH.
   for (const name of ['weave-net', 'weave-ipam']) {

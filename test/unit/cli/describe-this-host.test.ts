@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import { describeThisHost } from '../../../cli/describe-this-host.js';
 
 const named = (number: number) => ({
@@ -23,7 +23,7 @@ async function describe(
 ): Promise<string | null> {
   let nowMs = 0;
   let calls = 0;
-  const report = (): Report => {
+  const report = (): RouterStatusReport => {
     const {
       own,
       isPending = false,
@@ -35,7 +35,7 @@ async function describe(
       Router: { Name: 'host1', Connections: Array(peers).fill({ State: 'established' }) },
       DNS: {},
       WeaveNet: { Hosts: hosts, OwnAddress: { Address: own, IsPending: isPending } },
-    } as unknown as Report;
+    } as unknown as RouterStatusReport;
   };
   const context = {
     router: { report: async () => report() },

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { describeFault, FAULT_CODES } from '../../../api/faults.js';
-import { type Finding, faultFinding } from '../../../api/findings.js';
-import type { Report } from '../../../api/report.js';
-import { diagnose } from '../../../cli/doctor/checks.js';
-import type { DoctorSources } from '../../../cli/doctor/sources.js';
+import { createFaultFinding, type DiagnosticFinding } from '../../../api/findings.js';
+import type { RouterStatusReport } from '../../../api/report.js';
+import { runDoctorChecks } from '../../../cli/doctor/checks.js';
+import type { DoctorDataSources } from '../../../cli/doctor/sources.js';
 import { CommandFailure } from '../../../cli/exit.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { runOk } from '../../support/shell.js';
@@ -13,7 +13,7 @@ import { fixture } from './fixture.js';
 
 const ROUTER = { IPAM: {}, DNS: { Domain: 'weave.local.', Address: '10.2.1.1:53' } };
 
-const HEALTHY: DoctorSources = {
+const HEALTHY: DoctorDataSources = {
   hasTun: () => true,
   lastFault: () => null,
   bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
@@ -23,7 +23,7 @@ const HEALTHY: DoctorSources = {
   hasStrictRpFilter: () => false,
   listeningPorts: () => [],
   hasUfw: () => false,
-  report: async () => ({ ...emptyReport(), ...ROUTER }) as unknown as Report,
+  report: async () => ({ ...emptyReport(), ...ROUTER }) as unknown as RouterStatusReport,
   notReadyReason: async () => null,
   allocator: async () => [],
   attachments: async () => [],
@@ -35,7 +35,11 @@ const HEALTHY: DoctorSources = {
 };
 
 /** Returns a report with a single connection in the given state. */
-function withConnection(code: string, State = 'failed', reason: string | null = null): Report {
+function withConnection(
+  code: string,
+  State = 'failed',
+  reason: string | null = null,
+): RouterStatusReport {
   const base = emptyReport();
   const Address = '192.0.2.7:6783';
   const connection = { Address, Outbound: true, State, Info: 'as in the status', Attrs: null };
@@ -49,23 +53,25 @@ function withConnection(code: string, State = 'failed', reason: string | null = 
   return {
     ...base,
     Router: { ...base.Router, Connections: [connection] },
-    WeaveNet: { Warnings: [], Connections: [extra] } as unknown as NonNullable<Report['WeaveNet']>,
+    WeaveNet: { Warnings: [], Connections: [extra] } as unknown as NonNullable<
+      RouterStatusReport['WeaveNet']
+    >,
   };
 }
 
-async function problemsIn(sources: Partial<DoctorSources>, peer: string | null = null) {
-  const findings = await diagnose({ ...HEALTHY, ...sources }, peer, true);
+async function problemsIn(sources: Partial<DoctorDataSources>, peer: string | null = null) {
+  const findings = await runDoctorChecks({ ...HEALTHY, ...sources }, peer, true);
   return findings.filter(({ state }) => state !== 'ok');
 }
 
 /** Returns the only finding that is not OK, and fails unless there is exactly one. */
 async function problemIn(
-  sources: Partial<DoctorSources>,
+  sources: Partial<DoctorDataSources>,
   peer: string | null = null,
-): Promise<Finding> {
+): Promise<DiagnosticFinding> {
   const problems = await problemsIn(sources, peer);
   assert.equal(problems.length, 1, JSON.stringify(problems));
-  return problems[0] as Finding;
+  return problems[0] as DiagnosticFinding;
 }
 
 test('weave doctor reports a duplicate address once, with a fix', async () => {
@@ -73,11 +79,11 @@ test('weave doctor reports a duplicate address once, with a fix', async () => {
   const fix = 'detach one of the two';
   const conflict = 'addresses conflict with host2: 10.32.0.1 in use twice';
   const WeaveNet = { Warnings: [`${text}; ${fix}`], Ipam: { Summary: `${conflict} - see` } };
-  const report = { ...emptyReport(), ...ROUTER, WeaveNet } as unknown as Report;
+  const report = { ...emptyReport(), ...ROUTER, WeaveNet } as unknown as RouterStatusReport;
   const problem = await problemIn({
     report: async () => report,
     notReadyReason: async () => `${conflict}\n`,
-    allocator: async () => [{ ...faultFinding('addresses', text), fix }],
+    allocator: async () => [{ ...createFaultFinding('addresses', text), fix }],
   });
   assert.deepEqual([problem.about, problem.fix], ['addresses', fix]);
 });
@@ -88,7 +94,7 @@ test('weave doctor finds no faults on a healthy host', async () => {
 
 test('weave doctor marks a check as unknown when its data source fails', async () => {
   const refusal = { isReply: false, chain: null, rule: null, isRouted: true };
-  const scenarios: readonly Partial<DoctorSources>[] = [
+  const scenarios: readonly Partial<DoctorDataSources>[] = [
     {},
     { report: async () => null },
     {
@@ -113,7 +119,7 @@ test('weave doctor marks a check as unknown when its data source fails', async (
     };
     const found = await Promise.all(
       scenarios.map((scenario) =>
-        diagnose({ ...HEALTHY, ...scenario, [name]: fail }, 'host9', true),
+        runDoctorChecks({ ...HEALTHY, ...scenario, [name]: fail }, 'host9', true),
       ),
     );
     const unknownFindings = found.flat().filter(({ state }) => state === 'unknown');
@@ -139,7 +145,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
 });
 
 test('weave doctor treats disabled IP forwarding as healthy and shows how to enable it', async () => {
-  const findings = await diagnose(
+  const findings = await runDoctorChecks(
     { ...HEALTHY, disabledForwardingSysctl: () => 'net.ipv4.ip_forward' },
     ...([null, true] as const),
   );
@@ -150,13 +156,13 @@ test('weave doctor treats disabled IP forwarding as healthy and shows how to ena
 test('weave doctor reports packet loss and a path MTU below the bridge MTU', async () => {
   const base = withConnection('', 'established');
   const [connection] = base.Router.Connections ?? [];
-  const withPath = (mtu: number, LossPercent: number): Partial<DoctorSources> => ({
+  const withPath = (mtu: number, LossPercent: number): Partial<DoctorDataSources> => ({
     report: async () =>
       ({
         ...base,
         Router: { ...base.Router, Connections: [{ ...connection, Attrs: { mtu } }] },
         WeaveNet: { Warnings: [], Connections: [{ RoundTrip: { LossPercent, Probes: 30 } }] },
-      }) as unknown as Report,
+      }) as unknown as RouterStatusReport,
   });
   assert.deepEqual(await problemsIn(withPath(1412, 1)), []);
   const lossy = await problemIn(withPath(1412, 12));
@@ -175,7 +181,7 @@ test('weave doctor reports only the root cause when the host cannot reach any pe
     const problem = await problemIn({
       report: async () => withConnection(code),
       notReadyReason: async () => 'the passwords differ',
-      allocator: async () => [faultFinding('addresses', 'no host is in reach')],
+      allocator: async () => [createFaultFinding('addresses', 'no host is in reach')],
     });
     assert.equal(problem.text, text);
     assert.match(problem.fix ?? '', /^run 'weave join-token' on/);
@@ -196,9 +202,13 @@ test('weave doctor explains connection errors for existing peers and for a HOST 
 test('weave doctor HOST dials the router port and uses the resolved address in its advice', async () => {
   const base = emptyReport();
   const WeaveNet = { Warnings: [], Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
-  const report = { ...base, Router: { ...base.Router, Port: 7000 }, WeaveNet } as unknown as Report;
+  const report = {
+    ...base,
+    Router: { ...base.Router, Port: 7000 },
+    WeaveNet,
+  } as unknown as RouterStatusReport;
   const dialled: string[] = [];
-  const sources: Partial<DoctorSources> = {
+  const sources: Partial<DoctorDataSources> = {
     report: async () => report,
     resolve: async (name) => (name === 'member' ? '10.32.0.2' : '192.0.2.9'),
     probePeer: async (peer) => {
@@ -213,7 +223,7 @@ test('weave doctor HOST dials the router port and uses the resolved address in i
 
 test('weave doctor suggests only weave launch for a stopped router, so workloads stay attached', async () => {
   const sources = { ...HEALTHY, report: async () => null, leftovers: () => ['interfaces: weave'] };
-  const findings = await diagnose(sources, null, true);
+  const findings = await runDoctorChecks(sources, null, true);
   assert.deepEqual(
     findings.flatMap(({ fix }) => fix ?? []),
     ['weave launch'],

@@ -4,11 +4,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { FirewallDrop } from '../../../api/packet-filter.js';
-import type { Report } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import {
   buildFirewallProbes,
+  diagnoseFirewallDrops,
   type FirewallProbeInputs,
-  firewallFindings,
 } from '../../../cli/doctor/firewall-checks.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 
@@ -20,7 +20,7 @@ const connection = (Address: string, State: string) => ({
   Attrs: null,
 });
 const base = emptyReport();
-const report: Report = {
+const report: RouterStatusReport = {
   ...base,
   Router: {
     ...base.Router,
@@ -59,7 +59,7 @@ function fixFor(index: number, refusal: FirewallDrop, hasUfw = false): string {
     refusal: at === index ? refusal : null,
   }));
   const host = { hasUfw: () => hasUfw, hasStrictRpFilter: () => true };
-  const [finding, ...others] = firewallFindings(trials, verdicts, host);
+  const [finding, ...others] = diagnoseFirewallDrops(trials, verdicts, host);
   assert.equal(others.length, 0);
   return finding?.fix ?? '';
 }
@@ -90,7 +90,7 @@ test('checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', 
   };
   const trials = buildFirewallProbes({
     ...FACTS,
-    report: inKernel as unknown as Report,
+    report: inKernel as unknown as RouterStatusReport,
     attachments: [],
   });
   assert.deepEqual(trials[4]?.packet, {

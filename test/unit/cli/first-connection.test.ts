@@ -1,12 +1,12 @@
 /** Tests waiting for the first peer connection after launch. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import { RouterUnreachableError } from '../../../api/transport.js';
 import type { CommandContext } from '../../../cli/command-interface.js';
 import { awaitConnection } from '../../../cli/first-connection.js';
 
-function hostWhere(report: (nowMs: number) => Report) {
+function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   let nowMs = 0;
   const notes: string[] = [];
   const context = {
@@ -24,7 +24,7 @@ function hostWhere(report: (nowMs: number) => Report) {
 
 test('waits for a restarting router to connect, and fails if the router does not come back', async () => {
   const Connections = [{ State: 'established', Info: 'sleeve ::1(host7)', Attrs: {} }];
-  const report = { Router: { Connections, Encryption: true } } as unknown as Report;
+  const report = { Router: { Connections, Encryption: true } } as unknown as RouterStatusReport;
   const away = new RouterUnreachableError('refused', ['/run/weave/weave.sock']);
   const { notes, context } = hostWhere((nowMs) => {
     if (nowMs < 1000) throw away;

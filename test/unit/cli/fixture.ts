@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { FaultCode } from '../../../api/faults.js';
-import { httpTransport } from '../../../api/io/http-transport.js';
+import { createHttpTransport } from '../../../api/io/http-transport.js';
 import type { NetworkSecrets } from '../../../api/join-exchange.js';
 import type {
   HostActions,
@@ -17,7 +17,7 @@ import type {
 } from '../../../cli/host-actions.js';
 import { runCli } from '../../../cli/run.js';
 import { silentLogger } from '../../../core/log.js';
-import { ApiCounters } from '../../../router/http/counters.js';
+import { ApiRejectionCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { FakeRouter } from '../../support/fakes/router.js';
 
@@ -245,7 +245,7 @@ export async function fixture(t: TestContext, running = true): Promise<CliFixtur
   const control = new FakeRouter();
   const host = new FakeHost();
   const options = { http: null, status: null, metrics: null, socketPath: path };
-  const deps = { counters: new ApiCounters(), lookUpClientUid: null, log: silentLogger };
+  const deps = { counters: new ApiRejectionCounters(), lookUpClientUid: null, log: silentLogger };
   let server: ApiServer | null = null;
   const made: CliFixture = {
     control,
@@ -262,7 +262,7 @@ export async function fixture(t: TestContext, running = true): Promise<CliFixtur
       let stdout = '';
       let stderr = '';
       const code = await runCli(words, {
-        connect: () => httpTransport([{ kind: 'unix', path }]),
+        connect: () => createHttpTransport([{ kind: 'unix', path }]),
         host,
         env,
         stdout: (text) => {

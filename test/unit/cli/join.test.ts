@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { CommandFailure, EXIT } from '../../../cli/exit.js';
+import { CommandFailure, EXIT_CODES } from '../../../cli/exit.js';
 import { savePassword } from '../../../cli/io/password-file.js';
 import { fixture, setRouterPid } from './fixture.js';
 
@@ -117,11 +117,14 @@ test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
 
 test('weave join changes nothing if the token is refused or a router is already running', async (t) => {
   const { host, weave, startRouter } = await fixture(t, false);
-  host.secrets = new CommandFailure(EXIT.failed, 'h:6783 refused to let this host join: expired');
+  host.secrets = new CommandFailure(
+    EXIT_CODES.failed,
+    'h:6783 refused to let this host join: expired',
+  );
   const refused = await weave(['join', 'h', 'weave-T']);
   assert.deepEqual(refused.stderr, 'h:6783 refused to let this host join: expired\n');
   await startRouter();
-  assert.equal((await weave(['join', 'h', 'weave-T'])).code, EXIT.alreadyRunning);
+  assert.equal((await weave(['join', 'h', 'weave-T'])).code, EXIT_CODES.alreadyRunning);
   assert.match((await weave(['join'])).stderr, /expected PEER/);
   assert.deepEqual([host.saved, host.launches], [[], []]);
 });
@@ -131,7 +134,7 @@ test('weave join rejects unexpected options sent by the remote router', async (t
   const options = { 'ipalloc-range': '10.5.0.0/16', 'http-changes': 'any' };
   host.secrets = { password: 'sesame', options };
   const { code, stderr } = await weave(['join', 'h', 'weave-T']);
-  assert.equal(code, EXIT.failed);
+  assert.equal(code, EXIT_CODES.failed);
   assert.match(stderr, /^h tried to set --http-changes on this host/);
   assert.deepEqual([host.saved, host.launches], [[], []]);
 });
@@ -181,6 +184,6 @@ test('weave join fails if the new router cannot connect to the peer', async (t) 
     isStarted = true;
   };
   const { code, stderr } = await weave(['join', '192.0.2.7', 'weave-T']);
-  assert.equal(code, EXIT.timeout);
+  assert.equal(code, EXIT_CODES.timeout);
   assert.match(stderr, /not connected to 192\.0\.2\.7 yet\nto 192.*connection refused/);
 });

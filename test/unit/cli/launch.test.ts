@@ -5,10 +5,10 @@ import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { httpTransport } from '../../../api/io/http-transport.js';
+import { createHttpTransport } from '../../../api/io/http-transport.js';
 import { parseApiAddress } from '../../../api/router-address.js';
 import { RouterClient } from '../../../api/router-client.js';
-import { expectNoRouter } from '../../../cli/commands/launch.js';
+import { assertRouterNotRunning } from '../../../cli/commands/launch.js';
 import { launchDaemon } from '../../../cli/io/launch.js';
 import { RequestError } from '../../../core/errors.js';
 import { fixture, setRouterPid } from './fixture.js';
@@ -124,8 +124,8 @@ test('weave launch does not mistake another program on the API port for a router
     await new Promise<void>((resolve) => foreign.listen(0, '127.0.0.1', resolve));
     t.after(() => foreign.close());
     const { port } = foreign.address() as AddressInfo;
-    const router = new RouterClient(httpTransport([parseApiAddress(`:${port}`)]));
-    await expectNoRouter({ router }, 'running');
+    const router = new RouterClient(createHttpTransport([parseApiAddress(`:${port}`)]));
+    await assertRouterNotRunning({ router }, 'running');
   }
 });
 

@@ -5,13 +5,16 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { ChangeMembersReply } from '../../../api/members.js';
-import type { ReportExtras, ReportMembers } from '../../../api/report.js';
-import { EXIT } from '../../../cli/exit.js';
+import type { MembershipReport, V3ReportSection } from '../../../api/report.js';
+import { EXIT_CODES } from '../../../cli/exit.js';
 import { fixture } from './fixture.js';
 
 const name = (index: number): string => `82:00:00:00:00:0${index}`;
 
-const member = (index: number, letInBy: number | null = null): ReportMembers['Hosts'][number] => ({
+const member = (
+  index: number,
+  letInBy: number | null = null,
+): MembershipReport['Hosts'][number] => ({
   Peer: name(index),
   NickName: `host${index}`,
   Fingerprint: `key-${index}`,
@@ -27,7 +30,7 @@ const member = (index: number, letInBy: number | null = null): ReportMembers['Ho
 async function network(t: TestContext, letInBy: number | null = null) {
   const made = await fixture(t);
   const { control } = made;
-  const Members: ReportMembers = {
+  const Members: MembershipReport = {
     Fingerprint: 'key-1',
     PasswordFile: '/p',
     Removed: [],
@@ -35,7 +38,7 @@ async function network(t: TestContext, letInBy: number | null = null) {
   };
   control.reporter.base = {
     ...control.reporter.base,
-    WeaveNet: { Members } as unknown as ReportExtras,
+    WeaveNet: { Members } as unknown as V3ReportSection,
   };
   return {
     ...made,
@@ -49,7 +52,7 @@ async function network(t: TestContext, letInBy: number | null = null) {
 test('weave remove accepts a nickname, peer name or fingerprint and asks for confirmation', async (t) => {
   const { host, weave, asked, answer } = await network(t);
   const alone = await weave(['remove', 'host2']);
-  assert.equal(alone.code, EXIT.failed);
+  assert.equal(alone.code, EXIT_CODES.failed);
   assert.match(alone.stderr, /add --yes/);
   host.consent = false;
   assert.match((await weave(['remove', 'host2'])).stderr, /nothing was changed/);
@@ -70,13 +73,13 @@ test('weave remove accepts a nickname, peer name or fingerprint and asks for con
 
 test('weave remove requires confirmation to keep hosts that may have joined with stolen credentials', async (t) => {
   const { control, host, weave, asked } = await network(t, 2);
-  const { Members } = control.reporter.base.WeaveNet as { Members: ReportMembers };
+  const { Members } = control.reporter.base.WeaveNet as { Members: MembershipReport };
   const NewSince = new Date(2026, 1, 1, 21, 4).toISOString();
   const Hosts = [...Members.Hosts, { ...member(4), NewSince }];
-  const WeaveNet = { Members: { ...Members, Hosts } } as unknown as ReportExtras;
+  const WeaveNet = { Members: { ...Members, Hosts } } as unknown as V3ReportSection;
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   const unsure = await weave(['remove', '--yes', 'host2']);
-  assert.equal(unsure.code, EXIT.failed);
+  assert.equal(unsure.code, EXIT_CODES.failed);
   assert.match(
     unsure.stderr,
     /may have joined using credentials from host2: host3, host4 \(21:04\)\./,
@@ -114,9 +117,9 @@ test('weave remove lists the hosts still waiting for the new password and prints
 
 test('weave remove --undo readmits the hosts that the removed member had removed', async (t) => {
   const { control, weave, asked } = await network(t);
-  const Members = control.reporter.base.WeaveNet?.Members as ReportMembers;
+  const Members = control.reporter.base.WeaveNet?.Members as MembershipReport;
   const Removed = [4, 5, 6].map((index) => ({ ...member(index), RemovedBy: name(index - 2) }));
-  const WeaveNet = { Members: { ...Members, Removed } } as unknown as ReportExtras;
+  const WeaveNet = { Members: { ...Members, Removed } } as unknown as V3ReportSection;
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   await weave(['remove', '--yes', 'host3']);
   assert.deepEqual(control.members.broughtBack, []);
@@ -138,10 +141,10 @@ test('weave remove --undo readmits the hosts that the removed member had removed
 test('weave remove changes nothing for an unknown or ambiguous name', async (t) => {
   const { control, weave, asked } = await network(t);
   assert.match((await weave(['remove', '--yes', 'host2', 'nobody'])).stderr, /no host "nobody"/);
-  const Members = control.reporter.base.WeaveNet?.Members as ReportMembers;
+  const Members = control.reporter.base.WeaveNet?.Members as MembershipReport;
   const Hosts = Members.Hosts.map((one) => ({ ...one, NickName: 'localhost' }));
   const named = [{ Peer: name(2), Hostname: 'localhost-2.weave.local.', Address: '10.32.0.2' }];
-  const WeaveNet = { Members: { ...Members, Hosts }, Hosts: named } as unknown as ReportExtras;
+  const WeaveNet = { Members: { ...Members, Hosts }, Hosts: named } as unknown as V3ReportSection;
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   const { stderr } = await weave(['remove', '--yes', 'localhost']);
   assert.match(stderr, /several hosts are named localhost; choose one: .*00:02 \(10\.32\.0\.2\), /);

@@ -6,7 +6,7 @@ import { type AddressInfo, createServer } from 'node:net';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { formatJoinToken } from '../../../api/join-token.js';
-import { weaveCommand } from '../../../deploy/package/weave-command.js';
+import { renderWeaveWrapperScript } from '../../../deploy/package/weave-command.js';
 import { systemRandom } from '../../../sys/random.js';
 import { requireRoot } from '../../support/requirements.js';
 import { type RunResult, run } from '../../support/shell.js';
@@ -74,7 +74,7 @@ test('a join token read from standard input does not appear in the process list'
 });
 
 test('the packaged weave wrapper passes a join token through standard input', async () => {
-  const script = weaveCommand(`sh -c 'echo "$*"; cat' program`);
+  const script = renderWeaveWrapperScript(`sh -c 'echo "$*"; cat' program`);
   const { stdout } = await run(['bash', '-c', script, 'weave', 'join', 'h', TOKEN, '--mtu', '9']);
   assert.equal(stdout, `join h --mtu 9\n${TOKEN}\n`);
   const other = await run(['bash', '-c', script, 'weave', 'join', 'h', '--token-file', '/t']);

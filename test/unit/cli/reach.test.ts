@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report, ReportPeerConnection } from '../../../api/report.js';
+import type { PeerConnectionReport, RouterStatusReport } from '../../../api/report.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { type CliFixture, fixture } from './fixture.js';
@@ -13,7 +13,7 @@ import { type CliFixture, fixture } from './fixture.js';
 const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as const;
 const [H1, H2, H3] = NAMES;
 
-const to = (index: number, Established = true): ReportPeerConnection => ({
+const to = (index: number, Established = true): PeerConnectionReport => ({
   Name: NAMES[index - 1] as string,
   NickName: `host${index}`,
   Address: 'a:1',
@@ -21,9 +21,9 @@ const to = (index: number, Established = true): ReportPeerConnection => ({
   Established,
 });
 
-function meshReport(): Report {
+function meshReport(): RouterStatusReport {
   const base = emptyReport();
-  const peer = (index: number, ...Connections: ReportPeerConnection[]) => ({
+  const peer = (index: number, ...Connections: PeerConnectionReport[]) => ({
     Name: NAMES[index - 1] as string,
     NickName: `host${index}`,
     UID: 1,
@@ -71,7 +71,7 @@ function meshReport(): Report {
       Warnings: [],
       Connections: [own],
       Members: { Hosts: NAMES.map((Peer) => ({ Peer })) },
-    } as unknown as NonNullable<Report['WeaveNet']>,
+    } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   };
 }
 
@@ -164,7 +164,7 @@ test('weave trace explains why a relay can read the traffic', async (t) => {
   control.reporter.base = {
     ...report,
     WeaveNet: { ...report.WeaveNet, Members },
-  } as unknown as Report;
+  } as unknown as RouterStatusReport;
   const { stdout } = await weave(['trace', 'host1', 'host3']);
   assert.match(
     stdout,
@@ -173,7 +173,7 @@ test('weave trace explains why a relay can read the traffic', async (t) => {
   control.reporter.base = {
     ...report,
     WeaveNet: { ...report.WeaveNet, Members: null },
-  } as unknown as Report;
+  } as unknown as RouterStatusReport;
   assert.match(
     (await weave(['trace', 'host1', 'host3'])).stdout,
     /host2, which can read the traffic\n/,

@@ -4,16 +4,16 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { ApiPath } from '../../../api/http-paths.js';
 import { OverviewEndpoints } from '../../../api/overview.js';
-import type { Report } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import { type ApiResponse, RouterUnreachableError } from '../../../api/transport.js';
 import { WorkloadEndpoints } from '../../../api/workloads.js';
 import { runCli } from '../../../cli/run.js';
-import { buildOverview } from '../../../dashboard/build-overview.js';
+import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { FakeHost, fixture } from './fixture.js';
 
-async function onTerminal(t: TestContext, report: Report) {
+async function onTerminal(t: TestContext, report: RouterStatusReport) {
   const made = await fixture(t);
   made.control.reporter.base = report;
   made.host.rows = 24;
@@ -27,10 +27,10 @@ const json = (value: unknown): ApiResponse => ({
   body: JSON.stringify(value, (_, field) => (typeof field === 'bigint' ? Number(field) : field)),
 });
 
-const answersFor = (report: Report): Answers => ({
+const answersFor = (report: RouterStatusReport): Answers => ({
   [ApiPath.status]: { status: 200, body: 'Version: 2.8.1\n' },
   [ApiPath.report]: json({ ...report, IPAM: { Range: '10.32.0.0/12' } }),
-  [OverviewEndpoints.overview.path]: json(buildOverview(report, [], null)),
+  [OverviewEndpoints.overview.path]: json(buildDashboardOverview(report, [], null)),
   [WorkloadEndpoints.ipamCheck.path]: json({ findings: [] }),
 });
 
@@ -55,8 +55,8 @@ async function screenOf(answers: Answers, words = ['status']): Promise<string> {
   return screen;
 }
 
-function withExtras(report: Report, extras: object): Report {
-  return { ...report, WeaveNet: { ...report.WeaveNet, ...extras } } as Report;
+function withExtras(report: RouterStatusReport, extras: object): RouterStatusReport {
+  return { ...report, WeaveNet: { ...report.WeaveNet, ...extras } } as RouterStatusReport;
 }
 
 test('weave status starts with the overall health and a table of hosts', async () => {
@@ -79,7 +79,7 @@ test('weave status shows the same headline and severity as the dashboard', async
     [withExtras(syntheticReport(5), { Warnings: ['the disk is full'] }), 'WARNING'],
     [syntheticReport(5, { stopped: 2 }), 'FAULT'],
   ] as const) {
-    const { summary, problems } = buildOverview(report, [], null);
+    const { summary, problems } = buildDashboardOverview(report, [], null);
     const screen = await screenOf(answersFor(report));
     assert.equal(screen.split('\n')[0], `${label}: ${summary.text}`);
     for (const { text, fix } of problems) {
@@ -118,7 +118,7 @@ test('weave status reports address and rule problems in its headline', async () 
 
 test('weave status stays short with 1,000 hosts and lists unhealthy hosts first', async () => {
   const small = syntheticReport(2);
-  const overview = buildOverview(small, [], null);
+  const overview = buildDashboardOverview(small, [], null);
   const network = (broken: number): Answers => {
     const hosts = Array.from({ length: 1000 }, (_, index) => ({
       ...overview.hosts[Math.min(index, 1)],
@@ -148,7 +148,7 @@ test('weave status stays short with 1,000 hosts and lists unhealthy hosts first'
 test('weave status escapes control characters from peers and truncates long nicknames', async () => {
   const hostile = '\u001b[2J\u009b\r\u202e\nOK: forged';
   const report = syntheticReport(3, { stopped: 2 });
-  const { hosts, problems, ...rest } = buildOverview(report, [], hostile);
+  const { hosts, problems, ...rest } = buildDashboardOverview(report, [], hostile);
   const overview = {
     ...rest,
     hosts: hosts.map((host) => ({

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report } from '../../../api/report.js';
+import type { RouterStatusReport } from '../../../api/report.js';
 import { COMMAND_GROUPS } from '../../../cli/command-list.js';
 import { RequestError } from '../../../core/errors.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
@@ -22,7 +22,7 @@ test('weave status surrounds the main view with blank lines and prints subcomman
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);
-  control.reporter.base = JSON.parse(seen.report) as Report;
+  control.reporter.base = JSON.parse(seen.report) as RouterStatusReport;
   control.peers.targets = ['198.51.100.11'];
   const page = (path: string) => seen.pages[path]?.body ?? '';
   assert.deepEqual(await weave(['status']), ok(`\n${page('/status')}\n`));
@@ -103,7 +103,7 @@ test('commands print JSON with --output json', async (t) => {
   assert.deepEqual(await json('status', 'targets'), ['host2']);
   assert.deepEqual(await json('forget', 'host2'), { forget: ['host2'] });
   assert.deepEqual(await json('status', 'targets'), []);
-  assert.equal(((await json('status')) as Report).Version, 'unreleased');
+  assert.equal(((await json('status')) as RouterStatusReport).Version, 'unreleased');
   const whole = await weave(['--output=json', 'status']);
   assert.ok(whole.stdout.includes('"UID":9856658877133865692'));
   assert.deepEqual(await json('status', 'connections'), [

@@ -8,9 +8,9 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { cniAttachmentId } from '../../../api/cni.js';
+import { formatCniAttachmentId } from '../../../api/cni.js';
 import { CniService, type CniServiceDeps } from '../../../cni/cni-service.js';
-import { cniSection } from '../../../cni/state.js';
+import { cniStoreSection } from '../../../cni/state.js';
 import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { WorkloadStore } from '../../../workloads/registry/workload-store.js';
@@ -23,16 +23,16 @@ test('releases pod addresses only once after a reboot, even if the router is the
   const health = newHealth();
   const open = (): WorkloadStore =>
     new WorkloadStore(
-      { dbPrefix, localPeer: 7 as PeerName, sections: [cniSection] },
+      { dbPrefix, localPeer: 7 as PeerName, sections: [cniStoreSection] },
       { log: silentLogger, health },
     );
   const earlier = open();
-  earlier.section(cniSection).keep('boot', () => 'an earlier one');
+  earlier.section(cniStoreSection).keep('boot', () => 'an earlier one');
   earlier.touch();
   await earlier.flush();
   // This pod's interface is created by another CNI plugin.
   const released: string[] = [];
-  const pod = cniAttachmentId('net', 'c1', 'eth0');
+  const pod = formatCniAttachmentId('net', 'c1', 'eth0');
   const start = async (): Promise<void> => {
     const runner = {
       list: () => [{ ident: pod, watched: false, cidrs: [] }],

@@ -4,17 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { netnsPaths } from '../../../cni/pod-network.js';
+import { listNetnsPathCandidates } from '../../../cni/pod-network.js';
 
 test("resolves a /proc/PID namespace path in the host's /proc", () => {
   // Docker passes this form. In the container's own /proc, the PID is missing or belongs to
   // another process.
-  assert.deepEqual(netnsPaths('/proc/4711/ns/net', '/host/proc'), ['/host/proc/4711/ns/net']);
-  assert.deepEqual(netnsPaths('/proc/4711/ns/net', '/proc'), ['/proc/4711/ns/net']);
+  assert.deepEqual(listNetnsPathCandidates('/proc/4711/ns/net', '/host/proc'), [
+    '/host/proc/4711/ns/net',
+  ]);
+  assert.deepEqual(listNetnsPathCandidates('/proc/4711/ns/net', '/proc'), ['/proc/4711/ns/net']);
 });
 
 test("looks for a named network namespace locally and under the host's root directory", () => {
-  assert.deepEqual(netnsPaths('/var/run/netns/cni-1', '/host/proc'), [
+  assert.deepEqual(listNetnsPathCandidates('/var/run/netns/cni-1', '/host/proc'), [
     '/var/run/netns/cni-1',
     '/host/proc/1/root/run/netns/cni-1',
     '/host/proc/1/root/var/run/netns/cni-1',

@@ -1,10 +1,10 @@
 /** Tests validation of requests from the CNI plugin. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
-import { cniRequest } from '../../../cni/request-schema.js';
+import { cniRequestSchema } from '../../../cni/request-schema.js';
 
 const request = (containerId: string): boolean =>
-  cniRequest.safeParse({
+  cniRequestSchema.safeParse({
     plugin: 'weave-net',
     command: 'DEL',
     containerId,

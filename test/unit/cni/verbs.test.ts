@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../api/cni.js';
-import type { PodPlan } from '../../../cni/pod-network.js';
-import { CniVerbs, type CniVerbsNetwork } from '../../../cni/verbs.js';
+import type { PodInterfaceSpec } from '../../../cni/pod-network.js';
+import { CniCommandHandler, type PodNetworkOperations } from '../../../cni/verbs.js';
 import { type Cidr, FAMILIES, formatCidr, parseCidr } from '../../../core/ip.js';
 import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
 import { formatMac, type Mac } from '../../../core/mac.js';
 
-class FakeHost implements CniVerbsNetwork {
+class FakeHost implements PodNetworkOperations {
   readonly bridge = 'weave';
-  readonly pods = new Map<string, PodPlan>();
+  readonly pods = new Map<string, PodInterfaceSpec>();
   readonly held = new Map<string, Cidr>();
   bridgeCidrs = ['10.32.0.1/12'];
   /** The address families that pods receive. */
@@ -34,7 +34,7 @@ class FakeHost implements CniVerbsNetwork {
   idents = (prefix: string): string[] =>
     [...this.pods.keys(), ...this.held.keys()].filter((ident) => ident.startsWith(prefix));
 
-  async attach(plan: PodPlan) {
+  async attach(plan: PodInterfaceSpec) {
     this.#running += 1;
     this.overlap = Math.max(this.overlap, this.#running);
     await Promise.resolve();
@@ -48,18 +48,18 @@ class FakeHost implements CniVerbsNetwork {
     return { interfaces, routedElsewhere: this.routedElsewhere };
   }
 
-  readonly twins: Ipv6Mapping;
-  readonly verbs: CniVerbs;
+  readonly ipv6Mapping: Ipv6Mapping;
+  readonly verbs: CniCommandHandler;
 
   /**
    * Creates a fake host whose pods get IPv6 addresses from the range `ipv6`, or none if it is null.
    */
   constructor(ipv6: string | null = null) {
-    this.twins = new Ipv6Mapping(ipv6 === null ? null : parseCidr(ipv6));
-    this.verbs = new CniVerbs({
+    this.ipv6Mapping = new Ipv6Mapping(ipv6 === null ? null : parseCidr(ipv6));
+    this.verbs = new CniCommandHandler({
       network: this,
       onConnected: () => {},
-      twins: this.twins,
+      ipv6Mapping: this.ipv6Mapping,
       families: () => this.families,
       addresses: {
         defaultSubnet: parseCidr('10.32.0.0/12'),
@@ -87,7 +87,7 @@ class FakeHost implements CniVerbsNetwork {
       expose: async (subnet) => {
         this.exposed.push(subnet);
         await Promise.resolve();
-        const cidrs = this.twins.withDerived([parseCidr('10.32.0.77/12')]);
+        const cidrs = this.ipv6Mapping.withDerived([parseCidr('10.32.0.77/12')]);
         this.bridgeCidrs.push(...cidrs.map(formatCidr));
       },
       ready: () => true,
@@ -253,7 +253,7 @@ test('CNI ADD uses the address, gateway and routes from a third-party IPAM plugi
   const reply = await host.call('ADD', { ipam: { type: 'host-local' } }, { ipamResult });
   assert.equal(codeOf(reply), 0);
   assert.equal(host.held.size, 0);
-  const plan = host.pods.get('cni:net:c1:eth0') as PodPlan;
+  const plan = host.pods.get('cni:net:c1:eth0') as PodInterfaceSpec;
   assert.deepEqual(plan.addresses.map(formatCidr), ['10.77.0.2/24']);
   assert.equal(plan.routes[0]?.gateway, parseCidr('10.77.0.1/32').address);
   assert.equal(codeOf(await host.call('ADD', { ipam: { type: 'x' } }, { ipamResult: {} })), 100);
@@ -331,7 +331,7 @@ test("does not validate a third-party IPAM plugin's settings and uses its dual-s
   const reply = await host.call('ADD', config, { ipamResult: { ips, routes } });
   assert.ok('result' in reply, JSON.stringify(reply));
   assert.deepEqual(reply.result?.['routes'], routes);
-  const plan = host.pods.get('cni:net:c1:eth0') as PodPlan;
+  const plan = host.pods.get('cni:net:c1:eth0') as PodInterfaceSpec;
   assert.deepEqual(plan.addresses.map(formatCidr), ['10.5.0.7/24', 'fd10::7/64']);
   assert.deepEqual(
     plan.routes.map(({ destination, gateway }) => `${formatCidr(destination)} ${gateway}`),

@@ -5,9 +5,9 @@ import fc from 'fast-check';
 import { formatNetworks, parseHostCidr } from '../../../core/host-cidr.js';
 import { formatCidr, parseCidr } from '../../../core/ip.js';
 import {
-  isInterfaceName,
-  MAX_INTERFACE_NAME,
-  workloadPortName,
+  deriveWorkloadVethName,
+  isValidInterfaceName,
+  MAX_INTERFACE_NAME_LENGTH,
 } from '../../../host/linux/interface-names.js';
 
 test('parseHostCidr returns a usable host address unchanged', () => {
@@ -49,12 +49,12 @@ test('every network namespace gets a unique and valid bridge port name', () => {
   const inode = fc.integer({ min: 1, max: 0xffff_ffff });
   fc.assert(
     fc.property(inode, inode, (a, b) => {
-      const name = workloadPortName(a);
-      assert.ok(isInterfaceName(name));
-      assert.equal(name.length, MAX_INTERFACE_NAME);
-      assert.equal(name === workloadPortName(b), a === b);
+      const name = deriveWorkloadVethName(a);
+      assert.ok(isValidInterfaceName(name));
+      assert.equal(name.length, MAX_INTERFACE_NAME_LENGTH);
+      assert.equal(name === deriveWorkloadVethName(b), a === b);
     }),
   );
   // An inode number wider than 36 bits would not fit in the name as decimal digits.
-  assert.ok(isInterfaceName(workloadPortName(2 ** 52)));
+  assert.ok(isValidInterfaceName(deriveWorkloadVethName(2 ** 52)));
 });

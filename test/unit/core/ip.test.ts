@@ -4,11 +4,11 @@ import { isIPv4, isIPv6 } from 'node:net';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import {
-  cidrBounds,
   cidrContains,
   cidrsOverlap,
   formatCidr,
   formatEndpoint,
+  getCidrBounds,
   type Ip,
   ipBytes,
   ipFromBytes,
@@ -82,8 +82,11 @@ test('CIDR parsing, containment and overlap checks work for IPv4 and IPv6', () =
   assert.ok(cidrsOverlap(parseCidr('10.0.0.0/8'), parseCidr('10.32.0.0/12')));
   assert.ok(!cidrsOverlap(parseCidr('10.0.0.0/12'), parseCidr('10.32.0.0/12')));
   assert.ok(isLinkLocal(parseCidr('fe80::1/64')) && isLinkLocal(parseCidr('169.254.1.1/16')));
-  assert.deepEqual(cidrBounds(parseCidr('10.2.1.5/23')), [0x0a020000n, 0x0a0201ffn]);
-  assert.deepEqual(cidrBounds(parseCidr('::1:0:0:5/96')), [1n << 48n, (1n << 48n) + 0xffffffffn]);
+  assert.deepEqual(getCidrBounds(parseCidr('10.2.1.5/23')), [0x0a020000n, 0x0a0201ffn]);
+  assert.deepEqual(getCidrBounds(parseCidr('::1:0:0:5/96')), [
+    1n << 48n,
+    (1n << 48n) + 0xffffffffn,
+  ]);
   for (const wrong of ['10.0.0.1', '10.0.0.1/33', '::/129', '10.0.0.0/8/8', '::/', 'a/8']) {
     assert.throws(() => parseCidr(wrong), { code: 'cidr-invalid' }, wrong);
   }

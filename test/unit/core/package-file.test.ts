@@ -5,21 +5,21 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, it } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { packageVersion } from '../../../core/io/package-file.js';
+import { readPackageVersion } from '../../../core/io/package-file.js';
 
-describe('packageVersion', () => {
+describe('readPackageVersion', () => {
   it('reads the version from the nearest package.json in a parent directory', (t) => {
     const root = mkdtempSync(join(tmpdir(), 'weave-version-'));
     t.after(() => rmSync(root, { recursive: true }));
     mkdirSync(join(root, 'lib/k8s/npc'), { recursive: true });
     writeFileSync(join(root, 'package.json'), '{"version":"1.2.3"}');
     const program = pathToFileURL(join(root, 'lib/k8s/npc/main.js')).href;
-    assert.equal(packageVersion(program), '1.2.3');
+    assert.equal(readPackageVersion(program), '1.2.3');
     writeFileSync(join(root, 'lib/package.json'), '{"version":"4.5.6"}');
-    assert.equal(packageVersion(program), '4.5.6');
+    assert.equal(readPackageVersion(program), '4.5.6');
   });
 
   it('throws an error that includes the path if no package.json is found', () => {
-    assert.throws(() => packageVersion('file:///nowhere/main.js'), /nowhere\/main\.js/);
+    assert.throws(() => readPackageVersion('file:///nowhere/main.js'), /nowhere\/main\.js/);
   });
 });

@@ -5,7 +5,7 @@ import fc from 'fast-check';
 import { RequestError } from '../../../core/errors.js';
 import { toUnicastIp } from '../../../core/host-cidr.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
-import { parseTargetAddress, targetKey } from '../../../core/target-address.js';
+import { normalizeTargetAddress, parseTargetAddress } from '../../../core/target-address.js';
 
 test('peer addresses may be a host, host:port, host:service, or IPv6 with or without brackets', () => {
   const cases: readonly (readonly [string, string, string | null])[] = [
@@ -27,10 +27,10 @@ test('peer addresses may be a host, host:port, host:service, or IPv6 with or wit
 
 test('different spellings of an IPv6 peer address map to the same key', () => {
   for (const text of ['2001:DB8::1', '[2001:db8::1]', '2001:db8:0:0::1', '[2001:db8::1]:0']) {
-    assert.equal(targetKey(text), '2001:db8::1');
+    assert.equal(normalizeTargetAddress(text), '2001:db8::1');
   }
-  assert.equal(targetKey('[2001:DB8::1]:7000'), '[2001:db8::1]:7000');
-  assert.equal(targetKey('no target'), 'no target');
+  assert.equal(normalizeTargetAddress('[2001:DB8::1]:7000'), '[2001:db8::1]:7000');
+  assert.equal(normalizeTargetAddress('no target'), 'no target');
 });
 
 test('the error for an invalid peer address shows the expected format', () => {

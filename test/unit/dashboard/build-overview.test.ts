@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { HostHealth } from '../../../api/host-health.js';
-import { LinkState, MAX_LINKS } from '../../../api/overview.js';
-import { buildOverview } from '../../../dashboard/build-overview.js';
-import { findProblems, summarizeHealth } from '../../../dashboard/find-problems.js';
+import { MAX_OVERVIEW_LINKS, OverviewLinkState } from '../../../api/overview.js';
+import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
+import { findNetworkProblems, summarizeHealth } from '../../../dashboard/find-problems.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 
 const HOSTS: Readonly<Record<string, Partial<HostHealth>>> = {
@@ -50,8 +50,8 @@ test('the dashboard headline shows only the most severe problem', () => {
   });
   const betweenOthers = (state: number) =>
     summarizeHealth(hostsOf('self good good'), [1, 2, state], null, 0).level;
-  assert.equal(betweenOthers(LinkState.oneWay), 'warning');
-  assert.equal(betweenOthers(LinkState.pending), 'ok', 'this host relays');
+  assert.equal(betweenOthers(OverviewLinkState.oneWay), 'warning');
+  assert.equal(betweenOthers(OverviewLinkState.pending), 'ok', 'this host relays');
   assert.deepEqual(summarizeHealth(hostsOf('self good'), [], null, 2), {
     level: 'warning',
     text: 'Both hosts are connected; 2 warnings',
@@ -59,7 +59,11 @@ test('the dashboard headline shows only the most severe problem', () => {
 });
 
 test('groups hosts with the same fault into one problem and sorts problems by severity', () => {
-  const problems = findProblems(hostsOf('self poor dead good dead'), [], ['the disk is full']);
+  const problems = findNetworkProblems(
+    hostsOf('self poor dead good dead'),
+    [],
+    ['the disk is full'],
+  );
   assert.deepEqual(
     problems.map(({ hosts, text }) => [hosts, text]),
     [
@@ -73,16 +77,16 @@ test('groups hosts with the same fault into one problem and sorts problems by se
 test('limits the number of problems listed for a partitioned network', () => {
   const links = Array.from({ length: 3000 }, (_, at) => [(at % 50) + 1, 51 + (at % 49), 2]).flat();
   const hosts = hostsOf(['self', ...Array(100).fill('good')].join(' '));
-  assert.equal(findProblems(hosts, links, []).length, 20);
+  assert.equal(findNetworkProblems(hosts, links, []).length, 20);
 });
 
 test("the overview includes every host's address usage and omits healthy links in a large network", () => {
-  const small = buildOverview(syntheticReport(20, { oneWay: [3, 5] }), [], null);
+  const small = buildDashboardOverview(syntheticReport(20, { oneWay: [3, 5] }), [], null);
   assert.equal(small.links.length / 3, (20 * 19) / 2);
-  const large = buildOverview(syntheticReport(60, { oneWay: [3, 5] }), [], null);
-  assert.ok((60 * 59) / 2 > MAX_LINKS);
+  const large = buildDashboardOverview(syntheticReport(60, { oneWay: [3, 5] }), [], null);
+  assert.ok((60 * 59) / 2 > MAX_OVERVIEW_LINKS);
   const [from, to, state] = large.links;
-  assert.deepEqual([large.links.length, state], [3, LinkState.oneWay]);
+  assert.deepEqual([large.links.length, state], [3, OverviewLinkState.oneWay]);
   const names = [from, to].map((index) => large.hosts[index ?? -1]?.nickname);
   assert.deepEqual(names, [nicknameOf(3), nicknameOf(5)]);
   assert.deepEqual([large.hosts[from ?? -1]?.linkCount, large.hosts[2]?.linkCount], [58, 59]);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { decodeRoundTripTimes } from '../../../api/overview.js';
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
-import { RoundTripExchange } from '../../../dashboard/round-trips.js';
+import { RttMeasurementExchange } from '../../../dashboard/round-trips.js';
 import type { RecordPubSub, RecordSubscriber, SignedRecord } from '../../../mesh/records/record.js';
 
 const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as [
@@ -22,7 +22,7 @@ test('publishes RTTs after the first measurements and again only after a large c
     publish: (_subject, _number, content) => pages.push(content),
     isOrigin: () => true,
   };
-  const trips = new RoundTripExchange(book, 0);
+  const trips = new RttMeasurementExchange(book, 0);
   const measure = (ms: number, nowMs: number): number => {
     const measured = [[ONE, ms] as const, [TWO, null] as const];
     trips.publish(new Map(measured), nowMs);

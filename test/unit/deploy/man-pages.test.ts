@@ -5,16 +5,22 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { COMMAND_GROUPS } from '../../../cli/command-list.js';
-import { settingsManPage, weaveManPage, weaverManPage } from '../../../deploy/package/man-pages.js';
+import {
+  renderConfigFileManPage,
+  renderWeaveManPage,
+  renderWeaverManPage,
+} from '../../../deploy/package/man-pages.js';
 import { optionSpecs } from '../../../router/options/option-table.js';
 
 /** Removes roff escapes to get the text that a terminal displays. */
 const shown = (page: string): string => page.replaceAll('\\-', '-').replaceAll('\\&', '');
 
 test('the man pages document every command and option', () => {
-  const [weave, weaver, settings] = [weaveManPage, weaverManPage, settingsManPage].map((page) =>
-    shown(page('3.0.0')),
-  ) as [string, string, string];
+  const [weave, weaver, settings] = [
+    renderWeaveManPage,
+    renderWeaverManPage,
+    renderConfigFileManPage,
+  ].map((page) => shown(page('3.0.0'))) as [string, string, string];
   for (const { name } of COMMAND_GROUPS.flatMap(([, commands]) => commands)) {
     assert.match(weave, new RegExp(`^\\.B weave ${name}\\b`, 'm'));
   }
@@ -26,7 +32,7 @@ test('the man pages document every command and option', () => {
 });
 
 test('only known roff macros start a man page line with a dot', () => {
-  for (const page of [weaveManPage, weaverManPage, settingsManPage]) {
+  for (const page of [renderWeaveManPage, renderWeaverManPage, renderConfigFileManPage]) {
     const macros = page('3.0.0').match(/^[.'].*/gm) ?? [];
     const known = /^\.(TH|SH|SS|TP|PP|RS|RE|EX|EE|br|B|BR|I)\b/;
     assert.deepEqual(

@@ -9,9 +9,9 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import {
-  AFTER_INSTALLATION,
   findLegacyFilesScript,
-  LEAVE_NETWORK,
+  LEAVE_NETWORK_SCRIPT,
+  POST_INSTALL_SCRIPT,
 } from '../../../deploy/package/maintainer-scripts.js';
 import { requireNetns } from '../../support/requirements.js';
 
@@ -39,7 +39,7 @@ test('package installation reports Weave Net 2 files that would shadow the new o
 });
 
 test('package removal does not run the Weave Net 2 weave script', () => {
-  assert.doesNotMatch(LEAVE_NETWORK, /(^|[^/])weave reset/m);
+  assert.doesNotMatch(LEAVE_NETWORK_SCRIPT, /(^|[^/])weave reset/m);
 });
 
 test('a fresh install creates an empty password file, but an upgrade does not', (t) => {
@@ -48,7 +48,7 @@ test('a fresh install creates an empty password file, but an upgrade does not', 
     // Mount tmpfs over /etc and /run so that the real directories are not modified.
     const script = `set -e; mount -t tmpfs none /etc; mount -t tmpfs none /run
       sh -ec "$0" postinst "$@" >&2; stat -c '%s %a' /etc/weave/password || true`;
-    const argv = ['-m', 'sh', '-c', script, AFTER_INSTALLATION, ...args];
+    const argv = ['-m', 'sh', '-c', script, POST_INSTALL_SCRIPT, ...args];
     return execFileSync('unshare', argv, { encoding: 'utf8', stdio: ['ignore', 'pipe', 'ignore'] });
   };
   for (const args of [['configure', ''], ['1']]) assert.equal(install(...args), '0 600\n');

@@ -10,9 +10,9 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { libraryDependencies } from '../../../deploy/package/debian-dependencies.js';
+import { listDebianLibraryDependencies } from '../../../deploy/package/debian-dependencies.js';
 import { buildDebianPackage } from '../../../deploy/package/debian-package.js';
-import { INVENTORY_FILES } from '../../../deploy/package/inventory.js';
+import { SBOM_AND_LICENCE_FILES } from '../../../deploy/package/inventory.js';
 import { buildRpmPackage } from '../../../deploy/package/rpm-package.js';
 import { requireTool } from '../../support/requirements.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -33,7 +33,7 @@ test('the Debian and RPM packages install the same world-readable files, even wh
   t.after(() => rmSync(folder, { recursive: true }));
   const programs = join(folder, 'programs');
   mkdirSync(join(programs, 'lib'), { recursive: true });
-  for (const name of ['weaver', 'weave', 'weave-net', 'lib/main.js', ...INVENTORY_FILES]) {
+  for (const name of ['weaver', 'weave', 'weave-net', 'lib/main.js', ...SBOM_AND_LICENCE_FILES]) {
     writeFileSync(join(programs, name), name);
   }
   for (const architecture of ['x64', 'arm64'] as const) {
@@ -75,7 +75,7 @@ test('the Debian and RPM packages install the same world-readable files, even wh
 
 test('the minimum version of each Debian dependency follows from the newest symbol used', () => {
   const dependencies = (libraries: Record<string, string[]>): string[] =>
-    libraryDependencies(
+    listDebianLibraryDependencies(
       new Map(Object.entries(libraries).map(([soname, versions]) => [soname, new Set(versions)])),
     );
   assert.deepEqual(

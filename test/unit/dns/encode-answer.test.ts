@@ -2,16 +2,20 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { decode, encode } from 'dns-packet';
-import { classifyDnsQuery, encodeAnswer, maxResponseBytes } from '../../../dns/encode-answer.js';
-import { NameTable } from '../../../dns/name-table.js';
-import { Zone } from '../../../dns/zone-answers.js';
+import {
+  classifyDnsQuery,
+  encodeDnsResponse,
+  getMaxDnsResponseBytes,
+} from '../../../dns/encode-answer.js';
+import { DnsNameTable } from '../../../dns/name-table.js';
+import { LocalDnsZone } from '../../../dns/zone-answers.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { entry } from './entries.js';
 
 const ADDRESSES = 3_000;
 
-function zoneOfMany(): Zone {
-  const table = new NameTable();
+function zoneOfMany(): LocalDnsZone {
+  const table = new DnsNameTable();
   for (const name of ['web', 'db']) {
     table.merge(
       Array.from({ length: ADDRESSES }, (_, i) =>
@@ -21,7 +25,10 @@ function zoneOfMany(): Zone {
     const data = `10 60 80 ${name}.weave.local.`;
     table.merge([entry({ hostname: '_all._tcp.weave.local.', type: 'SRV', data })]);
   }
-  return new Zone({ domain: 'weave.local.', ttlSeconds: 1 }, { table, overlayNetworks: () => [] });
+  return new LocalDnsZone(
+    { domain: 'weave.local.', ttlSeconds: 1 },
+    { table, overlayNetworks: () => [] },
+  );
 }
 
 test('a truncated DNS response contains a random subset of as many addresses as fit', () => {
@@ -32,8 +39,8 @@ test('a truncated DNS response contains a random subset of as many addresses as 
   for (let i = 0; i < 500; i++) {
     const verdict = classifyDnsQuery(query, zone, () => false);
     assert.ok(verdict.kind === 'answer');
-    const limit = maxResponseBytes(verdict.query, 'udp');
-    const bytes = encodeAnswer(verdict.query, verdict.content, limit, random);
+    const limit = getMaxDnsResponseBytes(verdict.query, 'udp');
+    const bytes = encodeDnsResponse(verdict.query, verdict.content, limit, random);
     const { answers = [], flag_tc: isCut } = decode(bytes);
     assert.ok(isCut && bytes.length <= 512 && bytes.length > 512 - 16);
     const addresses = answers.map((one) => (one as unknown as { readonly data: string }).data);

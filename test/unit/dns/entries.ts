@@ -1,7 +1,7 @@
 /** Shared fixtures for the DNS tests, and the types of the DNS test vectors. */
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
-import { isLive, type NameEntry } from '../../../dns/name-entry.js';
-import { NameRegistry } from '../../../dns/names.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
+import { DnsNameRegistry } from '../../../dns/names.js';
 
 /** A DNS entry in the format of the test vectors. */
 export interface VectorEntry {
@@ -13,7 +13,7 @@ export interface VectorEntry {
   readonly tombstone: number;
 }
 
-export const fromVector = (entry: VectorEntry): NameEntry => ({
+export const fromVector = (entry: VectorEntry): DnsNameEntry => ({
   hostname: entry.hostname,
   origin: parsePeerName(entry.origin),
   containerId: entry.container_id,
@@ -26,7 +26,7 @@ export const fromVector = (entry: VectorEntry): NameEntry => ({
 export const LOCAL_PEER = 10 as PeerName;
 export const REMOTE_PEER = 11 as PeerName;
 
-export function entry(changed: Partial<NameEntry> = {}): NameEntry {
+export function entry(changed: Partial<DnsNameEntry> = {}): DnsNameEntry {
   return {
     hostname: 'web.weave.local.',
     origin: REMOTE_PEER,
@@ -47,13 +47,13 @@ export class NamesFixture {
   nowS = 1_700_000_000;
   nowMs = 1000;
   readonly known = new Set<PeerName>([LOCAL_PEER, REMOTE_PEER]);
-  readonly broadcasts: (readonly NameEntry[])[] = [];
-  readonly news: (readonly NameEntry[])[] = [];
+  readonly broadcasts: (readonly DnsNameEntry[])[] = [];
+  readonly news: (readonly DnsNameEntry[])[] = [];
   readonly warnings: string[] = [];
-  readonly names: NameRegistry;
+  readonly names: DnsNameRegistry;
 
   constructor() {
-    this.names = new NameRegistry(
+    this.names = new DnsNameRegistry(
       { localPeer: LOCAL_PEER, domain: 'weave.local.' },
       {
         clock: { nowMs: () => this.nowMs, wallMs: () => this.nowS * 1000 },
@@ -65,7 +65,7 @@ export class NamesFixture {
     this.names.onPendingAccepted = (entries) => this.news.push(entries);
   }
 
-  gossip(entries: readonly NameEntry[], timestamp = this.nowS) {
+  gossip(entries: readonly DnsNameEntry[], timestamp = this.nowS) {
     return this.names.handleGossip({ timestamp, entries, unusable: 0 }, this.nowMs);
   }
 
@@ -86,11 +86,11 @@ export class NamesFixture {
     return [...this.names.table.lookUp(name)].map(({ data }) => data).sort();
   }
 
-  all(): NameEntry[] {
+  all(): DnsNameEntry[] {
     return [...this.names.table.all()];
   }
 
-  live(): NameEntry[] {
-    return this.all().filter(isLive);
+  live(): DnsNameEntry[] {
+    return this.all().filter(isLiveNameEntry);
   }
 }

@@ -4,9 +4,13 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { NameGossipUpdate } from '../../../dns/legacy/name-channel.js';
-import { isLive, type NameEntry, nameEntryKey } from '../../../dns/name-entry.js';
-import { NameTable } from '../../../dns/name-table.js';
+import { DnsGossipUpdate } from '../../../dns/legacy/name-channel.js';
+import {
+  computeNameEntryKey,
+  type DnsNameEntry,
+  isLiveNameEntry,
+} from '../../../dns/name-entry.js';
+import { DnsNameTable } from '../../../dns/name-table.js';
 
 /** Each field has only a few possible values, so that generated entries often collide. */
 const entries = fc.array(
@@ -22,15 +26,15 @@ const entries = fc.array(
   { maxLength: 12 },
 );
 
-const textOf = (entry: NameEntry): string =>
-  `${nameEntryKey(entry)} ${entry.version} ${entry.tombstone}`;
+const textOf = (entry: DnsNameEntry): string =>
+  `${computeNameEntryKey(entry)} ${entry.version} ${entry.tombstone}`;
 
-function stateOf(table: NameTable): string[] {
+function stateOf(table: DnsNameTable): string[] {
   return [...table.all()].map(textOf).sort();
 }
 
-function merged(...messages: readonly (readonly NameEntry[])[]): NameTable {
-  const table = new NameTable();
+function merged(...messages: readonly (readonly DnsNameEntry[])[]): DnsNameTable {
+  const table = new DnsNameTable();
   for (const message of messages) table.merge(message);
   return table;
 }
@@ -46,8 +50,8 @@ test('merging DNS entries is commutative', () => {
 test('merging DNS updates in transit gives the same result as applying them one by one', () => {
   fc.assert(
     fc.property(entries, entries, entries, (a, b, c) => {
-      const news = [a, b, c].map((list) => new NameGossipUpdate(list, 1));
-      const [first, second, third] = news as [NameGossipUpdate, NameGossipUpdate, NameGossipUpdate];
+      const news = [a, b, c].map((list) => new DnsGossipUpdate(list, 1));
+      const [first, second, third] = news as [DnsGossipUpdate, DnsGossipUpdate, DnsGossipUpdate];
       const payloads = [...first.merge(second).merge(third).encode()];
       const together = payloads.flatMap((payload) => [
         ...nameserverGossipCodec.decode(payload).entries,
@@ -75,7 +79,9 @@ test('when DNS entries conflict, the highest version wins and the latest tombsto
   fc.assert(
     fc.property(entries, (list) => {
       for (const entry of merged(list).all()) {
-        const rivals = list.filter((other) => nameEntryKey(other) === nameEntryKey(entry));
+        const rivals = list.filter(
+          (other) => computeNameEntryKey(other) === computeNameEntryKey(entry),
+        );
         const version = Math.max(...rivals.map((rival) => rival.version));
         const equals = rivals.filter((rival) => rival.version === version);
         assert.equal(entry.version, version);
@@ -91,7 +97,7 @@ test('the forward and reverse DNS indexes contain exactly the live entries', () 
       const table = merged(a, b);
       if (drop) table.dropPeer(1 as PeerName);
       table.expire(1_000_000);
-      const live = [...table.all()].filter(isLive);
+      const live = [...table.all()].filter(isLiveNameEntry);
       for (const name of ['web.weave.local.', 'a.b.', 'weave.local.']) {
         const wanted = live.filter(({ hostname }) => hostname.toLowerCase() === name);
         assert.equal([...table.lookUp(name)].length, wanted.length);

@@ -7,10 +7,10 @@ import { test } from 'node:test';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { registerNameReplication } from '../../../dns/legacy/name-channel.js';
-import { isLive, type NameEntry } from '../../../dns/name-entry.js';
-import { decodeNames, encodeNames } from '../../../dns/name-records.js';
-import { NameRegistry } from '../../../dns/names.js';
+import { registerDnsReplication } from '../../../dns/legacy/name-channel.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../../dns/name-records.js';
+import { DnsNameRegistry } from '../../../dns/names.js';
 import type {
   GossipData,
   GossipSender,
@@ -44,7 +44,7 @@ class TestNetwork {
 }
 
 class Host {
-  readonly names: NameRegistry;
+  readonly names: DnsNameRegistry;
   readonly records: RecordStore;
   readonly sent: Sent[] = [];
   readonly #world: TestNetwork;
@@ -55,7 +55,7 @@ class Host {
     const nowMs = (): number => world.nowMs;
     const clock = { nowMs, wallMs: () => START_MS + world.nowMs };
     const isPresent = (peer: PeerName): boolean => world.known.has(peer);
-    this.names = new NameRegistry(
+    this.names = new DnsNameRegistry(
       { localPeer: self, domain: 'weave.local.' },
       { clock, isKnownPeer: isPresent, warn: () => {} },
     );
@@ -78,7 +78,7 @@ class Host {
     const topology = {
       peers: new Map([...world.known].map((name) => [name, topologyEntry(name)])),
     };
-    registerNameReplication(
+    registerDnsReplication(
       { records: this.records, registerChannel, topology },
       { names: this.names, clock },
     );
@@ -111,12 +111,12 @@ class Host {
   }
 
   of(origin: PeerName): string[] {
-    const live = [...this.names.table.entriesOf(origin)].filter(isLive);
+    const live = [...this.names.table.entriesOf(origin)].filter(isLiveNameEntry);
     return live.map(({ hostname }) => hostname.split('.')[0] as string).sort();
   }
 }
 
-const unsigned = (...entries: NameEntry[]): Sent => [
+const unsigned = (...entries: DnsNameEntry[]): Sent => [
   nameserverGossipCodec.channel,
   nameserverGossipCodec.encode({ timestamp: START_MS / 1000, entries }),
 ];
@@ -130,7 +130,7 @@ test('unsigned gossip cannot add or remove the DNS names of a host that has a ke
   assert.deepEqual(bob.of(ALICE), ['db', 'web']);
 
   const forged = entry({ origin: ALICE, hostname: 'bank.weave.local.' });
-  const [web] = [...bob.names.table.lookUp('web.weave.local.')] as [NameEntry];
+  const [web] = [...bob.names.table.lookUp('web.weave.local.')] as [DnsNameEntry];
   const removed = { ...web, version: 9, tombstone: START_MS / 1000 };
   bob.hear(MALLORY, [unsigned(forged, removed)]);
   assert.deepEqual(bob.of(ALICE), ['db', 'web']);
@@ -240,7 +240,7 @@ test('DNS names are batched into signed records, and a change republishes only o
     .slice(before)
     .flatMap(([name, one]) => (name === 'book' ? decodeSignedRecords(one) : []));
   assert.deepEqual(
-    news.map(({ number, content }) => [number, decodeNames(content, ALICE).length]),
+    news.map(({ number, content }) => [number, decodeDnsNameEntries(content, ALICE).length]),
     [
       [0, 15],
       [0, 16],
@@ -253,10 +253,13 @@ test('the DNS record codec round-trips A and AAAA entries and enforces size limi
     entry({ origin: ALICE, containerId: 'ab'.repeat(32), version: 2 ** 40 }),
     entry({ origin: ALICE, containerId: 'weave:expose', type: 'AAAA', data: 'fd00::1' }),
   ];
-  const content = encodeNames(names);
-  assert.deepEqual(decodeNames(content, ALICE), names);
-  const many = Array.from({ length: 17 }, () => names[0] as NameEntry);
-  assert.throws(() => decodeNames(encodeNames(many), ALICE), /exceeds .* limit/);
+  const content = encodeDnsNameEntries(names);
+  assert.deepEqual(decodeDnsNameEntries(content, ALICE), names);
+  const many = Array.from({ length: 17 }, () => names[0] as DnsNameEntry);
+  assert.throws(() => decodeDnsNameEntries(encodeDnsNameEntries(many), ALICE), /exceeds .* limit/);
   const long = entry({ hostname: `${'x'.repeat(254)}.` });
-  assert.throws(() => decodeNames(encodeNames([long]), ALICE), /exceeds .* limit/);
+  assert.throws(
+    () => decodeDnsNameEntries(encodeDnsNameEntries([long]), ALICE),
+    /exceeds .* limit/,
+  );
 });

@@ -7,20 +7,24 @@ import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { NameGossipUpdate } from '../../../dns/legacy/name-channel.js';
-import { compareForDisplay, MAX_VERSION, type NameEntry } from '../../../dns/name-entry.js';
+import { DnsGossipUpdate } from '../../../dns/legacy/name-channel.js';
 import {
-  MAX_ENTRIES,
-  MAX_ENTRIES_PER_PEER,
-  NameTable,
-  TOMBSTONE_LIFETIME_S,
+  compareNameEntriesForDisplay,
+  type DnsNameEntry,
+  MAX_NAME_ENTRY_VERSION,
+} from '../../../dns/name-entry.js';
+import {
+  DnsNameTable,
+  MAX_DNS_ENTRIES_PER_PEER,
+  MAX_REMOTE_DNS_ENTRIES,
+  TOMBSTONE_LIFETIME_SECONDS,
 } from '../../../dns/name-table.js';
 import {
-  MAX_PENDING_ENTRIES,
-  PEER_GRACE_MS,
+  LOST_PEER_DNS_GRACE_MS,
+  MAX_PENDING_DNS_ENTRIES,
   PENDING_ENTRY_LIFETIME_MS,
 } from '../../../dns/names.js';
-import { parseAddress } from '../../../dns/record-data.js';
+import { parseAddressRecord } from '../../../dns/record-data.js';
 import { loadVectors } from '../../support/vectors.js';
 import {
   entry,
@@ -68,8 +72,9 @@ interface MergeVectors {
 }
 
 const vectors = loadVectors<MergeVectors>('dns-merge.json');
-const listed = (entries: readonly NameEntry[]): NameEntry[] => [...entries].sort(compareForDisplay);
-const expected = (entries: readonly VectorEntry[] | null | undefined): NameEntry[] =>
+const listed = (entries: readonly DnsNameEntry[]): DnsNameEntry[] =>
+  [...entries].sort(compareNameEntriesForDisplay);
+const expected = (entries: readonly VectorEntry[] | null | undefined): DnsNameEntry[] =>
   listed((entries ?? []).map(fromVector));
 
 /** The vector in which Weave Net 2 duplicates an existing entry. This implementation does not. */
@@ -77,7 +82,7 @@ const REPEATS = 'repeat of such a pair in the other order: duplicates appear';
 
 for (const vector of vectors.merges) {
   test(`DNS table merge vector from Weave Net 2: ${vector.name}`, () => {
-    const table = new NameTable();
+    const table = new DnsNameTable();
     table.merge(vector.ours.map(fromVector));
     const before = listed([...table.all()]);
     const { changed } = table.merge(vector.incoming.map(fromVector));
@@ -89,7 +94,7 @@ for (const vector of vectors.merges) {
     } else if (vector.name === REPEATS) {
       assert.deepEqual([after, changed], [before, []]);
     } else {
-      const sameSet = (a: NameEntry[], b: NameEntry[]) =>
+      const sameSet = (a: DnsNameEntry[], b: DnsNameEntry[]) =>
         assert.deepEqual(
           new Set(a.map((e) => JSON.stringify(e))),
           new Set(b.map((e) => JSON.stringify(e))),
@@ -104,8 +109,8 @@ for (const vector of vectors.merges) {
 test('queued DNS updates are merged the same way as in Weave Net 2', () => {
   for (const { a, b, merged } of vectors.sender_accumulation) {
     const [newsA, newsB] = [a, b].map(
-      ({ timestamp, entries }) => new NameGossipUpdate(entries.map(fromVector), timestamp),
-    ) as [NameGossipUpdate, NameGossipUpdate];
+      ({ timestamp, entries }) => new DnsGossipUpdate(entries.map(fromVector), timestamp),
+    ) as [DnsGossipUpdate, DnsGossipUpdate];
     const [payload] = newsA.merge(newsB).encode();
     const decoded = nameserverGossipCodec.decode(payload as Uint8Array);
     assert.equal(decoded.timestamp, merged.timestamp);
@@ -168,14 +173,14 @@ function perform(rig: NamesFixture, step: Step) {
   switch (step.event) {
     case 'put': {
       const fqdn = (step.fqdn ?? '').replace(/\.?$/, '.');
-      if (names.isLocal(fqdn)) names.register(fqdn, container, parseAddress(ip));
+      if (names.isLocal(fqdn)) names.register(fqdn, container, parseAddressRecord(ip));
       return null;
     }
     case 'delete':
       names.remove({
         ...(step.hostname === '*' ? {} : { hostname: step.hostname as string }),
         ...(container === '*' ? {} : { containerId: container }),
-        ...(ip === '*' ? {} : { record: parseAddress(ip) }),
+        ...(ip === '*' ? {} : { record: parseAddressRecord(ip) }),
       });
       return null;
     case 'container_died':
@@ -185,7 +190,7 @@ function perform(rig: NamesFixture, step: Step) {
       const peer = parsePeerName(step.peer ?? '');
       rig.known.delete(peer);
       names.handlePeerGone(peer, rig.nowMs);
-      rig.pass(PEER_GRACE_MS + 1000);
+      rig.pass(LOST_PEER_DNS_GRACE_MS + 1000);
       return null;
     }
     case 'gossip':
@@ -197,7 +202,7 @@ function perform(rig: NamesFixture, step: Step) {
 
 test('DNS tombstones are kept for 30 minutes', () => {
   for (const { age_s: ageS, kept } of vectors.tombstone_expiry) {
-    const table = new NameTable();
+    const table = new DnsNameTable();
     table.merge([entry({ tombstone: 1_700_000_000 - ageS, version: 1 })]);
     table.expire(1_700_000_000);
     assert.equal(table.size, kept ? 1 : 0, `age ${ageS}`);
@@ -206,7 +211,7 @@ test('DNS tombstones are kept for 30 minutes', () => {
 });
 
 test('expiry removes a DNS tombstone dated far in the future', () => {
-  const table = new NameTable();
+  const table = new DnsNameTable();
   const dayS = 86_400;
   table.merge([entry({ tombstone: 1_700_000_000 + 365 * dayS, version: 1 })]);
   table.expire(1_700_000_000);
@@ -215,7 +220,7 @@ test('expiry removes a DNS tombstone dated far in the future', () => {
 
 test('DNS name registration and removal are case-insensitive', () => {
   const rig = new NamesFixture();
-  const address = parseAddress('10.32.0.1');
+  const address = parseAddressRecord('10.32.0.1');
   for (const name of ['Foo.weave.local.', 'foo.weave.local.', 'FOO.weave.local.']) {
     rig.names.register(name, 'c1', address);
   }
@@ -238,7 +243,7 @@ test('a DNS entry repeated within one message is merged only once', () => {
 
 test('an expired tombstone removes a live DNS entry but is not learned again', () => {
   const rig = new NamesFixture();
-  const old = entry({ tombstone: rig.nowS - TOMBSTONE_LIFETIME_S - 1, version: 1 });
+  const old = entry({ tombstone: rig.nowS - TOMBSTONE_LIFETIME_SECONDS - 1, version: 1 });
   rig.gossip([old]);
   assert.deepEqual(rig.all(), []);
   rig.gossip([entry()]);
@@ -259,18 +264,18 @@ test('a gossiped tombstone with a future timestamp removes a live DNS entry and 
   rig.gossip([future]);
   assert.deepEqual(rig.live(), []);
   rig.gossip([future]);
-  rig.pass((TOMBSTONE_LIFETIME_S + 61) * 1000);
+  rig.pass((TOMBSTONE_LIFETIME_SECONDS + 61) * 1000);
   assert.deepEqual(rig.all(), []);
 });
 
 test('a forged entry with the maximum version cannot remove or resurrect a local DNS name', () => {
-  const [us, others] = [new NamesFixture(), new NameTable()];
+  const [us, others] = [new NamesFixture(), new DnsNameTable()];
   us.names.onBroadcast = (entries) => void others.merge(entries.filter(isUsable));
-  const isUsable = ({ version }: NameEntry): boolean => version <= MAX_VERSION;
+  const isUsable = ({ version }: DnsNameEntry): boolean => version <= MAX_NAME_ENTRY_VERSION;
   const seen = (): string[] => [...others.lookUp('web.weave.local.')].map(({ data }) => data);
-  const address = parseAddress('10.32.0.7');
+  const address = parseAddressRecord('10.32.0.7');
   const own = us.names.register('web.weave.local.', 'c1', address);
-  const forged = { ...own, version: MAX_VERSION, tombstone: us.nowS };
+  const forged = { ...own, version: MAX_NAME_ENTRY_VERSION, tombstone: us.nowS };
   others.merge([forged]);
   assert.deepEqual(seen(), []);
   us.gossip([forged]);
@@ -281,7 +286,7 @@ test('a forged entry with the maximum version cannot remove or resurrect a local
   us.names.register('web.weave.local.', 'c1', address);
   assert.deepEqual(seen(), ['10.32.0.7']);
   us.names.remove({ hostname: 'web.weave.local.' });
-  const alive = { ...own, version: MAX_VERSION, hostname: 'old.weave.local.' };
+  const alive = { ...own, version: MAX_NAME_ENTRY_VERSION, hostname: 'old.weave.local.' };
   others.merge([alive]);
   us.gossip([alive]);
   assert.deepEqual([...others.lookUp('old.weave.local.')], [], 'nor does one come back');
@@ -301,7 +306,7 @@ test('DNS entries from an unknown peer are held until that peer joins the topolo
 
 test('DNS entries held for unknown peers are limited in number and expire', () => {
   const rig = new NamesFixture();
-  const names = Array.from({ length: MAX_PENDING_ENTRIES + 10 }, (_, i) =>
+  const names = Array.from({ length: MAX_PENDING_DNS_ENTRIES + 10 }, (_, i) =>
     entry({ origin: (100 + (i % 50)) as PeerName, hostname: `h${i}.` }),
   );
   rig.gossip(names);
@@ -317,13 +322,13 @@ test('the DNS names of a peer survive a short disconnection but not a long one',
   rig.gossip([entry()]);
   rig.known.delete(REMOTE_PEER);
   rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
-  rig.pass(PEER_GRACE_MS - 1000);
+  rig.pass(LOST_PEER_DNS_GRACE_MS - 1000);
   rig.known.add(REMOTE_PEER);
   rig.pass(60_000);
   assert.deepEqual(rig.addresses('web.weave.local.'), ['10.32.0.1']);
   rig.known.delete(REMOTE_PEER);
   rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
-  rig.pass(PEER_GRACE_MS + 1000);
+  rig.pass(LOST_PEER_DNS_GRACE_MS + 1000);
   assert.deepEqual(rig.all(), []);
   rig.known.add(REMOTE_PEER);
   rig.pass(1000);
@@ -334,7 +339,7 @@ test('the DNS names of a peer survive a short disconnection but not a long one',
   );
   rig.known.delete(REMOTE_PEER);
   rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
-  rig.pass(PEER_GRACE_MS + PENDING_ENTRY_LIFETIME_MS + 2000);
+  rig.pass(LOST_PEER_DNS_GRACE_MS + PENDING_ENTRY_LIFETIME_MS + 2000);
   rig.known.add(REMOTE_PEER);
   rig.pass(1000);
   assert.deepEqual(rig.all(), []);
@@ -370,39 +375,39 @@ test('DNS names from a different domain are stored unchanged and raise a warning
 
 test('DNS entries are limited per peer, and tombstones are evicted to make room for live entries', () => {
   const rig = new NamesFixture();
-  const many = Array.from({ length: MAX_ENTRIES_PER_PEER + 5 }, (_, i) =>
+  const many = Array.from({ length: MAX_DNS_ENTRIES_PER_PEER + 5 }, (_, i) =>
     entry({ hostname: `h${i}.weave.local.`, tombstone: i < 100 ? rig.nowS : 0 }),
   );
-  rig.gossip(many.slice(0, MAX_ENTRIES_PER_PEER));
-  assert.equal(rig.names.table.size, MAX_ENTRIES_PER_PEER);
-  rig.gossip(many.slice(MAX_ENTRIES_PER_PEER));
-  assert.equal(rig.addresses(`h${MAX_ENTRIES_PER_PEER}.weave.local.`).length, 1);
+  rig.gossip(many.slice(0, MAX_DNS_ENTRIES_PER_PEER));
+  assert.equal(rig.names.table.size, MAX_DNS_ENTRIES_PER_PEER);
+  rig.gossip(many.slice(MAX_DNS_ENTRIES_PER_PEER));
+  assert.equal(rig.addresses(`h${MAX_DNS_ENTRIES_PER_PEER}.weave.local.`).length, 1);
   assert.equal(rig.names.counters['names-refused'], 0);
   rig.gossip(many.map((one) => ({ ...one, hostname: `again-${one.hostname}`, tombstone: 0 })));
-  assert.equal(rig.names.table.size, MAX_ENTRIES_PER_PEER);
+  assert.equal(rig.names.table.size, MAX_DNS_ENTRIES_PER_PEER);
   assert.ok((rig.names.counters['names-refused'] ?? 0) > 0);
   assert.deepEqual(rig.warnings, ['names-full']);
-  rig.names.register('mine.weave.local.', 'c1', parseAddress('10.0.0.1'));
+  rig.names.register('mine.weave.local.', 'c1', parseAddressRecord('10.0.0.1'));
 });
 
 test('hostile peers cannot exceed the DNS table limit or block local registrations', () => {
-  const table = new NameTable(LOCAL_PEER);
+  const table = new DnsNameTable(LOCAL_PEER);
   const deep = 'a.'.repeat(100);
-  for (let peer = 0; peer * MAX_ENTRIES_PER_PEER < MAX_ENTRIES; peer++) {
+  for (let peer = 0; peer * MAX_DNS_ENTRIES_PER_PEER < MAX_REMOTE_DNS_ENTRIES; peer++) {
     const origin = (1000 + peer) as PeerName;
-    const names = Array.from({ length: MAX_ENTRIES_PER_PEER }, (_, i) => {
+    const names = Array.from({ length: MAX_DNS_ENTRIES_PER_PEER }, (_, i) => {
       const hostname = i < 110 ? `${deep}${peer}-${i}.weave.local.` : `h${i}.weave.local.`;
       return entry({ origin, hostname });
     });
     table.merge(names);
   }
   const before = table.size;
-  const beyond = Array.from({ length: MAX_ENTRIES_PER_PEER }, (_, i) =>
+  const beyond = Array.from({ length: MAX_DNS_ENTRIES_PER_PEER }, (_, i) =>
     entry({ origin: REMOTE_PEER, hostname: `x${i}.weave.local.` }),
   );
   table.merge(beyond);
-  assert.equal(table.size, MAX_ENTRIES);
-  assert.ok(before < MAX_ENTRIES, 'not all of the deep names were taken');
+  assert.equal(table.size, MAX_REMOTE_DNS_ENTRIES);
+  assert.ok(before < MAX_REMOTE_DNS_ENTRIES, 'not all of the deep names were taken');
   const own = entry({ origin: LOCAL_PEER, hostname: 'mine.weave.local.' });
   assert.equal(table.merge([own]).refused, 0);
 });
@@ -410,18 +415,18 @@ test('hostile peers cannot exceed the DNS table limit or block local registratio
 test('registering more DNS names than the per-host limit fails with names-full', () => {
   const rig = new NamesFixture();
   const add = (i: number) =>
-    rig.names.register(`h${i}.weave.local.`, 'c1', parseAddress('10.0.0.1'));
-  for (let i = 0; i < MAX_ENTRIES_PER_PEER; i++) add(i);
-  assert.throws(() => add(MAX_ENTRIES_PER_PEER), { code: 'names-full' });
+    rig.names.register(`h${i}.weave.local.`, 'c1', parseAddressRecord('10.0.0.1'));
+  for (let i = 0; i < MAX_DNS_ENTRIES_PER_PEER; i++) add(i);
+  assert.throws(() => add(MAX_DNS_ENTRIES_PER_PEER), { code: 'names-full' });
   rig.names.remove({ hostname: 'h5.weave.local.' });
-  add(MAX_ENTRIES_PER_PEER);
+  add(MAX_DNS_ENTRIES_PER_PEER);
 });
 
 test('the subdomain and reverse DNS indexes contain only live entries', () => {
   const rig = new NamesFixture();
   const { table } = rig.names;
-  rig.names.register('a.b.weave.local.', 'c1', parseAddress('10.32.0.1'));
-  rig.names.register('a.b.weave.local.', 'c2', parseAddress('fd00::1'));
+  rig.names.register('a.b.weave.local.', 'c1', parseAddressRecord('10.32.0.1'));
+  rig.names.register('a.b.weave.local.', 'c2', parseAddressRecord('fd00::1'));
   assert.ok(table.hasNamesBelow('b.weave.local.'));
   assert.ok(table.hasNamesBelow('weave.local.'));
   assert.equal([...table.lookUpReverse('1.0.32.10.in-addr.arpa.')].length, 1);
@@ -455,6 +460,6 @@ test('removing a DNS name does not scan the whole table', () => {
 
 test('a large DNS update is marked as bulk, but a small one is not', () => {
   const names = Array.from({ length: 100 }, (_, i) => entry({ containerId: `c${i}` }));
-  const news = [names.slice(0, 3), names].map((entries) => new NameGossipUpdate(entries, 0).isBulk);
+  const news = [names.slice(0, 3), names].map((entries) => new DnsGossipUpdate(entries, 0).isBulk);
   assert.deepEqual(news, [false, true]);
 });

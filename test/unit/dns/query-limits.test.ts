@@ -1,12 +1,12 @@
 /** Tests DNS access control, per-client rate limits, and health tracking of upstream resolvers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { QueryLimits } from '../../../dns/query-limits.js';
+import { DnsQueryLimiter } from '../../../dns/query-limits.js';
 import { UpstreamResolvers } from '../../../dns/upstreams.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 
 test('a client that floods the DNS server is rate-limited without affecting other clients', () => {
-  const limits = new QueryLimits(() => true);
+  const limits = new DnsQueryLimiter(() => true);
   const served = (nowMs: number): number =>
     Array.from({ length: 20_000 }, () => limits.admit('a', nowMs)).filter((one) => one === 'serve')
       .length;
@@ -16,7 +16,7 @@ test('a client that floods the DNS server is rate-limited without affecting othe
 
 test('a newly allowed DNS client is served immediately, and a disallowed one until the cache is cleared', () => {
   let isServed = false;
-  const limits = new QueryLimits(() => isServed);
+  const limits = new DnsQueryLimiter(() => isServed);
   assert.equal(limits.admit('a', 0), 'stranger');
   isServed = true;
   assert.equal(limits.admit('a', 0), 'serve');
@@ -27,7 +27,7 @@ test('a newly allowed DNS client is served immediately, and a disallowed one unt
 });
 
 test('DNS error responses are limited to 10 per second per client, with a burst of 20', () => {
-  const limits = new QueryLimits(() => true);
+  const limits = new DnsQueryLimiter(() => true);
   const allowedErrors = (nowMs: number): number =>
     Array.from({ length: 100 }, () => limits.allowErrorResponse('a', nowMs)).filter(Boolean).length;
   assert.deepEqual([allowedErrors(1000), allowedErrors(1000), allowedErrors(2000)], [20, 0, 10]);
@@ -35,7 +35,7 @@ test('DNS error responses are limited to 10 per second per client, with a burst 
 
 test('access is checked once for each of 10,000 distinct DNS clients', () => {
   let asked = 0;
-  const limits = new QueryLimits(() => {
+  const limits = new DnsQueryLimiter(() => {
     asked++;
     return true;
   });

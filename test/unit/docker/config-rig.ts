@@ -1,9 +1,9 @@
 /** Helpers that parse router command lines for the Docker tests. */
 import assert from 'node:assert/strict';
-import { parseStartRequest } from '../../../router/options/router-config.js';
+import { parseStartupAction } from '../../../router/options/router-config.js';
 
 const start = (argv: readonly string[]) =>
-  parseStartRequest({
+  parseStartupAction({
     argv,
     env: {},
     readFile: (path) => ({ ok: false, missing: true, text: `${path} does not exist` }),

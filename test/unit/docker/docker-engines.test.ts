@@ -5,7 +5,7 @@ import { createServer, type RequestListener } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { DockerEngines } from '../../../docker/docker-engines.js';
+import { DockerEngineClient } from '../../../docker/docker-engines.js';
 
 const CONTAINER = 'c'.repeat(64);
 
@@ -28,6 +28,6 @@ test('treats an unresponsive Docker engine as starting, even when Podman respond
     else if (url === '/version') response.end('{"Components":[{"Name":"Podman Engine"}]}');
     else response.writeHead(404).end('{"message":"no such container"}');
   });
-  const engines = new DockerEngines([docker, podman]);
+  const engines = new DockerEngineClient([docker, podman]);
   assert.equal(await engines.findStarting([CONTAINER]), null);
 });

@@ -53,7 +53,7 @@ function makeService({
           touch: () => {},
         }),
       },
-      hostDeps: { twins: new Ipv6Mapping(null) },
+      hostDeps: { ipv6Mapping: new Ipv6Mapping(null) },
       ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },
       env: testEnv(),
       names: null,

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
 import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
-import { JoinedContainers } from '../../../docker/joined-containers.js';
+import { ContainerNetworkConfigurator } from '../../../docker/joined-containers.js';
 import { DockerLeases } from '../../../docker/leases.js';
 import type { Attachment } from '../../../host/linux/link-state.js';
 
@@ -16,7 +16,7 @@ test("tracks a restarted container's new bridge port and registers its DNS names
   const named: string[] = [];
   let isUp = false;
   let endpoint = '';
-  const joined = new JoinedContainers({
+  const joined = new ContainerNetworkConfigurator({
     leases,
     engines: {
       responsiveSockets: async () => ['/run/docker.sock'],
@@ -24,7 +24,7 @@ test("tracks a restarted container's new bridge port and registers its DNS names
         ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
       aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
     },
-    twins: new Ipv6Mapping(parseCidr('fd00::/96')),
+    ipv6Mapping: new Ipv6Mapping(parseCidr('fd00::/96')),
     links: { complete: async () => {} },
     host: {
       attachments: async () => [

@@ -98,7 +98,7 @@ class PluginRig {
         farEnd: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
         remove: async (endpoint) => void this.links.delete(endpoint),
       },
-      twins: new Ipv6Mapping(parseCidr('fd00:1:2::/96')),
+      ipv6Mapping: new Ipv6Mapping(parseCidr('fd00:1:2::/96')),
       editFile: (path, edit) => {
         const text = this.files.get(path);
         if (text === undefined) throw new Error('ENOENT');

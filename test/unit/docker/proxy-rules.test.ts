@@ -4,13 +4,13 @@ import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
 import { parseLosslessJson, stringifyLosslessJson } from '../../../docker/lossless-json.js';
 import {
-  containerFqdn,
+  type ContainerRewriteOptions,
+  getContainerFqdn,
   type JsonObject,
-  type ProxyRules,
   planContainerCreate,
 } from '../../../docker/proxy-rules.js';
 
-const RULES: ProxyRules = {
+const RULES: ContainerRewriteOptions = {
   isDefault: true,
   defaultSubnet: parseCidr('10.32.0.0/12'),
   dns: {
@@ -91,11 +91,11 @@ test('does not rewrite containers that use another network mode or lack a requir
 test("returns a container's own hostname unless ExtraHosts already maps it to an address", () => {
   const [Hostname, Domainname] = ['web', 'weave.local'];
   const withHosts = (...ExtraHosts: string[]) =>
-    containerFqdn({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));
+    getContainerFqdn({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));
   assert.equal(withHosts('web2:10.1.1.1', 'db:10.1.1.2'), 'web.weave.local');
   assert.equal(withHosts('web:10.1.1.1'), null);
   assert.equal(withHosts('web.weave.local=10.1.1.1'), null);
-  assert.equal(containerFqdn({ Hostname: '' }, 'f'.repeat(64)), 'f'.repeat(12));
+  assert.equal(getContainerFqdn({ Hostname: '' }, 'f'.repeat(64)), 'f'.repeat(12));
 });
 
 test('preserves 64-bit integers when parsing and serialising JSON', () => {

@@ -3,18 +3,21 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Reconnection, Reconnections } from '../../../docker/reconnections.js';
+import {
+  ContainerReconnector,
+  type PendingContainerReconnect,
+} from '../../../docker/reconnections.js';
 import { testEnv } from '../../support/env.js';
 
 const SOCKET = '/run/docker.sock';
-const WEB: Reconnection = {
+const WEB: PendingContainerReconnect = {
   engine: SOCKET,
   container: { id: 'c'.repeat(64), name: 'web' },
   network: 'n'.repeat(64),
   aliases: ['www'],
 };
 
-function rig(stored: readonly Reconnection[] = []) {
+function rig(stored: readonly PendingContainerReconnect[] = []) {
   const state = {
     isConnected: true,
     exists: true,
@@ -28,7 +31,7 @@ function rig(stored: readonly Reconnection[] = []) {
   const fail = (): void => {
     if (state.fault !== null) throw state.fault;
   };
-  const reconnections = new Reconnections(stored, {
+  const reconnections = new ContainerReconnector(stored, {
     env,
     save: async () => state.saved.push(reconnections.list().length),
     engines: {

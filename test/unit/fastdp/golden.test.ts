@@ -8,7 +8,7 @@ import { concatBytes } from '../../../core/bytes.js';
 import { parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { DROP_REASON_NAMES } from '../../../fastdp/drop-reason.js';
-import { checksumAdd, foldSum } from '../../../fastdp/packet/checksum.js';
+import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.js';
 import { writeRecordHeader, writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
 import {
   DataPlaneNetwork,
@@ -490,7 +490,7 @@ test('clamps the MSS in a TCP handshake to the path MTU and leaves other segment
           headerBytes === 20 ? 12 : 8,
           headerBytes === 20 ? 8 : 32,
         );
-        writeU16(packet, headerBytes + 16, foldSum(addresses));
+        writeU16(packet, headerBytes + 16, foldChecksum(addresses));
       }
       const frame = vlanTaggedFrame(tags, version === 4 ? 0x0800 : 0x86dd, packet);
       lines.push(`${cipher}, IPv${version}, ${tags} tags, ${what}: ${outcome(here, frame)}`);

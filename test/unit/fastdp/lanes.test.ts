@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex } from '../../../core/bytes.js';
 import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
-import { MAX_LANES } from '../../../core/limits.js';
+import { MAX_DATA_PLANE_LANES } from '../../../core/limits.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { LaneMacs, type ObservedMac } from '../../../fastdp/lane-macs.js';
+import { type ObservedMac, SharedMacTableReader } from '../../../fastdp/lane-macs.js';
 import { MacTable } from '../../../fastdp/mac-table.js';
 import { aead, DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
@@ -26,7 +26,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
         return aead.makeSealer(key, salt, context);
       },
     };
-    for (let lane = 0; lane <= MAX_LANES; lane++) {
+    for (let lane = 0; lane <= MAX_DATA_PLANE_LANES; lane++) {
       // Only the lane number varies. Peer names, connection UID and session keys are identical.
       const network = new DataPlaneNetwork();
       const a = network.addNode(A, { lane }, { aead: watched, aegis: watched });
@@ -48,7 +48,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
     }
     // Each lane has keys for three epochs in two directions. Lane 0 also has a pair key for the
     // relayed peer.
-    assert.equal(keys.length, (MAX_LANES + 1) * 3 * 2 + 1);
+    assert.equal(keys.length, (MAX_DATA_PLANE_LANES + 1) * 3 * 2 + 1);
     assert.equal(new Set(keys).size, keys.length);
   });
 }
@@ -98,7 +98,7 @@ test('a blocked lane probes twice a minute and recovers when its port opens', ()
 function laneMacs() {
   const table = new MacTable({ localPeer: A });
   const heard: ObservedMac[] = [];
-  return { table, heard, macs: new LaneMacs(A, table, (each) => heard.push(each)) };
+  return { table, heard, macs: new SharedMacTableReader(A, table, (each) => heard.push(each)) };
 }
 
 test('a lane sees MAC table updates immediately and reports active MACs once a minute', () => {
@@ -132,7 +132,7 @@ test('lane reports refresh a MAC table entry, but change its peer only when flag
   const { plane } = network.addNode(A);
   plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });
   const hear = (peer: PeerName, isMove: boolean): readonly PeerName[] => {
-    plane.learnFromLane({ mac: MAC_B, peer, isMove: isMove }, network.nowMs);
+    plane.learnFromLane({ mac: MAC_B, peer, isMove }, network.nowMs);
     return plane.status(network.nowMs).macs.map((entry) => entry.peer);
   };
   assert.deepEqual(hear(B, true), [B]);

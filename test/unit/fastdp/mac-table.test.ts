@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../core/peer-name.js';
-import { MacTable, TAKEOVER_GUARD_MS } from '../../../fastdp/mac-table.js';
+import { MAC_MOVE_HOLD_DOWN_MS, MacTable } from '../../../fastdp/mac-table.js';
 import { MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
 
 const LOCAL = 1 as PeerName;
@@ -41,7 +41,7 @@ test('reports a MAC that flaps between two hosts, but not one that moves occasio
   const table = new MacTable({ localPeer: LOCAL });
   let nowMs = 0;
   const moveOnce = (): void => {
-    nowMs += TAKEOVER_GUARD_MS;
+    nowMs += MAC_MOVE_HOLD_DOWN_MS;
     if (table.lookup(MAC_A) === P) table.learnLocal(MAC_A, nowMs);
     else table.learnRemote(MAC_A, P, nowMs);
   };
@@ -76,9 +76,9 @@ test('a remote MAC becomes local only after its peer goes silent, not because of
     assert.equal(table.learnLocal(MAC_A, ms + 3), false, 'our injection came back');
   }
   const lastMs = 9_500;
-  assert.equal(table.learnLocal(MAC_A, lastMs + TAKEOVER_GUARD_MS - 1), false);
+  assert.equal(table.learnLocal(MAC_A, lastMs + MAC_MOVE_HOLD_DOWN_MS - 1), false);
   assert.equal(table.lookup(MAC_A), P);
-  assert.equal(table.learnLocal(MAC_A, lastMs + TAKEOVER_GUARD_MS), true);
+  assert.equal(table.learnLocal(MAC_A, lastMs + MAC_MOVE_HOLD_DOWN_MS), true);
   assert.equal(table.lookup(MAC_A), LOCAL);
   assert.equal(table.moves, 1);
 });

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { DropReason } from '../../../fastdp/drop-reason.js';
-import { RelayedPeers } from '../../../fastdp/relayed-pairs.js';
+import { RelayedPeerKeyStore } from '../../../fastdp/relayed-pairs.js';
 import { aead } from '../../sim/world/data-planes.js';
 import { RecordingAead } from './fake-aead.js';
 
@@ -17,7 +17,10 @@ function make() {
   const wanted: PeerName[] = [];
   const counters = new DataPlaneCounters();
   const onWanted = (name: PeerName): void => void wanted.push(name);
-  const pairs = new RelayedPeers({ localPeer: LOCAL }, { aead: recording, counters, onWanted });
+  const pairs = new RelayedPeerKeyStore(
+    { localPeer: LOCAL },
+    { aead: recording, counters, onWanted },
+  );
   return { pairs, recording, wanted, counters };
 }
 

@@ -7,8 +7,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, utf8 } from '../../../core/bytes.js';
-import { PAIR_REKEY_INTERVAL_MS } from '../../../fastdp/keys/pair-keys.js';
+import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
+import { END_TO_END_REKEY_INTERVAL_MS } from '../../../fastdp/keys/pair-keys.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_B } from '../../sim/world/frames.js';
 import { arp, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
@@ -86,7 +86,7 @@ function chain({ farMtu = 1500, seals = true, agrees = true }: ChainOptions = {}
 
 function marked(source = MAC_A, destination = MAC_B): Uint8Array {
   const frame = udp(200, true, source, destination);
-  frame.set(utf8(MARKER), 60);
+  frame.set(encodeUtf8(MARKER), 60);
   return frame;
 }
 
@@ -170,7 +170,7 @@ test('the peer with the lower name rotates the pair key every three minutes with
 test('a pair key is wiped after five idle minutes', () => {
   const { network, a, keyRequests } = chain();
   network.capture(a, marked());
-  network.run(PAIR_REKEY_INTERVAL_MS - MINUTE);
+  network.run(END_TO_END_REKEY_INTERVAL_MS - MINUTE);
   network.capture(a, marked());
   assert.equal(keyRequests.get(a), 1);
   network.run(5 * MINUTE + 30_000);

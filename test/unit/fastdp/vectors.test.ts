@@ -16,7 +16,7 @@ import { fragmentFrame } from '../../../fastdp/outbound/fragment.js';
 import { DatagramSealer } from '../../../fastdp/outbound/seal.js';
 import { splitRecords } from '../../../fastdp/packet/datagram-layout.js';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.js';
-import { buildIcmpTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../../../fastdp/packet/icmp.js';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../../fastdp/packet/icmp.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.js';
 import { loadVectors } from '../../support/vectors.js';
 import {
@@ -234,7 +234,7 @@ test('fragments oversized packets and builds ICMP errors exactly as Weave Net 2 
     assert.deepEqual(fragments, fragments_base64.map(fromBase64), name);
   }
   for (const vector of sleeveVectors.icmp_frag_needed) {
-    const out = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
+    const out = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
     const bytes = buildIcmpTooBig(
       out,
       parse(fromBase64(vector.offending_frame_base64)),

@@ -2,17 +2,23 @@
  * Replays events recorded from Weave Net 2 on v3 allocators, and compares the results step by step.
  */
 import assert from 'node:assert/strict';
-import { formatCidr, formatIpv4, type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
+import {
+  formatIpv4,
+  formatIpv4Cidr,
+  type Ipv4,
+  parseIpv4,
+  parseIpv4Cidr,
+} from '../../../core/ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
-import type { IpamAction, IpamSnapshot, KnownPeer } from '../../../ipam/interfaces.js';
+import type { IpamAction, IpamPeerInfo, IpamSnapshot } from '../../../ipam/interfaces.js';
 import {
   decodeIpamState,
-  decodeUnicast,
+  decodeIpamUnicast,
   encodeIpamState,
-  encodeUnicast,
+  encodeIpamUnicast,
 } from '../../../ipam/peers/codec.js';
-import { LEGACY_TUNING } from '../../../ipam/tuning.js';
+import { LEGACY_IPAM_TUNING } from '../../../ipam/tuning.js';
 import { WorkloadRegistry } from '../../../workloads/registry/workload-registry.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { type RangeVector, type RingVector, rangeFromVector } from './ring/ring-vectors.js';
@@ -123,8 +129,8 @@ export class AllocatorReplay {
         localPeer,
         nickname: options.nickname,
         uid: BigInt(options.uid),
-        universe: parseCidr(options.universe),
-        defaultSubnet: parseCidr(options.universe),
+        universe: parseIpv4Cidr(options.universe),
+        defaultSubnet: parseIpv4Cidr(options.universe),
         init: options.observer
           ? { mode: 'observer' }
           : options.seed.length > 0
@@ -145,7 +151,7 @@ export class AllocatorReplay {
         },
         hasEnded: (ident) => book.isResting(ident),
       },
-      LEGACY_TUNING,
+      LEGACY_IPAM_TUNING,
     );
     this.#hosts.set(step.peer, { allocator, book, dead, ops: new Map(), unreachable: false });
     const restores = step['data'] !== 'empty';
@@ -155,7 +161,7 @@ export class AllocatorReplay {
     assert.equal(outcome === 'restored', step['loaded_persisted']);
   }
 
-  #peersSeenBy(_peer: PeerName): KnownPeer[] {
+  #peersSeenBy(_peer: PeerName): IpamPeerInfo[] {
     return [...this.#hosts.keys()]
       .map(parsePeerName)
       .filter((name) => this.#isReachable(name))
@@ -175,7 +181,7 @@ export class AllocatorReplay {
       case 'allocate': {
         // The allocator is never called for a client that has already disconnected.
         if (step['client_gone'] === true) return undefined;
-        const subnet = parseCidr(text('subnet'));
+        const subnet = parseIpv4Cidr(text('subnet'));
         const watched = step['is_container'] as boolean;
         if (watched) host.book.expect(ident);
         const id = allocator.allocate({ ident, subnet, watched }, now);
@@ -183,7 +189,7 @@ export class AllocatorReplay {
         return undefined;
       }
       case 'claim': {
-        const cidr = parseCidr(text('cidr'));
+        const cidr = parseIpv4Cidr(text('cidr'));
         const watched = step['is_container'] as boolean;
         const optimistic = step['no_error_on_unknown'] as boolean;
         const op = `claim ${ident} ${text('cidr')}`;
@@ -196,7 +202,7 @@ export class AllocatorReplay {
         return undefined;
       case 'lookup':
         assert.deepEqual(
-          allocator.lookup(ident, parseCidr(text('subnet'))).map(formatCidr),
+          allocator.lookup(ident, parseIpv4Cidr(text('subnet'))).map(formatIpv4Cidr),
           step['cidrs'],
         );
         return undefined;
@@ -260,8 +266,8 @@ export class AllocatorReplay {
     }
     const payload =
       state !== undefined
-        ? encodeUnicast({ type: 'ring-update', state: gossipStateFromVector(state) })
-        : encodeUnicast({
+        ? encodeIpamUnicast({ type: 'ring-update', state: gossipStateFromVector(state) })
+        : encodeIpamUnicast({
             type: message.type === 'space_request' ? 'space-request' : 'denied',
             range: rangeFromVector(range as RangeVector),
           });
@@ -297,7 +303,7 @@ export class AllocatorReplay {
     const { after } = step;
     if (after === undefined) return differences;
     const owned = allocator.list().map(({ ident, watched, cidrs }) => {
-      return `${ident} ${watched} ${cidrs.map(formatCidr).join(' ')}`;
+      return `${ident} ${watched} ${cidrs.map(formatIpv4Cidr).join(' ')}`;
     });
     const expected = Object.entries(after.owned).map(
       ([ident, { cidrs, is_container: watched }]) => {
@@ -408,7 +414,7 @@ function drain(host: Host): {
 }
 
 function showUnicast(to: string, payload: Uint8Array): string {
-  const message = decodeUnicast(payload);
+  const message = decodeIpamUnicast(payload);
   if (message === null) return `${to} nothing`;
   if (message.type === 'ring-update')
     return `${to} state ${showState(gossipStateToVector(message.state))}`;

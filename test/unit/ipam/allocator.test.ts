@@ -4,10 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
 import type { Mac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { encodeUnicast } from '../../../ipam/peers/codec.js';
+import { encodeIpamUnicast } from '../../../ipam/peers/codec.js';
 import { MAX_UNMANAGED_ADDRESSES } from '../../../ipam/space/unmanaged-addresses.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
@@ -25,7 +25,7 @@ test('an address claimed before the ring exists stays reserved after the ring is
 
 test('an address discovered at startup is released when its workload is removed', () => {
   const rig = new IpamRig([1]);
-  const cidr = parseCidr('10.0.0.9/24');
+  const cidr = parseIpv4Cidr('10.0.0.9/24');
   const peer = rig.add(1, null, [{ ident: 'c9', cidr, watched: true }]);
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.9']);
   peer.allocator.workloadGone('c9', rig.nowMs);
@@ -35,7 +35,7 @@ test('an address discovered at startup is released when its workload is removed'
 test('a workload that also has an unwatched address still releases all its addresses on removal', () => {
   const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
-  const subnet = parseCidr('10.0.0.128/25');
+  const subnet = parseIpv4Cidr('10.0.0.128/25');
   const { allocator } = rig.get(1);
   allocator.allocate({ ident: 'c1', subnet, watched: false }, rig.nowMs);
   allocator.workloadGone('c1', rig.nowMs);
@@ -46,7 +46,7 @@ test('a denied space request does not fail a claim that is waiting for a differe
   const rig = new IpamRig([1, 2, 3]);
   const id = rig.claim(1, 'c1', '10.0.0.200');
   const range = { start: parseIpv4('10.0.0.0'), end: parseIpv4('10.0.0.0') + 256 };
-  const payload = encodeUnicast({ type: 'denied', range });
+  const payload = encodeIpamUnicast({ type: 'denied', range });
   rig.get(1).allocator.onGossipUnicast(payload, rig.get(2).name, rig.nowMs);
   rig.drain(rig.get(1));
   assert.equal(rig.resultOf(1, id), null);
@@ -237,7 +237,7 @@ test('a peer that only asks whether a ring exists is not counted as a voter', ()
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const { allocator } = rig.get(1);
   const question = { nowSeconds: 0n, nicknames: new Map(), paxos: [], ring: null, v3: null };
-  const payload = encodeUnicast({ type: 'ring-update', state: question });
+  const payload = encodeIpamUnicast({ type: 'ring-update', state: question });
   for (const peer of [7, 8]) allocator.onGossipUnicast(payload, peer as PeerName, rig.nowMs);
   rig.allocate(1, 'c1');
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1'], 'a vote of one is enough');
@@ -287,7 +287,7 @@ test('only one host wins when several claim the same static address concurrently
 
 test('a static address is denied if an unresponsive host previously reported using it', () => {
   const rig = new IpamRig([1]);
-  rig.add(2, null, [{ ident: 'theirs', cidr: parseCidr('10.9.9.9/24'), watched: true }]);
+  rig.add(2, null, [{ ident: 'theirs', cidr: parseIpv4Cidr('10.9.9.9/24'), watched: true }]);
   rig.introduce();
   rig.pass(20 * SECOND);
   const id = rig.claim(1, 'ours', '10.9.9.9');
@@ -402,7 +402,7 @@ test('an address used by an unmanaged device is reported and temporarily exclude
 
 test('a pending claim fails if a newly connected peer is using the address', () => {
   const rig = new IpamRig([1]);
-  rig.add(2, null, [{ ident: 'theirs', cidr: parseCidr('10.0.0.9/24'), watched: true }]);
+  rig.add(2, null, [{ ident: 'theirs', cidr: parseIpv4Cidr('10.0.0.9/24'), watched: true }]);
   const owner = rig.get(1);
   owner.allocator.handlePeersChanged(rig.nowMs);
   rig.drain(owner);

@@ -4,15 +4,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import {
   decodeIpamState,
   encodeIpamState,
-  encodeUnicast,
+  encodeIpamUnicast,
   MAX_RING_ENTRIES,
 } from '../../../ipam/peers/codec.js';
-import { MAX_VERSION } from '../../../ipam/ring/ring.js';
+import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
 import { HostKeys } from '../../sim/world/host-keys.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { ipamCheckLines } from '../../support/ipam-advice.js';
@@ -151,7 +151,7 @@ test('a ring with the maximum number of entries is not split further', () => {
   ];
   const payload = encodeIpamState({ ...state, ring: { ...ring, peer: rig.get(2).name, entries } });
   allocator.onGossip(payload, rig.get(2).name, rig.nowMs);
-  const wanted = encodeUnicast({ type: 'space-request', range: ring });
+  const wanted = encodeIpamUnicast({ type: 'space-request', range: ring });
   allocator.onGossipUnicast(wanted, rig.get(2).name, rig.nowMs);
   const [own] = allocator.completeState().encode();
   assert.equal(decodeIpamState(own as Uint8Array).ring?.entries.length, MAX_RING_ENTRIES);
@@ -217,7 +217,9 @@ test('a legacy peer that owns an address in use locally is asked for it once a m
   const rig = new IpamRig([1, 2], { legacyPeers: [1] });
   assert.equal(rig.allocate(1, 'theirs'), '10.0.0.1');
   rig.gossip();
-  rig.add(2, rig.get(2).disk, [{ ident: 'ours', cidr: parseCidr('10.0.0.1/24'), watched: true }]);
+  rig.add(2, rig.get(2).disk, [
+    { ident: 'ours', cidr: parseIpv4Cidr('10.0.0.1/24'), watched: true },
+  ]);
   rig.introduce();
   rig.gossip();
   rig.pass(MINUTE);
@@ -465,7 +467,9 @@ test('a range assigned to a forged peer is returned when its real owner reconnec
   const { ring, ...state } = decodeIpamState(payload as Uint8Array);
   assert.ok(ring !== null);
   const entries = ring.entries.map((entry) =>
-    entry.peer === victim.name ? { ...entry, peer: invented, version: MAX_VERSION } : entry,
+    entry.peer === victim.name
+      ? { ...entry, peer: invented, version: MAX_RING_ENTRY_VERSION }
+      : entry,
   );
   const forged = encodeIpamState({ ...state, ring: { ...ring, entries } });
   misled.allocator.onGossip(forged, invented, rig.nowMs);

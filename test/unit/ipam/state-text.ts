@@ -2,7 +2,7 @@
 import { formatIpv4 } from '../../../core/ipv4.js';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
 import type { IpamGossipState } from '../../../ipam/peers/codec.js';
-import type { PaxosNodeEntry, ProposalId } from '../../../ipam/ring/paxos.js';
+import type { PaxosNodeEntry, PaxosProposalId } from '../../../ipam/ring/paxos.js';
 import { type RingVector, ringFromVector } from './ring/ring-vectors.js';
 
 interface ProposalText {
@@ -28,7 +28,7 @@ export interface GossipStateVector {
   readonly ring: RingVector | null;
 }
 
-const proposalFrom = ({ name, round, uid }: ProposalText): ProposalId => ({
+const proposalFrom = ({ name, round, uid }: ProposalText): PaxosProposalId => ({
   round: BigInt(round),
   proposer: { name: parsePeerName(name), uid: BigInt(uid) },
 });
@@ -57,7 +57,7 @@ export function gossipStateFromVector(text: GossipStateVector): IpamGossipState 
   };
 }
 
-const proposalText = ({ round, proposer }: ProposalId): ProposalText => ({
+const proposalText = ({ round, proposer }: PaxosProposalId): ProposalText => ({
   name: formatPeerName(proposer.name),
   round: Number(round),
   uid: `${proposer.uid}`,

@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr } from '../../../core/ip.js';
-import { withManifestSettings } from '../../../kubernetes/options.js';
-import { settingsFromArguments } from '../../../router/options/option-sources.js';
+import { mergeManifestSettings } from '../../../kubernetes/options.js';
+import { parseCommandLineSettings } from '../../../router/options/option-sources.js';
 import { optionSpecs } from '../../../router/options/option-table.js';
-import { type LoadedConfig, parseStartRequest } from '../../../router/options/router-config.js';
+import { type LoadedConfig, parseStartupAction } from '../../../router/options/router-config.js';
 
 const NODE = { HOSTNAME: 'node-a' };
 
 const start = (env: Readonly<Record<string, string>>, ...argv: string[]) =>
-  parseStartRequest({
+  parseStartupAction({
     argv: ['--kubernetes', ...argv],
     env,
     hostName: 'pod',
@@ -26,7 +26,11 @@ function load(env: Readonly<Record<string, string>>, ...argv: string[]): LoadedC
 
 test('the manifest sets only options that the router supports', () => {
   const env = { SECOND_NETWORK: '1', WEAVE_PASSWORD: '' };
-  const { settings } = withManifestSettings(settingsFromArguments([]), env, settingsFromArguments);
+  const { settings } = mergeManifestSettings(
+    parseCommandLineSettings([]),
+    env,
+    parseCommandLineSettings,
+  );
   const unknown = settings.filter(({ option }) => !Object.hasOwn(optionSpecs, option));
   assert.deepEqual(unknown, []);
 });
@@ -117,7 +121,7 @@ test('applies manifest variables and lets EXTRA_ARGS override them', () => {
 
 test("an empty WEAVE_PASSWORD does not fall back to the host's password file", () => {
   const start = (env: Readonly<Record<string, string>>): LoadedConfig => {
-    const request = parseStartRequest({
+    const request = parseStartupAction({
       argv: ['--kubernetes'],
       env: { ...NODE, ...env },
       hostName: 'pod',

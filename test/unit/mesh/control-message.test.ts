@@ -11,7 +11,7 @@ import {
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-  isOverlayTag,
+  isOverlayControlTag,
 } from '../../../mesh/control-message.js';
 import { loadVectors } from '../../support/vectors.js';
 
@@ -48,7 +48,7 @@ for (const item of cases) {
       const decoded = decodeGossip(item.tag, payload);
       checkGossip(decoded, item);
       assert.equal(tagged(item.tag, encodeGossip(decoded)), item.hex);
-    } else if (isOverlayTag(item.tag)) {
+    } else if (isOverlayControlTag(item.tag)) {
       checkOverlayControl(item, payload);
     } else {
       assert.equal(item.tag, CONTROL_TAG.heartbeat);

@@ -5,12 +5,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import * as fc from 'fast-check';
-import { concatBytes, utf8 } from '../../../core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../../core/bytes.js';
 import { MAX_PEERS } from '../../../core/limits.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
-import { encodeChanges } from '../../../mesh/topology/changes-codec.js';
+import { encodeCompactTopology } from '../../../mesh/topology/changes-codec.js';
 import type { PeerEntry } from '../../../mesh/topology/peer-entry.js';
 import { PeerTable } from '../../../mesh/topology/peer-table.js';
 import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
@@ -148,8 +148,8 @@ const channel = fc.constantFrom('topology', 'words', 'other', '', 'x'.repeat(300
 const body = fc.oneof(
   fc.uint8Array({ maxLength: 64 }),
   mutated(validTopology),
-  fc.constant(utf8('poison')),
-  fc.constant(utf8('word')),
+  fc.constant(encodeUtf8('poison')),
+  fc.constant(encodeUtf8('word')),
 );
 const gossip = fc
   .record({ channel, source: anyName, payload: body })
@@ -186,7 +186,7 @@ test('random or corrupted messages from an admitted peer never crash the mesh', 
 test('a valid message after an invalid overlay control message is processed', () => {
   const { sendMessage, isClosed, status } = setUp();
   for (const bad of [[], [0], [9, 9], [255]]) sendMessage(7, Uint8Array.from(bad));
-  sendMessage(99, utf8('unknown tag'));
+  sendMessage(99, encodeUtf8('unknown tag'));
   sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload: validTopology }));
   assert.equal(isClosed(), false);
   assert.equal(status().peers.length, 8);
@@ -203,7 +203,7 @@ test('a former neighbour is rejected while fake peers fill the topology table', 
   pass(0);
   assert.equal(mesh.topology.full, true);
   assert.equal(call(former), false);
-  assert.equal(call(1_000 as PeerName), true, 'whoever has an entry may come');
+  assert.equal(call(1_000 as PeerName), true, 'a peer with an entry is admitted');
 });
 
 test("a forged topology entry with the maximum version does not override a host's signed entry", () => {
@@ -219,7 +219,7 @@ test("a forged topology entry with the maximum version does not override a host'
   sendTopology(there.encodeCompact([victim], true));
   const last = 2n ** 64n - 1n;
   const forged = entry(victim, { uid: last, version: last });
-  sendTopology(encodeChanges([{ kind: 'complete', entry: forged }]));
+  sendTopology(encodeCompactTopology([{ kind: 'complete', entry: forged }]));
   sendTopology(encodeTopology([forged]));
   pass(31_000);
   assert.deepEqual(mesh.topology.peers.get(victim)?.connections, there.self.connections);
@@ -229,7 +229,7 @@ test('a neighbour that relays an invalid gossip payload is not disconnected', ()
   // A peer without the channel relays gossip under its own name, and the source field can be
   // forged.
   const { sendMessage, isClosed, status } = setUp();
-  const message = { channel: 'words', payload: utf8('poison') };
+  const message = { channel: 'words', payload: encodeUtf8('poison') };
   for (const source of [3 as PeerName, remoteName]) {
     sendMessage(4, encodeGossip({ ...message, source }));
     sendMessage(
@@ -267,7 +267,7 @@ test('a multi-megabyte topology is processed in chunks, and an error in a later 
 
 test('malformed topology gossip closes the session', () => {
   const { sendMessage, isClosed, status } = setUp();
-  const payload = concatBytes(validTopology.subarray(0, 100), utf8('zzz'));
+  const payload = concatBytes(validTopology.subarray(0, 100), encodeUtf8('zzz'));
   sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
   assert.equal(isClosed(), true);
   assert.equal(status().peers.length, 1, 'and the peer is forgotten');

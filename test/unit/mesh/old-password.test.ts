@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../../core/bytes.js';
+import { encodeUtf8 } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Connection } from '../../../mesh/peer/connection.js';
 import { newMesh } from '../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { membersOf } from '../../support/members.js';
 
-const password = utf8('wfvAwt7sj');
+const password = encodeUtf8('wfvAwt7sj');
 
 /**
  * Runs a handshake and returns whether the peer is admitted. If `rotates` is true, the password

@@ -5,16 +5,20 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
-import type { Overlay, OverlayEvent, OverlayPeering } from '../../../mesh/overlay.js';
+import type {
+  OverlayConnectionParams,
+  OverlayEvent,
+  OverlayTransport,
+} from '../../../mesh/overlay.js';
 import {
-  commonOverlays,
-  MAX_CONTROL_BYTES,
-  OVERLAY_CONTROL_BURST,
-  OverlaySwitch,
-  type OverlaySwitchAction,
+  findSharedTransports,
+  MAX_OVERLAY_CONTROL_MESSAGE_BYTES,
+  OVERLAY_CONTROL_MESSAGE_BURST,
+  TransportSelector,
+  type TransportSelectorAction,
 } from '../../../mesh/overlay-switch.js';
 
-class Recorder implements Overlay {
+class Recorder implements OverlayTransport {
   onEvent: (event: OverlayEvent) => void = () => {};
   readonly name: string;
   isPartial = false;
@@ -25,7 +29,7 @@ class Recorder implements Overlay {
     this.name = name;
   }
 
-  prepare(peering: OverlayPeering): void {
+  prepare(peering: OverlayConnectionParams): void {
     this.key = peering.sessionKey;
     this.calls.push(`prepare ${peering.connId}`);
   }
@@ -62,8 +66,8 @@ class Recorder implements Overlay {
 
 function setUp(names: readonly string[], theirs: readonly string[] | null, isSealed = true) {
   const overlays = names.map((name) => new Recorder(name));
-  const overlaySwitch = new OverlaySwitch({ overlays, onPending: () => {} });
-  const peering: OverlayPeering = {
+  const overlaySwitch = new TransportSelector({ overlays, onPending: () => {} });
+  const peering: OverlayConnectionParams = {
     connId: 7,
     localPeer: 1 as PeerName,
     remotePeer: 2 as PeerName,
@@ -76,8 +80,8 @@ function setUp(names: readonly string[], theirs: readonly string[] | null, isSea
     sessionKey: isSealed ? new Uint8Array(32).fill(9) : null,
   };
   overlaySwitch.prepare(peering, theirs);
-  const poll = (): OverlaySwitchAction[] => {
-    const actions: OverlaySwitchAction[] = [];
+  const poll = (): TransportSelectorAction[] => {
+    const actions: TransportSelectorAction[] = [];
     for (let next = overlaySwitch.pollAction(); next !== null; next = overlaySwitch.pollAction()) {
       actions.push(next);
     }
@@ -87,14 +91,14 @@ function setUp(names: readonly string[], theirs: readonly string[] | null, isSea
 }
 
 test('overlays common to both peers are numbered in local preference order', () => {
-  assert.deepEqual(commonOverlays(['fastdp', 'sleeve'], ['sleeve', 'fastdp']), [
+  assert.deepEqual(findSharedTransports(['fastdp', 'sleeve'], ['sleeve', 'fastdp']), [
     'fastdp',
     'sleeve',
   ]);
-  assert.deepEqual(commonOverlays(['fastdp', 'sleeve'], ['sleeve', 'x']), ['sleeve']);
-  assert.deepEqual(commonOverlays(['fastdp', 'sleeve'], null), ['sleeve']);
-  assert.deepEqual(commonOverlays(['fastdp'], null), []);
-  assert.deepEqual(commonOverlays(['sleeve'], []), []);
+  assert.deepEqual(findSharedTransports(['fastdp', 'sleeve'], ['sleeve', 'x']), ['sleeve']);
+  assert.deepEqual(findSharedTransports(['fastdp', 'sleeve'], null), ['sleeve']);
+  assert.deepEqual(findSharedTransports(['fastdp'], null), []);
+  assert.deepEqual(findSharedTransports(['sleeve'], []), []);
 });
 
 test('control messages are routed to an overlay by index, regardless of their tag', () => {
@@ -118,7 +122,7 @@ test('counts and ignores the malformed control messages that crash Weave Net 2',
   overlaySwitch.handleControl(7, 7, Uint8Array.of(1, 1), 0);
   overlaySwitch.handleControl(99, 7, Uint8Array.of(0, 1), 0);
   // Oversized messages are dropped because each would be copied to the data plane thread.
-  overlaySwitch.handleControl(7, 7, new Uint8Array(MAX_CONTROL_BYTES + 1), 0);
+  overlaySwitch.handleControl(7, 7, new Uint8Array(MAX_OVERLAY_CONTROL_MESSAGE_BYTES + 1), 0);
   assert.deepEqual(overlays[0].calls, ['prepare 7']);
   assert.equal(overlaySwitch.counters['overlay-control-unreadable'], 3);
   assert.equal(overlaySwitch.counters['overlay-control-bad-index'], 1);
@@ -126,13 +130,16 @@ test('counts and ignores the malformed control messages that crash Weave Net 2',
 
 test('rate-limits control messages before they reach the data plane', () => {
   const { overlays, overlaySwitch } = setUp(['sleeve'], ['sleeve']);
-  for (let i = 0; i < 10 * OVERLAY_CONTROL_BURST; i++) {
+  for (let i = 0; i < 10 * OVERLAY_CONTROL_MESSAGE_BURST; i++) {
     overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 1000);
   }
-  assert.equal(overlays[0].calls.length, 1 + OVERLAY_CONTROL_BURST);
-  assert.equal(overlaySwitch.counters['overlay-control-too-often'], 9 * OVERLAY_CONTROL_BURST);
+  assert.equal(overlays[0].calls.length, 1 + OVERLAY_CONTROL_MESSAGE_BURST);
+  assert.equal(
+    overlaySwitch.counters['overlay-control-too-often'],
+    9 * OVERLAY_CONTROL_MESSAGE_BURST,
+  );
   overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 2000);
-  assert.equal(overlays[0].calls.length, 2 + OVERLAY_CONTROL_BURST, 'later ones do again');
+  assert.equal(overlays[0].calls.length, 2 + OVERLAY_CONTROL_MESSAGE_BURST, 'later ones do again');
 });
 
 test('a peer that advertises no overlays uses the old sleeve control message format', () => {

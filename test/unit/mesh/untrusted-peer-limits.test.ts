@@ -4,23 +4,23 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../../core/bytes.js';
+import { encodeUtf8 } from '../../../core/bytes.js';
 import { type Logger, silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { RateLimitedLog } from '../../../core/rate-limited-log.js';
-import { Gossip, MAX_SURROGATE_CHANNELS } from '../../../mesh/gossip/gossip.js';
+import { Gossip, MAX_RELAY_ONLY_CHANNELS } from '../../../mesh/gossip/gossip.js';
 import type { MeshAction } from '../../../mesh/mesh-types.js';
 import {
-  ACCEPT_BURST,
   ACCEPT_INTERVAL_MS,
+  ACCEPT_RATE_LIMIT_BURST,
   AcceptRateLimiter,
-  MAX_EARLY_BYTES,
+  MAX_QUEUED_CONNECTION_BUFFER_BYTES,
   MAX_QUEUED_CONNECTIONS,
 } from '../../../mesh/peer/accept-gate.js';
 import {
-  MAX_REFUSALS,
+  MAX_REMEMBERED_REFUSALS,
   REFUSAL_RETENTION_MS,
-  RecentRefusals,
+  RefusedConnectionLog,
 } from '../../../mesh/peer/recent-refusals.js';
 import { MAX_INBOUND_HANDSHAKES } from '../../../mesh/peer/session-table.js';
 import { newMesh } from '../../sim/world/new-mesh.js';
@@ -34,15 +34,15 @@ const inbound = (connId: number) => ({
 
 test('accepts a burst of inbound connections immediately, then one every 50 ms', () => {
   const gate = new AcceptRateLimiter();
-  for (let i = 1; i <= ACCEPT_BURST + 3; i++) assert.equal(gate.add(inbound(i)), null);
+  for (let i = 1; i <= ACCEPT_RATE_LIMIT_BURST + 3; i++) assert.equal(gate.add(inbound(i)), null);
   let entered = 0;
   while (gate.take(1000) !== null) entered++;
-  assert.equal(entered, ACCEPT_BURST);
+  assert.equal(entered, ACCEPT_RATE_LIMIT_BURST);
   const next = gate.nextTimeout(1000);
   assert.equal(next?.atMs, 1000 + ACCEPT_INTERVAL_MS);
-  assert.equal(gate.take(1000 + ACCEPT_INTERVAL_MS)?.caller.connId, ACCEPT_BURST + 1);
-  assert.equal(gate.remove(ACCEPT_BURST + 2), true);
-  assert.equal(gate.take(2000)?.caller.connId, ACCEPT_BURST + 3);
+  assert.equal(gate.take(1000 + ACCEPT_INTERVAL_MS)?.caller.connId, ACCEPT_RATE_LIMIT_BURST + 1);
+  assert.equal(gate.remove(ACCEPT_RATE_LIMIT_BURST + 2), true);
+  assert.equal(gate.take(2000)?.caller.connId, ACCEPT_RATE_LIMIT_BURST + 3);
   assert.equal(gate.nextTimeout(2000), null);
 });
 
@@ -92,7 +92,11 @@ test('1,000 authenticated hosts connect within 5 s, while unauthenticated hosts 
       }
     }
     if (isAdmitted) assert.ok(inside.size === 1_000 && nowMs < limitMs, `${inside.size}`);
-    else assert.ok(inside.size <= ACCEPT_BURST + 20_000 / ACCEPT_INTERVAL_MS, `${inside.size}`);
+    else
+      assert.ok(
+        inside.size <= ACCEPT_RATE_LIMIT_BURST + 20_000 / ACCEPT_INTERVAL_MS,
+        `${inside.size}`,
+      );
   }
 });
 
@@ -105,7 +109,7 @@ test('repeated successful connections from one address are still rate-limited', 
     entered++;
     gate.refundToken(inbound(i).remoteAddr, 0);
   }
-  assert.equal(entered, ACCEPT_BURST + 1);
+  assert.equal(entered, ACCEPT_RATE_LIMIT_BURST + 1);
 });
 
 test('evicts the oldest connection when the accept queue is full', () => {
@@ -162,11 +166,11 @@ test('a host that floods the accept queue does not starve other hosts', () => {
 test('data received on a queued connection is buffered up to a limit', () => {
   const gate = new AcceptRateLimiter();
   gate.add(inbound(1));
-  assert.equal(gate.hold(1, utf8('wea')), true);
-  assert.equal(gate.hold(1, utf8('ve')), true);
-  assert.equal(gate.hold(7, utf8('somebody else')), true);
-  assert.equal(gate.hold(1, new Uint8Array(MAX_EARLY_BYTES)), false);
-  assert.deepEqual(gate.take(0)?.early, utf8('weave'));
+  assert.equal(gate.hold(1, encodeUtf8('wea')), true);
+  assert.equal(gate.hold(1, encodeUtf8('ve')), true);
+  assert.equal(gate.hold(7, encodeUtf8('another peer')), true);
+  assert.equal(gate.hold(1, new Uint8Array(MAX_QUEUED_CONNECTION_BUFFER_BYTES)), false);
+  assert.deepEqual(gate.take(0)?.early, encodeUtf8('weave'));
 });
 
 test('a protocol header received while the connection is queued is processed after it is accepted', () => {
@@ -180,15 +184,15 @@ test('a protocol header received while the connection is queued is processed aft
     }
   };
   mesh.start(0);
-  const count = ACCEPT_BURST + 5;
+  const count = ACCEPT_RATE_LIMIT_BURST + 5;
   for (let connId = 1; connId <= count; connId++) {
     mesh.handleAccepted(inbound(connId), 0);
     poll();
-    mesh.handleBytes(connId, Uint8Array.of(...utf8('weave'), 1, 2), 0);
+    mesh.handleBytes(connId, Uint8Array.of(...encodeUtf8('weave'), 1, 2), 0);
     poll();
   }
   mesh.handleAccepted(inbound(900), 0);
-  mesh.handleBytes(900, new Uint8Array(MAX_EARLY_BYTES + 1), 0);
+  mesh.handleBytes(900, new Uint8Array(MAX_QUEUED_CONNECTION_BUFFER_BYTES + 1), 0);
   poll();
   assert.deepEqual([...closed], [900]);
   for (let i = 1; i <= 6; i++) {
@@ -213,16 +217,16 @@ test('repeated log lines are rate-limited and report the number suppressed', () 
 });
 
 test('recent refusals are recorded per address, expire and are limited in number', () => {
-  const refusals = new RecentRefusals();
+  const refusals = new RefusedConnectionLog();
   const refusal = (port: number) => ({ address: `192.0.2.1:${port}`, code: 'c', text: 't' });
   refusals.note('192.0.2.1', refusal(1), 0);
   refusals.note('192.0.2.1', refusal(2), 10);
   assert.deepEqual(refusals.list(20), [refusal(2)]);
   assert.deepEqual(refusals.list(11 + REFUSAL_RETENTION_MS), []);
-  for (let i = 0; i < MAX_REFUSALS + 5; i++) refusals.note(`ip${i}`, refusal(i), 0);
-  assert.equal(refusals.list(0).length, MAX_REFUSALS);
+  for (let i = 0; i < MAX_REMEMBERED_REFUSALS + 5; i++) refusals.note(`ip${i}`, refusal(i), 0);
+  assert.equal(refusals.list(0).length, MAX_REMEMBERED_REFUSALS);
   refusals.forget('ip30');
-  assert.equal(refusals.list(0).length, MAX_REFUSALS - 1);
+  assert.equal(refusals.list(0).length, MAX_REMEMBERED_REFUSALS - 1);
 });
 
 test('the number of surrogates for unknown gossip channels is limited', () => {
@@ -242,10 +246,10 @@ test('the number of surrogates for unknown gossip channels is limited', () => {
   const sendGossip = (channel: string) =>
     gossip.handleMessage(
       1,
-      { kind: 'gossip', channel, source: 2 as PeerName, payload: utf8('x') },
+      { kind: 'gossip', channel, source: 2 as PeerName, payload: encodeUtf8('x') },
       0,
     );
-  for (let i = 0; i < MAX_SURROGATE_CHANNELS + 7; i++) sendGossip(`channel-${i}`);
+  for (let i = 0; i < MAX_RELAY_ONLY_CHANNELS + 7; i++) sendGossip(`channel-${i}`);
   sendGossip('n'.repeat(1000));
   assert.equal(gossip.counters['gossip-surrogate-refused'], 7);
   assert.equal(gossip.counters['gossip-channel-name-too-long'], 1);
@@ -278,7 +282,7 @@ test('idle surrogate channels are evicted, and digest messages from other peers 
   const sendGossip = (channel: string, kind: 'gossip' | 'broadcast', nowMs: number): void =>
     gossip.handleMessage(
       20,
-      { kind, channel, source: 2 as PeerName, payload: utf8(`${channel} ${nowMs}`) },
+      { kind, channel, source: 2 as PeerName, payload: encodeUtf8(`${channel} ${nowMs}`) },
       nowMs,
     );
   // While a digest message for peer 3 is queued, peer 2 (which lacks digest support) sends gossip
@@ -289,7 +293,7 @@ test('idle surrogate channels are evicted, and digest messages from other peers 
   assert.equal(gossip.next(30)?.channel, 'digests');
   assert.equal(gossip.next(30), null, 'nothing but our own');
 
-  for (let i = 0; i < MAX_SURROGATE_CHANNELS; i++) sendGossip(`invented-${i}`, 'gossip', 0);
+  for (let i = 0; i < MAX_RELAY_ONLY_CHANNELS; i++) sendGossip(`invented-${i}`, 'gossip', 0);
   while (gossip.next(30) !== null);
   sendGossip('nameserver', 'gossip', 1_000);
   assert.equal(gossip.next(30), null);

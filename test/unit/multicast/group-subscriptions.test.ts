@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type MulticastGroup, readGroup } from '../../../core/multicast-group.js';
+import { type MulticastGroup, readMulticastGroup } from '../../../core/multicast-group.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { RecordSubscriber } from '../../../mesh/records/record.js';
 import {
   decodeGroupRecord,
   encodeGroupRecord,
   type GroupSubscription,
-  GroupSubscriptions,
+  GroupSubscriptionTable,
 } from '../../../multicast/group-subscriptions.js';
 
 const B = 2 as PeerName;
-const G = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
-const G6 = readGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
+const G = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
+const G6 = readMulticastGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
 
 test("a subscription record applies only while its UID matches the host's UID in the topology", () => {
   let uid: bigint | null = 20n;
@@ -27,7 +27,7 @@ test("a subscription record applies only while its UID matches the host's UID in
       reader = one as RecordSubscriber<unknown>;
     },
   };
-  const needs = new GroupSubscriptions({ records, uidOf: () => uid });
+  const needs = new GroupSubscriptionTable({ records, uidOf: () => uid });
   const changes: (GroupSubscription | null)[] = [];
   needs.onNeeds = (_host, now) => changes.push(now);
   reader?.onRecords(B, [{ uid: 20n, needs: new Set([G]) }]);

@@ -6,18 +6,21 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../core/mac.js';
 import {
-  formatGroup,
-  type GroupQuery,
+  formatMulticastGroup,
   type MulticastGroup,
-  readGroup,
+  type MulticastMembershipQuery,
+  readMulticastGroup,
 } from '../../../core/multicast-group.js';
-import { LocalListeners, MAX_GROUPS } from '../../../multicast/local-listeners.js';
+import {
+  LocalMulticastListenerTable,
+  MAX_MULTICAST_GROUPS,
+} from '../../../multicast/local-listeners.js';
 
 const A = 0xa as Mac;
 const B = 0xb as Mac;
 const START_MS = 15_000;
 const groupOf = (last: number): MulticastGroup =>
-  readGroup(Uint8Array.of(239, 1, Math.floor(last / 256), last % 256), 0, 4);
+  readMulticastGroup(Uint8Array.of(239, 1, Math.floor(last / 256), last % 256), 0, 4);
 const G = groupOf(1);
 
 /**
@@ -26,7 +29,7 @@ const G = groupOf(1);
  */
 class Bridge {
   nowMs = 0;
-  readonly table = new LocalListeners(0);
+  readonly table = new LocalMulticastListenerTable(0);
   /** The groups that each responsive workload has joined. */
   readonly listening = new Map<Mac, Set<MulticastGroup>>();
   readonly journal: string[] = [];
@@ -62,13 +65,13 @@ class Bridge {
   }
 
   get groups(): string {
-    return [...this.table.groups].map(formatGroup).join(' ');
+    return [...this.table.groups].map(formatMulticastGroup).join(' ');
   }
 
   #answer(): void {
     for (let one = this.table.pollQuery(); one !== null; one = this.table.pollQuery()) {
-      const { group, family, to } = one as GroupQuery;
-      const about = group === null ? 'all' : formatGroup(group);
+      const { group, family, to } = one as MulticastMembershipQuery;
+      const about = group === null ? 'all' : formatMulticastGroup(group);
       this.journal.push(`${this.nowMs} IPv${family} ${about}${to === null ? '' : ` of ${to}`}`);
       if (family === 6) continue;
       for (const [mac, groups] of this.listening) {
@@ -188,7 +191,7 @@ test('a local multicast router makes the host subscribe to all groups', () => {
 
 test('the listener table is marked incomplete and rebuilt after too many groups or missed messages', () => {
   const bridge = settled();
-  const many = Array.from({ length: MAX_GROUPS }, (_, i) => groupOf(i + 10));
+  const many = Array.from({ length: MAX_MULTICAST_GROUPS }, (_, i) => groupOf(i + 10));
   bridge.join(A, ...many);
   assert.equal(bridge.table.incompleteReason, null);
   bridge.join(B, G);

@@ -2,13 +2,18 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../core/mac.js';
-import { formatGroup, type MulticastGroup, readGroup } from '../../../core/multicast-group.js';
+import {
+  formatMulticastGroup,
+  type MulticastGroup,
+  readMulticastGroup,
+} from '../../../core/multicast-group.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { decodeGroupRecord } from '../../../multicast/group-subscriptions.js';
 import { MulticastTable } from '../../../multicast/multicast-table.js';
 
 const [LOCAL, OTHER] = [1, 2] as [PeerName, PeerName];
-const groupOf = (last: number): MulticastGroup => readGroup(Uint8Array.of(239, 1, 0, last), 0, 4);
+const groupOf = (last: number): MulticastGroup =>
+  readMulticastGroup(Uint8Array.of(239, 1, 0, last), 0, 4);
 
 class Host {
   nowMs = 0;
@@ -19,7 +24,8 @@ class Host {
   constructor() {
     const write = (_subject: number, _number: number, content: Uint8Array): void => {
       const { needs } = decodeGroupRecord(content);
-      const text = typeof needs === 'string' ? needs : [...needs].map(formatGroup).join(' ');
+      const text =
+        typeof needs === 'string' ? needs : [...needs].map(formatMulticastGroup).join(' ');
       this.published.push(`${this.nowMs} ${text}`);
     };
     const records = { subscribe: () => {}, publish: write };

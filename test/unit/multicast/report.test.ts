@@ -4,18 +4,18 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { multicastFindings } from '../../../api/findings.js';
-import type { Report, ReportPortSecurity } from '../../../api/report.js';
-import { reportJson } from '../../../core/exact-json.js';
+import { diagnoseMulticastDrops } from '../../../api/findings.js';
+import type { PortSecurityReport, RouterStatusReport } from '../../../api/report.js';
+import { stringifyReportJson } from '../../../core/exact-json.js';
 import { parseMac } from '../../../core/mac.js';
 import { renderMetrics } from '../../../core/metrics.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { buildOverview } from '../../../dashboard/build-overview.js';
+import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
 import type { MulticastStreamStats } from '../../../fastdp/status.js';
 import { multicastMetrics } from '../../../multicast/metrics.js';
-import { reportMulticast } from '../../../multicast/report.js';
+import { buildMulticastReport } from '../../../multicast/report.js';
 import { buildReport } from '../../../router/report/report.js';
-import { statusViews } from '../../../router/report/status-views.js';
+import { statusViewRenderers } from '../../../router/report/status-views.js';
 import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
 const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
@@ -52,11 +52,11 @@ const STATUS = {
 
 function reportInput(
   streams: readonly MulticastStreamStats[],
-  dropped: ReportPortSecurity['Dropped'] = [],
+  dropped: PortSecurityReport['Dropped'] = [],
 ) {
-  const ports: ReportPortSecurity = { State: 'on', Pods: 0, Isolated: 0, Dropped: dropped };
+  const ports: PortSecurityReport = { State: 'on', Pods: 0, Isolated: 0, Dropped: dropped };
   const nicknameOf = (peer: PeerName) => (peer === HOST1_PEER ? 'host1' : 'host2');
-  const section = reportMulticast(
+  const section = buildMulticastReport(
     { status: STATUS, workloads: WORKLOADS },
     streams,
     ports,
@@ -67,8 +67,8 @@ function reportInput(
 
 test('the JSON report has an empty sender list for a multicast group without senders', () => {
   const { WeaveNet: own } = JSON.parse(
-    reportJson(buildReport(sampleReportInput(reportInput([])))),
-  ) as Report;
+    stringifyReportJson(buildReport(sampleReportInput(reportInput([])))),
+  ) as RouterStatusReport;
   assert.deepEqual(own?.Multicast?.Groups[0]?.Senders, []);
   assert.deepEqual(own?.Multicast?.Groups[0]?.Listeners[1]?.Workloads, []);
 });
@@ -76,7 +76,7 @@ test('the JSON report has an empty sender list for a multicast group without sen
 test('status, dashboard and metrics show the senders and listeners of each multicast group', async () => {
   const parts = reportInput([stream(), stream({ group: '239.9.9.9', framesPerSecond: 1 })]);
   const report = buildReport(sampleReportInput(parts));
-  assert.deepEqual(statusViews.get('multicast')?.(report)?.split('\n'), [
+  assert.deepEqual(statusViewRenderers.get('multicast')?.(report)?.split('\n'), [
     '239.1.2.3        from  camera, 25000 frames/s',
     '                 to    host1 (02:00:00:00:00:02); host2',
     '239.9.9.9        from  camera, 1 frames/s',
@@ -84,7 +84,7 @@ test('status, dashboard and metrics show the senders and listeners of each multi
     'every group      to    host2: it runs Weave Net 2',
     '',
   ]);
-  assert.deepEqual(buildOverview(report, [], null).groups[0], {
+  assert.deepEqual(buildDashboardOverview(report, [], null).groups[0], {
     group: GROUP,
     from: ['camera, 25000 frames/s'],
     to: ['host1 (02:00:00:00:00:02)', 'host2'],
@@ -99,11 +99,11 @@ test('status, dashboard and metrics show the senders and listeners of each multi
 test('weave doctor names the workload, group and rate when multicast frames are dropped', () => {
   const lossesIn = (
     changed: Partial<MulticastStreamStats>,
-    dropped?: ReportPortSecurity['Dropped'],
+    dropped?: PortSecurityReport['Dropped'],
   ) => {
     const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
     const report = buildReport(sampleReportInput(reportInput([stream(changed), slower], dropped)));
-    const findings = multicastFindings(report);
+    const findings = diagnoseMulticastDrops(report);
     return findings.filter(({ about }) => about === 'camera').map(({ text }) => text);
   };
   const sends = 'sends 25000 frames per second to 239.1.2.3';

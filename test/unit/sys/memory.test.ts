@@ -3,11 +3,11 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { errnoName } from '../../../sys/libc.js';
-import { Memory, mmap, munmap, nativeAddress } from '../../../sys/memory.js';
+import { getNativeAddress, Memory, mmap, munmap } from '../../../sys/memory.js';
 
 test('a Memory buffer has a stable address and stores words in native byte order', () => {
   const memory = new Memory(24);
-  assert.equal(nativeAddress(memory.bytes.subarray(8)), memory.address + 8);
+  assert.equal(getNativeAddress(memory.bytes.subarray(8)), memory.address + 8);
   memory.setWord(0, 2 ** 52 + 5);
   assert.equal(memory.view.getBigUint64(0, true), 2n ** 52n + 5n);
   memory.setText(8, 'weave');
@@ -34,7 +34,7 @@ test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
   for (const [index, memory] of memories.entries()) {
     assert.equal(memory.bytes.length, 100_000 * (index + 1));
     assert.ok(memory.address + memory.bytes.length < 2 ** 31);
-    assert.equal(memory.address, nativeAddress(memory.bytes));
+    assert.equal(memory.address, getNativeAddress(memory.bytes));
     assert.ok(memory.bytes.every((byte) => byte === 0));
     memory.bytes.fill(index + 1);
   }

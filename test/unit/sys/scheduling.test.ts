@@ -9,18 +9,18 @@ import { getPriority } from 'node:os';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
-import { requestShortTimeSlice, timeSliceNanoseconds } from '../../../sys/scheduling.js';
+import { getTimeSliceNanoseconds, requestShortTimeSlice } from '../../../sys/scheduling.js';
 import { requireRealRoot } from '../../support/requirements.js';
 
 const SLICE_NS = 150_000;
 
 test('requesting a short time slice affects only the calling thread', async (t) => {
-  const before = timeSliceNanoseconds();
+  const before = getTimeSliceNanoseconds();
   const module = new URL('../../../sys/scheduling.js', import.meta.url).href;
   const source = `
     const { parentPort } = require('node:worker_threads');
-    import(${JSON.stringify(module)}).then(({ requestShortTimeSlice, timeSliceNanoseconds }) => {
-      parentPort.postMessage([requestShortTimeSlice(${SLICE_NS}), timeSliceNanoseconds()]);
+    import(${JSON.stringify(module)}).then(({ requestShortTimeSlice, getTimeSliceNanoseconds }) => {
+      parentPort.postMessage([requestShortTimeSlice(${SLICE_NS}), getTimeSliceNanoseconds()]);
     });`;
   const worker = new Worker(source, { eval: true });
   const [accepted, turn] = await new Promise<[boolean, number]>((resolve, reject) => {
@@ -28,7 +28,7 @@ test('requesting a short time slice affects only the calling thread', async (t) 
     worker.once('error', reject);
   });
   await worker.terminate();
-  assert.equal(timeSliceNanoseconds(), before);
+  assert.equal(getTimeSliceNanoseconds(), before);
   if (!accepted || before === 0) {
     t.skip('this kernel has no turns of a length to ask for (before 6.12)');
     return;
@@ -37,9 +37,9 @@ test('requesting a short time slice affects only the calling thread', async (t) 
 });
 
 test('a time slice below the kernel minimum is rejected or clamped', () => {
-  const before = timeSliceNanoseconds();
+  const before = getTimeSliceNanoseconds();
   requestShortTimeSlice(1);
-  assert.ok(timeSliceNanoseconds() === before || timeSliceNanoseconds() >= 100_000);
+  assert.ok(getTimeSliceNanoseconds() === before || getTimeSliceNanoseconds() >= 100_000);
   requestShortTimeSlice(Math.max(before, 100_000));
 });
 

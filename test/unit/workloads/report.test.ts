@@ -1,8 +1,8 @@
 /** Tests how IPAM and DNS appear in the status report, warnings and metrics. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report, ReportDns } from '../../../api/report.js';
-import { parseCidr, parseIpv4 } from '../../../core/ipv4.js';
+import type { DnsStatusReport, RouterStatusReport } from '../../../api/report.js';
+import { parseIpv4, parseIpv4Cidr } from '../../../core/ipv4.js';
 import { renderMetrics } from '../../../core/metrics.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { DnsCounters } from '../../../dns/dns-counters.js';
@@ -14,15 +14,15 @@ import { dnsMetrics } from '../../../workloads/names/metrics.js';
 import type { DnsReportInput } from '../../../workloads/names/report.js';
 import { updateDnsWarnings } from '../../../workloads/names/warnings.js';
 import {
+  buildWorkloadsReport,
   describeHostAddress,
   type WorkloadsStatus,
-  workloadsReport,
 } from '../../../workloads/report.js';
 import { newHealth } from '../../support/env.js';
 import { loadVectors } from '../../support/vectors.js';
 import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
-function reportOf(changed: Partial<WorkloadsStatus>): Report {
+function reportOf(changed: Partial<WorkloadsStatus>): RouterStatusReport {
   const disabled = {
     ipam: null,
     dns: null,
@@ -31,15 +31,18 @@ function reportOf(changed: Partial<WorkloadsStatus>): Report {
     ownAddress: describeHostAddress([], null),
   };
   return buildReport(
-    sampleReportInput({ sections: [workloadsReport({ ...disabled, ...changed })] }),
+    sampleReportInput({ sections: [buildWorkloadsReport({ ...disabled, ...changed })] }),
   );
 }
 
-const metrics = (changed: Partial<WorkloadsStatus>, parts: Partial<Report> = {}): Promise<string> =>
+const metrics = (
+  changed: Partial<WorkloadsStatus>,
+  parts: Partial<RouterStatusReport> = {},
+): Promise<string> =>
   renderMetrics([...ipamMetrics, ...dnsMetrics], { ...reportOf(changed), ...parts });
 
 /** Reconstructs the name service state that would produce the given report. */
-function dnsInput(dns: ReportDns): DnsReportInput {
+function dnsInput(dns: DnsStatusReport): DnsReportInput {
   const counters = new DnsCounters();
   counters.answered('A', 'NOERROR', 0.2);
   counters.answered('A', 'NOERROR', 7000);
@@ -77,7 +80,7 @@ test('IPAM and DNS metrics are exported only when those services are enabled', a
     'status-pages.json',
   );
   const killed = cases.find(({ title }) => title.includes('killed'));
-  const { IPAM, DNS } = JSON.parse(killed?.report ?? '') as Report;
+  const { IPAM, DNS } = JSON.parse(killed?.report ?? '') as RouterStatusReport;
   assert.ok(IPAM !== undefined && DNS !== undefined);
   assert.equal((await metrics({})).trim(), '');
   const text = await metrics({ dns: dnsInput(DNS) }, { IPAM });
@@ -107,9 +110,9 @@ test('IPAM and DNS metrics are exported only when those services are enabled', a
 
 const ipamStatus: IpamStatus = {
   summary: 'waiting for IP(s) to become available',
-  universe: parseCidr('10.32.0.0/24'),
+  universe: parseIpv4Cidr('10.32.0.0/24'),
   universeAddresses: 256,
-  defaultSubnet: parseCidr('10.32.0.0/25'),
+  defaultSubnet: parseIpv4Cidr('10.32.0.0/25'),
   activeAddresses: 3,
   vote: null,
   entries: [
@@ -133,8 +136,8 @@ const ipamStatus: IpamStatus = {
       unreachableMs: 90_400,
     },
   ],
-  pendingClaims: [{ ident: 'c3', cidr: parseCidr('10.32.0.9/24') }],
-  pendingAllocates: [{ ident: 'c1', subnet: parseCidr('10.32.0.0/25') }],
+  pendingClaims: [{ ident: 'c3', cidr: parseIpv4Cidr('10.32.0.9/24') }],
+  pendingAllocates: [{ ident: 'c1', subnet: parseIpv4Cidr('10.32.0.0/25') }],
   conflicts: [
     {
       start: parseIpv4('10.32.0.128'),
@@ -145,10 +148,10 @@ const ipamStatus: IpamStatus = {
       reason: 'two peers own it',
     },
   ],
-  stranded: [{ ident: 'c4', cidr: parseCidr('10.32.0.200/24'), owner: HOST1_PEER }],
+  stranded: [{ ident: 'c4', cidr: parseIpv4Cidr('10.32.0.200/24'), owner: HOST1_PEER }],
   unmanaged: [],
   duplicates: [
-    { cidr: parseCidr('10.32.0.200/24'), ident: 'c4', peer: HOST1_PEER, peerIdent: 'd4' },
+    { cidr: parseIpv4Cidr('10.32.0.200/24'), ident: 'c4', peer: HOST1_PEER, peerIdent: 'd4' },
   ],
   moved: [],
   conflict: null,

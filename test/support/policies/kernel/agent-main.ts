@@ -14,7 +14,7 @@ import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../../../core/ip.js';
 import { libc } from '../../../../sys/libc.js';
-import { Memory, nativeAddress } from '../../../../sys/memory.js';
+import { getNativeAddress, Memory } from '../../../../sys/memory.js';
 import {
   AF_PACKET,
   SO_RCVBUFFORCE,
@@ -80,7 +80,7 @@ function receive(): void {
 function sendFrame(frame: Uint8Array): boolean {
   const mark = markOf(frame);
   if (mark !== null) own.add(mark);
-  return libc.write(fd, nativeAddress(frame), frame.length) >= 0;
+  return libc.write(fd, getNativeAddress(frame), frame.length) >= 0;
 }
 
 async function sendDatagrams(to: string, port: number, marks: readonly number[]): Promise<number> {

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import {
-  NPC_TABLES,
+  NETWORK_POLICY_TABLES,
   renderRuleset,
   renderRulesetChange,
 } from '../../../../policy/compiler/render.js';
@@ -202,7 +202,9 @@ export class PolicyBridges {
 function listChainsAndSets(netns: string): ReadonlySet<string> {
   const listing = runSync(['ip', 'netns', 'exec', netns, 'nft', '-s', 'list', 'ruleset']);
   const tables = listing.split(/^(?=table )/m).filter((text) => {
-    return NPC_TABLES.some(({ family, name }) => text.startsWith(`table ${family} ${name} {`));
+    return NETWORK_POLICY_TABLES.some(({ family, name }) =>
+      text.startsWith(`table ${family} ${name} {`),
+    );
   });
   return new Set(
     tables.flatMap((table) => {

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { PolicyEndpoints } from '../../../../api/policies.js';
-import type { NpcReport } from '../../../../policy/network-policy/report.js';
+import type { NetworkPolicyReport } from '../../../../policy/network-policy/report.js';
 import { waitFullMesh } from '../../e2e.js';
 import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
 import { addressOf, CniRuntime, type Pod } from '../../lab/cni.js';
@@ -99,7 +99,7 @@ export class PolicyRouters {
 
   async phase(node: number): Promise<string> {
     const { status, body } = await this.host(node).api('GET', PolicyEndpoints.report.path);
-    const { phase, settled } = status === 200 ? (JSON.parse(body) as NpcReport) : START;
+    const { phase, settled } = status === 200 ? (JSON.parse(body) as NetworkPolicyReport) : START;
     return phase === 'enforcing' && !settled ? 'changing' : phase;
   }
 

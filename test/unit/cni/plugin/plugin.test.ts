@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { CniError, type CniReply, type CniRequest } from '../../../../api/cni.js';
-import { type PluginDeps, runPlugin } from '../../../../cni/plugin/plugin.js';
+import { type CniPluginDeps, runCniPlugin } from '../../../../cni/plugin/plugin.js';
 
 const ENV = {
   CNI_COMMAND: 'ADD',
@@ -27,7 +27,7 @@ async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }:
   const asked: CniRequest[] = [];
   const left: string[] = [];
   const delegated: string[] = [];
-  const deps: PluginDeps = {
+  const deps: CniPluginDeps = {
     env: { ...ENV, ...env },
     stdin: async () => stdin ?? JSON.stringify(config),
     ask: async (request) => {
@@ -40,7 +40,7 @@ async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }:
       return command === 'ADD' ? '{"ips":[{"address":"10.1.1.1/24"}]}' : '';
     },
   };
-  const { stdout, exitCode } = await runPlugin('weave-net', deps);
+  const { stdout, exitCode } = await runCniPlugin('weave-net', deps);
   const output = stdout === '' ? null : (JSON.parse(stdout) as Record<string, unknown>);
   return { asked, left, delegated, output, exitCode };
 }

@@ -6,11 +6,11 @@ import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { fromHex, toHex, utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import {
   Cpace,
   type CpaceOptions,
-  cpaceGenerator,
+  deriveCpaceGenerator,
   deriveKey,
 } from '../../../../core/crypto/cpace.js';
 import { scalarMult } from '../../../../core/crypto/nacl.js';
@@ -27,19 +27,19 @@ const vectorA = (): CpaceOptions => ({
   generator,
   initiator: true,
   scalar: fromHex('21b4f4bd9e64ed355c3eb676a28ebedaf6d8f17bdc365995b319097153044080'),
-  data: utf8('ADa'),
+  data: encodeUtf8('ADa'),
   sessionId,
 });
 const vectorB = (): CpaceOptions => ({
   generator,
   initiator: false,
   scalar: fromHex('848b0779ff415f0af4ea14df9dd1d3c29ac41d836c7808896c4eba19c51ac40a'),
-  data: utf8('ADb'),
+  data: encodeUtf8('ADb'),
   sessionId,
 });
 
 test('the CPace generator matches the IETF draft test vector', () => {
-  assert.deepEqual(cpaceGenerator(utf8('Password'), channel, sessionId), generator);
+  assert.deepEqual(deriveCpaceGenerator(encodeUtf8('Password'), channel, sessionId), generator);
 });
 
 test('CPace shares and the session key match the IETF draft test vectors', () => {
@@ -47,8 +47,8 @@ test('CPace shares and the session key match the IETF draft test vectors', () =>
   const b = new Cpace(vectorB());
   assert.equal(toHex(a.share), '1d13c89278cdadd826f6d8d7f887701430f8380ddc17611cdd6dc989ce0c9f32');
   assert.equal(toHex(b.share), '248cccf6d5cdc3646f0ad593f9e6cef4e69d4945f8372e623512ecea32185623');
-  const fromA = a.finish(b.share, utf8('ADb'));
-  const fromB = b.finish(a.share, utf8('ADa'));
+  const fromA = a.finish(b.share, encodeUtf8('ADb'));
+  const fromB = b.finish(a.share, encodeUtf8('ADa'));
   assert.equal(toHex(fromA), ISK);
   assert.equal(toHex(fromB), ISK);
 });
@@ -65,7 +65,11 @@ test('CPace rejects the low-order shares listed in the IETF draft', () => {
   ];
   for (const share of weak) {
     const code = 'public-key-invalid';
-    assert.throws(() => new Cpace(vectorA()).finish(fromHex(share), utf8('ADb')), { code }, share);
+    assert.throws(
+      () => new Cpace(vectorA()).finish(fromHex(share), encodeUtf8('ADb')),
+      { code },
+      share,
+    );
   }
 });
 
@@ -91,8 +95,11 @@ test('X25519 ignores bit 255 of a share, as the CPace draft requires', () => {
 const exchange = (passwords: readonly [string, string], data: readonly [string, string]) => {
   const [a, b] = passwords.map((password, index) => {
     const scalar = new Uint8Array(randomBytes(32));
-    const options = { initiator: index === 0, scalar, data: utf8(data[index] as string) };
-    return new Cpace({ generator: cpaceGenerator(utf8(password), utf8('test')), ...options });
+    const options = { initiator: index === 0, scalar, data: encodeUtf8(data[index] as string) };
+    return new Cpace({
+      generator: deriveCpaceGenerator(encodeUtf8(password), encodeUtf8('test')),
+      ...options,
+    });
   }) as [Cpace, Cpace];
   return { a, b };
 };
@@ -102,15 +109,15 @@ test('CPace session keys match if and only if the passwords and associated data 
   fc.assert(
     fc.property(word, word, word, (password, other, data) => {
       const { a, b } = exchange([password, password], [data, 'b']);
-      const result = a.finish(b.share, utf8('b'));
-      assert.deepEqual(b.finish(a.share, utf8(data)), result);
+      const result = a.finish(b.share, encodeUtf8('b'));
+      assert.deepEqual(b.finish(a.share, encodeUtf8(data)), result);
       const differ = exchange([password, other], [data, 'b']);
-      const isk = differ.a.finish(differ.b.share, utf8('b'));
-      const same = toHex(isk) === toHex(differ.b.finish(differ.a.share, utf8(data)));
-      assert.equal(same, toHex(utf8(password)) === toHex(utf8(other)));
+      const isk = differ.a.finish(differ.b.share, encodeUtf8('b'));
+      const same = toHex(isk) === toHex(differ.b.finish(differ.a.share, encodeUtf8(data)));
+      assert.equal(same, toHex(encodeUtf8(password)) === toHex(encodeUtf8(other)));
       const changed = exchange([password, password], [data, 'b']);
-      const seen = changed.a.finish(changed.b.share, utf8('c'));
-      assert.notDeepEqual(changed.b.finish(changed.a.share, utf8(data)), seen);
+      const seen = changed.a.finish(changed.b.share, encodeUtf8('c'));
+      assert.notDeepEqual(changed.b.finish(changed.a.share, encodeUtf8(data)), seen);
     }),
     { numRuns: 40 },
   );
@@ -118,11 +125,11 @@ test('CPace session keys match if and only if the passwords and associated data 
 
 test('CPace rejects a reflected share, and throws only DecodeError on random shares', () => {
   const { a } = exchange(['x', 'x'], ['', '']);
-  assert.throws(() => a.finish(a.share.slice(), utf8('')), { code: 'public-key-invalid' });
+  assert.throws(() => a.finish(a.share.slice(), encodeUtf8('')), { code: 'public-key-invalid' });
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 40 }), (share) => {
       try {
-        assert.equal(exchange(['x', 'x'], ['', '']).a.finish(share, utf8('')).length, 64);
+        assert.equal(exchange(['x', 'x'], ['', '']).a.finish(share, encodeUtf8('')).length, 64);
       } catch (error) {
         assert.ok(error instanceof DecodeError);
       }

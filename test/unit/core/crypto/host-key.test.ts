@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import {
   computeHostId,
   formatFingerprint,
@@ -27,14 +27,16 @@ test('Ed25519 signatures match the RFC 8032 test vector', () => {
 
 test('a signature verifies only with the same key, label and content', () => {
   const key = new HostKey(SEED);
-  const signature = key.sign('card', utf8('a'), utf8('b'));
-  assert.ok(isSignedBy(key.publicKey, signature, 'card', utf8('ab')));
-  assert.ok(!isSignedBy(key.publicKey, signature, 'roster', utf8('ab')));
-  assert.ok(!isSignedBy(key.publicKey, signature, 'card', utf8('ac')));
-  assert.ok(!isSignedBy(new HostKey(new Uint8Array(32)).publicKey, signature, 'card', utf8('ab')));
-  assert.ok(!isSignedBy(key.publicKey.subarray(1), signature, 'card', utf8('ab')));
-  assert.ok(!isSignedBy(key.publicKey, signature.subarray(1), 'card', utf8('ab')));
-  assert.ok(!isSignedBy(new Uint8Array(64).fill(0xff), signature, 'card', utf8('ab')));
+  const signature = key.sign('card', encodeUtf8('a'), encodeUtf8('b'));
+  assert.ok(isSignedBy(key.publicKey, signature, 'card', encodeUtf8('ab')));
+  assert.ok(!isSignedBy(key.publicKey, signature, 'roster', encodeUtf8('ab')));
+  assert.ok(!isSignedBy(key.publicKey, signature, 'card', encodeUtf8('ac')));
+  assert.ok(
+    !isSignedBy(new HostKey(new Uint8Array(32)).publicKey, signature, 'card', encodeUtf8('ab')),
+  );
+  assert.ok(!isSignedBy(key.publicKey.subarray(1), signature, 'card', encodeUtf8('ab')));
+  assert.ok(!isSignedBy(key.publicKey, signature.subarray(1), 'card', encodeUtf8('ab')));
+  assert.ok(!isSignedBy(new Uint8Array(64).fill(0xff), signature, 'card', encodeUtf8('ab')));
 });
 
 test('signature verification rejects low-order public keys', () => {

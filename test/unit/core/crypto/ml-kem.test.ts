@@ -8,11 +8,11 @@ import { createHash } from 'node:crypto';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import {
+  generateKemKeyPair,
   KEM_CIPHERTEXT_BYTES,
   KEM_PUBLIC_KEY_BYTES,
   kemDecapsulate,
   kemEncapsulate,
-  kemKeyPair,
 } from '../../../../core/crypto/ml-kem.js';
 import type { Random } from '../../../../core/random.js';
 
@@ -38,7 +38,7 @@ function randomFrom(stream: Uint8Array): Random {
 }
 
 test('ML-KEM key generation matches the FIPS 203 test vector', () => {
-  const { publicKey, secretKey } = kemKeyPair(randomFrom(fromHex(D + Z)));
+  const { publicKey, secretKey } = generateKemKeyPair(randomFrom(fromHex(D + Z)));
   assert.equal(createHash('sha3-256').update(publicKey).digest('hex'), HASH);
   assert.equal(toHex(secretKey.slice(-64)), HASH + Z);
 });
@@ -48,7 +48,7 @@ test('ML-KEM encapsulation, decapsulation and implicit rejection match the CCTV 
   const random = randomFrom(createHash('shake128', { outputLength }).digest());
   const hash = createHash('shake128', { outputLength: 32 });
   for (let round = 0; round < ROUNDS; round++) {
-    const { publicKey, secretKey } = kemKeyPair(random);
+    const { publicKey, secretKey } = generateKemKeyPair(random);
     const { secret, ciphertext } = kemEncapsulate(publicKey, random);
     assert.deepEqual(kemDecapsulate(ciphertext, secretKey), secret);
     const wrong = kemDecapsulate(random.bytes(KEM_CIPHERTEXT_BYTES), secretKey);
@@ -62,7 +62,7 @@ test('ML-KEM rejects malformed public keys and ciphertexts', () => {
   for (const key of [new Uint8Array(10), new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff)]) {
     assert.throws(() => kemEncapsulate(key, random), { code: 'kem-key-invalid' });
   }
-  const { secretKey } = kemKeyPair(random);
+  const { secretKey } = generateKemKeyPair(random);
   const short = new Uint8Array(KEM_CIPHERTEXT_BYTES - 1);
   assert.throws(() => kemDecapsulate(short, secretKey), { code: 'kem-ciphertext-invalid' });
 });

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { toHex, utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8, toHex } from '../../../../core/bytes.js';
 import {
   formatNetworkPassword,
   parseNetworkPassword,
@@ -16,16 +16,16 @@ const TEXT = 'weave3-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKis
 test('a generated password encodes both the PSK and the network secret', () => {
   const [door, secret] = [BYTES.subarray(0, 16), BYTES.subarray(16)];
   assert.equal(formatNetworkPassword(door, secret), TEXT);
-  const parsed = parseNetworkPassword(utf8(TEXT));
+  const parsed = parseNetworkPassword(encodeUtf8(TEXT));
   assert.equal(toHex(parsed.psk), toHex(door));
   assert.equal(toHex(parsed.secret ?? assert.fail()), toHex(secret));
 });
 
 test('a user-chosen password yields a derived PSK and no network secret', () => {
-  const { psk: door, secret } = parseNetworkPassword(utf8('correct horse'));
+  const { psk: door, secret } = parseNetworkPassword(encodeUtf8('correct horse'));
   assert.equal(toHex(door), 'd27366ca71e2cb9acb64e125b8f8b1e4');
   assert.equal(secret, null);
   for (const text of [TEXT.slice(0, -1), `${TEXT}A`, ` ${TEXT}`, `${TEXT}\n`, TEXT.toUpperCase()]) {
-    assert.equal(parseNetworkPassword(utf8(text)).secret, null, text);
+    assert.equal(parseNetworkPassword(encodeUtf8(text)).secret, null, text);
   }
 });

@@ -5,8 +5,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { fromHex, toHex, utf8 } from '../../../../core/bytes.js';
-import { AgreementKey } from '../../../../core/crypto/agreement-key.js';
+import { encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
+import { X25519KeyPair } from '../../../../core/crypto/agreement-key.js';
 import {
   KeyPurpose,
   KK_PATTERN,
@@ -74,7 +74,7 @@ function createHandshake(vector: Vector, initiator: boolean): NoiseHandshake {
   return new NoiseHandshake(parsePattern(vector.protocol_name), {
     initiator,
     prologue: fromHex(given('prologue') ?? ''),
-    ...(own !== undefined && { localStatic: new AgreementKey(fromHex(own)) }),
+    ...(own !== undefined && { localStatic: new X25519KeyPair(fromHex(own)) }),
     ...(theirs !== undefined && { remoteStatic: fromHex(theirs) }),
     ...(psks !== undefined && { psks: psks.map(fromHex) }),
     random: { ...systemRandom, bytes: () => fromHex(given('ephemeral') ?? '') },
@@ -110,8 +110,8 @@ for (const [name, pattern] of Object.entries({ MEET: XX_PATTERN, RENEW: KK_PATTE
     const fill = (value: unknown, bytes = 32): Uint8Array =>
       new Uint8Array(bytes).fill(value as number);
     const statics = ['initiator_static', 'responder_static'].map(
-      (key) => new AgreementKey(fill(fills[key])),
-    ) as [AgreementKey, AgreementKey];
+      (key) => new X25519KeyPair(fill(fills[key])),
+    ) as [X25519KeyPair, X25519KeyPair];
     const ends = ([0, 1] as const).map((side) => {
       const values = [...fills[side === 0 ? 'initiator' : 'responder']];
       return new NoiseHandshake(pattern, {
@@ -126,7 +126,9 @@ for (const [name, pattern] of Object.entries({ MEET: XX_PATTERN, RENEW: KK_PATTE
     }) as [NoiseHandshake, NoiseHandshake];
     const expected = ours[name as 'MEET' | 'RENEW'];
     expected.messages.forEach((expectedMessage, turn) => {
-      const message = (ends[turn % 2] as NoiseHandshake).write(utf8(payloads[turn] as string));
+      const message = (ends[turn % 2] as NoiseHandshake).write(
+        encodeUtf8(payloads[turn] as string),
+      );
       assert.equal(toHex(message), expectedMessage);
       (ends[1 - (turn % 2)] as NoiseHandshake).read(message);
     });
@@ -134,15 +136,15 @@ for (const [name, pattern] of Object.entries({ MEET: XX_PATTERN, RENEW: KK_PATTE
   });
 }
 
-const newKey = (): AgreementKey => new AgreementKey(systemRandom.bytes(32));
-const PROLOGUE = utf8('test');
+const newKey = (): X25519KeyPair => new X25519KeyPair(systemRandom.bytes(32));
+const PROLOGUE = encodeUtf8('test');
 const renew = (
   initiator: boolean,
-  own: Pick<AgreementKey, 'publicKey' | 'agreeWith'>,
-  theirs: AgreementKey,
+  own: Pick<X25519KeyPair, 'publicKey' | 'agreeWith'>,
+  theirs: X25519KeyPair,
   prologue = PROLOGUE,
 ): NoiseHandshake => {
-  const keys = { localStatic: own as AgreementKey, remoteStatic: theirs.publicKey };
+  const keys = { localStatic: own as X25519KeyPair, remoteStatic: theirs.publicKey };
   return new NoiseHandshake(KK_PATTERN, { initiator, prologue, ...keys, random: systemRandom });
 };
 
@@ -175,8 +177,8 @@ test('a Noise handshake still accepts the genuine message after rejecting forged
 
 test('a Noise handshake rejects a message created with a different prologue', () => {
   const [a, b] = [newKey(), newKey()];
-  const other = renew(false, b, a, utf8('renew'));
-  assert.throws(() => other.read(renew(true, a, b, utf8('pair')).write()), DecodeError);
+  const other = renew(false, b, a, encodeUtf8('renew'));
+  assert.throws(() => other.read(renew(true, a, b, encodeUtf8('pair')).write()), DecodeError);
 });
 
 test('an attacker who steals the key of a host cannot impersonate other peers to that host', () => {
@@ -194,7 +196,7 @@ test('an attacker who steals the key of a host cannot impersonate other peers to
 });
 
 test('a man in the middle who knows the PSK cannot hide its own static key', () => {
-  const meet = (initiator: boolean, own: AgreementKey): NoiseHandshake => {
+  const meet = (initiator: boolean, own: X25519KeyPair): NoiseHandshake => {
     const options: NoiseOptions = {
       initiator,
       localStatic: own,

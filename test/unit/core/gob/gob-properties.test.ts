@@ -12,7 +12,7 @@ import {
   gob,
   type ValueOf,
 } from '../../../../core/gob/index.js';
-import { FIRST_USER_ID, writeSmallInt, writeUint } from '../../../../core/gob/primitives.js';
+import { FIRST_USER_TYPE_ID, writeSmallInt, writeUint } from '../../../../core/gob/primitives.js';
 
 const point = gob.struct('Point', { X: gob.int64, Y: gob.int32 });
 const everything = gob.struct('Everything', {
@@ -207,7 +207,7 @@ test('the gob decoder skips many unknown fields of a large type in linear time',
   // quadratic time.
   const definitions = new GobEncoder().encode(gob.slice(outer), []).finish();
   const body = new ByteWriter();
-  writeSmallInt(body, FIRST_USER_ID);
+  writeSmallInt(body, FIRST_USER_TYPE_ID);
   body.u8(1).u8(7);
   // Each pair of bytes advances to the next field and encodes an empty struct.
   for (let i = 0; i < FIELDS; i++) body.u8(1).u8(0);

@@ -1,18 +1,18 @@
 /**
- * Tests DelayedSave on a slow or failing disk. Writes never overlap, and the last change is always
- * written.
+ * Tests DebouncedSaver on a slow or failing disk. Writes never overlap, and the last change is
+ * always written.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { DelayedSave } from '../../../../core/io/delayed-save.js';
+import { DebouncedSaver } from '../../../../core/io/delayed-save.js';
 import { newHealth } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
-/** Creates a DelayedSave with a fake disk whose writes complete only when the test says so. */
+/** Creates a DebouncedSaver with a fake disk whose writes complete only when the test says so. */
 function createFixture() {
   const disk = { content: 0, present: 0, writes: [] as ((error?: Error) => void)[] };
-  const save = new DelayedSave('numbers', {
+  const save = new DebouncedSaver('numbers', {
     save: async () => {
       const written = disk.present;
       await new Promise<void>((resolve, reject) =>
@@ -49,7 +49,7 @@ test('changes made during a slow write are saved by a second write', async () =>
   assert.equal(disk.writes.length, 2);
 });
 
-test('closing a DelayedSave waits for the pending write and prevents further writes', async () => {
+test('closing a DebouncedSaver waits for the pending write and prevents further writes', async () => {
   const { disk, save, change } = createFixture();
   change();
   const flushed = save.flush();

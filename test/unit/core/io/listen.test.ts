@@ -8,7 +8,7 @@ import { connect, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
-import { httpTransport } from '../../../../api/io/http-transport.js';
+import { createHttpTransport } from '../../../../api/io/http-transport.js';
 import {
   bindServer,
   listen,
@@ -96,7 +96,7 @@ test('a deleted Unix socket is recreated with the same permissions', async (t) =
   const path = join(folder, 'run/socket');
   const handle: RequestListener = (_, response) => response.end('fine');
   const listening = await listen({ kind: 'unix', path }, handle, () => undefined);
-  const transport = httpTransport([{ kind: 'unix', path }]);
+  const transport = createHttpTransport([{ kind: 'unix', path }]);
   chmodSync(path, 0o660);
   for (const removed of [path, dirname(path)]) {
     t.mock.timers.tick(1_000);

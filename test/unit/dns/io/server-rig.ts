@@ -10,21 +10,21 @@ import { systemClock } from '../../../../core/clock.js';
 import type { Cidr } from '../../../../core/ip.js';
 import type { LogFields, Logger } from '../../../../core/log.js';
 import { DnsServer, type DnsServerOptions } from '../../../../dns/io/dns-server.js';
-import { NameRegistry } from '../../../../dns/names.js';
+import { DnsNameRegistry } from '../../../../dns/names.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { LOCAL_PEER } from '../entries.js';
 
 const ANSWER_TIMEOUT_MS = 6000;
 
 export class DnsServerFixture {
-  readonly names: NameRegistry;
+  readonly names: DnsNameRegistry;
   readonly folder = mkdtempSync(join(tmpdir(), 'weave-dns-'));
   readonly logged: string[] = [];
   networks: readonly Cidr[] = [];
   server!: DnsServer;
 
   private constructor() {
-    this.names = new NameRegistry(
+    this.names = new DnsNameRegistry(
       { localPeer: LOCAL_PEER, domain: 'weave.local.' },
       { clock: systemClock, isKnownPeer: () => true, warn: () => {} },
     );

@@ -12,7 +12,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { encode } from 'dns-packet';
 import { fromHex } from '../../../../core/bytes.js';
 import { parseCidr } from '../../../../core/ip.js';
-import { parseAddress } from '../../../../dns/record-data.js';
+import { parseAddressRecord } from '../../../../dns/record-data.js';
 import { Mutator } from '../../../fuzz/mutator.js';
 import { querySeeds } from '../../../fuzz/targets-dns.js';
 import { searchSize } from '../../../support/thoroughness.js';
@@ -86,7 +86,7 @@ test('malformed DNS queries are counted and either dropped or answered with an e
 
 test('the DNS server answers valid queries among fuzzed packets and counts every packet', async (t) => {
   const { rig } = await withUpstream(t, 100);
-  rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
+  rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
   const client = createSocket('udp4');
   t.after(() => client.close());
   const mutator = new Mutator(querySeeds());
@@ -111,7 +111,7 @@ test('the DNS server answers valid queries among fuzzed packets and counts every
 
 test('DNS error responses are rate-limited, but normal answers are not', async (t) => {
   const rig = await DnsServerFixture.start(t);
-  rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
+  rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
   const bad = fromHex('123401000001000000000000c00c00010001');
   let answered = 0;
   const client = createSocket('udp4');
@@ -249,7 +249,7 @@ test('reverse DNS queries for overlay subnets are answered locally, and all othe
 
 test('the DNS server answers pipelined TCP queries and closes idle connections', async (t) => {
   const rig = await DnsServerFixture.start(t);
-  rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
+  rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
   const socket = connect(rig.server.port, '127.0.0.1');
   const message = query('one.weave.local');
   const framed = Buffer.concat([Buffer.from([message.length >> 8, message.length & 255]), message]);
@@ -303,7 +303,7 @@ test('the DNS server logs an unreadable resolv.conf once and ignores invalid nam
 
 test('the DNS server keeps answering when listing network interfaces fails', async (t) => {
   const rig = await DnsServerFixture.start(t, { listen: { host: null, port: 0 } });
-  rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
+  rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
   const before = rig.server.status().addresses;
   const failing = t.mock.method(os, 'networkInterfaces', () => {
     throw new Error('uv_interface_addresses returned EMFILE (too many open files)');

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { connect } from 'node:net';
 import { test } from 'node:test';
-import { listenTcp } from '../../../../dns/io/tcp-listener.js';
+import { listenForDnsOverTcp } from '../../../../dns/io/tcp-listener.js';
 
 /** Sends a one-byte message on a new connection. Resolves to whether the server replied. */
 function isAnswered(port: number): Promise<boolean> {
@@ -15,7 +15,7 @@ function isAnswered(port: number): Promise<boolean> {
 }
 
 test('closed DNS connections do not count towards the per-client connection limit', async (t) => {
-  const listener = await listenTcp(
+  const listener = await listenForDnsOverTcp(
     '127.0.0.1',
     0,
     (message, _client, reply) => reply(message),

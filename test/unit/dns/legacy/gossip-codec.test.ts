@@ -8,7 +8,10 @@ import { fromHex, toHex } from '../../../../core/bytes.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { splitGobList } from '../../../../core/gob/split.js';
 import { nameserverGossipCodec } from '../../../../dns/legacy/gossip-codec.js';
-import { compareForDisplay, compareInWireOrder } from '../../../../dns/name-entry.js';
+import {
+  compareNameEntriesForDisplay,
+  compareNameEntriesInWireOrder,
+} from '../../../../dns/name-entry.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { entry, fromVector, type VectorEntry } from '../entries.js';
 
@@ -46,8 +49,8 @@ for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
     const shuffled = [...entries].reverse();
     const encoded = nameserverGossipCodec.encode({ timestamp: wire.timestamp, entries: shuffled });
     assert.equal(toHex(encoded), hex);
-    assert.deepEqual([...shuffled].sort(compareInWireOrder), entries);
-    assert.deepEqual([...shuffled].sort(compareForDisplay), inLists.map(fromVector));
+    assert.deepEqual([...shuffled].sort(compareNameEntriesInWireOrder), entries);
+    assert.deepEqual([...shuffled].sort(compareNameEntriesForDisplay), inLists.map(fromVector));
   });
 }
 

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { LOOP_WINDOW_MS } from '../../../../fastdp/inbound/loop-guard.js';
-import { checksumAdd, foldSum } from '../../../../fastdp/packet/checksum.js';
+import { LOOP_DETECTION_WINDOW_MS } from '../../../../fastdp/inbound/loop-guard.js';
+import { checksumAdd, foldChecksum } from '../../../../fastdp/packet/checksum.js';
 import { writeU16 } from '../../../../fastdp/packet/datagram-layout.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
@@ -60,7 +60,7 @@ test('identical broadcasts repeated by a workload are all delivered, even after 
   network.capture(nodes[0] as DataPlaneNode, FRAME, FRAME);
   network.run(100);
   network.capture(nodes[0] as DataPlaneNode, FRAME);
-  network.run(2 * LOOP_WINDOW_MS);
+  network.run(2 * LOOP_DETECTION_WINDOW_MS);
   assert.deepEqual(received(nodes), [0, 3, 3, 3]);
   pass([[4], [], [2], [3]]);
   network.capture(nodes[0] as DataPlaneNode, FRAME);
@@ -121,7 +121,7 @@ test('a looping frame is detected even if a relay rewrites its MSS and checksum'
   const packet = ipv4Packet({ payloadBytes: 24, df: true, protocol: 6 });
   packet.set([0x60, 0x02], 20 + 12);
   packet.set([2, 4, 0xff, 0x00], 40);
-  writeU16(packet, 20 + 16, foldSum(checksumAdd(6 + 24, packet, 12, 8)));
+  writeU16(packet, 20 + 16, foldChecksum(checksumAdd(6 + 24, packet, 12, 8)));
   const frame = ethernet(0x0800, packet);
   assert.deepEqual(relayInLoop('aes-256-gcm', [frame]), { moved: [1, 1, 1, 1], dropped: 1 });
 });

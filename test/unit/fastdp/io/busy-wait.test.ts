@@ -1,7 +1,7 @@
 /** Tests when the data plane thread busy-polls and when it sleeps, using a fake clock. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BUSY_POLL_MS, BusyWait } from '../../../../fastdp/io/busy-wait.js';
+import { BUSY_POLL_MS, BusyPoller } from '../../../../fastdp/io/busy-wait.js';
 
 /**
  * A fake poll(2) whose next event arrives at a preset time. Each non-blocking poll takes 1% of the
@@ -13,7 +13,7 @@ class FakePoll {
   polls = 0;
   yields = 0;
   nextAtMs = Number.POSITIVE_INFINITY;
-  readonly wait = new BusyWait({
+  readonly wait = new BusyPoller({
     poll: (timeoutMs) => this.#poll(timeoutMs),
     yield: () => {
       this.yields++;

@@ -12,7 +12,7 @@ import type {
   SleeveStatus,
 } from '../../../../fastdp/io/messages.js';
 import { Offloads } from '../../../../fastdp/io/offloads.js';
-import { ADDRESSES_SHAPE } from '../../../../fastdp/kernel/io/mac-map.js';
+import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/mac-map.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfMap } from '../../../../sys/bpf/bpf.js';
 import { loadAead } from '../../../../sys/crypto/load-aead.js';
@@ -20,7 +20,7 @@ import { loadSecretbox } from '../../../../sys/crypto/secretbox.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { EventFd } from '../../../../sys/eventfd.js';
 import { withNetns } from '../../../../sys/netns.js';
-import { UdpPair } from '../../../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../../../sys/udp/udp-pair.js';
 import { ethernet } from '../../../sim/world/frames.js';
 import { AGENT } from '../../../support/lab/workload.js';
 import { requireBpf, requireNetns, requireTun } from '../../../support/requirements.js';
@@ -48,7 +48,7 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
   const loop = withNetns(netns.path, () => {
     const options = { localPeer, port: 0, tapName: 'wtap', disabled: ['busy-poll'] as const };
     return new DataPlaneLoop(options, {
-      udp: [UdpPair.open({ port: 0 })],
+      udp: [UdpSocketPair.open({ port: 0 })],
       offloads: new Offloads(),
       wake,
       secretbox,
@@ -86,7 +86,7 @@ test('a workload cannot spoof a punt header after the kernel data path is disabl
     [other, 0x022],
   ]);
   const tables = { peers: new Set([localPeer, other]), unicast: new Map(), broadcast: new Map() };
-  const addresses = BpfMap.create('addresses', ADDRESSES_SHAPE);
+  const addresses = BpfMap.create('addresses', MAC_ADDRESS_MAP_SPEC);
   t.after(() => addresses.close());
   step({ type: 'forwarding', tables: { ...tables, shortIds } });
   step({ type: 'use-kernel', addressesFd: addresses.fd });

@@ -16,7 +16,7 @@ import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offloads.
 import { SleeveOverlay } from '../../../../fastdp/io/sleeve-overlay.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { withNetns } from '../../../../sys/netns.js';
-import { UdpPair } from '../../../../sys/udp/udp-pair.js';
+import { UdpSocketPair } from '../../../../sys/udp/udp-pair.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
 import { AGENT } from '../../../support/lab/workload.js';
 import {
@@ -236,7 +236,7 @@ test('a failed overlay start reports the cause and releases its port and device'
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
-  const portOwner = withNetns(netns.path, () => UdpPair.open({ port: 6783 }));
+  const portOwner = withNetns(netns.path, () => UdpSocketPair.open({ port: 6783 }));
   await assert.rejects(SleeveOverlay.start(options, deps), {
     code: 'udp-port-in-use',
     message: 'UDP 0.0.0.0:6783: address already in use',

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { concatBytes } from '../../../../core/bytes.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { QueueSteering, SharedMacs } from '../../../../fastdp/io/steering.js';
+import { SharedMacTable, TapQueueSteering } from '../../../../fastdp/io/steering.js';
 import {
   ethernet,
   ipv4Packet,
@@ -22,9 +22,9 @@ const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
 const FLOWS = 240;
 
 function setUp(t: TestContext) {
-  const steering = new QueueSteering();
+  const steering = new TapQueueSteering();
   t.after(() => steering.close());
-  const macs = new SharedMacs(A, steering.handles);
+  const macs = new SharedMacTable(A, steering.handles);
   macs.placed(MAC_A, A);
   macs.placed(MAC_B, B);
   // BPF_PROG_TEST_RUN strips an Ethernet header, unlike the TAP device, so prepend a dummy one.

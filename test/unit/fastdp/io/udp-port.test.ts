@@ -9,14 +9,14 @@ import { Errno } from '../../../../sys/libc.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { ReceiveBatch } from '../../../../sys/udp/receive-batch.js';
-import { ANY_ADDRESS, UdpPair } from '../../../../sys/udp/udp-pair.js';
+import { ANY_ADDRESS, UdpSocketPair } from '../../../../sys/udp/udp-pair.js';
 import { requireIpv6, requireNetns } from '../../../support/requirements.js';
 import { addNetns, addVethPair } from '../../sys/netns-lab.js';
 
 const LOOPBACK = { 4: parseIp('127.0.0.1'), 6: parseIp('::1') };
 
-function open(t: TestContext, family: Family, port = 0): UdpPair {
-  const pair = UdpPair.open({ port, address: ANY_ADDRESS[family] });
+function open(t: TestContext, family: Family, port = 0): UdpSocketPair {
+  const pair = UdpSocketPair.open({ port, address: ANY_ADDRESS[family] });
   t.after(() => pair.close());
   return pair;
 }

@@ -16,19 +16,19 @@ import { type Family, type Ip, ipFamily, isIpv6, parseIp } from '../../../../cor
 import { silentLogger } from '../../../../core/log.js';
 import {
   GSO_TCPV4,
-  NEEDS_CHECKSUM,
+  VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
-  VnetField,
+  VnetHeaderOffset,
 } from '../../../../fastdp/io/offload/vnet-header.js';
 import { KernelDevice, removeKernelDevice } from '../../../../fastdp/kernel/io/kernel-device.js';
 import { KernelTables } from '../../../../fastdp/kernel/io/kernel-tables.js';
 import { KernelAddressTable } from '../../../../fastdp/kernel/io/mac-map.js';
-import { avoidFaultyChecksums } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
+import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
 import type { KernelRoute } from '../../../../fastdp/kernel/kernel-paths.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfProgram } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
-import { tcxPrograms } from '../../../../sys/bpf/tcx.js';
+import { listTcxPrograms } from '../../../../sys/bpf/tcx.js';
 import { hasTxChecksumOffload } from '../../../../sys/ethernet/ethtool.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../../sys/ethernet/tap.js';
@@ -386,11 +386,11 @@ test('a crafted GSO frame with tiny segments is punted to the router', (t) => {
    */
   const send = (segmentBytes: number): number => {
     const memory = new Memory(VNET_HEADER_BYTES + frame.length);
-    memory.bytes.set([NEEDS_CHECKSUM, GSO_TCPV4]);
-    memory.setShort(VnetField.headerBytes, 54);
-    memory.setShort(VnetField.gsoSize, segmentBytes);
-    memory.setShort(VnetField.checksumStart, 34);
-    memory.setShort(VnetField.checksumOffset, 16);
+    memory.bytes.set([VNET_FLAG_NEEDS_CHECKSUM, GSO_TCPV4]);
+    memory.setShort(VnetHeaderOffset.headerBytes, 54);
+    memory.setShort(VnetHeaderOffset.gsoSize, segmentBytes);
+    memory.setShort(VnetHeaderOffset.checksumStart, 34);
+    memory.setShort(VnetHeaderOffset.checksumOffset, 16);
     memory.bytes.set(frame, VNET_HEADER_BYTES);
     assert.equal(attacker.write(memory.address, memory.bytes.length), memory.bytes.length);
     return a.tables.traffic(SHORT_B).framesSent;
@@ -450,14 +450,14 @@ test('an older version that supports only tc filters cannot adopt a device that 
   if (!requireTun(t) || !requireBpf(t)) return;
   const { host, device } = addSide(t, 'a', 1);
   withNetns(host.path, () => {
-    if (tcxPrograms(device.index, 'out').length === 0) return t.skip('needs Linux 6.6');
+    if (listTcxPrograms(device.index, 'out').length === 0) return t.skip('needs Linux 6.6');
     const code = new BpfAssembler().set(0, Verdict.pass).exit().assemble();
     const program = BpfProgram.load('weave_out', code);
     t.after(() => program.close());
     assert.throws(() => attachFilter(device.index, 'out', program), /EINVAL/);
     // An older version could not detach a tcx program from the TAP device, and would lose every
     // frame it writes.
-    assert.deepEqual(tcxPrograms(libc.ifNameToIndex('vethwe-tap'), 'in'), []);
+    assert.deepEqual(listTcxPrograms(libc.ifNameToIndex('vethwe-tap'), 'in'), []);
   });
 });
 
@@ -491,7 +491,7 @@ test('disables VXLAN checksum offload when the NIC driver is known to corrupt ch
       const netlink = new RouteNetlink();
       try {
         const device = { name: 'vethwe-vxlan', port };
-        return avoidFaultyChecksums(netlink, device, silentLogger, drivers);
+        return disableFaultyChecksumOffload(netlink, device, silentLogger, drivers);
       } finally {
         netlink.close();
       }

@@ -7,17 +7,17 @@ import { test } from 'node:test';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
+  type FastPathMapOperations,
   type FrameCounts,
-  KernelPaths,
+  KernelPathManager,
   type KernelRoute,
   PATH_LINGER_MS,
   PATH_REPLACE_DELAY_MS,
-  type PathTables,
   type RecordedHeartbeats,
   type VxlanSender,
 } from '../../../../fastdp/kernel/kernel-paths.js';
 import { makeVni } from '../../../../fastdp/kernel/map-layout.js';
-import type { OverlayEvent, OverlayPeering } from '../../../../mesh/overlay.js';
+import type { OverlayConnectionParams, OverlayEvent } from '../../../../mesh/overlay.js';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;
@@ -31,7 +31,7 @@ const ipOf = (peer: PeerName): Ip => parseIp(`192.0.2.${peer}`);
 const ipv6Of = (peer: PeerName): Ip => parseIp(`2001:db8::${peer}`);
 const UNSPECIFIED_IP = parseIp('0.0.0.0');
 
-class Tables implements PathTables {
+class Tables implements FastPathMapOperations {
   readonly routes = new Map<number, KernelRoute>();
   readonly pairs = new Map<string, number>();
   readonly noted = new Map<bigint, RecordedHeartbeats>();
@@ -73,7 +73,7 @@ class Tables implements PathTables {
 interface End {
   readonly peer: PeerName;
   readonly tables: Tables;
-  paths: KernelPaths;
+  paths: KernelPathManager;
   readonly events: OverlayEvent[];
   readonly other: () => End;
   /** Largest frame, in bytes, that this host can send without loss. 0 drops everything. */
@@ -121,8 +121,8 @@ class Network {
   /**
    * Creates the path state machine on top of the host's existing maps, as after a router restart.
    */
-  makePaths(end: End): KernelPaths {
-    return new KernelPaths(
+  makePaths(end: End): KernelPathManager {
+    return new KernelPathManager(
       { localPeer: end.peer, port: 6783, workloadMtu: 1376 },
       {
         tables: end.tables,
@@ -148,7 +148,7 @@ class Network {
     this.#pass(end);
   }
 
-  connect(options: Partial<OverlayPeering> = {}): number {
+  connect(options: Partial<OverlayConnectionParams> = {}): number {
     const connId = ++this.#connections;
     for (const end of [this.a, this.b]) {
       end.paths.prepare(

@@ -9,14 +9,14 @@ import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.js';
-import { deriveEpochKeys, type KeyDirection } from '../../../../fastdp/keys/epoch-keys.js';
+import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
 import { readU16, writeU16, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
 import { loadAead } from '../../../../sys/crypto/load-aead.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';
 
 const aead = loadAead();
-const direction: KeyDirection = {
+const direction: KeyDerivationContext = {
   cipher: 'aes-256-gcm',
   lane: 0,
   connectionUid: 99n,

@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { test } from 'node:test';
-import { concatBytes, toHex, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { deriveEpochKeys, type KeyDirection } from '../../../../fastdp/keys/epoch-keys.js';
+import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 
-const direction: KeyDirection = {
+const direction: KeyDerivationContext = {
   cipher: 'aes-256-gcm',
   lane: 0,
   connectionUid: 0x0102_0304_0506_0708n,
@@ -31,7 +31,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const)
       [0x1_0003, 0, 'key'],
       [2, 3, 'key of lane 3'],
     ] as const) {
-      const info = concatBytes(utf8(`weave-net data ${cipher} 1 ${label}`), names);
+      const info = concatBytes(encodeUtf8(`weave-net data ${cipher} 1 ${label}`), names);
       const sessionKey = new Uint8Array(32).fill(epoch);
       const extracted = hmac(uid, sessionKey);
       const first = hmac(extracted, info, Uint8Array.of(1));

@@ -7,7 +7,7 @@ import { fromHex, toHex } from '../../../../core/bytes.js';
 import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { PairKeys } from '../../../../fastdp/keys/pair-keys.js';
+import { EndToEndKeyring } from '../../../../fastdp/keys/pair-keys.js';
 import { aead } from '../../../sim/world/data-planes.js';
 import { NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';
@@ -22,22 +22,22 @@ const AES = { cipher: 'aes-256-gcm' } as const;
 const FRAME = Uint8Array.from({ length: 60 }, (_, i) => i);
 const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
 
-function ends(factory: AeadFactory = aead): [PairKeys, PairKeys] {
+function ends(factory: AeadFactory = aead): [EndToEndKeyring, EndToEndKeyring] {
   const deps = { aead: factory };
   return [
-    new PairKeys({ localPeer: A, remotePeer: B }, deps),
-    new PairKeys({ localPeer: B, remotePeer: A }, deps),
+    new EndToEndKeyring({ localPeer: A, remotePeer: B }, deps),
+    new EndToEndKeyring({ localPeer: B, remotePeer: A }, deps),
   ];
 }
 
-function seal(keys: PairKeys): Uint8Array {
+function seal(keys: EndToEndKeyring): Uint8Array {
   const buffer = new Uint8Array(FRAME.length + 36);
   buffer.set(FRAME, 20);
   keys.seal(buffer, 0, FRAME.length);
   return buffer;
 }
 
-const open = (keys: PairKeys, sealed: Uint8Array, nowMs = 0): DropReason =>
+const open = (keys: EndToEndKeyring, sealed: Uint8Array, nowMs = 0): DropReason =>
   keys.open(sealed.slice(), 0, sealed.length, nowMs);
 
 test('frames sealed with a pair key match an independent implementation', () => {
@@ -55,10 +55,10 @@ test('frames sealed with a pair key match an independent implementation', () => 
 test('AEGIS-256 and AES-256-GCM derive different keys from the same pair key', () => {
   const ciphers = { aead, aegis: aead };
   const [a, b] = [A, B].map((name, i) => {
-    const keys = new PairKeys({ localPeer: name, remotePeer: i === 0 ? B : A }, ciphers);
+    const keys = new EndToEndKeyring({ localPeer: name, remotePeer: i === 0 ? B : A }, ciphers);
     keys.install({ cipher: 'aegis-256', key: PAIR_KEY, epoch: 33, isReady: true }, 0);
     return keys;
-  }) as [PairKeys, PairKeys];
+  }) as [EndToEndKeyring, EndToEndKeyring];
   const sealed = seal(a);
   assert.notEqual(toHex(sealed), SEALED[0]);
   assert.equal(open(b, sealed), DropReason.none);

@@ -8,9 +8,9 @@ import { parseIp } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
 import { ReachabilityFrame } from '../../../../fastdp/link/contact-interface.js';
-import { SLOW_HEARTBEAT_MS } from '../../../../fastdp/link/legacy/heartbeats.js';
+import { SLOW_HEARTBEAT_INTERVAL_MS } from '../../../../fastdp/link/legacy/heartbeats.js';
 import {
-  LINK_DOWN_REPORT_MS,
+  LINK_DOWN_REPORT_DELAY_MS,
   type LinkAction,
   LinkLifecycle,
   type LinkLifecycleOptions,
@@ -234,7 +234,7 @@ test('resends the heartbeat acknowledgement to a legacy peer that missed it', ()
   };
   assert.equal(answersUntil(1_000, 4_900, 500), 1);
   assert.equal(answersUntil(5_000, 9_000, 500), 1, 'the other end still sends them quickly');
-  assert.equal(answersUntil(19_000, 200_000, SLOW_HEARTBEAT_MS), 0);
+  assert.equal(answersUntil(19_000, 200_000, SLOW_HEARTBEAT_INTERVAL_MS), 0);
 });
 
 test('a link fails 60 s after the last heartbeat', () => {
@@ -359,9 +359,9 @@ test('a link that works in only one direction stays in probing and reports which
     [called, /^no UDP datagrams received from 198\.51\.100\.2; .*open on this host/],
     [silent, /^no UDP datagrams received from 198\.51\.100\.2:6783; .*open on both hosts/],
   ] as const) {
-    lifecycle.handleTimeout(LINK_DOWN_REPORT_MS);
+    lifecycle.handleTimeout(LINK_DOWN_REPORT_DELAY_MS);
     assert.match(reasons(lifecycle).join('|'), reason);
-    lifecycle.handleTimeout(2 * LINK_DOWN_REPORT_MS);
+    lifecycle.handleTimeout(2 * LINK_DOWN_REPORT_DELAY_MS);
     assert.deepEqual(reasons(lifecycle), [], 'said once');
     assert.equal(lifecycle.state, 'probing');
   }

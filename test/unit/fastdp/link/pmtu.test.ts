@@ -3,14 +3,14 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { Family } from '../../../../core/ip.js';
-import { PathMtu } from '../../../../fastdp/link/pmtu.js';
+import { PathMtuDiscovery } from '../../../../fastdp/link/pmtu.js';
 import { sleeveVectors } from '../bytes.js';
 
 /**
  * A simulated path that acknowledges probes. `passes` is the largest overlay MTU that gets through.
  */
 class Path {
-  readonly pmtu: PathMtu;
+  readonly pmtu: PathMtuDiscovery;
   nowMs = 0;
   passes: number;
   systemMtu: number;
@@ -21,7 +21,7 @@ class Path {
     this.#overhead = overhead;
     this.systemMtu = systemMtu;
     this.passes = passes;
-    this.pmtu = new PathMtu({ family, overheadBytes: overhead });
+    this.pmtu = new PathMtuDiscovery({ family, overheadBytes: overhead });
   }
 
   run(forMs: number, answers = true): void {
@@ -187,7 +187,7 @@ test('the PMTU state machine stays within bounds and terminates for any input se
   });
   fc.assert(
     fc.property(fc.array(input, { maxLength: 120 }), (inputs) => {
-      const pmtu = new PathMtu({ family: 4, overheadBytes: 86 });
+      const pmtu = new PathMtuDiscovery({ family: 4, overheadBytes: 86 });
       let nowMs = 0;
       for (const { kind, value } of inputs) {
         if (kind === 'big') pmtu.handleTooBig(value, nowMs);

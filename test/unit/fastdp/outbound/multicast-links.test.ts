@@ -6,10 +6,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../../core/mac.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { ActivePeers } from '../../../../fastdp/active-peers.js';
-import { MulticastLinks } from '../../../../fastdp/outbound/multicast-links.js';
+import { ActivePeerTracker } from '../../../../fastdp/active-peers.js';
+import { MulticastLinkSelector } from '../../../../fastdp/outbound/multicast-links.js';
 import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
-import type { Routes } from '../../../../fastdp/routes.js';
+import type { ForwardingTable } from '../../../../fastdp/routes.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_B } from '../../../sim/world/frames.js';
 
@@ -169,9 +169,12 @@ test('a multicast flood is rate-limited only towards hosts that have not subscri
     version: 1,
     nextHops: new Map(links.map(({ remotePeer }) => [remotePeer, remotePeer])),
     broadcastLinks: () => links,
-  } as unknown as Routes;
+  } as unknown as ForwardingTable;
   const localPeer = here as PeerName;
-  const groups = new MulticastLinks({ localPeer }, { routes, active: new ActivePeers(() => {}) });
+  const groups = new MulticastLinkSelector(
+    { localPeer },
+    { routes, active: new ActivePeerTracker(() => {}) },
+  );
   groups.setNeeds(listener as PeerName, [GROUP as Mac]);
   const bytes = stream();
   const frame = parseFrame(new Frame(), bytes, 0, bytes.length);

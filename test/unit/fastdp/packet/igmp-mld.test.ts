@@ -7,11 +7,11 @@ import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import type { Mac } from '../../../../core/mac.js';
 import {
-  formatGroup,
-  type GroupQuery,
-  groupMac,
+  formatMulticastGroup,
   type MulticastGroup,
-  readGroup,
+  type MulticastMembershipQuery,
+  multicastGroupToMac,
+  readMulticastGroup,
 } from '../../../../core/multicast-group.js';
 import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
 import {
@@ -38,7 +38,7 @@ const frameOf = (hex: string): Frame => {
 };
 const describeReports = (hex: string): string[] =>
   parseMembershipReports(frameOf(hex)).map(
-    ({ group, isLeaving }) => `${isLeaving ? 'leaves' : 'joins'} ${formatGroup(group)}`,
+    ({ group, isLeaving }) => `${isLeaving ? 'leaves' : 'joins'} ${formatMulticastGroup(group)}`,
   );
 const kindOf = (hex: string): MulticastFrameKind => classifyMulticastFrame(frameOf(hex));
 /** Wraps a hex IGMP message in an IPv4 packet without options and returns the frame as hex. */
@@ -123,8 +123,8 @@ test('classifies multicast frames as flooded traffic, subscriber-only traffic, r
 
 test('builds IGMP and MLD queries in the format that Linux answers', () => {
   const from = 0x8a00_0000_0001 as Mac;
-  const v4 = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
-  const queryHex = (overrides: Partial<GroupQuery>): string =>
+  const v4 = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
+  const queryHex = (overrides: Partial<MulticastMembershipQuery>): string =>
     toHex(
       buildMembershipQuery(
         { family: 4, group: null, to: null, responseMs: 500, ...overrides },
@@ -153,7 +153,7 @@ test('builds IGMP and MLD queries in the format that Linux answers', () => {
 
 test('maps IPv4 and IPv6 groups to their multicast MAC addresses', () => {
   const macOf = (...bytes: number[]): string =>
-    groupMac(String.fromCharCode(...bytes) as MulticastGroup).toString(16);
+    multicastGroupToMac(String.fromCharCode(...bytes) as MulticastGroup).toString(16);
   assert.equal(macOf(239, 129, 2, 3), '1005e010203');
   assert.equal(macOf(0xff, 0x15, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 2, 3, 4), '3333ff020304');
 });

@@ -2,12 +2,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  type BridgePlan,
-  type ObservedLinks,
-  planBridge,
-  planBridgeMac,
+  type BridgeSetupPlan,
+  type HostInterfaceSnapshot,
+  planBridgeMacChange,
+  planBridgeSetup,
 } from '../../../../host/bridge/bridge-plan.js';
-import { raisedNeighbourLimits, restoredNeighbourLimits } from '../../../../host/bridge/sysctls.js';
+import {
+  planNeighbourTableLimitIncrease,
+  planNeighbourTableLimitRestore,
+} from '../../../../host/bridge/sysctls.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
 import { link } from '../linux/links.js';
 
@@ -19,9 +22,9 @@ const bridgeLink = (fields: Partial<LinkState> = {}): LinkState =>
 function plan(
   links: LinkState[],
   mtu: number | null = null,
-  facts: Partial<ObservedLinks> = {},
-): BridgePlan {
-  return planBridge(
+  facts: Partial<HostInterfaceSnapshot> = {},
+): BridgeSetupPlan {
+  return planBridgeSetup(
     { bridge: 'weave', tapName: 'vethwe-tap', mtu, peerMac: PEER_MAC },
     { links, ownsTap: false, isCaptured: () => false, ...facts },
   );
@@ -113,24 +116,28 @@ test('bridge setup fails if another device has the same name or another router i
 test('the bridge MAC address is set only if it is wrong or may be inherited from a port', () => {
   const options = { bridge: 'weave', peerMac: PEER_MAC };
   const set = [{ setLink: 'weave', mac: PEER_MAC }];
-  assert.deepEqual(planBridgeMac(options, []), set);
-  assert.deepEqual(planBridgeMac(options, [bridgeLink({ mac: '82:00:00:00:00:99' })]), set);
+  assert.deepEqual(planBridgeMacChange(options, []), set);
+  assert.deepEqual(planBridgeMacChange(options, [bridgeLink({ mac: '82:00:00:00:00:99' })]), set);
   assert.deepEqual(
-    planBridgeMac(options, [bridgeLink()]),
+    planBridgeMacChange(options, [bridgeLink()]),
     set,
     'it would take that of its first port',
   );
   const port = link({ name: 'vethwepl1', mac: '82:00:00:00:00:77', master: 'weave' });
   // Setting the MAC address flushes the host's neighbour cache, so it must not be set needlessly.
-  assert.deepEqual(planBridgeMac(options, [bridgeLink(), port]), []);
+  assert.deepEqual(planBridgeMacChange(options, [bridgeLink(), port]), []);
   const source = { ...port, mac: PEER_MAC };
-  assert.deepEqual(planBridgeMac(options, [bridgeLink(), source]), set, 'it is that of a port');
-  assert.deepEqual(planBridgeMac({ ...options, peerMac: '83:00:00:00:00:01' }, []), []);
+  assert.deepEqual(
+    planBridgeMacChange(options, [bridgeLink(), source]),
+    set,
+    'it is that of a port',
+  );
+  assert.deepEqual(planBridgeMacChange({ ...options, peerMac: '83:00:00:00:00:01' }, []), []);
 });
 
 test('the neighbour table limits are raised above the defaults and never lowered', () => {
   const raised = (thresh2: string | null, thresh3: string | null): string[] =>
-    raisedNeighbourLimits((key) => (key.endsWith('2') ? thresh2 : thresh3)).map((pair) =>
+    planNeighbourTableLimitIncrease((key) => (key.endsWith('2') ? thresh2 : thresh3)).map((pair) =>
       pair.join(' '),
     );
   assert.deepEqual(
@@ -144,7 +151,7 @@ test('the neighbour table limits are raised above the defaults and never lowered
   assert.deepEqual(raised('131072', '262144'), []);
   assert.deepEqual(raised(null, null), []);
   const former = (value: string) =>
-    restoredNeighbourLimits((key) => (key.endsWith('2') ? value : null));
+    planNeighbourTableLimitRestore((key) => (key.endsWith('2') ? value : null));
   assert.deepEqual(former('33281')[0], ['net/ipv4/neigh/default/gc_thresh2', '512']);
   for (const value of ['512', '32768', '40000', '65536']) assert.deepEqual(former(value), []);
 });

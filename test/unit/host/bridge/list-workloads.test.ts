@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RequestError, SysError } from '../../../../core/errors.js';
 import type { Bridge } from '../../../../host/bridge/bridge.js';
-import { AttachmentScanner } from '../../../../host/bridge/list-workloads.js';
-import type { HostDeps, KnownNetns, NetnsHandle } from '../../../../host/linux/host-modules.js';
-import { targetExists } from '../../../../workloads/registry/workload-target.js';
+import { AttachedWorkloadScanner } from '../../../../host/bridge/list-workloads.js';
+import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../../../../host/linux/host-deps.js';
+import { targetNetnsExists } from '../../../../workloads/registry/workload-target.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../linux/links.js';
 
@@ -35,7 +35,7 @@ function rig(open: (pid: string) => boolean) {
   let isChecking = true;
   const netns = {
     host: { path: null, inode: 1, close: () => {} },
-    list: (): KnownNetns[] => {
+    list: (): DiscoveredNetns[] => {
       const target = isChecking ? '300' : '4000';
       isChecking = false;
       return [{ name: null, target, path: target, inode: 7 }];
@@ -53,7 +53,7 @@ function rig(open: (pid: string) => boolean) {
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
   const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
   const required = { require: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
-  return { attachments: new AttachmentScanner(required, deps), deps };
+  return { attachments: new AttachedWorkloadScanner(required, deps), deps };
 }
 
 test('a workload is found through another of its processes if the first one has exited', async () => {
@@ -69,7 +69,7 @@ test('listing workloads fails on EMFILE instead of reporting them as dead', asyn
     throw EMFILE;
   });
   await assert.rejects(attachments.list(), { code: 'EMFILE' });
-  assert.equal(targetExists('/run/containers/c1/net', deps.netns), true);
+  assert.equal(targetNetnsExists('/run/containers/c1/net', deps.netns), true);
 });
 
 test('listing many workloads queries each namespace once and yields to the event loop', async () => {
@@ -89,7 +89,7 @@ test('listing many workloads queries each namespace once and yields to the event
   let asked = 0;
   const netns = {
     host: { path: null, inode: 1, close: () => {} },
-    list: (): KnownNetns[] =>
+    list: (): DiscoveredNetns[] =>
       indexes.map((index) => {
         const name = `c${index}`;
         return { name, target: name, path: `${index}`, inode: 100 + index };
@@ -109,7 +109,7 @@ test('listing many workloads queries each namespace once and yields to the event
     for (; turns < count; turns++) await new Promise(setImmediate);
   };
   void others();
-  const found = await new AttachmentScanner(bridge as unknown as Bridge, deps).list();
+  const found = await new AttachedWorkloadScanner(bridge as unknown as Bridge, deps).list();
   assert.deepEqual(
     found.map(({ ident }) => ident),
     indexes.map((index) => `c${count - 1 - index}`),

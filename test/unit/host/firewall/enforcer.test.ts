@@ -1,22 +1,22 @@
 /** Tests the nftables enforcer with a fake clock: transaction ordering, repairs and retries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type EnforcerAction, RuleEnforcer } from '../../../../host/firewall/enforcer.js';
+import { type NftEnforcerAction, NftRuleEnforcer } from '../../../../host/firewall/enforcer.js';
 
 interface Fixture {
-  readonly enforcer: RuleEnforcer<number>;
+  readonly enforcer: NftRuleEnforcer<number>;
   /** The desired state, represented by a number. */
   wanted: number;
   readonly events: string[];
   nowMs: number;
   /** Advances the clock until the enforcer has an action, and returns that action. */
-  next(): EnforcerAction | null;
+  next(): NftEnforcerAction | null;
 }
 
 function createFixture(): Fixture {
   const events: string[] = [];
   const self: Fixture = {
-    enforcer: new RuleEnforcer<number>(
+    enforcer: new NftRuleEnforcer<number>(
       {
         start: () => -1,
         compile: () => self.wanted,
@@ -56,7 +56,7 @@ function enforcing(): Fixture {
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
   r.enforcer.handleApplied(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'read' });
-  r.enforcer.handleRead('laid', r.nowMs);
+  r.enforcer.handleRead('applied', r.nowMs);
   r.events.length = 0;
   return r;
 }
@@ -150,7 +150,7 @@ test('after an external nftables change, the rules are reapplied only if they di
   r.nowMs = 5000;
   r.enforcer.handleExternalChange(5000);
   assert.deepEqual(r.next(), { kind: 'read' });
-  r.enforcer.handleRead('laid', 5010);
+  r.enforcer.handleRead('applied', 5010);
   assert.equal(r.enforcer.isSettled, true);
   r.nowMs = 6000;
   r.enforcer.handleExternalChange(6000);
@@ -193,7 +193,7 @@ test('the nftables fingerprint is read only after one second without changes', (
       if (action?.kind === 'apply') r.enforcer.handleApplied(r.nowMs);
       if (action?.kind !== 'read') continue;
       reads.push(r.nowMs - changedMs);
-      r.enforcer.handleRead('laid', r.nowMs);
+      r.enforcer.handleRead('applied', r.nowMs);
     }
     r.nowMs = endMs;
   };

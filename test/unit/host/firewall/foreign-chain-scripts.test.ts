@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ListedChain } from '../../../../core/nftables.js';
+import type { NftChainInfo } from '../../../../core/nftables.js';
 import {
-  acceptRulesScript,
-  dnsClientInterfaces,
-  type ForeignChain,
-  foreignChains,
-  isJumpInPlace,
-  refusesByDefault,
+  chainDropsByDefault,
+  isJumpRuleCorrectlyPlaced,
+  listDnsClientInterfaces,
+  renderAcceptRulesScript,
+  selectThirdPartyFilterChains,
+  type ThirdPartyNftChain,
 } from '../../../../host/firewall/foreign-chain-scripts.js';
 
 const MAC = '82:00:00:00:00:01';
@@ -23,7 +23,7 @@ function chain(
   table: string,
   name: string,
   { hook = 'forward', type = 'filter', drops = false }: Partial<Place> = {},
-): ListedChain {
+): NftChainInfo {
   const place = { number: HOOKS[hook], type, dropsByDefault: drops };
   return { family: FAMILIES[family], table, name, hook: place };
 }
@@ -37,14 +37,14 @@ const rule = (...steps: string[]) => ({ handle: 1, comment: null, digest: '', st
 const rulesIn = (script: string): string[] =>
   [...script.matchAll(/^add rule \S+ \S+ \S+ (.*) accept$/gm)].map(([, text = '']) => text);
 
-function only(listing: ListedChain): ForeignChain {
-  const [found] = foreignChains([listing]);
+function only(listing: NftChainInfo): ThirdPartyNftChain {
+  const [found] = selectThirdPartyFilterChains([listing]);
   assert.ok(found !== undefined);
   return found;
 }
 
 test('third-party forward and input filter chains are found, except those whose names need quoting', () => {
-  const found = foreignChains([
+  const found = selectThirdPartyFilterChains([
     chain('ip', 'filter', 'FORWARD', { drops: true }),
     chain('inet', 'firewalld', 'filter_FORWARD'),
     chain('ip6', 'filter', 'FORWARD'),
@@ -74,8 +74,8 @@ test('a chain counts as default-deny if its policy or its unconditional last rul
   const dropping = only(chain('ip', 'filter', 'FORWARD', { drops: true }));
   const accepting = only(chain('inet', 'firewalld', 'filter_FORWARD'));
   const match = ['meta', '== eth0'];
-  assert.equal(refusesByDefault(dropping, []), true);
-  assert.equal(refusesByDefault(accepting, []), false);
+  assert.equal(chainDropsByDefault(dropping, []), true);
+  assert.equal(chainDropsByDefault(accepting, []), false);
   for (const [rules, refuses] of [
     [[rule('reject')], true],
     [[rule('counter', 'log', 'drop')], true],
@@ -86,7 +86,7 @@ test('a chain counts as default-deny if its policy or its unconditional last rul
     [[rule('jump X')], false],
     [[rule()], false],
   ] as const) {
-    assert.equal(refusesByDefault(accepting, rules), refuses, JSON.stringify(rules));
+    assert.equal(chainDropsByDefault(accepting, rules), refuses, JSON.stringify(rules));
   }
 });
 
@@ -101,7 +101,7 @@ test('the script for a third-party firewall replaces only the Weave chain and th
   };
   const jumps = [7, 9].map((handle) => ({ ...rule('jump weave/filter_FORWARD'), handle }));
   const own = 'inet firewalld weave/filter_FORWARD';
-  assert.deepEqual(acceptRulesScript(firewalld, jumps, wanted).trimEnd().split('\n'), [
+  assert.deepEqual(renderAcceptRulesScript(firewalld, jumps, wanted).trimEnd().split('\n'), [
     `add chain ${own}`,
     `flush chain ${own}`,
     `add rule ${own} iifname "weave" oifname "weave" accept`,
@@ -126,7 +126,7 @@ test('the single jump to the Weave chain must follow DOCKER-USER and precede the
     [[ours, guard], false],
     [[drop, ours], false],
   ] as const) {
-    assert.equal(isJumpInPlace(rules, 'weave/F'), isRight, JSON.stringify(rules));
+    assert.equal(isJumpRuleCorrectlyPlaced(rules, 'weave/F'), isRight, JSON.stringify(rules));
   }
 });
 
@@ -139,11 +139,11 @@ test('iptables chains get only iptables-compatible rules, and IPv6 chains only t
     dnsPort: 53,
   };
   const forward = only(chain('ip', 'filter', 'FORWARD'));
-  const script = acceptRulesScript(forward, [], wanted);
+  const script = renderAcceptRulesScript(forward, [], wanted);
   assert.doesNotMatch(script, /ct state/);
   assert.equal(rulesIn(script).length, 3);
   const forward6 = only(chain('ip6', 'filter', 'FORWARD'));
-  assert.deepEqual(rulesIn(acceptRulesScript(forward6, [], wanted)), [
+  assert.deepEqual(rulesIn(renderAcceptRulesScript(forward6, [], wanted)), [
     'iifname "weave" oifname "weave"',
   ]);
 });
@@ -152,7 +152,7 @@ test('third-party input chains get accept rules only for DNS queries from worklo
   const input = only(chain('ip', 'filter', 'INPUT', { hook: 'input' }));
   const names = ['br-lan', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'weave', 'mybr0', 'eth0'];
   const links = names.map((name) => ({ name, kind: name === 'eth0' ? '' : 'bridge' }));
-  const askers = dnsClientInterfaces(links, 'weave', ['mybr0', 'eth0']);
+  const askers = listDnsClientInterfaces(links, 'weave', ['mybr0', 'eth0']);
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
@@ -162,12 +162,12 @@ test('third-party input chains get accept rules only for DNS queries from worklo
   };
   const devices = ['weave', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'mybr0'];
   assert.deepEqual(
-    rulesIn(acceptRulesScript(input, [], wanted)),
+    rulesIn(renderAcceptRulesScript(input, [], wanted)),
     devices.flatMap((device) =>
       ['udp', 'tcp'].map((protocol) => `iifname "${device}" ${protocol} dport 53`),
     ),
   );
-  assert.deepEqual(rulesIn(acceptRulesScript(input, [], { ...wanted, dnsPort: null })), []);
+  assert.deepEqual(rulesIn(renderAcceptRulesScript(input, [], { ...wanted, dnsPort: null })), []);
 });
 
 test('dual-stack workloads get IPv6 accept rules, including one for neighbour discovery', () => {
@@ -178,8 +178,8 @@ test('dual-stack workloads get IPv6 accept rules, including one for neighbour di
     dnsPort: 53,
     networks: ['10.2.1.0/24', 'fd00::a02:100/120'],
   };
-  const rulesOf = (listing: ListedChain): string[] =>
-    rulesIn(acceptRulesScript(only(listing), [], wanted));
+  const rulesOf = (listing: NftChainInfo): string[] =>
+    rulesIn(renderAcceptRulesScript(only(listing), [], wanted));
   assert.deepEqual(rulesOf(chain('ip6', 'filter', 'FORWARD')), [
     'iifname "weave" oifname "weave"',
     'oifname "weave" ip6 daddr fd00::a02:100/120',

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import { hostRuleset } from '../../../../host/firewall/host-ruleset.js';
+import { renderHostRuleset } from '../../../../host/firewall/host-ruleset.js';
 
 const bridgeMac = '82:00:00:00:00:01';
 const exposure = (cidr: string, masquerade: boolean) => ({ cidr: parseCidr(cidr), masquerade });
@@ -16,17 +16,17 @@ test('traffic to address ranges owned by this host is not masqueraded', () => {
     exposures: [exposure('10.2.1.1/24', true)],
   };
   const ranges = ['10.2.1.0-10.2.1.63', '10.2.1.128-10.2.1.191'];
-  const lines = hostRuleset({ ...input, keepSourcesTo: ranges }).split('\n');
+  const lines = renderHostRuleset({ ...input, keepSourcesTo: ranges }).split('\n');
   const at = lines.indexOf(`ip daddr { ${ranges.join(', ')} } return`);
   assert.ok(at > 0 && at < lines.findIndex((line) => line.endsWith(' masquerade')));
   // The exemption is omitted if the host owns no ranges yet or the option is disabled.
   for (const keepSourcesTo of [[], null]) {
-    assert.equal(hostRuleset({ ...input, keepSourcesTo }), hostRuleset(input));
+    assert.equal(renderHostRuleset({ ...input, keepSourcesTo }), renderHostRuleset(input));
   }
 });
 
 test('the host ruleset replaces the whole nftables table in one transaction', () => {
-  const script = hostRuleset({
+  const script = renderHostRuleset({
     bridge: 'weave',
     bridgeMac,
     apiPorts: [6784],
@@ -55,13 +55,13 @@ test('the host ruleset replaces the whole nftables table in one transaction', ()
 
 test('the host ruleset has no API protection rule if the API has no TCP port', () => {
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 6783, exposures: [] };
-  const script = hostRuleset(input);
+  const script = renderHostRuleset(input);
   assert.doesNotMatch(script, /tcp dport 678[24]/);
 });
 
 test('the host ruleset avoids the fib expression, which some distribution kernels lack', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
-  const script = hostRuleset({ ...input, exposures: [exposure('10.2.1.1/24', true)] });
+  const script = renderHostRuleset({ ...input, exposures: [exposure('10.2.1.1/24', true)] });
   assert.match(script, /tcp dport 6784 counter drop/);
   assert.doesNotMatch(script, /\bfib\b/);
 });
@@ -69,15 +69,21 @@ test('the host ruleset avoids the fib expression, which some distribution kernel
 test('only VXLAN traffic to and from neighbours bypasses conntrack, and only if conntrack is in use', () => {
   const neighbours = [parseIp('192.0.2.2')];
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 6783, canUntrackVxlan: true };
-  assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures: [] }), /notrack/);
+  assert.doesNotMatch(renderHostRuleset({ ...input, neighbours, exposures: [] }), /notrack/);
   const exposures = [exposure('10.2.1.1/24', true)];
-  assert.deepEqual(hostRuleset({ ...input, neighbours, exposures }).match(/6784 .* notrack/g), [
-    '6784 meta l4proto udp ip saddr { 192.0.2.2 } notrack',
-    '6784 meta l4proto udp ip daddr { 192.0.2.2 } notrack',
-  ]);
-  assert.doesNotMatch(hostRuleset({ ...input, exposures }), /notrack/);
+  assert.deepEqual(
+    renderHostRuleset({ ...input, neighbours, exposures }).match(/6784 .* notrack/g),
+    [
+      '6784 meta l4proto udp ip saddr { 192.0.2.2 } notrack',
+      '6784 meta l4proto udp ip daddr { 192.0.2.2 } notrack',
+    ],
+  );
+  assert.doesNotMatch(renderHostRuleset({ ...input, exposures }), /notrack/);
   const isTracked = { canUntrackVxlan: false };
-  assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures, ...isTracked }), /notrack/);
+  assert.doesNotMatch(
+    renderHostRuleset({ ...input, neighbours, exposures, ...isTracked }),
+    /notrack/,
+  );
 });
 
 test('the host ruleset uses conntrack only if there is a subnet to masquerade', () => {
@@ -85,16 +91,16 @@ test('the host ruleset uses conntrack only if there is a subnet to masquerade', 
   const tracking = /type nat|masquerade|\bct /;
   for (const exposures of [[], [exposure('10.3.0.1/16', false)]]) {
     const keepSourcesTo = ['10.2.1.0-10.2.1.63'];
-    assert.doesNotMatch(hostRuleset({ ...input, exposures, keepSourcesTo }), tracking);
+    assert.doesNotMatch(renderHostRuleset({ ...input, exposures, keepSourcesTo }), tracking);
   }
   const exposures = [exposure('10.3.0.1/16', true)];
-  assert.match(hostRuleset({ ...input, exposures }), tracking);
+  assert.match(renderHostRuleset({ ...input, exposures }), tracking);
 });
 
 test('workloads and Docker containers are blocked from reaching the mesh ports', () => {
   const containerBridges = ['docker0', 'br-0a1b2c3d4e5f'];
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
-  const script = hostRuleset({ ...input, containerBridges });
+  const script = renderHostRuleset({ ...input, containerBridges });
   const lines = script.split('\n');
   const bridges = '{ "br0", "docker0", "docker_gwbridge", "br-0a1b2c3d4e5f" }';
   assert.deepEqual(
@@ -131,25 +137,25 @@ test('VXLAN traffic from the underlay is accepted early unless the underlay is a
     underlay,
   };
   const early = /th dport 6784 iif 2 ip protocol 17 accept/;
-  const script = hostRuleset(input);
+  const script = renderHostRuleset(input);
   assert.match(script, early);
   assert.ok(script.indexOf('goto loopback') < script.search(early));
   // Here the underlay interface is itself a container bridge.
-  assert.doesNotMatch(hostRuleset({ ...input, containerBridges: ['eth0'] }), early);
+  assert.doesNotMatch(renderHostRuleset({ ...input, containerBridges: ['eth0'] }), early);
 });
 
 test('NATed and non-root traffic to mesh ports in trusted subnets is dropped', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
-  assert.doesNotMatch(hostRuleset(input), /router-only/);
+  assert.doesNotMatch(renderHostRuleset(input), /router-only/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
-  const rules = hostRuleset({ ...input, trustedSubnets, hasForeignNat: true });
+  const rules = renderHostRuleset({ ...input, trustedSubnets, hasForeignNat: true });
   assert.deepEqual(rules.match(/udp dport .* router-only/g), [
     'udp dport 7000-7001 ip daddr 10.0.0.0/8 goto router-only',
     'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto router-only',
   ]);
   assert.match(rules, /ct status snat counter drop\nmeta skuid != 0 counter drop/);
   // Without NAT, the rules do not need conntrack.
-  assert.doesNotMatch(hostRuleset({ ...input, trustedSubnets }), /\bct /);
+  assert.doesNotMatch(renderHostRuleset({ ...input, trustedSubnets }), /\bct /);
 });
 
 test('the IPv6 host ruleset mirrors the IPv4 one, and each contains only its own address family', () => {
@@ -165,11 +171,11 @@ test('the IPv6 host ruleset mirrors the IPv4 one, and each contains only its own
     keepSourcesTo: ['10.2.1.0-10.2.1.63'],
     nameServer: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
   };
-  const [ipv4 = '', ipv6 = '', ...more] = hostRuleset({ ...input, hasIpv6: true }).split(
+  const [ipv4 = '', ipv6 = '', ...more] = renderHostRuleset({ ...input, hasIpv6: true }).split(
     /(?=^add table )/m,
   );
   assert.deepEqual(more, []);
-  assert.equal(ipv4, hostRuleset(input));
+  assert.equal(ipv4, renderHostRuleset(input));
   assert.doesNotMatch(ipv4, /ip6|::/);
   assert.match(ipv6, /^add table ip6 weave\ndelete table ip6 weave\ntable ip6 weave \{/);
   // The IPv6 table contains no IPv4 addresses or matches.

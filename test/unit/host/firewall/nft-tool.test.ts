@@ -3,9 +3,9 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
-import { multicastGuard } from '../../../../host/firewall/host-ruleset.js';
+import { buildMulticastSourceFilter } from '../../../../host/firewall/host-ruleset.js';
 import { nftTool } from '../../../../host/firewall/nft-tool.js';
-import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
+import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { requireNetns, requireTool } from '../../../support/requirements.js';
@@ -23,7 +23,7 @@ test('the multicast filter of a workload accepts only its own subnets and leaves
     execFileSync('ip', ['netns', 'exec', name, 'nft', 'list', 'ruleset'], { encoding: 'utf8' });
   const addresses = ['10.2.1.1/24', '10.2.1.2/24', '10.4.1.1/32', '10.6.1.1/20'].map(parseCidr);
   for (const device of ['ethwe', 'ethwe', 'eth0']) {
-    nftTool.guardMulticast(netns, multicastGuard(device, addresses));
+    nftTool.guardMulticast(netns, buildMulticastSourceFilter(device, addresses));
   }
   const match = 'ip daddr 224.0.0.0/4 iifname "ethwe"';
   assert.deepEqual(
@@ -55,7 +55,7 @@ test('a workload with a multicast filter still receives IGMP queries', async (t)
   addVethPair(host, 'port', null, workload, 'ethwe', '10.2.1.1/24');
   nftTool.guardMulticast(
     handleOf(workload.path),
-    multicastGuard('ethwe', [parseCidr('10.2.1.1/24')]),
+    buildMulticastSourceFilter('ethwe', [parseCidr('10.2.1.1/24')]),
   );
   const group = '239.1.2.3';
   workload.ip('addr', 'add', `${group}/32`, 'dev', 'ethwe', 'autojoin');

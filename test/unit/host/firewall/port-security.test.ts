@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { PORT_TABLE } from '../../../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../../api/host-resources.js';
 import { SysError, WeaveError } from '../../../../core/errors.js';
 import { parseIp } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';
-import { createHostDeps } from '../../../../host/create-host-modules.js';
-import { EMPTY_BRIDGE } from '../../../../host/firewall/anti-spoofing-rules.js';
+import { createHostDeps } from '../../../../host/create-host-deps.js';
+import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/anti-spoofing-rules.js';
 import { FirewallWriter } from '../../../../host/firewall/firewall-writer.js';
 import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
-import type { NftTool } from '../../../../host/linux/host-modules.js';
+import type { NftTool } from '../../../../host/linux/host-deps.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { Lab } from '../../../support/lab/lab.js';
@@ -68,7 +68,7 @@ class Fixture {
   }
 
   async table(): Promise<string> {
-    const argv = ['nft', '-s', 'list', 'table', 'bridge', PORT_TABLE];
+    const argv = ['nft', '-s', 'list', 'table', 'bridge', BRIDGE_PORT_NFT_TABLE];
     return (await this.#lab.exec(this.#netns, argv)).stdout;
   }
 }
@@ -172,13 +172,13 @@ test('a pod added while nftables updates are failing gets its rules after recove
     },
   });
   isRefusing = true;
-  await security.reconcile(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
+  await security.reconcile(BOTH, { ...EMPTY_BRIDGE_SNAPSHOT, mtu: 1400 });
   await security.add(FIRST);
   assert.equal(security.report().State, 'failed');
   isRefusing = false;
   const notifications: unknown[] = [];
   security.onPorts = () => void notifications.push(security.ports());
-  await security.reconcile(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
+  await security.reconcile(BOTH, { ...EMPTY_BRIDGE_SNAPSHOT, mtu: 1400 });
   assert.match(await fixture.table(), new RegExp(`"${FIRST.name}"`));
   assert.deepEqual(notifications, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
 });

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { runProgram } from '../../../../host/firewall/run-program.js';
-import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
+import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 
 const here: NetnsHandle = { path: null, inode: 0, close: () => {} };
 const of = (program: string, args: string[], input = '') =>

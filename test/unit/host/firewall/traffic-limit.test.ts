@@ -1,13 +1,16 @@
 /** Tests detection of workloads that exceed the traffic limits. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { TRAFFIC_LIMITS, TrafficLimit } from '../../../../host/firewall/traffic-limit.js';
+import {
+  PORT_TRAFFIC_LIMITS_PER_SECOND,
+  PortTrafficLimitMonitor,
+} from '../../../../host/firewall/traffic-limit.js';
 
 test('bridge ports that exceed the frame or byte rate limit are detected', () => {
-  const limit = new TrafficLimit();
+  const limit = new PortTrafficLimitMonitor();
   const at = (seconds: number, frames: number, bytes: number) =>
     limit.check({ atMs: seconds * 1000, ports: new Map([['p1', { frames, bytes }]]) });
-  const { frames, bytes } = TRAFFIC_LIMITS;
+  const { frames, bytes } = PORT_TRAFFIC_LIMITS_PER_SECOND;
   assert.deepEqual(at(1, 50 * frames, 0), [], 'what was before is not known');
   assert.deepEqual(at(6, 55 * frames, 0), []);
   assert.deepEqual(at(11, 60 * frames + 1, 0), ['p1']);

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
+import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import { createIpTool } from '../../../../host/linux/ip-tool.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns, sysctl } from '../../sys/netns-lab.js';

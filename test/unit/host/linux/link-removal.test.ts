@@ -1,7 +1,7 @@
 /** Interfaces are deleted in batches, and a failure affects only its own batch. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LinkRemoval } from '../../../../host/linux/link-removal.js';
+import { BatchedLinkRemover } from '../../../../host/linux/link-removal.js';
 import { Errno, sysError } from '../../../../sys/libc.js';
 
 class FakeKernel {
@@ -45,7 +45,7 @@ class FakeKernel {
 
 test('interface deletions requested while one is in progress are batched together', async () => {
   const kernel = new FakeKernel(1, 2, 3, 4, 9);
-  const removal = new LinkRemoval(() => kernel);
+  const removal = new BatchedLinkRemover(() => kernel);
   const first = removal.remove(1);
   await new Promise(setImmediate);
   // Interface 7 no longer exists.
@@ -61,7 +61,7 @@ test('interface deletions requested while one is in progress are batched togethe
 
 test('a failed interface deletion is reported only to the callers in the same batch', async () => {
   const kernel = new FakeKernel(1, 2);
-  const removal = new LinkRemoval(() => kernel);
+  const removal = new BatchedLinkRemover(() => kernel);
   kernel.failure = new Error('busy');
   const first = assert.rejects(removal.remove(1), /busy/);
   await kernel.finish();

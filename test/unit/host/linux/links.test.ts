@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
+import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
 import { pinMtu, readLinks, readRoutes } from '../../../../host/linux/links.js';
 import { requireNetns } from '../../../support/requirements.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { SpaceSearches } from '../../../../ipam/allocation/space-searches.js';
+import { FreeSpaceRequestTracker } from '../../../../ipam/allocation/space-searches.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
 
 const RANGE: AddressRange = { start: 0x0a200000, end: 0x0a300000 };
@@ -14,7 +14,7 @@ function peersOf(...names: PeerName[]) {
 
 describe('IPAM space requests', () => {
   it('retries the same peer with backoff, then chooses a peer again', () => {
-    const searches = new SpaceSearches();
+    const searches = new FreeSpaceRequestTracker();
     const asked: [number, PeerName][] = [];
     let peers = peersOf(ONE, TWO);
     for (let nowMs = 0; nowMs <= 14_000; nowMs += 100) {
@@ -35,7 +35,7 @@ describe('IPAM space requests', () => {
   });
 
   it('asks the next peer after a denial, and does not ask the denying peer again', () => {
-    const searches = new SpaceSearches();
+    const searches = new FreeSpaceRequestTracker();
     assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 0), ONE);
     searches.handleDenied(RANGE, ONE);
     assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 1), TWO);
@@ -45,7 +45,7 @@ describe('IPAM space requests', () => {
   });
 
   it('retries with backoff while all peers with free addresses are unreachable', () => {
-    const searches = new SpaceSearches();
+    const searches = new FreeSpaceRequestTracker();
     let isReachable = false;
     const peers = { isReachable: () => isReachable, rank: () => [ONE] };
     const tries: number[] = [];
@@ -56,12 +56,12 @@ describe('IPAM space requests', () => {
     }
     assert.deepEqual(tries, [0, 500, 1_500, 3_500]);
     isReachable = true;
-    assert.equal(searches.choose(RANGE, peers, 3_600), ONE, 'somebody can be reached');
+    assert.equal(searches.choose(RANGE, peers, 3_600), ONE, 'a peer can be reached');
     assert.equal(searches.nextRepeatMs(), 4_100);
   });
 
   it('reports the next retry time and clears it once it has passed', () => {
-    const searches = new SpaceSearches();
+    const searches = new FreeSpaceRequestTracker();
     assert.equal(searches.nextRepeatMs(), Number.POSITIVE_INFINITY);
     searches.choose(RANGE, peersOf(ONE), 1_000);
     assert.equal(searches.nextRepeatMs(), 1_500);

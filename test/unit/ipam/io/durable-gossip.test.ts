@@ -1,15 +1,15 @@
 /** Tests that IPAM gossip never contains a change that is not on disk yet. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromUtf8, utf8 } from '../../../../core/bytes.js';
-import { DurableGossip } from '../../../../ipam/io/durable-gossip.js';
+import { encodeUtf8, fromUtf8 } from '../../../../core/bytes.js';
+import { PersistedStateGossipChannel } from '../../../../ipam/io/durable-gossip.js';
 import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.js';
 
 const decoded = (data: GossipData | null | undefined): string[] =>
   [...(data?.encode() ?? [])].map((payload) => fromUtf8(payload));
 
 test('every kind of IPAM gossip carries the persisted state while a disk write is in progress', () => {
-  const current: GossipData = { encode: () => [utf8('current')], merge: () => current };
+  const current: GossipData = { encode: () => [encodeUtf8('current')], merge: () => current };
   const channel: GossipChannel = {
     name: 'IPallocation',
     onGossip: () => current,
@@ -17,7 +17,7 @@ test('every kind of IPAM gossip carries the persisted state while a disk write i
     onGossipUnicast: () => {},
     completeState: () => current,
   };
-  const gossip = new DurableGossip(channel, (input) => input());
+  const gossip = new PersistedStateGossipChannel(channel, (input) => input());
   const received = [new Uint8Array(), 1 as never, 0] as const;
   const pending = [
     gossip.completeState(),
@@ -25,7 +25,7 @@ test('every kind of IPAM gossip carries the persisted state while a disk write i
     gossip.onGossipBroadcast(...received),
     gossip.completeState()?.merge(gossip.completeState() as GossipData),
   ];
-  gossip.noteDurable([utf8('persisted')]);
+  gossip.noteDurable([encodeUtf8('persisted')]);
   gossip.setAhead(true);
   for (const data of pending) assert.deepEqual(decoded(data), ['persisted']);
   gossip.setAhead(false);

@@ -281,7 +281,7 @@ test('an allocation made just before the host was suspended is redone after it r
   await store.finishWrite();
   if (store.isWriting) await store.finishWrite();
   assert.equal((await granted).cidr.address, parseIp('10.32.0.2'));
-  assert.deepEqual(machine.events, ['standstill']);
+  assert.deepEqual(machine.events, ['stall']);
   assert.equal(runner.holderOf(parseIp('10.32.0.1')), null);
 });
 

@@ -3,7 +3,7 @@
  * them pending.
  */
 import { RequestError } from '../../../../core/errors.js';
-import type { Cidr, Ipv4 } from '../../../../core/ipv4.js';
+import type { Ipv4, NumericIpv4Cidr } from '../../../../core/ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type {
   AllocateRequest,
@@ -14,7 +14,7 @@ import type {
   IpamStateMachine,
   IpamStatus,
   OwnedAddresses,
-  RestoreOutcome,
+  SnapshotRestoreOutcome,
   UnmanagedAddressStatus,
 } from '../../../../ipam/interfaces.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
@@ -42,7 +42,7 @@ export class ScriptedAllocator implements IpamStateMachine {
   readonly counters = {};
   /** Whether allocation requests are left pending. */
   holdBack = false;
-  outcome: RestoreOutcome = 'empty';
+  outcome: SnapshotRestoreOutcome = 'empty';
   readonly events: string[] = [];
   #owned: OwnedAddresses[] = [];
   #actions: IpamAction[] = [];
@@ -50,12 +50,12 @@ export class ScriptedAllocator implements IpamStateMachine {
   #nextAddress = 0x0a200001;
   readonly noted: Ipv4[] = [];
 
-  start(): RestoreOutcome {
+  start(): SnapshotRestoreOutcome {
     return this.outcome;
   }
 
   handleStall(): void {
-    this.events.push('standstill');
+    this.events.push('stall');
   }
 
   holderOf(address: Ipv4): string | null {
@@ -131,7 +131,7 @@ export class ScriptedAllocator implements IpamStateMachine {
 
   freeAll(): void {}
 
-  lookup(): readonly Cidr[] {
+  lookup(): readonly NumericIpv4Cidr[] {
     return [];
   }
 

@@ -5,7 +5,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { detectStall, readClocks, type StallVerdict } from '../../../../ipam/io/stall-detection.js';
+import {
+  detectStall,
+  readClocks,
+  type StallDetectionResult,
+} from '../../../../ipam/io/stall-detection.js';
 
 const START = { monotonicMs: 1_000, bootMs: 500_000, wallMs: 1.7e12 };
 
@@ -16,7 +20,7 @@ for (const [name, passed, expected] of [
   ['a suspended host', [5_000, 105_000, 105_000], 'certain'],
   ['a paused VM', [5_000, 5_000, 105_000], 'possible'],
   ['a clock that was set back', [5_000, 5_000, -3_600_000], 'none'],
-] as [string, [number, number, number], StallVerdict][]) {
+] as [string, [number, number, number], StallDetectionResult][]) {
   test(`stall detection returns "${expected}" for ${name}`, () => {
     const [monotonic, boot, wall] = passed;
     const now = {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
-import { formatCidr } from '../../../../core/ipv4.js';
+import { formatIpv4Cidr } from '../../../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import {
   decodeLegacyAllocations,
@@ -32,7 +32,7 @@ const READERS: Readonly<Record<string, (bytes: Uint8Array, decoded: unknown) => 
   'persisted:ownedAddresses': (bytes, decoded) => {
     const holders = decodeLegacyAllocations(bytes).map(({ ident, isContainer, cidrs }) => [
       ident,
-      { cidrs: cidrs.map(formatCidr), is_container: isContainer },
+      { cidrs: cidrs.map(formatIpv4Cidr), is_container: isContainer },
     ]);
     assert.deepEqual(Object.fromEntries(holders), decoded);
   },

@@ -9,13 +9,13 @@ import { GobDecoder, gob } from '../../../../core/gob/index.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeIpamState,
-  decodeUnicast,
+  decodeIpamUnicast,
   encodeIpamState,
-  encodeUnicast,
+  encodeIpamUnicast,
   type IpamGossipState,
   type IpamUnicast,
 } from '../../../../ipam/peers/codec.js';
-import { MAX_VOTERS } from '../../../../ipam/ring/paxos.js';
+import { MAX_PAXOS_VOTERS } from '../../../../ipam/ring/paxos.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { rangeFromVector } from '../ring/ring-vectors.js';
 import {
@@ -89,7 +89,7 @@ for (const [which, list] of [
             name,
           );
       } else if (kind === 'unicast') {
-        const actual = unicastText(decodeUnicast(bytesOf(hex)));
+        const actual = unicastText(decodeIpamUnicast(bytesOf(hex)));
         assert.equal(normal(actual), normal(expectedUnicast(decoded as UnicastText)), name);
       }
     }
@@ -127,7 +127,7 @@ test('encoded IPAM gossip state matches the values written by Weave Net 2', () =
 
 test('an encoded space request matches Weave Net 2 byte for byte, apart from type IDs', () => {
   const range = rangeFromVector(['10.32.0.0', '10.48.0.0']);
-  const payload = encodeUnicast({ type: 'space-request', range });
+  const payload = encodeIpamUnicast({ type: 'space-request', range });
   assert.equal(payload[0], 0);
   assert.equal(payloadValue(payload.slice(1)), '01fc0a20000001fc0a30000000');
 });
@@ -161,13 +161,13 @@ test('v3 IPAM fields survive a round trip and are ignored by a legacy decoder', 
 });
 
 test('unknown and empty IPAM unicasts decode to null', () => {
-  assert.equal(decodeUnicast(new Uint8Array()), null);
-  assert.equal(decodeUnicast(Uint8Array.of(77, 1, 2, 3)), null);
+  assert.equal(decodeIpamUnicast(new Uint8Array()), null);
+  assert.equal(decodeIpamUnicast(Uint8Array.of(77, 1, 2, 3)), null);
 });
 
 test('a range that ends at 255.255.255.255 survives the 32-bit wire encoding', () => {
   const range = { start: 0xffff0000, end: 2 ** 32 };
-  assert.deepEqual(decodeUnicast(encodeUnicast({ type: 'denied', range })), {
+  assert.deepEqual(decodeIpamUnicast(encodeIpamUnicast({ type: 'denied', range })), {
     type: 'denied',
     range,
   });
@@ -182,13 +182,13 @@ test('Paxos state that lists more peers than the voter limit is rejected', () =>
     const paxos = Array.from({ length: voters }, () => ({ node: proposer, claims }));
     return encodeIpamState({ nowSeconds: 0n, nicknames: new Map(), paxos, ring: null, v3: null });
   };
-  assert.equal(decodeIpamState(voteFor(MAX_VOTERS)).paxos?.length, 1);
-  assert.throws(() => decodeIpamState(voteFor(MAX_VOTERS + 1)), { code: 'gob-count' });
+  assert.equal(decodeIpamState(voteFor(MAX_PAXOS_VOTERS)).paxos?.length, 1);
+  assert.throws(() => decodeIpamState(voteFor(MAX_PAXOS_VOTERS + 1)), { code: 'gob-count' });
   // Too many votes are rejected before they are decoded, because decoding them is expensive.
-  assert.throws(() => decodeIpamState(voteFor(0, MAX_VOTERS + 1)), { code: 'gob-count' });
+  assert.throws(() => decodeIpamState(voteFor(0, MAX_PAXOS_VOTERS + 1)), { code: 'gob-count' });
 });
 
 test('an empty address range causes a decode error', () => {
-  const empty = encodeUnicast({ type: 'denied', range: { start: 5, end: 5 } });
-  assert.throws(() => decodeUnicast(empty), { code: 'ipam-range-empty' });
+  const empty = encodeIpamUnicast({ type: 'denied', range: { start: 5, end: 5 } });
+  assert.throws(() => decodeIpamUnicast(empty), { code: 'ipam-range-empty' });
 });

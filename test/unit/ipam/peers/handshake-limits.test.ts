@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  decodeUnicast,
-  encodeUnicast,
+  decodeIpamUnicast,
+  encodeIpamUnicast,
   MAX_HANDSHAKE_ENTRIES,
   type RangeHandshakeMessage,
 } from '../../../../ipam/peers/codec.js';
@@ -28,10 +28,10 @@ function claim(rig: IpamRig, uses: readonly AddressRange[]): Uint8Array {
     uses,
     wanted: [],
     shared: [],
-    gift: null,
+    transfer: null,
     accepted: null,
   };
-  return encodeUnicast({ type: 'handshake', handshake });
+  return encodeIpamUnicast({ type: 'handshake', handshake });
 }
 
 /** Returns single-address ranges for every second address, in descending order. */
@@ -86,12 +86,15 @@ test('a forged handshake with the maximum sequence number does not lock out the 
   rig.pass(20_000);
   theirs.allocator.handleStall(rig.nowMs, false);
   rig.drain(theirs);
-  const messages = rig.sent.map(({ payload }) => decodeUnicast(payload));
+  const messages = rig.sent.map(({ payload }) => decodeIpamUnicast(payload));
   const said = messages.find((message) => message?.type === 'handshake') ?? assert.fail();
   rig.deliver();
   assert.ok(rig.allocate(1, 'before'));
   const handshake = { ...said.handshake, number: 2n ** 64n - 1n, answers: 2n ** 64n - 1n };
-  const forged = encodeUnicast({ type: 'handshake', handshake: { ...handshake, confirms: 0n } });
+  const forged = encodeIpamUnicast({
+    type: 'handshake',
+    handshake: { ...handshake, confirms: 0n },
+  });
   ours.allocator.onGossipUnicast(forged, theirs.name, rig.nowMs);
   assert.equal(rig.allocate(1, 'waiting'), null);
   rig.pass(5_000);

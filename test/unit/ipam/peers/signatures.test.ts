@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  encodeUnicast,
+  encodeIpamUnicast,
   HANDSHAKE_SIGNATURE_OFFSETS,
   type RangeHandshakeMessage,
 } from '../../../../ipam/peers/codec.js';
@@ -28,7 +28,7 @@ const HANDSHAKE: RangeHandshakeMessage = {
   uses: [],
   wanted: [],
   shared: [],
-  gift: null,
+  transfer: null,
   accepted: null,
 };
 
@@ -39,10 +39,10 @@ const other = signaturesOf(OTHER);
 const attacker = signaturesOf(ATTACKER);
 
 test('a signed IPAM handshake verifies only for its sender and recipient, and only if unmodified', () => {
-  const payload = encodeUnicast({ type: 'handshake', handshake: HANDSHAKE });
+  const payload = encodeIpamUnicast({ type: 'handshake', handshake: HANDSHAKE });
   host.signHandshake(OTHER, payload);
   assert.ok(other.verifyHandshake(HOST, payload, 0));
-  assert.ok(!attacker.verifyHandshake(HOST, payload, 0), 'sent to somebody else');
+  assert.ok(!attacker.verifyHandshake(HOST, payload, 0), 'sent to another peer');
   assert.ok(!other.verifyHandshake(ATTACKER, payload, 0), 'in another name');
   assert.ok(!other.verifyHandshake(LEGACY, payload, 0), 'of a host without a card');
   const changed = payload.slice();

@@ -2,7 +2,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
-import { PaxosNode, type PaxosNodeEntry, type ProposalId } from '../../../../ipam/ring/paxos.js';
+import {
+  PaxosNode,
+  type PaxosNodeEntry,
+  type PaxosProposalId,
+} from '../../../../ipam/ring/paxos.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface ProposalText {
@@ -34,7 +38,7 @@ interface Step {
   readonly state?: readonly EntryText[];
 }
 
-const showProposal = ({ round, proposer }: ProposalId): string =>
+const showProposal = ({ round, proposer }: PaxosProposalId): string =>
   `${round} ${formatPeerName(proposer.name)} ${proposer.uid}`;
 
 const showNames = (names: readonly PeerName[]): string =>

@@ -5,7 +5,7 @@ import { parseIpv4 } from '../../../../core/ipv4.js';
 import { Ring } from '../../../../ipam/ring/ring.js';
 import {
   breakTieByFreeCount,
-  checkMergeable,
+  checkRingsMergeable,
   mergeRings,
 } from '../../../../ipam/ring/ring-merge.js';
 import { rangeContains } from '../../../../ipam/space/range.js';
@@ -48,7 +48,7 @@ function merge({ ours, theirs, in_use }: MergeCase): { updated: boolean; entries
   const used = new Set(in_use.map(parseIpv4));
   const isFree = (address: number): boolean =>
     owned.some((range) => rangeContains(range, address)) && !used.has(parseIpv4Number(address));
-  checkMergeable(state, received);
+  checkRingsMergeable(state, received);
   const result = mergeRings(state.peer, state, received, {
     isInUse: ({ start, end }) => {
       for (let a = start; a < end; a++) if (!isFree(a)) return true;

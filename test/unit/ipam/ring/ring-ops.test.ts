@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIpv4 } from '../../../../core/ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
-import { HAND_OVER_INCREMENT, Ring } from '../../../../ipam/ring/ring.js';
+import { PEER_LEAVE_VERSION_INCREMENT, Ring } from '../../../../ipam/ring/ring.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { loadVectors } from '../../../support/vectors.js';
 import {
@@ -107,7 +107,11 @@ test('granting a range updates the ring the same way as in Weave Net 2', () => {
 test('transferring the ranges of a peer updates the ring the same way as in Weave Net 2', () => {
   for (const { name, before, after, from, to, new_ranges: expected } of ops.transfers) {
     const ring = load(before);
-    const taken = ring.transfer(parsePeerName(from), parsePeerName(to), HAND_OVER_INCREMENT);
+    const taken = ring.transfer(
+      parsePeerName(from),
+      parsePeerName(to),
+      PEER_LEAVE_VERSION_INCREMENT,
+    );
     expectEntries(ring, after, name);
     assert.deepEqual(taken, (expected ?? []).map(rangeFromVector), name);
   }

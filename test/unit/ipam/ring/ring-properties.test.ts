@@ -5,8 +5,12 @@ import fc from 'fast-check';
 import type { Ipv4 } from '../../../../core/ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { RingState } from '../../../../ipam/interfaces.js';
-import { Ring, TAKE_OVER_INCREMENT } from '../../../../ipam/ring/ring.js';
-import { checkMergeable, mergeRings, resolveV3Conflict } from '../../../../ipam/ring/ring-merge.js';
+import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.js';
+import {
+  checkRingsMergeable,
+  mergeRings,
+  resolveV3Conflict,
+} from '../../../../ipam/ring/ring-merge.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
 import { RangeSet } from '../../../../ipam/space/range-set.js';
 import { LocalAddressSpace } from '../../../../ipam/space/space.js';
@@ -34,7 +38,7 @@ const event: fc.Arbitrary<Event> = fc.record({
 });
 
 function merge(localPeer: PeerName, ours: RingState, theirs: RingState): RingState {
-  checkMergeable(ours, theirs);
+  checkRingsMergeable(ours, theirs);
   const { entries, seeds } = mergeRings(localPeer, ours, theirs, {
     isInUse: () => true,
     resolve: resolveV3Conflict,
@@ -62,7 +66,7 @@ function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
       const { entries, seeds } = merge(other, taker.state, giver.state);
       taker.install(entries, seeds);
     } else if (kind === 'take' && mayTake && from !== to) {
-      giver.transfer(other, own, TAKE_OVER_INCREMENT);
+      giver.transfer(other, own, TAKEOVER_VERSION_INCREMENT);
     }
   }
   return rings;
@@ -115,7 +119,7 @@ test('every address in the ring always has exactly one owner', () => {
           at = end;
         }
         assert.equal(at, RANGE.end);
-        checkMergeable(ring.state, ring.state);
+        checkRingsMergeable(ring.state, ring.state);
       }
     }),
   );

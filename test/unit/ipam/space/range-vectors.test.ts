@@ -1,16 +1,16 @@
 /** Tests address arithmetic and free space tracking against Weave Net 2 vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseCidr, parseIpv4 } from '../../../../core/ipv4.js';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../core/ipv4.js';
 import {
   type AddressRange,
   cidrToHostRange,
   cidrToRange,
+  findLargestAlignedBlock,
   formatRange,
   formatRangeAsCidr,
   isSubnet,
-  largestBlock,
-  mergeAdjacent,
+  mergeAdjacentRanges,
   parseSubnet,
   rangeContains,
   rangesOverlap,
@@ -46,10 +46,10 @@ const vectors = loadVectors<AddressVectors>('ipam/address.json');
 test('CIDR parsing matches Weave Net 2', () => {
   for (const { input, error, addr, range, host_range: host, is_subnet } of vectors.parse_cidr) {
     if (error !== undefined) {
-      assert.throws(() => parseCidr(input), { code: 'cidr-invalid' }, input);
+      assert.throws(() => parseIpv4Cidr(input), { code: 'cidr-invalid' }, input);
       continue;
     }
-    const cidr = parseCidr(input.replace('/024', '/24'));
+    const cidr = parseIpv4Cidr(input.replace('/024', '/24'));
     // Weave Net 2 overflows at 2^32, so its /0 is empty. Here /0 contains every address.
     const expected = cidr.prefixLength === 0 ? { start: 0, end: 2 ** 32 } : rangeFromVector(range);
     assert.equal(cidr.address, parseIpv4(addr), input);
@@ -76,13 +76,13 @@ test('address ranges are split, merged and formatted the same way as in Weave Ne
     assert.equal(formatRange(range), vector.string);
     assert.equal(formatRangeAsCidr(range), vector.as_cidr_string);
     assert.deepEqual(
-      largestBlock(range),
+      findLargestAlignedBlock(range),
       rangeFromVector(vector.biggest_cidr_range),
       vector.string,
     );
   }
   for (const { in: input, out } of vectors.merge_adjacent) {
-    assert.deepEqual(mergeAdjacent(input.map(rangeFromVector)), out.map(rangeFromVector));
+    assert.deepEqual(mergeAdjacentRanges(input.map(rangeFromVector)), out.map(rangeFromVector));
   }
   for (const { a, b, overlaps: expected, a_contains_b_start: inside } of vectors.overlaps) {
     assert.equal(rangesOverlap(rangeFromVector(a), rangeFromVector(b)), expected);
@@ -91,7 +91,10 @@ test('address ranges are split, merged and formatted the same way as in Weave Ne
 });
 
 test('an address range can include 255.255.255.255', () => {
-  assert.deepEqual(cidrToRange(parseCidr('255.255.255.0/24')), { start: 0xffffff00, end: 2 ** 32 });
+  assert.deepEqual(cidrToRange(parseIpv4Cidr('255.255.255.0/24')), {
+    start: 0xffffff00,
+    end: 2 ** 32,
+  });
 });
 
 test('undersized and misaligned subnets are rejected with the Weave Net 2 error messages', () => {

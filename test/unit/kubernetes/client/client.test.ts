@@ -134,7 +134,7 @@ test('a watcher recovers from API outages, closed watches and expired resource v
   api.remove('nodes', node('n2'));
   api.compact();
   api.up();
-  await waitFor('the list anew', LIMIT_MS, () => seen.size === 498);
+  await waitFor('the relist', LIMIT_MS, () => seen.size === 498);
   assert.deepEqual(seenByOther, seen);
   await waitFor('the end of the failure', LIMIT_MS, () => failures.at(-1) === null);
 });

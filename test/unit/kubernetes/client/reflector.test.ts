@@ -8,7 +8,7 @@ import {
   Reflector,
   type ReflectorAction,
   type ReflectorSink,
-  WATCH_SECONDS,
+  WATCH_TIMEOUT_SECONDS,
 } from '../../../../kubernetes/client/reflector.js';
 
 interface Rig {
@@ -76,7 +76,7 @@ test('resumes a watch that timed out normally from the last resource version, in
   r.reflector.handleEvent('DELETED', object('12'));
   r.reflector.handleEvent('BOOKMARK', object('20'));
   assert.deepEqual(r.sinkCalls, ['set {"metadata":{"resourceVersion":"11"}}', 'remove']);
-  r.nowMs += WATCH_SECONDS * 1000 - 50;
+  r.nowMs += WATCH_TIMEOUT_SECONDS * 1000 - 50;
   r.reflector.handleWatchEnd(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '20' });
 });
@@ -88,7 +88,7 @@ test('relists when a watch ends early or fails', () => {
     (r) => r.reflector.handleFailure('too old resource version', r.nowMs),
     (r) => r.reflector.handleFailure('socket hang up', r.nowMs),
   ];
-  for (const ageMs of [0, 60_000, WATCH_SECONDS * 900]) {
+  for (const ageMs of [0, 60_000, WATCH_TIMEOUT_SECONDS * 900]) {
     for (const end of ends) {
       const r = watching();
       r.nowMs += ageMs;

@@ -4,17 +4,17 @@
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import {
-  AddressReclaim,
+  AddressRangeReclaimer,
   type AddressReclaimAction,
 } from '../../../../kubernetes/node/address-reclaim.js';
 import {
   type Annotations,
+  addPeerToClusterRecord,
   decodeClusterRecord,
   encodeClusterRecord,
-  reclaimablePeers,
-  withoutPeer,
-  withPeer,
-  withReclaimMarker,
+  listReclaimablePeers,
+  removePeerFromClusterRecord,
+  reserveRangeTakeover,
 } from '../../../../kubernetes/node/cluster-record.js';
 
 const A = '7a:00:00:00:00:0a';
@@ -52,12 +52,12 @@ function annotations(
 const UID = 'uid-1';
 
 class Rig {
-  readonly membership: AddressReclaim;
+  readonly membership: AddressRangeReclaimer;
   nowMs = 0;
 
   constructor(nodes: readonly string[] | null = ['node-a', 'node-b'], isEncrypted = false) {
     const self = { peer: A, node: 'node-a' };
-    this.membership = new AddressReclaim(self, { random: () => 0.5, isEncrypted }, 0);
+    this.membership = new AddressRangeReclaimer(self, { random: () => 0.5, isEncrypted }, 0);
     if (nodes !== null) this.membership.handleNodes(new Set(nodes), 0);
   }
 
@@ -88,13 +88,13 @@ describe('the peer list in the ConfigMap', () => {
     assert.deepEqual(record.peers[1], { peer: B, node: 'node-b' });
     assert.equal(record.reclaimers.get(B), A);
     assert.deepEqual(encodeClusterRecord(stored, record), stored);
-    const removed = encodeClusterRecord(stored, withoutPeer(record, B));
+    const removed = encodeClusterRecord(stored, removePeerFromClusterRecord(record, B));
     assert.deepEqual(removed, {
       ...annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' }),
       other: 'x',
     });
-    const back = withPeer(decodeClusterRecord(removed), { peer: B, node: 'node-b' });
-    assert.deepEqual(encodeClusterRecord(removed, withReclaimMarker(back, B, A)), stored);
+    const back = addPeerToClusterRecord(decodeClusterRecord(removed), { peer: B, node: 'node-b' });
+    assert.deepEqual(encodeClusterRecord(removed, reserveRangeTakeover(back, B, A)), stored);
   });
 
   it('records in the ConfigMap that the cluster uses a password', () => {
@@ -114,7 +114,8 @@ describe('the peer list in the ConfigMap', () => {
     );
     assert.ok(rig.isIdle, 'once');
     assert.ok(
-      decodeClusterRecord(encodeClusterRecord(written, withoutPeer(record, B))).isEncrypted,
+      decodeClusterRecord(encodeClusterRecord(written, removePeerFromClusterRecord(record, B)))
+        .isEncrypted,
     );
   });
 
@@ -122,15 +123,19 @@ describe('the peer list in the ConfigMap', () => {
     const record = decodeClusterRecord(
       annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }),
     );
-    assert.equal(withoutPeer(record, C).reclaimers.size, 0);
-    assert.equal(withReclaimMarker(record, B, A).reclaimers.get(B), A);
+    assert.equal(removePeerFromClusterRecord(record, C).reclaimers.size, 0);
+    assert.equal(reserveRangeTakeover(record, B, A).reclaimers.get(B), A);
   });
 
   it('treats a peer as gone if its node was deleted or it is a former identity of the local node', () => {
     const record = decodeClusterRecord(
       annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }),
     );
-    const gone = reclaimablePeers(record, { peer: A, node: 'node-a' }, new Set(['node-a', 'd']));
+    const gone = listReclaimablePeers(
+      record,
+      { peer: A, node: 'node-a' },
+      new Set(['node-a', 'd']),
+    );
     assert.deepEqual(
       gone.map(({ peer }) => peer),
       [B, C],
@@ -240,7 +245,7 @@ describe('address reclamation', () => {
       resourceVersion: '1',
     });
     // Only the replacement host knows that its peer name differs from the old one.
-    const other = new AddressReclaim({ peer: C, node: 'node-b' }, { random: () => 0.5 }, 0);
+    const other = new AddressRangeReclaimer({ peer: C, node: 'node-b' }, { random: () => 0.5 }, 0);
     other.handleNodes(new Set(['node-a', 'node-b']), 0);
     other.handleTimeout(10_000);
     assert.equal(other.pollAction()?.kind, 'read');
@@ -338,7 +343,7 @@ describe('address reclamation', () => {
     assert.equal(clone.membership.nameConflict, clone.membership.problem);
     const waitMs = (clone.membership.nextTimeout()?.atMs ?? 0) - clone.nowMs;
     assert.ok(waitMs <= 60_000, 'the other one may have gone just now');
-    const renamed = new AddressReclaim(
+    const renamed = new AddressRangeReclaimer(
       { peer: A, node: 'node-a' },
       { random: () => 0.5, isReady: (node) => node !== 'node-b' },
       0,

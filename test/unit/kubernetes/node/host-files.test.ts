@@ -20,7 +20,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { HostFiles } from '../../../../kubernetes/node/host-files.js';
+import { NodeFileManager } from '../../../../kubernetes/node/host-files.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { requireNetns, requireRoot, requireTool } from '../../../support/requirements.js';
 import { runSync } from '../../../support/shell.js';
@@ -28,7 +28,7 @@ import { waitFor } from '../../../support/wait.js';
 import { addNetns } from '../../sys/netns-lab.js';
 
 interface FakeHost {
-  readonly files: HostFiles;
+  readonly files: NodeFileManager;
   readonly bin: string;
   readonly conflist: string;
   readonly run: string;
@@ -47,7 +47,7 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   const dbPrefix = join(root, 'state/weave-net');
   const runtime = { plugins: join(root, plugins), configurations: join(root, 'etc/cni/net.d') };
   return {
-    files: new HostFiles({
+    files: new NodeFileManager({
       hostRoot: root,
       runtime,
       pluginPath: plugin,

@@ -34,7 +34,7 @@ class FakeNode {
   object: NodeState | undefined = HEALTHY;
   readonly announced: string[] = [];
   readonly board = newHealth();
-  readonly upkeep: NodeMaintenance;
+  readonly maintenance: NodeMaintenance;
 
   constructor() {
     const deps: NodeMaintenanceDeps = {
@@ -68,12 +68,12 @@ class FakeNode {
       exposed: [NOW],
       env: { health: this.board, log: silentLogger },
     };
-    this.upkeep = new NodeMaintenance(deps);
+    this.maintenance = new NodeMaintenance(deps);
   }
 
   /** Runs every periodic check once and returns the current warnings. */
   async look(): Promise<string> {
-    for (const check of Object.values(this.upkeep.checks)) await check().catch(() => {});
+    for (const check of Object.values(this.maintenance.checks)) await check().catch(() => {});
     return this.board.all.join();
   }
 }

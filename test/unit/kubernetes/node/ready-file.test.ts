@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
-import { ReadyFile } from '../../../../kubernetes/node/ready-file.js';
+import { ReadinessFile } from '../../../../kubernetes/node/ready-file.js';
 import { projectRoot } from '../../../support/vectors.js';
 
 test('the readiness probe prints the reason why the pod is not ready', (t) => {
@@ -23,7 +23,7 @@ test('the readiness probe prints the reason why the pod is not ready', (t) => {
     return [status, stdout.trim()];
   };
   assert.notEqual(probe()[0], 0);
-  const file = new ReadyFile(path);
+  const file = new ReadinessFile(path);
   file.write('the router is starting');
   assert.deepEqual(probe(), [1, 'the router is starting']);
   file.write(null);
@@ -41,8 +41,8 @@ test('the readiness probe prints the reason why the pod is not ready', (t) => {
 test('a restarted process reads the previous ready and standby state from the readiness file', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-ready-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const next = (): ReadyFile => new ReadyFile(join(folder, 'sub/weave'));
-  const state = ({ isReady, isStandby }: ReadyFile) => [isReady, isStandby];
+  const next = (): ReadinessFile => new ReadinessFile(join(folder, 'sub/weave'));
+  const state = ({ isReady, isStandby }: ReadinessFile) => [isReady, isStandby];
   assert.deepEqual(state(next()), [false, false]);
   next().write(null);
   assert.deepEqual(state(next()), [true, false]);

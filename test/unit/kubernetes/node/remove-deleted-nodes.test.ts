@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
   type ClusterView,
-  DeletedNodes,
+  DeletedNodeTracker,
 } from '../../../../kubernetes/node/remove-deleted-nodes.js';
 
 const MINUTE = 60_000;
@@ -25,11 +25,11 @@ const view = (
   isMember: (peer) => members.includes(peer),
 });
 
-const peersOf = (gone: ReturnType<DeletedNodes['due']>): string =>
+const peersOf = (gone: ReturnType<DeletedNodeTracker['due']>): string =>
   gone.map(({ peer }) => peer).join('');
 
 test('the first ready node removes a deleted node after one minute', () => {
-  const [a, b] = [new DeletedNodes('a'), new DeletedNodes('b')];
+  const [a, b] = [new DeletedNodeTracker('a'), new DeletedNodeTracker('b')];
   const now = view(['a', 'b', 'd'], {});
   for (const one of [a, b]) assert.equal(peersOf(one.due(now, 0)), '');
   assert.equal(peersOf(a.due(now, MINUTE - 1)), '');
@@ -39,7 +39,7 @@ test('the first ready node removes a deleted node after one minute', () => {
 });
 
 test('rotates the password at most once every ten minutes when nodes are deleted one at a time', () => {
-  const one = new DeletedNodes('a');
+  const one = new DeletedNodeTracker('a');
   one.due(view(['a', 'b', 'd'], {}), 0);
   assert.equal(peersOf(one.due(view(['a', 'b', 'd'], {}), MINUTE)), 'c');
   one.handleRemoved(MINUTE);
@@ -53,7 +53,7 @@ test('rotates the password at most once every ten minutes when nodes are deleted
 });
 
 test('does not remove a re-registered node or a host outside the cluster', () => {
-  const one = new DeletedNodes('a');
+  const one = new DeletedNodeTracker('a');
   one.due(view(['a', 'b', 'd'], { former: ['c'] }), 0);
   one.due(view(['a', 'b', 'c', 'd'], { former: ['c'] }), MINUTE / 2);
   assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { former: ['c'] }), MINUTE)), '');

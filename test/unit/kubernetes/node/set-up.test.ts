@@ -1,7 +1,7 @@
 /** Tests the order of the node setup steps and the handling of failed steps. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ReportIpam } from '../../../../api/report.js';
+import type { IpamStatusReport } from '../../../../api/report.js';
 import { WeaveError } from '../../../../core/errors.js';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { findServiceRangeOverlap } from '../../../../kubernetes/node/service-range-overlap.js';
@@ -135,7 +135,8 @@ test('detects a Service address inside the pod address range', () => {
 });
 
 test('reports when too few nodes are running a router to reach the IPAM quorum', () => {
-  const report = (Paxos: ReportIpam['Paxos']): ReportIpam => ({ Paxos }) as ReportIpam;
+  const report = (Paxos: IpamStatusReport['Paxos']): IpamStatusReport =>
+    ({ Paxos }) as IpamStatusReport;
   const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });
   assert.match(explainMissingQuorum(two) ?? '', /runs on 3 nodes, .* on 1\. .*kubectl delete node/);
   assert.equal(explainMissingQuorum(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);

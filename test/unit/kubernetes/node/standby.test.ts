@@ -1,15 +1,18 @@
 /** Tests when a replaced router on standby takes the node back from its successor. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Standby, type SuccessorState } from '../../../../kubernetes/node/standby.js';
+import {
+  type ReplacementRouterState,
+  StandbyFailoverMonitor,
+} from '../../../../kubernetes/node/standby.js';
 
 /** Returns the time and reason at which the old router resumes, or null if it stays on standby. */
 function runFor(
   seconds: number,
-  stateAt: (second: number) => SuccessorState,
+  stateAt: (second: number) => ReplacementRouterState,
   wasReady = true,
 ): string | null {
-  const standby = new Standby(wasReady, 1000);
+  const standby = new StandbyFailoverMonitor(wasReady, 1000);
   for (let second = 2; second <= seconds; second += 2) {
     const reason = standby.handleProbe(stateAt(second), 1000 + second * 1000);
     if (reason !== null) return `${second}: ${reason}`;
@@ -56,7 +59,7 @@ test('rolls back promptly when the new router exits, but tolerates a restart', (
 });
 
 test('gives the new router time to respond after the whole node was suspended', () => {
-  const standby = new Standby(true, 0);
+  const standby = new StandbyFailoverMonitor(true, 0);
   assert.equal(standby.handleProbe('ready', 2_000), null);
   assert.equal(standby.handleProbe('silent', 3_600_000), null);
   assert.equal(standby.handleProbe('ready', 3_602_000), null);

@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type CniReply, type CniRequest, cniAttachmentId } from '../../../../api/cni.js';
+import { type CniReply, type CniRequest, formatCniAttachmentId } from '../../../../api/cni.js';
 import type { ConnectedPod } from '../../../../cni/pod-network.js';
 import { parseCidr } from '../../../../core/ip.js';
 import type { Sandbox } from '../../../../kubernetes/runtime/sandbox.js';
 import { assertNoClusterOverlap } from '../../../../kubernetes/second-network/cluster-ranges.js';
 import {
-  type PodConnections,
+  type PodCniOperations,
   PodConnector,
 } from '../../../../kubernetes/second-network/connect-pods.js';
-import { LostAttachments } from '../../../../kubernetes/second-network/lost-attachments.js';
+import { LeakedAttachmentTracker } from '../../../../kubernetes/second-network/lost-attachments.js';
 import { parseNetworkAnnotation } from '../../../../kubernetes/second-network/parse-annotation.js';
 
 const SANDBOX: Sandbox = {
@@ -26,7 +26,7 @@ const SANDBOX: Sandbox = {
 };
 const { signal } = new AbortController();
 
-class FakeCni implements PodConnections {
+class FakeCni implements PodCniOperations {
   readonly asked: CniRequest[] = [];
   names = ['lo', 'eth0'];
   pods: ConnectedPod[] = [];
@@ -37,7 +37,7 @@ class FakeCni implements PodConnections {
   lost = () => [];
   discard = async (ident: string): Promise<void> => {
     this.pods = this.pods.filter(
-      (one) => cniAttachmentId(one.network, one.containerId, one.interface) !== ident,
+      (one) => formatCniAttachmentId(one.network, one.containerId, one.interface) !== ident,
     );
   };
   run = async (request: CniRequest): Promise<CniReply> => {
@@ -120,8 +120,11 @@ test('parses the IP address and interface name from the pod annotation', () => {
 });
 
 test('releases an address that has no interface one minute after its pod is gone', () => {
-  const lost = new LostAttachments();
-  const [a, b] = ['a', 'b'].map((id) => cniAttachmentId('weave', id, 'net1')) as [string, string];
+  const lost = new LeakedAttachmentTracker();
+  const [a, b] = ['a', 'b'].map((id) => formatCniAttachmentId('weave', id, 'net1')) as [
+    string,
+    string,
+  ];
   assert.deepEqual(lost.due([a, b], new Set(['b']), 0), []);
   // Address a is no longer orphaned: its pod was still starting.
   assert.deepEqual(lost.due([b], new Set(), 30_000), []);

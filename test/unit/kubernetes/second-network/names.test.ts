@@ -3,11 +3,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PodNames as Names } from '../../../../kubernetes/second-network/pod-names.js';
-import { PodNames } from '../../../../kubernetes/second-network/pod-names.js';
+import type { PodDnsRegistrar as Names } from '../../../../kubernetes/second-network/pod-names.js';
+import { PodDnsRegistrar } from '../../../../kubernetes/second-network/pod-names.js';
 import type { ConnectedNodePod } from '../../../../kubernetes/second-network/pod-tasks.js';
 import {
-  AnnotatedServices,
+  AnnotatedServiceCache,
   buildEndpointSlices,
 } from '../../../../kubernetes/second-network/service-slices.js';
 
@@ -37,8 +37,8 @@ function connected(
 
 function services(
   ...objects: readonly (readonly [string, string | undefined])[]
-): AnnotatedServices {
-  const found = new AnnotatedServices(
+): AnnotatedServiceCache {
+  const found = new AnnotatedServiceCache(
     () => {},
     () => {},
   );
@@ -95,7 +95,7 @@ test('registers pods in DNS by name and namespace, and removes stale entries', a
       for (const key of table.keys()) if (key.startsWith(`${containerId} `)) table.delete(key);
     },
   };
-  const pods = new PodNames(names);
+  const pods = new PodDnsRegistrar(names);
   await pods.update([connected('a', ['198.18.0.1'])]);
   assert.deepEqual([...table], [['pod:uid-a a.x.weave.local.', '198.18.0.1']]);
   await pods.update([connected('a', ['198.18.0.2'])]);

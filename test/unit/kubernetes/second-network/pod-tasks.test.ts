@@ -5,12 +5,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  connectedCondition,
-  notConnectedCondition,
+  buildConnectedCondition,
+  buildNotConnectedCondition,
 } from '../../../../kubernetes/client/second-network-annotation.js';
 import type { NodePod } from '../../../../kubernetes/second-network/node-pods.js';
 import {
-  type OwnedPodInterface,
+  type PodInterfaceWithOwner,
   PodReconciler,
 } from '../../../../kubernetes/second-network/pod-tasks.js';
 
@@ -29,7 +29,7 @@ const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
   ...change,
 });
 
-const podInterface = (owner: string, ip = '198.18.0.1'): OwnedPodInterface => ({
+const podInterface = (owner: string, ip = '198.18.0.1'): PodInterfaceWithOwner => ({
   pod: owner,
   interface: 'net1',
   mac: '02:00:00:00:00:01',
@@ -40,7 +40,7 @@ const podInterface = (owner: string, ip = '198.18.0.1'): OwnedPodInterface => ({
 function due(
   review: PodReconciler,
   pods: readonly NodePod[],
-  interfaces: readonly OwnedPodInterface[] = [],
+  interfaces: readonly PodInterfaceWithOwner[] = [],
   nowMs = 0,
 ): string[] {
   const { connect, statusUpdates: tell } = review.due(pods, interfaces, nowMs);
@@ -68,7 +68,7 @@ test("writes a pod's status once, including for pods connected by Multus", () =>
   const review = new PodReconciler();
   const one = pod('a', { annotation: undefined });
   assert.deepEqual(due(review, [one], [podInterface('a')]), ['tell a True 198.18.0.1']);
-  const condition = connectedCondition([podInterface('a')]);
+  const condition = buildConnectedCondition([podInterface('a')]);
   review.handleStatusWritten('a', condition, 0);
   assert.deepEqual(due(review, [one], [podInterface('a')], 1000), []);
   // After 10 seconds without seeing the update in the watch, the status is written again.
@@ -83,7 +83,7 @@ test("records a connection failure in the pod's status and retries with backoff"
   assert.deepEqual(due(review, [pod('a')]), ['connect a']);
   assert.ok(review.handleFailure('a', 'no free address', 0));
   assert.deepEqual(due(review, [pod('a')], [], 999), ['tell a False no free address']);
-  const condition = notConnectedCondition('no free address');
+  const condition = buildNotConnectedCondition('no free address');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 1000), ['connect a']);
   assert.ok(!review.handleFailure('a', 'no free address', 1000), 'known already');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 2999), []);
@@ -107,7 +107,7 @@ test("reports an invalid annotation or host networking in the pod's status", () 
 });
 
 test("sets the pod's condition to False when its secondary interface is gone", () => {
-  const condition = connectedCondition([podInterface('a')]);
+  const condition = buildConnectedCondition([podInterface('a')]);
   const former = pod('a', { annotation: undefined, condition });
   assert.deepEqual(due(new PodReconciler(), [former]), [
     "tell a False the pod's interface on the second network no longer exists",

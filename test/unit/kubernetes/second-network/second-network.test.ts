@@ -13,8 +13,8 @@ import { systemClock } from '../../../../core/clock.js';
 import { Scheduler } from '../../../../core/io/scheduler.js';
 import { silentLogger } from '../../../../core/log.js';
 import { KubernetesClient } from '../../../../kubernetes/client/client.js';
-import type { PodConnections } from '../../../../kubernetes/second-network/connect-pods.js';
-import { SecondNetwork } from '../../../../kubernetes/second-network/second-network.js';
+import type { PodCniOperations } from '../../../../kubernetes/second-network/connect-pods.js';
+import { SecondNetworkController } from '../../../../kubernetes/second-network/second-network.js';
 import { newHealth } from '../../../support/env.js';
 import { ContainerRuntime } from '../../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
@@ -27,7 +27,7 @@ const NODE = 'node-a';
  * A fake CNI service. The request for the pod `stuck` never completes, as if its address belonged
  * to an offline host.
  */
-class Cni implements PodConnections {
+class Cni implements PodCniOperations {
   readonly pods: ConnectedPod[] = [];
   /** Whether interfaces have no recorded pod, as on a kernel without per-port rules. */
   isAnonymous = false;
@@ -56,7 +56,7 @@ async function start(t: TestContext, names: readonly string[]) {
   t.after(() => api.down());
   api.put('nodes', { metadata: { name: NODE } });
   const health = newHealth();
-  const network = new SecondNetwork(
+  const network = new SecondNetworkController(
     { nodeName: NODE, procPath: folder },
     {
       client: new KubernetesClient({ KUBE_API: api.url }),

@@ -5,8 +5,8 @@ import {
   KubernetesApiError,
   type KubernetesApiRequest,
 } from '../../../../kubernetes/client/client.js';
-import type { ServiceSlice } from '../../../../kubernetes/second-network/service-slices.js';
-import { SliceWriter } from '../../../../kubernetes/second-network/slice-writer.js';
+import type { ServiceEndpointSlice } from '../../../../kubernetes/second-network/service-slices.js';
+import { EndpointSliceWriter } from '../../../../kubernetes/second-network/slice-writer.js';
 
 const NAMESPACES_PATH = '/apis/discovery.k8s.io/v1/namespaces';
 
@@ -19,9 +19,9 @@ test('a rejected EndpointSlice in one namespace does not block other namespaces'
       return { items: [{ metadata: { namespace: 'old', name: 's' } }] };
     },
   };
-  const writer = new SliceWriter(client, 'node-a');
+  const writer = new EndpointSliceWriter(client, 'node-a');
   const slices = ['full', 'x'].map((namespace) => ({ metadata: { namespace, name: 's' } }));
-  const write = (): Promise<void> => writer.write(slices as unknown as ServiceSlice[]);
+  const write = (): Promise<void> => writer.write(slices as unknown as ServiceEndpointSlice[]);
   await assert.rejects(write(), /exceeded quota/);
   assert.deepEqual(calls.splice(0).slice(1), [
     'PATCH /full/endpointslices/s',

@@ -4,13 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, utf8 } from '../../../../core/bytes.js';
+import { ByteWriter, encodeUtf8 } from '../../../../core/bytes.js';
 import { digest64 } from '../../../../core/crypto/digest.js';
 import { DecodeError } from '../../../../core/errors.js';
 import {
-  createCompareMessage,
+  createDigestCompareMessage,
   type DigestResponse,
-  MAX_DIGESTS_BYTES,
+  MAX_DIGEST_MESSAGE_BYTES,
   respondToDigests,
 } from '../../../../mesh/gossip/digests.js';
 import type {
@@ -66,7 +66,7 @@ const answerOne = (
 function compare(first: Versions, second: Versions): number {
   let bytes = 0;
   let [from, to] = [first, second];
-  let message: GossipData | null = createCompareMessage(from);
+  let message: GossipData | null = createDigestCompareMessage(from);
   for (let step = 0; message !== null; step++) {
     assert.ok(step < 5, 'the exchange ends');
     const [payload] = [...message.encode()] as [Uint8Array];
@@ -104,8 +104,8 @@ test('the initial digests of all channels are merged into one message', () => {
   const [a, b] = [new Versions(), new Versions()];
   a.known.set(1, 1);
   const other = { ...b, name: 'other', parts: a.parts };
-  const first = createCompareMessage(a).merge(
-    createCompareMessage({ name: 'other', parts: a.parts }),
+  const first = createDigestCompareMessage(a).merge(
+    createDigestCompareMessage({ name: 'other', parts: a.parts }),
   );
   const payloads = [...first.encode()];
   assert.equal(payloads.length, 1);
@@ -125,7 +125,7 @@ test('the initial digests of all channels are merged into one message', () => {
 test('a peer that only relays a channel requests its full state', () => {
   const channel = new Versions();
   channel.known.set(1, 1);
-  const [request] = [...createCompareMessage(channel).encode()] as [Uint8Array];
+  const [request] = [...createDigestCompareMessage(channel).encode()] as [Uint8Array];
   const { reply } = answerOne(request, new Map());
   const [stateRequest] = [...(reply?.encode() ?? [])] as [Uint8Array];
   const answer = answerOne(stateRequest, new Map([[channel.name, channel]]));
@@ -136,7 +136,7 @@ test('a corrupt digest message either gets a response or throws a DecodeError', 
   const random = new SeededRandom(9200);
   const channel = new Versions();
   for (let key = 0; key < 100; key++) channel.known.set(key, 1);
-  const [valid] = [...createCompareMessage(channel).encode()] as [Uint8Array];
+  const [valid] = [...createDigestCompareMessage(channel).encode()] as [Uint8Array];
   for (let i = 0; i < 2000; i++) {
     const bytes = random.chance(0.5) ? random.bytes(random.below(60)) : valid.slice();
     if (bytes.length > 0) bytes[random.below(bytes.length)] = random.below(256);
@@ -152,7 +152,7 @@ test('a corrupt digest message either gets a response or throws a DecodeError', 
 test('the digest request stays bounded when a neighbour advertises a huge number of entries', () => {
   const channel = new Versions();
   const channels = new Map([[channel.name, channel]]);
-  const name = utf8(channel.name);
+  const name = encodeUtf8(channel.name);
   /** Builds a digest message that advertises `count` entries unknown to the receiver. */
   const claim = (first: number, count: number): Uint8Array => {
     const writer = new ByteWriter().u8(1).u8(name.length).bytes(name).u16be(1).u16be(1).u16be(0);
@@ -166,6 +166,6 @@ test('the digest request stays bounded when a neighbour advertises a huge number
     waiting = waiting === null ? reply : waiting.merge(reply);
   }
   const [request] = [...(waiting?.encode() ?? [])] as [Uint8Array];
-  assert.ok(request.length < MAX_DIGESTS_BYTES, `${request.length} bytes`);
+  assert.ok(request.length < MAX_DIGEST_MESSAGE_BYTES, `${request.length} bytes`);
   assert.throws(() => respondToDigests(claim(0, 100_000), channels), DecodeError);
 });

@@ -4,10 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromUtf8, utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8, fromUtf8 } from '../../../../core/bytes.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { GossipSendQueue, MAX_QUEUED_UNICASTS } from '../../../../mesh/gossip/gossip-slots.js';
-import { SurrogateChannel, SurrogateData } from '../../../../mesh/gossip/surrogate-channel.js';
+import {
+  OpaqueGossipData,
+  RelayOnlyGossipChannel,
+} from '../../../../mesh/gossip/surrogate-channel.js';
 import { WordSetGossip } from '../../../sim/world/sim-channel.js';
 
 const name = (value: number): PeerName => value as PeerName;
@@ -51,7 +54,7 @@ test('the send queue serves gossip channels round-robin', () => {
 test('gossip data that encodes to zero or several payloads yields one message per payload', () => {
   const slots = newSlots();
   const data = (payloads: readonly string[]) => ({
-    encode: () => payloads.map(utf8),
+    encode: () => payloads.map(encodeUtf8),
     merge: () => assert.fail('nothing to merge with'),
   });
   slots.offerGossip('empty', data([]));
@@ -63,9 +66,9 @@ test('queued unicasts keep their order, do not starve other gossip and are rejec
   const slots = newSlots();
   slots.offerGossip('a', new WordSetGossip(['news']));
   for (let i = 0; i < MAX_QUEUED_UNICASTS; i++) {
-    assert.equal(slots.offerUnicast('a', name(2), name(3), utf8(`${i}`)), true);
+    assert.equal(slots.offerUnicast('a', name(2), name(3), encodeUtf8(`${i}`)), true);
   }
-  assert.equal(slots.offerUnicast('a', name(2), name(3), utf8('x')), false);
+  assert.equal(slots.offerUnicast('a', name(2), name(3), encodeUtf8('x')), false);
   const messages = drain(slots);
   assert.equal(messages[0], 'unicast a 2: 0');
   assert.ok(messages.indexOf('gossip a 1: news') <= 16, 'a flood of unicasts holds nothing back');
@@ -74,21 +77,21 @@ test('queued unicasts keep their order, do not starve other gossip and are rejec
     unicasts,
     [...Array(MAX_QUEUED_UNICASTS).keys()].map((i) => `unicast a 2: ${i}`),
   );
-  assert.equal(slots.offerUnicast('a', name(2), name(3), utf8('x')), true, 'room again');
+  assert.equal(slots.offerUnicast('a', name(2), name(3), encodeUtf8('x')), true, 'room again');
 });
 
 test('the pending byte count returns to zero when the send queue is drained or shed', () => {
   const slots = newSlots();
   const large = new Uint8Array(1000);
-  slots.offerGossip('a', new SurrogateData(large));
-  slots.offerGossip('a', new SurrogateData(large));
-  slots.offerBroadcast('a', name(5), new SurrogateData(large));
+  slots.offerGossip('a', new OpaqueGossipData(large));
+  slots.offerGossip('a', new OpaqueGossipData(large));
+  slots.offerBroadcast('a', name(5), new OpaqueGossipData(large));
   slots.offerUnicast('b', name(2), name(3), large);
   assert.equal(slots.heldBytes, 4000);
   drain(slots);
   assert.equal(slots.heldBytes, 0);
-  slots.offerGossip('a', new SurrogateData(large));
-  slots.offerBroadcast('a', name(5), new SurrogateData(large));
+  slots.offerGossip('a', new OpaqueGossipData(large));
+  slots.offerBroadcast('a', name(5), new OpaqueGossipData(large));
   slots.offerUnicast('b', name(2), name(3), large);
   assert.notEqual(slots.next(), null);
   for (let left = slots.heldBytes; left > 0; left = slots.heldBytes) {
@@ -103,7 +106,7 @@ test('a small pending message does not keep a large buffer alive', () => {
   const slots = newSlots();
   slots.offerUnicast('a', name(2), name(3), new Uint8Array(1024 * 1024).subarray(7, 17));
   assert.equal(slots.next()?.payload.buffer.byteLength, 10);
-  const surrogate = new SurrogateChannel('x');
+  const surrogate = new RelayOnlyGossipChannel('x');
   const news = surrogate.onGossipBroadcast(new Uint8Array(1024 * 1024).subarray(7, 17));
   assert.equal(news.encode()[0]?.buffer.byteLength, 10);
 });

@@ -3,56 +3,56 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { toHex, utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8, toHex } from '../../../../core/bytes.js';
 import { UNKNOWN_PEER } from '../../../../core/peer-name.js';
 import {
-  MAX_PENDING_BYTES,
-  MAX_PENDING_PAYLOADS,
+  MAX_PENDING_RELAY_PAYLOADS,
   MAX_SEEN_PAYLOAD_HASHES,
-  SURROGATE_DEDUP_WINDOW_MS,
-  SurrogateChannel,
-  SurrogateData,
+  MAX_SURROGATE_PENDING_BYTES,
+  OpaqueGossipData,
+  RELAY_DEDUP_WINDOW_MS,
+  RelayOnlyGossipChannel,
 } from '../../../../mesh/gossip/surrogate-channel.js';
 
 test('a surrogate channel relays a duplicate payload at most once in 30 s', () => {
-  const channel = new SurrogateChannel('x');
+  const channel = new RelayOnlyGossipChannel('x');
   const gossip = (text: string, nowMs: number) =>
-    channel.onGossip(utf8(text), UNKNOWN_PEER, nowMs)?.encode().map(toHex) ?? null;
-  assert.deepEqual(gossip('a', 0), [toHex(utf8('a'))]);
+    channel.onGossip(encodeUtf8(text), UNKNOWN_PEER, nowMs)?.encode().map(toHex) ?? null;
+  assert.deepEqual(gossip('a', 0), [toHex(encodeUtf8('a'))]);
   assert.equal(gossip('a', 10), null);
-  assert.deepEqual(gossip('b', 20), [toHex(utf8('b'))]);
-  assert.equal(gossip('a', SURROGATE_DEDUP_WINDOW_MS), null);
+  assert.deepEqual(gossip('b', 20), [toHex(encodeUtf8('b'))]);
+  assert.equal(gossip('a', RELAY_DEDUP_WINDOW_MS), null);
   // Expired hashes are pruned only when a new payload arrives.
-  assert.notEqual(gossip('c', SURROGATE_DEDUP_WINDOW_MS + 5), null);
-  assert.notEqual(gossip('a', SURROGATE_DEDUP_WINDOW_MS + 6), null);
-  assert.equal(gossip('b', SURROGATE_DEDUP_WINDOW_MS + 7), null);
+  assert.notEqual(gossip('c', RELAY_DEDUP_WINDOW_MS + 5), null);
+  assert.notEqual(gossip('a', RELAY_DEDUP_WINDOW_MS + 6), null);
+  assert.equal(gossip('b', RELAY_DEDUP_WINDOW_MS + 7), null);
 });
 
 test('a surrogate channel relays broadcasts without deduplication', () => {
-  const channel = new SurrogateChannel('x');
-  assert.notEqual(channel.onGossipBroadcast(utf8('a')), null);
-  assert.notEqual(channel.onGossipBroadcast(utf8('a')), null);
+  const channel = new RelayOnlyGossipChannel('x');
+  assert.notEqual(channel.onGossipBroadcast(encodeUtf8('a')), null);
+  assert.notEqual(channel.onGossipBroadcast(encodeUtf8('a')), null);
 });
 
 test('a surrogate channel keeps a bounded number of payload hashes', () => {
-  const channel = new SurrogateChannel('x');
+  const channel = new RelayOnlyGossipChannel('x');
   for (let i = 0; i < MAX_SEEN_PAYLOAD_HASHES + 100; i++)
-    channel.onGossip(utf8(`${i}`), UNKNOWN_PEER, i);
+    channel.onGossip(encodeUtf8(`${i}`), UNKNOWN_PEER, i);
   assert.equal(channel.rememberedCount, MAX_SEEN_PAYLOAD_HASHES);
 });
 
 test('merging surrogate data appends payloads up to a limit without mutating the inputs', () => {
-  const [a, b] = [new SurrogateData(utf8('a')), new SurrogateData(utf8('b'))];
+  const [a, b] = [new OpaqueGossipData(encodeUtf8('a')), new OpaqueGossipData(encodeUtf8('b'))];
   const merged = a.merge(b);
   assert.deepEqual(merged.encode().map(toHex), ['61', '62']);
   assert.deepEqual(a.encode().map(toHex), ['61']);
   let many = merged;
-  for (let i = 0; i < 2 * MAX_PENDING_PAYLOADS; i++) many = many.merge(b);
-  assert.equal(many.encode().length, MAX_PENDING_PAYLOADS);
-  const large = new SurrogateData(new Uint8Array(MAX_PENDING_BYTES / 2));
+  for (let i = 0; i < 2 * MAX_PENDING_RELAY_PAYLOADS; i++) many = many.merge(b);
+  assert.equal(many.encode().length, MAX_PENDING_RELAY_PAYLOADS);
+  const large = new OpaqueGossipData(new Uint8Array(MAX_SURROGATE_PENDING_BYTES / 2));
   const three = large.merge(large).merge(large).merge(a);
   assert.deepEqual(
     three.encode().map((payload) => payload.length),
-    [MAX_PENDING_BYTES / 2, 1],
+    [MAX_SURROGATE_PENDING_BYTES / 2, 1],
   );
 });

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { type AddressInfo, createServer } from 'node:net';
 import { type TestContext, test } from 'node:test';
-import { utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8 } from '../../../../core/bytes.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import {
   type HandshakeProbeOptions,
@@ -16,7 +16,7 @@ import { systemRandom } from '../../../../sys/random.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { networkPassword } from '../../../support/members.js';
 
-const CORRECT_PASSWORD = utf8('open sesame');
+const CORRECT_PASSWORD = encodeUtf8('open sesame');
 const OPTIONS: HandshakeProbeOptions = {
   password: networkPassword(CORRECT_PASSWORD),
   ciphers: ['nacl'],
@@ -76,8 +76,8 @@ for (const [name, password] of [
 
 test('a rejected handshake probe reports the password or cipher mismatch', async (t) => {
   for (const [password, own, maxVersion, reason] of [
-    [CORRECT_PASSWORD, utf8('other'), 3, /do the passwords of both ends differ/],
-    [CORRECT_PASSWORD, utf8('other'), 2, /do the passwords of both ends differ/],
+    [CORRECT_PASSWORD, encodeUtf8('other'), 3, /do the passwords of both ends differ/],
+    [CORRECT_PASSWORD, encodeUtf8('other'), 2, /do the passwords of both ends differ/],
     [CORRECT_PASSWORD, null, 2, /no password specified/],
     [null, CORRECT_PASSWORD, 2, /password specified, but peer/],
   ] as const) {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { Socket } from 'node:net';
 import { mock, type TestContext, test } from 'node:test';
-import { HappyEyeballs, HEAD_START_MS } from '../../../../mesh/io/happy-eyeballs.js';
+import { CONNECTION_ATTEMPT_DELAY_MS, HappyEyeballs } from '../../../../mesh/io/happy-eyeballs.js';
 
 const TIMEOUT_MS = 10_000;
 
@@ -31,7 +31,7 @@ function dial(t: TestContext, addresses: readonly string[]) {
 
 test('the second address is dialled after a delay, and a slow first address can still win', (t) => {
   const { sockets, outcomes, isOpen } = dial(t, ['a', 'b', 'c']);
-  mock.timers.tick(HEAD_START_MS - 1);
+  mock.timers.tick(CONNECTION_ATTEMPT_DELAY_MS - 1);
   assert.deepEqual([...sockets.keys()], ['a']);
   mock.timers.tick(1);
   assert.deepEqual([...sockets.keys()], ['a', 'b']);

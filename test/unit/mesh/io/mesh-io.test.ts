@@ -7,18 +7,18 @@ import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { type TestContext, test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
 import { errorCode } from '../../../../core/errors.js';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { orderAddresses, resolveTarget } from '../../../../mesh/io/resolve-target.js';
+import { resolveTarget, sortAddressesForDialling } from '../../../../mesh/io/resolve-target.js';
 import { MeshRunner } from '../../../../mesh/io/runner.js';
-import { MAX_SEGMENT_BYTES, type TcpHandlers, TcpTransport } from '../../../../mesh/io/tcp.js';
+import { TCP_MSS_BYTES, type TcpHandlers, TcpTransport } from '../../../../mesh/io/tcp.js';
 import { TcpSession } from '../../../../mesh/io/tcp-session.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
-import type { Overlay, OverlayEvent } from '../../../../mesh/overlay.js';
+import type { OverlayEvent, OverlayTransport } from '../../../../mesh/overlay.js';
 import type { DialAction } from '../../../../mesh/peer/dial.js';
 import { getIntOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket.js';
 import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.js';
@@ -41,7 +41,7 @@ async function until(condition: () => boolean, what: string): Promise<void> {
  * A fake overlay that reports a connection as established after one control message, without using
  * UDP.
  */
-class EagerOverlay implements Overlay {
+class EagerOverlay implements OverlayTransport {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
   prepare(): void {}
@@ -124,12 +124,12 @@ test('control connections limit their TCP MSS so that they survive PMTU black ho
   t.after(() => socket.destroy());
   await once(socket, 'connect');
   const { fd } = (socket as unknown as { _handle: { fd: number } })._handle;
-  assert.ok(getIntOption(fd, IPPROTO_TCP, TCP_MAXSEG) <= MAX_SEGMENT_BYTES);
+  assert.ok(getIntOption(fd, IPPROTO_TCP, TCP_MAXSEG) <= TCP_MSS_BYTES);
 });
 
 test('three routers discover each other, deliver a large broadcast and notice when one stops', async (t) => {
   const port = await freePort();
-  const password = utf8('wfvAwt7sj');
+  const password = encodeUtf8('wfvAwt7sj');
   const [a, b, c] = [
     await router(t, { port, password }),
     await router(t, { port, password }),
@@ -215,8 +215,8 @@ test('an internal error closes only the connection whose message triggered it', 
 
 test('a refused connection, a wrong password and a busy port produce the Weave Net 2 error messages', async (t) => {
   const port = await freePort();
-  const a = await router(t, { port, password: utf8('one') });
-  const b = await router(t, { port, password: utf8('two') });
+  const a = await router(t, { port, password: encodeUtf8('one') });
+  const b = await router(t, { port, password: encodeUtf8('two') });
   b.runner.connect([await resolveTarget(`127.0.0.1:${port}`)], false);
   const refused = `dial tcp ${b.host}:0->127.0.0.1:${port}: connect: connection refused`;
   await until(() => b.lastError() === refused, refused);
@@ -389,6 +389,6 @@ test('resolved addresses are dialled in a stable order that alternates between I
     '2001:db8::2',
   ];
   const ordered = ['2001:db8::2', '192.0.2.10', '192.0.2.9'];
-  assert.deepEqual(orderAddresses(resolved), ordered);
-  assert.deepEqual(orderAddresses(resolved.toReversed()), ordered);
+  assert.deepEqual(sortAddressesForDialling(resolved), ordered);
+  assert.deepEqual(sortAddressesForDialling(resolved.toReversed()), ordered);
 });

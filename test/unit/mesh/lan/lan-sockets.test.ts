@@ -4,12 +4,12 @@ import { syncBuiltinESMExports } from 'node:module';
 import os from 'node:os';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { LanSockets } from '../../../../mesh/io/lan-sockets.js';
+import { LanDiscoverySockets } from '../../../../mesh/io/lan-sockets.js';
 
 test('a temporary failure to list local addresses is logged and does not crash LAN discovery', (t) => {
   const noted: string[] = [];
   const log = { ...silentLogger, debug: (text: string) => noted.push(text) };
-  const sockets = new LanSockets({ onDatagram: () => {}, isExcluded: () => false, log });
+  const sockets = new LanDiscoverySockets({ onDatagram: () => {}, isExcluded: () => false, log });
   const failing = t.mock.method(os, 'networkInterfaces', () => {
     throw new Error('uv_interface_addresses returned EMFILE (too many open files)');
   });

@@ -1,26 +1,26 @@
 /** Tests LAN discovery: the announcement format, and which announced routers are dialled. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
-import { utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8 } from '../../../../core/bytes.js';
 import { parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  ANNOUNCEMENT_BYTES,
-  announcementKey,
-  decodeAnnouncement,
-  encodeAnnouncement,
+  decodeLanAnnouncement,
+  deriveLanAnnouncementKey,
+  encodeLanAnnouncement,
+  LAN_ANNOUNCEMENT_BYTES,
 } from '../../../../mesh/lan/lan-announcement.js';
 import {
-  isLanTarget,
-  type LanAction,
+  isLanDiscoveredTarget,
   MulticastDiscovery,
+  type MulticastDiscoveryAction,
 } from '../../../../mesh/lan/multicast-discovery.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
 const SELF = 1 as PeerName;
 const OTHER = 2 as PeerName;
 const PORT = 6783;
-const key = announcementKey(utf8('of this network'));
+const key = deriveLanAnnouncementKey(encodeUtf8('of this network'));
 
 class Fixture {
   readonly known = new Set<PeerName>();
@@ -35,12 +35,12 @@ class Fixture {
   }
 
   receive(name: PeerName, atMs: number, nowMs: number, source = '198.51.100.2', port = PORT): void {
-    const bytes = encodeAnnouncement({ name, port, atMs }, key);
+    const bytes = encodeLanAnnouncement({ name, port, atMs }, key);
     this.neighbours.handleDatagram(bytes, parseIp(source), nowMs);
   }
 
-  actions(): LanAction[] {
-    const actions: LanAction[] = [];
+  actions(): MulticastDiscoveryAction[] {
+    const actions: MulticastDiscoveryAction[] = [];
     for (let next = this.neighbours.pollAction(); next !== null; ) {
       actions.push(next);
       next = this.neighbours.pollAction();
@@ -52,23 +52,23 @@ class Fixture {
 describe('LAN announcement encoding', () => {
   it('an announcement survives an encode and decode round trip and does not contain the password', () => {
     const announcement = { name: OTHER, port: 16783, atMs: 1_790_000_000_123 };
-    const bytes = encodeAnnouncement(announcement, key);
-    assert.equal(bytes.length, ANNOUNCEMENT_BYTES);
-    assert.deepEqual(decodeAnnouncement(bytes, key), announcement);
+    const bytes = encodeLanAnnouncement(announcement, key);
+    assert.equal(bytes.length, LAN_ANNOUNCEMENT_BYTES);
+    assert.deepEqual(decodeLanAnnouncement(bytes, key), announcement);
     assert.ok(!Buffer.from(bytes).includes('of this network'));
   });
 
   it('an announcement with a different password or any flipped bit is rejected', () => {
-    const bytes = encodeAnnouncement({ name: OTHER, port: PORT, atMs: 5 }, key);
+    const bytes = encodeLanAnnouncement({ name: OTHER, port: PORT, atMs: 5 }, key);
     for (const password of ['another', '']) {
-      const wrong = announcementKey(utf8(password));
-      assert.throws(() => decodeAnnouncement(bytes, wrong), { code: 'announcement-password' });
+      const wrong = deriveLanAnnouncementKey(encodeUtf8(password));
+      assert.throws(() => decodeLanAnnouncement(bytes, wrong), { code: 'announcement-password' });
     }
     for (let bit = 0; bit < bytes.length * 8; bit++) {
       const changed = Uint8Array.from(bytes);
       changed[bit >> 3] = (changed[bit >> 3] ?? 0) ^ (1 << (bit & 7));
       // Every byte is authenticated, including the reserved one.
-      assert.throws(() => decodeAnnouncement(changed, key));
+      assert.throws(() => decodeLanAnnouncement(changed, key));
     }
   });
 });
@@ -96,7 +96,7 @@ describe('LAN neighbour discovery', () => {
     const text = 'lan 198.51.100.2:6783';
     const item = { text, ips: ['198.51.100.2'], port: null };
     assert.deepEqual(fixture.actions(), [{ type: 'connect', item }]);
-    assert.ok(isLanTarget(text));
+    assert.ok(isLanDiscoveredTarget(text));
     fixture.receive(OTHER, 2, 10_000);
     assert.deepEqual(fixture.actions(), []);
     fixture.known.add(OTHER);

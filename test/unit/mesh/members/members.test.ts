@@ -2,50 +2,62 @@
 import assert from 'node:assert/strict';
 import { createHash, createHmac } from 'node:crypto';
 import { test } from 'node:test';
-import { ByteWriter, concatBytes, utf8 } from '../../../../core/bytes.js';
+import { ByteWriter, concatBytes, encodeUtf8 } from '../../../../core/bytes.js';
 import { HOST_KEY_BYTES, HostKey } from '../../../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
 import { DecodeError } from '../../../../core/errors.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { type Card, makeCard, markOf, signVote, writeHost } from '../../../../mesh/members/card.js';
-import { Members, type MembersState } from '../../../../mesh/members/members.js';
-import { MembersExchange } from '../../../../mesh/members/members-exchange.js';
-import { decodeMessage, encodeMessage } from '../../../../mesh/members/messages.js';
-import { readRoster, writeRoster } from '../../../../mesh/members/roster.js';
+import {
+  computeAdmissionTag,
+  createMemberIdentity,
+  type MemberIdentity,
+  signMembershipVote,
+  writeMemberRecord,
+} from '../../../../mesh/members/member-identity.js';
+import { NetworkMembership, type StoredMembershipState } from '../../../../mesh/members/members.js';
+import { MembershipExchange } from '../../../../mesh/members/members-exchange.js';
+import {
+  decodeMembershipList,
+  signMembershipList,
+} from '../../../../mesh/members/membership-list.js';
+import {
+  decodeMembershipMessage,
+  encodeMembershipMessage,
+} from '../../../../mesh/members/messages.js';
 import { MembersWorld } from '../../../sim/world/members-world.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { hostKeyOf } from '../../../support/members.js';
 
 const SECRET = new Uint8Array(32).fill(7);
-const password = parseNetworkPassword(utf8(`weave3-${'A'.repeat(64)}`));
+const password = parseNetworkPassword(encodeUtf8(`weave3-${'A'.repeat(64)}`));
 const nameOf = (number: number): PeerName => number as PeerName;
 
-function membersOf(number: number, state: MembersState | null = null): Members {
+function membersOf(number: number, state: StoredMembershipState | null = null): NetworkMembership {
   const name = nameOf(number);
   const options = { name, hostKey: hostKeyOf(name), password, state };
-  return new Members(options, { random: new SeededRandom(number), wallMs: () => 0 });
+  return new NetworkMembership(options, { random: new SeededRandom(number), wallMs: () => 0 });
 }
 
 /** Of hosts named 100 and higher. */
-function cards(count: number): Card[] {
+function cards(count: number): MemberIdentity[] {
   const key = (i: number): Uint8Array =>
     new ByteWriter()
       .u32be(i + 1)
       .bytes(new Uint8Array(HOST_KEY_BYTES - 4))
       .finish();
-  return Array.from({ length: count }, (_, i) => makeCard(nameOf(i + 100), key(i)));
+  return Array.from({ length: count }, (_, i) => createMemberIdentity(nameOf(i + 100), key(i)));
 }
 
 test('rejects a membership list with an invalid signature', () => {
   const key = new HostKey(SECRET);
   const members = new Map([['0'.repeat(32), nameOf(2)]]);
   const content = { number: 1, secret: SECRET, members, replaced: new Map(), removed: new Map() };
-  const { bytes, id } = writeRoster(content, nameOf(1), key);
-  assert.equal(readRoster(bytes).id, id);
+  const { bytes, id } = signMembershipList(content, nameOf(1), key);
+  assert.equal(decodeMembershipList(bytes).id, id);
   for (let at = 0; at < bytes.length; at += 7) {
     const forged = bytes.slice();
     forged[at] = (forged[at] ?? 0) ^ 1;
-    assert.throws(() => readRoster(forged), DecodeError, `byte ${at}`);
+    assert.throws(() => decodeMembershipList(forged), DecodeError, `byte ${at}`);
   }
 });
 
@@ -56,18 +68,18 @@ test('member IDs, admission tags, votes and membership lists match the protocol 
   const hmac = (label: string, ...parts: Uint8Array[]): Buffer =>
     createHmac('sha256', SECRET).update(label).update(Buffer.concat(parts)).digest();
   const name = Buffer.from('0000000000ab', 'hex');
-  const id = sha256(utf8('weave-net host'), name, key.publicKey).subarray(0, 16);
-  const card = makeCard(nameOf(0xab), key.publicKey, nameOf(0xcd), 3);
+  const id = sha256(encodeUtf8('weave-net host'), name, key.publicKey).subarray(0, 16);
+  const card = createMemberIdentity(nameOf(0xab), key.publicKey, nameOf(0xcd), 3);
   assert.equal(card.id, id.toString('hex'));
   const mark = hmac('weave-net 3 let in', id).subarray(0, 16);
-  assert.equal(markOf(SECRET, card.id), mark.toString('hex'));
+  assert.equal(computeAdmissionTag(SECRET, card.id), mark.toString('hex'));
 
   const follows = ['0102030405060708'];
   const content = Buffer.from(`00000000000501${follows[0]}`, 'hex');
-  const vote = signVote(key, card.id, { version: 5, follows });
+  const vote = signMembershipVote(key, card.id, { version: 5, follows });
   assert.deepEqual(vote.signature, key.sign('weave-net 3 vote', id, content));
   const writer = new ByteWriter();
-  writeHost(writer, { card, mark: mark.toString('hex'), vote });
+  writeMemberRecord(writer, { card, mark: mark.toString('hex'), vote });
   const head = [name, key.publicKey, Buffer.from('0000000000030000000000cd', 'hex'), mark];
   assert.deepEqual(Buffer.from(writer.finish()), Buffer.concat([...head, content, vote.signature]));
 
@@ -80,7 +92,7 @@ test('member IDs, admission tags, votes and membership lists match the protocol 
   ]);
   const unsigned = Buffer.concat([list, name, key.publicKey]);
   const removed = { name: nameOf(0xab), by: nameOf(0xab), number: 9 };
-  const roster = writeRoster(
+  const roster = signMembershipList(
     {
       number: 9,
       secret: SECRET,
@@ -100,20 +112,23 @@ test('member IDs, admission tags, votes and membership lists match the protocol 
 test('rejects truncated or oversized membership messages before allocating memory', () => {
   const head = new ByteWriter().u48be(1).bytes(SECRET);
   const endless = head.u16be(0).u32be(0xffff_ffff).finish();
-  assert.throws(() => readRoster(endless), { code: 'roster-invalid' });
+  assert.throws(() => decodeMembershipList(endless), { code: 'roster-invalid' });
   const tell = concatBytes(Uint8Array.of(2, 0, 255));
-  assert.throws(() => decodeMessage(tell), DecodeError);
+  assert.throws(() => decodeMembershipMessage(tell), DecodeError);
   const hosts = concatBytes(Uint8Array.of(2, 0, 0, 0, 0, 0, 0xff, 0xff));
-  assert.throws(() => decodeMessage(hosts), { code: 'members-message' });
-  assert.throws(() => decodeMessage(Uint8Array.of(9)), { code: 'members-message' });
+  assert.throws(() => decodeMembershipMessage(hosts), { code: 'members-message' });
+  assert.throws(() => decodeMembershipMessage(Uint8Array.of(9)), { code: 'members-message' });
 });
 
 test('rejects a host whose admission tag uses the wrong secret or belongs to another host', () => {
   const members = membersOf(1);
-  const [first, second] = cards(2) as [Card, Card];
-  const right = markOf(password.secret as Uint8Array, first.id);
+  const [first, second] = cards(2) as [MemberIdentity, MemberIdentity];
+  const right = computeAdmissionTag(password.secret as Uint8Array, first.id);
   members.learn(
-    { roster: null, hosts: [{ card: first, mark: markOf(SECRET, first.id), vote: null }] },
+    {
+      roster: null,
+      hosts: [{ card: first, mark: computeAdmissionTag(SECRET, first.id), vote: null }],
+    },
     null,
   );
   members.learn({ roster: null, hosts: [{ card: second, mark: right, vote: null }] }, null);
@@ -141,11 +156,11 @@ test('a host never adopts a membership list that excludes it', () => {
 
 test('rejects a membership message that contains too many signed votes', () => {
   const key = hostKeyOf(nameOf(3));
-  const [card] = cards(1) as [Card];
-  const vote = signVote(key, card.id, { version: 5, follows: [] });
+  const [card] = cards(1) as [MemberIdentity];
+  const vote = signMembershipVote(key, card.id, { version: 5, follows: [] });
   const hosts = cards(100).map((one) => ({ card: one, mark: '', vote }));
-  const many = encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
-  assert.throws(() => decodeMessage(many), { code: 'members-message' });
+  const many = encodeMembershipMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
+  assert.throws(() => decodeMembershipMessage(many), { code: 'members-message' });
 });
 
 test('state for hosts that joined by token and were later removed does not accumulate', () => {
@@ -167,18 +182,21 @@ test('membership state survives a restart but is discarded when the password cha
   assert.deepEqual(again.digest(), members.digest());
   assert.equal(again.passwordId, members.passwordId);
   assert.equal(again.password(), members.password());
-  const other = parseNetworkPassword(utf8(`weave3-${'B'.repeat(64)}`));
+  const other = parseNetworkPassword(encodeUtf8(`weave3-${'B'.repeat(64)}`));
   const options = { name: nameOf(1), hostKey: hostKeyOf(nameOf(1)), password: other, state };
-  const anew = new Members(options, { random: new SeededRandom(1), wallMs: () => 0 });
-  assert.equal(anew.list().length, 1);
-  assert.notEqual(anew.passwordId, members.passwordId);
+  const restarted = new NetworkMembership(options, {
+    random: new SeededRandom(1),
+    wallMs: () => 0,
+  });
+  assert.equal(restarted.list().length, 1);
+  assert.notEqual(restarted.passwordId, members.passwordId);
 });
 
 test('a host that downgrades to Weave Net 2 has no host key until it upgrades again', () => {
   const [a, b] = [membersOf(1), membersOf(2)];
   a.learn({ roster: null, hosts: [b.own] }, null);
   assert.deepEqual(a.keyOf(nameOf(2)), b.hostKey.publicKey);
-  a.welcomeOriginal(nameOf(2));
+  a.admitLegacyPeer(nameOf(2));
   assert.equal(a.keyOf(nameOf(2)), null);
   assert.equal(a.list().length, 1);
   b.learn({ roster: null, hosts: a.cards() }, null);
@@ -192,7 +210,11 @@ test('a 1,500-member list reaches every host and causes no traffic while idle', 
   const [a, b, c] = world.addMany(3);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
   const secret = password.secret as Uint8Array;
-  const hosts = cards(1500).map((card) => ({ card, mark: markOf(secret, card.id), vote: null }));
+  const hosts = cards(1500).map((card) => ({
+    card,
+    mark: computeAdmissionTag(secret, card.id),
+    vote: null,
+  }));
   a.members.learn({ roster: null, hosts }, null);
   world.connect();
   world.settle();
@@ -213,16 +235,16 @@ test('a 1,500-member list reaches every host and causes no traffic while idle', 
 test('an unsolicited membership message closes the session', () => {
   const members = membersOf(1);
   const sent: string[] = [];
-  const exchange = new MembersExchange({
+  const exchange = new MembershipExchange({
     members,
-    send: (_connId, payload) => sent.push(decodeMessage(payload).kind),
+    send: (_connId, payload) => sent.push(decodeMembershipMessage(payload).kind),
     onDecided: () => assert.fail('nothing is decided'),
     onChanged: () => {},
     isReachable: () => true,
   });
   const host = { name: nameOf(2), publicKey: hostKeyOf(nameOf(2)).publicKey };
   exchange.meet(1, host, { own: 'a', theirs: 'b' }, 0);
-  const tell = encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts: [] });
+  const tell = encodeMembershipMessage({ kind: 'tell', hasMore: false, roster: null, hosts: [] });
   // A kind that only newer routers know is ignored.
   exchange.handleMessage(1, Uint8Array.of(9, 1, 2), 0);
   assert.throws(() => exchange.handleMessage(1, tell, 0), { code: 'members-message' });
@@ -233,9 +255,9 @@ test('a removed host does not receive the new password over its still-open sessi
   const [a, gone] = [membersOf(1), membersOf(2)];
   a.learn({ roster: null, hosts: [gone.own] }, null);
   const sent: string[] = [];
-  const exchange: MembersExchange = new MembersExchange({
+  const exchange: MembershipExchange = new MembershipExchange({
     members: a,
-    send: (_connId, payload) => sent.push(decodeMessage(payload).kind),
+    send: (_connId, payload) => sent.push(decodeMembershipMessage(payload).kind),
     onDecided: (connId) => exchange.forget(connId),
     onChanged: () => {},
     isReachable: () => true,
@@ -245,7 +267,7 @@ test('a removed host does not receive the new password over its still-open sessi
   exchange.welcome(1, 0);
   const { own: self, rosterId: roster } = gone;
   const question = { digest: '00'.repeat(16), self, roster, after: 0, parts: [0n] };
-  const ask = encodeMessage({ kind: 'ask', ...question });
+  const ask = encodeMembershipMessage({ kind: 'ask', ...question });
   exchange.handleMessage(1, ask, 0);
   assert.deepEqual(sent.splice(0), ['tell'], 'a member is told');
   a.remove([nameOf(2)]);

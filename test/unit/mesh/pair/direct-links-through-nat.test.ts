@@ -6,14 +6,14 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseEndpoint, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { OverlayPeering } from '../../../../mesh/overlay.js';
+import type { OverlayConnectionParams } from '../../../../mesh/overlay.js';
 import {
+  filterUsableNatCandidates,
   isSymmetricNat,
-  localCandidates,
+  listLocalNatCandidates,
   type NatCandidate,
-  usableCandidates,
 } from '../../../../mesh/pair/candidates.js';
-import { DirectLinks } from '../../../../mesh/pair/direct-links-through-nat.js';
+import { HolePunchManager } from '../../../../mesh/pair/direct-links-through-nat.js';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;
@@ -32,15 +32,15 @@ const REMOTE_CANDIDATES = [candidate('203.0.113.9:6783'), candidate('203.0.113.9
  * One of the two hosts. Its overlay is a stub that reports events only when the test injects them.
  */
 class Host {
-  readonly links: DirectLinks;
+  readonly links: HolePunchManager;
   readonly log: string[] = [];
-  peering: OverlayPeering | null = null;
+  peering: OverlayConnectionParams | null = null;
   candidates: readonly NatCandidate[] = [];
   changes = 0;
   nowMs = 0;
 
   constructor(name: PeerName, wire: (from: PeerName, payload: Uint8Array) => void) {
-    this.links = new DirectLinks(name, {
+    this.links = new HolePunchManager(name, {
       overlays: {
         prepare: (peering) => {
           this.peering = { ...peering, sessionKey: peering.sessionKey?.slice() ?? null };
@@ -308,7 +308,9 @@ test('ignores loopback, multicast, link-local and overlay candidates, and limits
   const own = [candidate('192.168.1.5:6783', false), candidate('172.17.0.1:6783', false)];
   const isOwn = (ip: string): boolean => ip.startsWith('10.32.');
   const addresses = (ours: readonly NatCandidate[]): string[] =>
-    usableCandidates([...theirs, ...own], ours, isOwn).map(({ ip, port }) => `${ip} ${port}`);
+    filterUsableNatCandidates([...theirs, ...own], ours, isOwn).map(
+      ({ ip, port }) => `${ip} ${port}`,
+    );
   assert.deepEqual(addresses(LOCAL_CANDIDATES), ['203.0.113.9 1', '203.0.113.9 2']);
   // Private candidates are usable when both hosts are behind the same public address.
   assert.ok(addresses([candidate('203.0.113.9:7')]).includes('192.168.1.5 6783'));
@@ -318,15 +320,15 @@ test('local candidates include both observed public addresses and interface addr
   const port = 6783;
   const local = parseIp('192.168.1.5');
   const seen = (text: string) => ({ local, seen: parseEndpoint(text) });
-  const own = localCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6783')]);
+  const own = listLocalNatCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6783')]);
   assert.deepEqual(own, [candidate('203.0.113.9:6783'), candidate('192.168.1.5:6783', false)]);
   assert.equal(isSymmetricNat(own), false);
-  const other = localCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6784')]);
+  const other = listLocalNatCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6784')]);
   assert.equal(isSymmetricNat(other), true);
   // The many ports of a symmetric NAT must not crowd out other candidates.
   const many = Array.from({ length: 20 }, (_, i) => seen(`203.0.113.9:${7000 + i}`));
   const ipv6 = { local: parseIp('2001:db8::5'), seen: parseEndpoint('[2001:db8::5]:6783') };
-  assert.deepEqual(localCandidates(port, [...many, ipv6]), [
+  assert.deepEqual(listLocalNatCandidates(port, [...many, ipv6]), [
     ...[candidate('203.0.113.9:7000'), candidate('203.0.113.9:7001')],
     ...[candidate('[2001:db8::5]:6783'), candidate('192.168.1.5:6783', false)],
   ]);

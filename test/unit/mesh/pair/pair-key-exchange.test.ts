@@ -7,9 +7,12 @@ import { test } from 'node:test';
 import { toHex } from '../../../../core/bytes.js';
 import { HOST_KEY_BYTES, HostKey } from '../../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { PairKey } from '../../../../mesh/overlay.js';
+import type { EndToEndKey } from '../../../../mesh/overlay.js';
 import type { NatCandidate } from '../../../../mesh/pair/candidates.js';
-import { PairKeyExchange, type PairKeyResult } from '../../../../mesh/pair/pair-key-exchange.js';
+import {
+  EndToEndKeyExchange,
+  type EndToEndKeyExchangeResult,
+} from '../../../../mesh/pair/pair-key-exchange.js';
 import { CIPHERS, type Cipher } from '../../../../mesh/peer/negotiate-cipher.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
@@ -27,12 +30,12 @@ interface Message {
 
 class Host {
   readonly name: PeerName;
-  readonly keys: PairKey[] = [];
+  readonly keys: EndToEndKey[] = [];
   readonly mtus: number[] = [];
   readonly counts = new Map<string, number>();
-  readonly pairing: PairKeyExchange;
+  readonly pairing: EndToEndKeyExchange;
   candidates: readonly NatCandidate[] = [];
-  readonly paired: PairKeyResult[] = [];
+  readonly paired: EndToEndKeyExchangeResult[] = [];
   /** The other host's key, or null if it is unknown. */
   theirKey: HostKey | null;
 
@@ -40,7 +43,7 @@ class Host {
     this.name = name;
     const other = name === A ? B : A;
     this.theirKey = KEYS.get(other) as HostKey;
-    this.pairing = new PairKeyExchange(
+    this.pairing = new EndToEndKeyExchange(
       { name, ciphers },
       {
         keys: { hostKey: KEYS.get(name) as HostKey, keyOf: () => this.theirKey?.publicKey ?? null },
@@ -83,7 +86,7 @@ class Fixture {
 }
 
 const last = (host: Host): string => {
-  const key = host.keys.at(-1) as PairKey;
+  const key = host.keys.at(-1) as EndToEndKey;
   return `${toHex(key.key)} ${key.epoch}`;
 };
 

@@ -6,17 +6,17 @@ import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
+  type AdmissionMeshState,
   type AdmissionRequest,
-  type AdmissionView,
   decideAdmission,
 } from '../../../../mesh/peer/admission.js';
-import { LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
+import { CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
 import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
 import {
-  announceConnections,
-  CONNECTIONS_FEATURE,
-  isLostByInitiator,
-  parseConnections,
+  buildOpenConnectionsFeature,
+  hasInitiatorLostConnection,
+  OPEN_CONNECTIONS_FEATURE_KEY,
+  parseOpenConnectionsFeature,
 } from '../../../../mesh/peer/open-connections.js';
 import { isTrustedAddress } from '../../../../mesh/peer/trusted-subnets.js';
 
@@ -33,7 +33,7 @@ const request: AdmissionRequest = {
   localAddr: '10.0.0.1:40000',
   mayBeUnknown: true,
 };
-const view: AdmissionView = {
+const view: AdmissionMeshState = {
   self: { name: 1 as PeerName, nickname: 'one', uid: 10n },
   known: false,
   topologyFull: false,
@@ -45,7 +45,7 @@ const view: AdmissionView = {
   ciphers: ['aes-256-gcm', 'nacl'],
 };
 
-function refusal(overrides: Partial<AdmissionRequest>, state: Partial<AdmissionView> = {}) {
+function refusal(overrides: Partial<AdmissionRequest>, state: Partial<AdmissionMeshState> = {}) {
   const decision = decideAdmission({ ...request, ...overrides }, { ...view, ...state });
   assert.equal(decision.type, 'refuse');
   return decision.type === 'refuse' ? { ...decision.reason, closes: decision.closes } : null;
@@ -63,14 +63,14 @@ test('a new peer with a common overlay is admitted', () => {
 test('rejects a legacy peer over IPv6, which its data path does not support', () => {
   const remoteAddr = '[2001:db8::2]:6783';
   assert.equal(decideAdmission({ ...request, remoteAddr }, view).type, 'admit');
-  assert.equal(refusal({ remoteAddr, seniorityMs: null })?.code, LEGACY_PEER_OVER_IPV6);
+  assert.equal(refusal({ remoteAddr, seniorityMs: null })?.code, CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
   assert.equal(decideAdmission({ ...request, seniorityMs: null }, view).type, 'admit');
 });
 
 test("selects the best common cipher, or rejects the peer with an error that lists both sides' ciphers", () => {
   const ciphers = (
     theirs: readonly string[] | null,
-    ours: AdmissionView['ciphers'],
+    ours: AdmissionMeshState['ciphers'],
     inTheClear = false,
   ) => decideAdmission({ ...request, ciphers: theirs, inTheClear }, { ...view, ciphers: ours });
   for (const [theirs, ours, expected] of [
@@ -139,17 +139,21 @@ test('a connection that the dialling peer has lost is replaced regardless of its
 
 test('a connection is considered lost if it predates the dial and the dialling peer does not list it', () => {
   const uids = [1n, 2n ** 63n + 5n];
-  const advertised = parseConnections(announceConnections(uids)[CONNECTIONS_FEATURE]);
+  const advertised = parseOpenConnectionsFeature(
+    buildOpenConnectionsFeature(uids)[OPEN_CONNECTIONS_FEATURE_KEY],
+  );
   const isLost = (connectionUid: bigint, establishedMs: number | null, connections = advertised) =>
-    isLostByInitiator({ connectionUid, establishedMs }, connections, 10_000);
+    hasInitiatorLostConnection({ connectionUid, establishedMs }, connections, 10_000);
   assert.deepEqual(
     [isLost(1n, 0), isLost(2n ** 63n + 5n, 0), isLost(2n, 0), isLost(2n, 10_000), isLost(2n, null)],
     [false, false, true, false, false],
   );
-  assert.equal(isLost(2n, 0, parseConnections(undefined)), false, 'an original router');
-  const none = parseConnections(announceConnections([])[CONNECTIONS_FEATURE]);
+  assert.equal(isLost(2n, 0, parseOpenConnectionsFeature(undefined)), false, 'an original router');
+  const none = parseOpenConnectionsFeature(
+    buildOpenConnectionsFeature([])[OPEN_CONNECTIONS_FEATURE_KEY],
+  );
   assert.equal(isLost(2n, 0, none), true);
-  assert.deepEqual(announceConnections(new Array(257).fill(1n)), {});
+  assert.deepEqual(buildOpenConnectionsFeature(new Array(257).fill(1n)), {});
 });
 
 test('the connection limit does not apply to a replacement connection or to a peer with no other link', () => {

@@ -4,11 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, equalBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8, equalBytes, fromHex, toHex } from '../../../../core/bytes.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { CONTROL_TAG } from '../../../../mesh/control-message.js';
-import { localCloseReason } from '../../../../mesh/peer/close-reasons.js';
+import { createLocalCloseReason } from '../../../../mesh/peer/close-reasons.js';
 import { encodeFeatures } from '../../../../mesh/peer/features.js';
 import { systemRandom } from '../../../../sys/random.js';
 import {
@@ -56,7 +56,7 @@ function holdingPair(): [ConnectionRig, ConnectionRig] {
   return [a, b];
 }
 
-const password = utf8('open sesame');
+const password = encodeUtf8('open sesame');
 const modes: { name: string; options: ConnectionRigOptions }[] = [
   { name: 'plain', options: {} },
   { name: 'with password', options: { password } },
@@ -106,7 +106,7 @@ test('every connection between the same two peers gets a different session key',
 });
 
 test('both peers report `wrong-password` when their passwords differ', () => {
-  const [a, b] = pair({ password }, { password: utf8('other') });
+  const [a, b] = pair({ password }, { password: encodeUtf8('other') });
   exchange(a, b);
   for (const rig of [a, b]) {
     assert.equal(rig.reason?.code, 'wrong-password');
@@ -125,11 +125,11 @@ for (const version of [1, 2, 3] as const) {
 
 test('rejects all-zero, wrong-length and non-hex public keys', () => {
   const weak = new ConnectionRig({ password }).start();
-  weak.feed(concatBytes(utf8('weave'), Uint8Array.of(1, 2, 1), new Uint8Array(32)));
+  weak.feed(concatBytes(encodeUtf8('weave'), Uint8Array.of(1, 2, 1), new Uint8Array(32)));
   assert.equal(weak.reason?.code, 'public-key-invalid');
 
   for (const publicKey of ['', 'ab'.repeat(31), 'ab'.repeat(33), '00'.repeat(32), 'x'.repeat(64)]) {
-    const rig = new ConnectionRig({ password }).start().feed(utf8('weave\x01\x01'));
+    const rig = new ConnectionRig({ password }).start().feed(encodeUtf8('weave\x01\x01'));
     const features = new Map(THEIR_FEATURES).set('PublicKey', publicKey);
     rig.feed(encodeFeatures(features));
     const code = publicKey.startsWith('x') ? 'hex-invalid' : 'public-key-invalid';
@@ -143,7 +143,7 @@ test('an unknown encryption flag closes the session', () => {
 });
 
 test('excess or unexpected gob type definitions close a protocol 1 session', () => {
-  const rig = new ConnectionRig({ maxVersion: 1 }).start().feed(utf8('weave\x01\x02'));
+  const rig = new ConnectionRig({ maxVersion: 1 }).start().feed(encodeUtf8('weave\x01\x02'));
   for (let id = 65; id < 74; id++) {
     const definition = fromHex('0eff81040102ff8200010c010c0000');
     definition[2] = 0x81 + 2 * (id - 65);
@@ -158,13 +158,13 @@ test('excess or unexpected gob type definitions close a protocol 1 session', () 
 });
 
 test('a peer without the protocol header is refused', () => {
-  const rig = new ConnectionRig().start().feed(utf8('GET / HTTP/1.1\r\n'));
+  const rig = new ConnectionRig().start().feed(encodeUtf8('GET / HTTP/1.1\r\n'));
   assert.equal(rig.reason?.code, 'not-weave');
 });
 
 test('the protocol header must arrive within 10 s, even if bytes keep trickling in', () => {
   const rig = new ConnectionRig().start();
-  rig.advanceTo(9_000).feed(utf8('wea')).advanceTo(9_999);
+  rig.advanceTo(9_000).feed(encodeUtf8('wea')).advanceTo(9_999);
   assert.notEqual(rig.connection.state, 'closed');
   rig.advanceTo(10_000);
   assert.equal(rig.reason?.code, 'protocol-header-timeout');
@@ -174,7 +174,7 @@ test('the protocol header must arrive within 10 s, even if bytes keep trickling 
 
 test('the handshake must be complete within 60 s of the header', () => {
   const rig = new ConnectionRig().start();
-  rig.advanceTo(5_000).feed(utf8('weave\x01\x02')).advanceTo(60_000).feed(Uint8Array.of(0));
+  rig.advanceTo(5_000).feed(encodeUtf8('weave\x01\x02')).advanceTo(60_000).feed(Uint8Array.of(0));
   rig.advanceTo(64_999);
   assert.notEqual(rig.connection.state, 'closed');
   rig.advanceTo(65_000);
@@ -326,8 +326,8 @@ test('closing a connection keeps pending writes and drops undelivered messages',
   exchange(a, b);
   a.connection.handleBytes(fromHex('0000000204aa'), 0);
   a.connection.send(CONTROL_TAG.gossip, Uint8Array.of(1));
-  a.connection.close(localCloseReason('test', 'test'), 0);
-  a.connection.close(localCloseReason('again', 'again'), 0);
+  a.connection.close(createLocalCloseReason('test', 'test'), 0);
+  a.connection.close(createLocalCloseReason('again', 'again'), 0);
   a.collect();
   assert.equal(a.messages.length, 0);
   assert.equal(a.writes.length, 1);
@@ -350,7 +350,7 @@ test('the error message for a closed socket depends on the session phase', () =>
   early.connection.handleSocketClosed(reset, 0);
   assert.match(early.collect().reason!.text, /read: connection reset by peer \(closed before/);
 
-  const middle = new ConnectionRig().start().feed(utf8('weave\x01\x02'));
+  const middle = new ConnectionRig().start().feed(encodeUtf8('weave\x01\x02'));
   middle.connection.handleSocketClosed(null, 0);
   assert.match(middle.collect().reason!.text, /EOF \(closed during the handshake/);
 

@@ -4,19 +4,22 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { CONNECTED_TO_SELF, LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
+import {
+  CLOSE_CODE_CONNECTED_TO_SELF,
+  CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
+} from '../../../../mesh/peer/close-reasons.js';
 import {
   Dialer,
   type DialerOptions,
-  MAX_DISCOVERED_ATTEMPTS,
+  MAX_CONCURRENT_DISCOVERY_DIALS,
   MAX_DISCOVERED_TARGETS,
 } from '../../../../mesh/peer/dial.js';
 import {
-  INITIAL_BACKOFF_MS,
+  INITIAL_DIAL_BACKOFF_MS,
   MAX_DIAL_BACKOFF_MS,
   MAX_UNREACHABLE_BACKOFF_MS,
 } from '../../../../mesh/peer/dial-target-backoff.js';
-import { FORGET_AFTER_MS } from '../../../../mesh/peer/known-neighbours.js';
+import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbours.js';
 import type { PeerState } from '../../../../mesh/records/peer-state.js';
 import type { LinkSelection } from '../../../../mesh/topology/chosen-links.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
@@ -32,7 +35,7 @@ const ALL_PEERS: LinkSelection = {
   all: true,
 };
 const ENDED = { code: 'closed', text: 'EOF' };
-const OURSELF = { code: CONNECTED_TO_SELF, text: 'cannot connect to ourself' };
+const OURSELF = { code: CLOSE_CODE_CONNECTED_TO_SELF, text: 'cannot connect to ourself' };
 
 interface World {
   readonly connections: { remoteAddr: string; outbound: boolean }[];
@@ -101,7 +104,7 @@ test('the dial backoff grows by 50% per attempt from about 2 s to about 10 s, wi
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   let nowMs = 0;
-  let intervalMs = INITIAL_BACKOFF_MS;
+  let intervalMs = INITIAL_DIAL_BACKOFF_MS;
   for (let attempt = 0; attempt < 30; attempt++) {
     assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
     dialer.handleAttemptFailed('10.0.0.1:6783', REFUSED, nowMs);
@@ -160,12 +163,12 @@ test('former neighbours that have left the topology are redialled for one day', 
   world.connectedPeers.clear();
   dialer.refresh(1000);
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783', '10.0.0.3:7000']);
-  dialer.refresh(10 * FORGET_AFTER_MS);
+  dialer.refresh(10 * ABSENT_NEIGHBOUR_EXPIRY_MS);
   assert.ok(dialer.knows(other), 'alone, nobody is forgotten');
 
   world.connections.push({ remoteAddr: '10.0.0.4:6783', outbound: true });
-  dialer.refresh(11 * FORGET_AFTER_MS);
-  dialer.refresh(12 * FORGET_AFTER_MS + 1);
+  dialer.refresh(11 * ABSENT_NEIGHBOUR_EXPIRY_MS);
+  dialer.refresh(12 * ABSENT_NEIGHBOUR_EXPIRY_MS + 1);
   assert.deepEqual([dialer.knows(other), dialer.knows(third)], [false, false]);
 
   const next = setup().dialer;
@@ -265,7 +268,7 @@ test('skips addresses of a hostname that lead to the local host or to an incompa
   const key = '[2001:db8::1]:6783';
   dialer.connect([item('a', '2001:db8::1 10.0.0.1 10.0.0.2')], false, 0);
   dials(dialer);
-  dialer.handleEnded(key, { code: LEGACY_PEER_OVER_IPV6, text: '' }, OTHER, 1, key);
+  dialer.handleEnded(key, { code: CLOSE_CODE_LEGACY_PEER_OVER_IPV6, text: '' }, OTHER, 1, key);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783,10.0.0.2:6783 direct'], 'at once');
   dialer.handleEnded(key, OURSELF, null, 2, '10.0.0.1:6783');
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct']);
@@ -384,7 +387,7 @@ test('the number of dial targets learnt from gossip is limited', () => {
   world.peers = [entry(2, { connections: linkMap(links) })];
   dialer.refresh(0);
   assert.equal(dialer.targets().length, MAX_DISCOVERED_TARGETS);
-  assert.equal(dials(dialer).length, MAX_DISCOVERED_ATTEMPTS);
+  assert.equal(dials(dialer).length, MAX_CONCURRENT_DISCOVERY_DIALS);
 });
 
 test('at the connection limit, a direct peer is dialled only if no other peer is connected to it', () => {
@@ -488,14 +491,14 @@ test('the dialer never dials twice, dials early or gives up under random failure
 
 test('concurrent dial attempts are limited for discovered addresses but not for direct peers', () => {
   const { dialer, world } = setup();
-  const count = 3 * MAX_DISCOVERED_ATTEMPTS;
+  const count = 3 * MAX_CONCURRENT_DISCOVERY_DIALS;
   const links = Array.from({ length: count }, (_, i) =>
     link(i + 10, { remoteTcpAddr: `10.1.${i >> 8}.${i & 255}:6783` }),
   );
   world.peers = [entry(2, { connections: linkMap(links) })];
   dialer.refresh(0);
   const first = dials(dialer);
-  assert.equal(first.length, MAX_DISCOVERED_ATTEMPTS);
+  assert.equal(first.length, MAX_CONCURRENT_DISCOVERY_DIALS);
   assert.equal(dialer.nextTimeout(), null, 'no timer for those that wait for a place');
   dialer.connect([item('a', '10.0.0.1')], false, 1);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);

@@ -7,9 +7,9 @@ import { test } from 'node:test';
 import type { HostKey } from '../../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  encodeNameMessage,
-  encodeNameRefusal,
-  NameClaims,
+  encodeNameTakenRefusal,
+  encodePeerNameMessage,
+  PeerNameConflictResolver,
 } from '../../../../mesh/peer/duplicate-peer-name.js';
 import { hostKeyOf } from '../../../support/members.js';
 
@@ -22,7 +22,7 @@ const HOUR = 3_600_000;
 function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeighbours = false) {
   const sent: Uint8Array[] = [];
   const state = { isLost: false, sent, answers: [] as string[] };
-  const claims = new NameClaims(
+  const claims = new PeerNameConflictResolver(
     { name, nickname: `run ${uid}` },
     {
       hostKey,
@@ -63,10 +63,10 @@ test('forged name claims from another member cannot take the name of a running h
   const proofs = [new Uint8Array(64), attacker.sign('weave-net 3 name', new Uint8Array(30))];
   for (const proof of proofs) {
     for (const kind of ['question', 'kept'] as const) {
-      const payload = encodeNameMessage({ ...claim, kind, proof });
+      const payload = encodePeerNameMessage({ ...claim, kind, proof });
       owner.claims.onGossip(payload, neighbour, HOUR);
       owner.claims.onGossipUnicast(payload, neighbour, HOUR);
-      owner.claims.handleRefusal(encodeNameRefusal('', payload), HOUR);
+      owner.claims.handleRefusal(encodeNameTakenRefusal('', payload), HOUR);
     }
   }
   const session = { ownSeniorityMs: HOUR, remoteAddr: '192.0.2.7:6783' };
@@ -89,7 +89,7 @@ test('a recently started host yields its name to a conflicting topology entry on
 test('rate-limits replies to a flood of name claims', () => {
   const owner = host(5n, ownKey);
   const claim = { name, uid: 7n, seniorityMs: 1, about: 0n, proof: new Uint8Array(64) };
-  const query = encodeNameMessage({ ...claim, kind: 'question', nickname: '' });
+  const query = encodePeerNameMessage({ ...claim, kind: 'question', nickname: '' });
   for (let i = 0; i < 500; i++) owner.claims.onGossipUnicast(query, neighbour, HOUR);
   assert.ok(owner.sent.length > 10 && owner.sent.length < 100, `${owner.sent.length}`);
 });
@@ -101,7 +101,7 @@ test('a connected host keeps its name even if a clone claims to be older', () =>
   owner.claims.handleRefusal(clone.claims.refusalFor(5n, HOUR), HOUR);
   const answer = ask(owner, clone);
   assert.equal(owner.isLost, false);
-  clone.claims.handleRefusal(encodeNameRefusal('', answer), 2 * HOUR);
+  clone.claims.handleRefusal(encodeNameTakenRefusal('', answer), 2 * HOUR);
   assert.equal(clone.isLost, true, 'an honest copy takes another name');
 });
 
@@ -109,7 +109,7 @@ test('a new host with a different key yields the name to its current owner', () 
   const newcomer = host(7n, hostKeyOf(neighbour), true);
   const answer = ask(host(5n, ownKey), newcomer);
   const refuse = (nowMs: number): void =>
-    newcomer.claims.handleRefusal(encodeNameRefusal('', answer), nowMs);
+    newcomer.claims.handleRefusal(encodeNameTakenRefusal('', answer), nowMs);
   refuse(2 * HOUR);
   assert.equal(newcomer.isLost, false, 'others may let it in, and then the first one has lied');
   refuse(2 * HOUR + 5_000);

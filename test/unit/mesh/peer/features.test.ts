@@ -4,11 +4,11 @@ import { test } from 'node:test';
 import { ProtocolError } from '../../../../core/errors.js';
 import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
 import {
-  buildFeatures,
+  buildHandshakeFeatureMap,
   decodeFeatures,
   encodeFeatures,
+  keepProtocol1Features,
   parseFeatures,
-  reduceToProtocol1,
 } from '../../../../mesh/peer/features.js';
 import { loadVectors } from '../../../support/vectors.js';
 
@@ -64,7 +64,7 @@ const identity = {
 };
 
 test('the feature map contains the Weave Net 2 keys and the v3 keys in sorted order', () => {
-  const features = buildFeatures({
+  const features = buildHandshakeFeatureMap({
     identity,
     connectionId: 81985529216486895n,
     trustsRemote: false,
@@ -82,7 +82,7 @@ test('the feature map contains the Weave Net 2 keys and the v3 keys in sorted or
       Zebra: '1',
     }).sort(),
   );
-  assert.deepEqual([...reduceToProtocol1(features).keys()].sort(), [
+  assert.deepEqual([...keepProtocol1Features(features).keys()].sort(), [
     'ConnID',
     'Name',
     'NickName',
@@ -92,7 +92,7 @@ test('the feature map contains the Weave Net 2 keys and the v3 keys in sorted or
 });
 
 test('the feature map omits ShortID when there is none, and Ciphers when only NaCl is accepted', () => {
-  const features = buildFeatures({
+  const features = buildHandshakeFeatureMap({
     identity: { ...identity, shortId: null },
     connectionId: 1n,
     trustsRemote: true,

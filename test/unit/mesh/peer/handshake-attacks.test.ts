@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, toHex, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
 import {
   deriveSessionKey,
   keyPairFromPrivate,
@@ -15,7 +15,7 @@ import { encodeFeatures } from '../../../../mesh/peer/features.js';
 import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
 import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
 
-const password = utf8('open sesame');
+const password = encodeUtf8('open sesame');
 const HEADER_BYTES = 7;
 const SHARE_BYTES = 33;
 
@@ -30,7 +30,7 @@ const end = (outbound: boolean, options: ConnectionRigOptions = {}): ConnectionR
   }).start();
 
 const header = (min: number, max: number): Uint8Array =>
-  concatBytes(utf8('weave'), Uint8Array.of(min, max));
+  concatBytes(encodeUtf8('weave'), Uint8Array.of(min, max));
 
 /** Key pair of an attacker that speaks protocol 2, like Weave Net 2. */
 const attacker = keyPairFromPrivate(new Uint8Array(32).fill(7));
@@ -52,7 +52,7 @@ for (const outbound of [false, true]) {
   test(`the reply to a wrong password from ${name} cannot be decrypted with the real password in protocol 2`, () => {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
-    const guess = deriveSessionKey(attacker, theirPublic, utf8('guess'));
+    const guess = deriveSessionKey(attacker, theirPublic, encodeUtf8('guess'));
     const sealed = new LegacyMessageCipher(guess, !outbound).seal(encodeFeatures(new Map()));
     const before = rig.written.length;
     rig.feed(concatBytes(Uint8Array.of(0, 0, 0, sealed.length), sealed));
@@ -65,11 +65,11 @@ for (const outbound of [false, true]) {
   });
 
   test(`an invalid message from ${name} gets the same reply with a right or wrong password in protocol 2`, () => {
-    const replies = [utf8('guess'), password].map((word) => {
+    const replies = [encodeUtf8('guess'), password].map((word) => {
       const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
       const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
       const key = deriveSessionKey(attacker, theirPublic, word);
-      const sealed = new LegacyMessageCipher(key, !outbound).seal(utf8('nonsense'));
+      const sealed = new LegacyMessageCipher(key, !outbound).seal(encodeUtf8('nonsense'));
       rig.feed(concatBytes(Uint8Array.of(0, 0, 0, sealed.length), sealed));
       assert.equal(rig.connection.state, 'closed');
       return toHex(rig.written);

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import { secretboxOpen, secretboxSeal } from '../../../../core/crypto/nacl.js';
 import { GobDecoder } from '../../../../core/gob/index.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
@@ -57,7 +57,7 @@ function rigFor(end: End, outbound: boolean): ConnectionRig {
     outbound,
     connectionId: BigInt(sent['ConnID']!),
     ...(end.private_key === undefined ? {} : { privateKey: end.private_key }),
-    password: end.password === '' ? null : utf8(end.password),
+    password: end.password === '' ? null : encodeUtf8(end.password),
     minVersion: header[5] as 1 | 2,
     maxVersion: header[6] as 1 | 2,
     identity: {

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../../../core/bytes.js';
 import { formatNetworkPassword } from '../../../../core/crypto/network-password.js';
 import type { Random } from '../../../../core/random.js';
 import { CONTROL_TAG } from '../../../../mesh/control-message.js';
@@ -13,9 +13,9 @@ import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/con
 import { searchSize } from '../../../support/thoroughness.js';
 
 const made = (byte: number): Uint8Array =>
-  utf8(formatNetworkPassword(new Uint8Array(16).fill(byte), new Uint8Array(32).fill(7)));
+  encodeUtf8(formatNetworkPassword(new Uint8Array(16).fill(byte), new Uint8Array(32).fill(7)));
 /** A generated password with a random PSK, and a guessable password chosen by a user. */
-const PASSWORDS = { made: made(5), own: utf8('open sesame') };
+const PASSWORDS = { made: made(5), own: encodeUtf8('open sesame') };
 
 const end = (
   outbound: boolean,
@@ -77,7 +77,7 @@ for (const [kind, password] of Object.entries(PASSWORDS)) {
 }
 
 test('both peers report a password mismatch for any mix of generated and user-chosen passwords', () => {
-  const passwords = [made(5), made(6), utf8('open sesame'), utf8('swordfish')];
+  const passwords = [made(5), made(6), encodeUtf8('open sesame'), encodeUtf8('swordfish')];
   for (const a of passwords) {
     for (const b of passwords) {
       const ends = [end(true, a), end(false, b)] as const;
@@ -124,7 +124,9 @@ test('tampering with the version range in the protocol header prevents a session
   for (const sender of [0, 1]) {
     const ends = [end(true, PASSWORDS.made), end(false, PASSWORDS.made)] as const;
     connect(ends, (bytes, from, index) =>
-      from === sender && index === 0 ? concatBytes(utf8('weave'), Uint8Array.of(3, 9)) : bytes,
+      from === sender && index === 0
+        ? concatBytes(encodeUtf8('weave'), Uint8Array.of(3, 9))
+        : bytes,
     );
     assert.ok(!ends.some(hasSession));
   }
@@ -182,6 +184,6 @@ test('an initiator without the password triggers no key generation and receives 
 
 test('immediately rejects an initiator whose first message has the wrong length', () => {
   const responder = end(false, PASSWORDS.made);
-  responder.feed(concatBytes(utf8('weave'), Uint8Array.of(2, 3), new Uint8Array(34).fill(1)));
+  responder.feed(concatBytes(encodeUtf8('weave'), Uint8Array.of(2, 3), new Uint8Array(34).fill(1)));
   assert.equal(responder.reason?.code, 'wrong-password');
 });

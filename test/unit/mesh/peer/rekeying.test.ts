@@ -4,23 +4,27 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, toHex, utf8 } from '../../../../core/bytes.js';
-import { AgreementKey } from '../../../../core/crypto/agreement-key.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
+import { X25519KeyPair } from '../../../../core/crypto/agreement-key.js';
 import { MessageCipher } from '../../../../core/crypto/noise.js';
 import type { SessionCiphers } from '../../../../mesh/peer/framing.js';
-import { REKEY_INTERVAL_MS, type RekeyAction, Rekeying } from '../../../../mesh/peer/rekeying.js';
+import {
+  REKEY_INTERVAL_MS,
+  type RekeyAction,
+  SessionRekeyer,
+} from '../../../../mesh/peer/rekeying.js';
 import { systemRandom } from '../../../../sys/random.js';
 
 const [ASK, ANSWER, CONFIRM] = [0, 1, 2];
-const INITIATOR_KEY = new AgreementKey(new Uint8Array(32).fill(1));
-const RESPONDER_KEY = new AgreementKey(new Uint8Array(32).fill(2));
+const INITIATOR_KEY = new X25519KeyPair(new Uint8Array(32).fill(1));
+const RESPONDER_KEY = new X25519KeyPair(new Uint8Array(32).fill(2));
 const firstCipher = (isInitiator: boolean): MessageCipher =>
   new MessageCipher(new Uint8Array(32).fill(isInitiator ? 3 : 4));
 
 /** One side of a session. Messages are delivered only when the test calls `read`. */
 class Endpoint {
   readonly seals: SessionCiphers;
-  readonly machine: Rekeying;
+  readonly machine: SessionRekeyer;
   /** Encrypted messages waiting to be read by the other side, in order. */
   readonly sent: Uint8Array[] = [];
   readonly actions: RekeyAction[] = [];
@@ -30,7 +34,7 @@ class Endpoint {
     const [own, other] = initiator
       ? [INITIATOR_KEY, RESPONDER_KEY]
       : [RESPONDER_KEY, INITIATOR_KEY];
-    this.machine = new Rekeying(
+    this.machine = new SessionRekeyer(
       {
         initiator,
         localStatic: own,
@@ -117,7 +121,7 @@ test('old keys are wiped after a rekey', () => {
 test('neither side uses a new key before the other has installed it, regardless of delays', () => {
   const [initiatorSide, responderSide] = ends();
   const sendTraffic = (): void => {
-    for (const end of [initiatorSide, responderSide]) end.sendMessage(utf8('x'));
+    for (const end of [initiatorSide, responderSide]) end.sendMessage(encodeUtf8('x'));
   };
   sendTraffic();
   initiatorSide.machine.handleTimeout(REKEY_INTERVAL_MS);

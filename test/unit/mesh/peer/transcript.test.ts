@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import {
   CONTROL_TAG,
@@ -98,7 +98,7 @@ function rigFor(transcript: Transcript, side: Side, maxVersion: 2 | 3): Connecti
     remoteAddr: transcript[`${other(side)}_address`],
     connectionId: BigInt(features['ConnID']!),
     ...(privateKey === undefined ? {} : { privateKey }),
-    password: transcript.password === undefined ? null : utf8(transcript.password),
+    password: transcript.password === undefined ? null : encodeUtf8(transcript.password),
     identity: {
       name: parsePeerName(features['Name']!),
       nickname: features['NickName']!,

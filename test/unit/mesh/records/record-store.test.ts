@@ -1,7 +1,7 @@
 /** Tests the replicated record store, in which only a record's origin host may publish it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromUtf8, toHex, utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8, fromUtf8, toHex } from '../../../../core/bytes.js';
 import { HostKey } from '../../../../core/crypto/host-key.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
@@ -58,7 +58,7 @@ class Host {
   }
 
   write(text: string, number = 0, subject = WORDS): void {
-    this.book.publish(subject, number, utf8(text));
+    this.book.publish(subject, number, encodeUtf8(text));
   }
 
   receive(...payloads: readonly Uint8Array[]): void {
@@ -98,7 +98,13 @@ const hosts = (world = new SharedState()): [Host, Host, SharedState] => [
 
 test('the record encoding and signature match an independent Python implementation', () => {
   const author = parsePeerName('0a:00:00:00:00:01');
-  const page = { origin: author, recordType: 9, number: 7, version: 9, content: utf8('page') };
+  const page = {
+    origin: author,
+    recordType: 9,
+    number: 7,
+    version: 9,
+    content: encodeUtf8('page'),
+  };
   const key = new HostKey(Uint8Array.from({ length: 32 }, (_, at) => at));
   const signature = signRecord(key, page);
   const signed =
@@ -175,7 +181,7 @@ test("a record is valid only while the key that signed it is the origin's curren
   const [alice, bob, world] = hosts();
   alice.write('mine');
   const [own] = alice.pages() as [SignedRecord];
-  const forged = { ...own, version: 2 ** 48 - 1, content: utf8('stolen') };
+  const forged = { ...own, version: 2 ** 48 - 1, content: encodeUtf8('stolen') };
   const signed = { ...forged, signature: signRecord(keyFor(MALLORY), forged) };
   world.present.delete(ALICE);
   bob.receive(...encodeSignedRecords([signed]), ...alice.sent);
@@ -275,7 +281,9 @@ test('without a password, records are unsigned and a forged maximum version does
   alice.write('web');
   assert.equal(alice.pages()[0]?.signature, null);
   const [own] = alice.pages() as [SignedRecord];
-  alice.receive(...encodeSignedRecords([{ ...own, version: 2 ** 48 - 1, content: utf8('lie') }]));
+  alice.receive(
+    ...encodeSignedRecords([{ ...own, version: 2 ** 48 - 1, content: encodeUtf8('lie') }]),
+  );
   alice.write('web');
   bob.receive(...alice.state());
   assert.equal(bob.of(ALICE), 'web');

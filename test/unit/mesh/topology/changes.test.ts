@@ -7,9 +7,9 @@ import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  decodeChanges,
-  type EntryUpdate,
-  encodeChanges,
+  decodeCompactTopology,
+  encodeCompactTopology,
+  type TopologyEntryUpdate,
 } from '../../../../mesh/topology/changes-codec.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { forSeeds, type SeededRandom } from '../../../sim/world/seeded-random.js';
@@ -42,7 +42,7 @@ test('complete entries and deltas survive a round trip, and corrupt input throws
   ];
   const complete = entry(3, { nickname: 'drei €', shortId: null, connections: linkMap(links) });
   const { name } = complete;
-  const updates: EntryUpdate[] = [
+  const updates: TopologyEntryUpdate[] = [
     { kind: 'complete', entry: complete },
     {
       kind: 'changes',
@@ -55,14 +55,14 @@ test('complete entries and deltas survive a round trip, and corrupt input throws
       sum: 2 ** 32 - 1,
     },
   ];
-  const payload = encodeChanges(updates);
-  assert.deepEqual(decodeChanges(payload), updates);
+  const payload = encodeCompactTopology(updates);
+  assert.deepEqual(decodeCompactTopology(payload), updates);
   const random = seededRandom(3);
   for (let i = 0; i < 3000; i++) {
     const bytes = payload.slice(0, 1 + Math.floor(random.float() * payload.length));
     bytes[1 + Math.floor(random.float() * (bytes.length - 1))] = Math.floor(random.float() * 256);
     try {
-      decodeChanges(bytes);
+      decodeCompactTopology(bytes);
     } catch (error) {
       assert.ok(error instanceof DecodeError, String(error));
     }
@@ -71,7 +71,7 @@ test('complete entries and deltas survive a round trip, and corrupt input throws
 
 test('skipping known entries does not break the decoding of later entries that refer to them', () => {
   forSeeds(9400, 200, (random) => {
-    const updates = Array.from({ length: 8 }, (_, index): EntryUpdate => {
+    const updates = Array.from({ length: 8 }, (_, index): TopologyEntryUpdate => {
       const links = Array.from({ length: random.below(6) }, () => {
         const remotePeer = 1 + random.below(9);
         const host = random.chance(0.8) ? `10.0.0.${remotePeer}` : `[fd00::${random.below(9)}]`;
@@ -85,9 +85,12 @@ test('skipping known entries does not break the decoding of later entries that r
       const change = { uidMark: 1, version: 9n, since: 7n, sum: 5 };
       return { kind: 'changes', name, ...change, links: [...connections.values()], gone };
     });
-    const nameOf = (one: EntryUpdate) => (one.kind === 'complete' ? one.entry.name : one.name);
+    const nameOf = (one: TopologyEntryUpdate) =>
+      one.kind === 'complete' ? one.entry.name : one.name;
     const known = new Set(updates.map(nameOf).filter(() => random.chance(0.5)));
-    const rest = decodeChanges(encodeChanges(updates), ({ name }) => known.has(name));
+    const rest = decodeCompactTopology(encodeCompactTopology(updates), ({ name }) =>
+      known.has(name),
+    );
     const expected = updates.filter((one) => !known.has(nameOf(one)));
     assert.deepEqual(rest, expected);
   });

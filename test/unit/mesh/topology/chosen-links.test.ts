@@ -3,9 +3,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
+  findHashRingNeighbours,
   HashRings,
   LinkSelector,
-  ringNeighbours,
   UNSELECTED_LINK_GRACE_MS,
 } from '../../../../mesh/topology/chosen-links.js';
 import type { PeerLink } from '../../../../mesh/topology/peer-entry.js';
@@ -31,10 +31,10 @@ test('ring neighbour selection is symmetric and picks at most eight peers', () =
   for (const [name, neighbours] of rings) {
     assert.ok(neighbours.size >= 4 && neighbours.size <= 8, `${neighbours.size} neighbours`);
     for (const neighbour of neighbours) assert.ok(rings.get(neighbour)?.has(name));
-    assert.deepEqual(ringNeighbours(name, rings.keys()), neighbours);
+    assert.deepEqual(findHashRingNeighbours(name, rings.keys()), neighbours);
   }
-  assert.equal(ringNeighbours(1 as PeerName, [1 as PeerName]).size, 0);
-  assert.deepEqual([...ringNeighbours(1 as PeerName, [1, 2] as PeerName[])], [2]);
+  assert.equal(findHashRingNeighbours(1 as PeerName, [1 as PeerName]).size, 0);
+  assert.deepEqual([...findHashRingNeighbours(1 as PeerName, [1, 2] as PeerName[])], [2]);
 });
 
 test('a 1,000-host mesh stays connected when 20% of the hosts fail simultaneously', () => {

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
 import {
-  listeningAddresses,
-  showLinkAddress,
+  formatLinkAddress,
+  listDiallableAddresses,
   toLinkAddress,
 } from '../../../../mesh/topology/link-address.js';
 
@@ -15,37 +15,40 @@ test('IPv4 link addresses use the same topology format as Weave Net 2', () => {
   const inboundLink = { remoteTcpAddr: '192.0.2.1:40123', outbound: false };
   for (const link of [outboundLink, inboundLink]) {
     assert.deepEqual(toLinkAddress(link.remoteTcpAddr, link.outbound), link);
-    assert.deepEqual(showLinkAddress(link), {
+    assert.deepEqual(formatLinkAddress(link), {
       address: link.remoteTcpAddr,
       outbound: link.outbound,
     });
   }
-  assert.deepEqual(listeningAddresses(outboundLink, PORT), ['192.0.2.1:7000']);
-  assert.deepEqual(listeningAddresses(inboundLink, PORT), ['192.0.2.1:6783']);
+  assert.deepEqual(listDiallableAddresses(outboundLink, PORT), ['192.0.2.1:7000']);
+  assert.deepEqual(listDiallableAddresses(inboundLink, PORT), ['192.0.2.1:6783']);
 });
 
 test('IPv6 link addresses are encoded so that legacy peers do not dial them', () => {
   const outboundLink = toLinkAddress('[2001:db8::7]:7000', true);
   assert.deepEqual(outboundLink, { remoteTcpAddr: '[2001:db8::7].7000', outbound: false });
-  assert.deepEqual(showLinkAddress(outboundLink), {
+  assert.deepEqual(formatLinkAddress(outboundLink), {
     address: '[2001:db8::7]:7000',
     outbound: true,
   });
-  assert.deepEqual(listeningAddresses(outboundLink, PORT), ['[2001:db8::7]:7000']);
+  assert.deepEqual(listDiallableAddresses(outboundLink, PORT), ['[2001:db8::7]:7000']);
 
   const inboundLink = toLinkAddress('[2001:db8::7]:40123', false);
   assert.deepEqual(inboundLink, { remoteTcpAddr: '[2001:db8::7]', outbound: false });
-  assert.deepEqual(showLinkAddress(inboundLink), { address: '[2001:db8::7]', outbound: false });
-  assert.deepEqual(listeningAddresses(inboundLink, PORT), ['[2001:db8::7]:6783']);
+  assert.deepEqual(formatLinkAddress(inboundLink), { address: '[2001:db8::7]', outbound: false });
+  assert.deepEqual(listDiallableAddresses(inboundLink, PORT), ['[2001:db8::7]:6783']);
 });
 
 test("an IPv6 link address can also carry the neighbour's IPv4 address", () => {
   const link = toLinkAddress('[2001:db8::7]:7000', true, '192.0.2.7' as Ip);
   assert.equal(link.remoteTcpAddr, '[2001:db8::7].7000,192.0.2.7');
-  assert.equal(showLinkAddress(link).address, '[2001:db8::7]:7000');
-  assert.deepEqual(listeningAddresses(link, PORT), ['[2001:db8::7]:7000', '192.0.2.7:7000']);
+  assert.equal(formatLinkAddress(link).address, '[2001:db8::7]:7000');
+  assert.deepEqual(listDiallableAddresses(link, PORT), ['[2001:db8::7]:7000', '192.0.2.7:7000']);
   const inboundLink = toLinkAddress('[2001:db8::7]:40123', false, '192.0.2.7' as Ip);
-  assert.deepEqual(listeningAddresses(inboundLink, PORT), ['[2001:db8::7]:6783', '192.0.2.7:6783']);
+  assert.deepEqual(listDiallableAddresses(inboundLink, PORT), [
+    '[2001:db8::7]:6783',
+    '192.0.2.7:6783',
+  ]);
 });
 
 test('an invalid link address yields nothing to dial', () => {
@@ -53,7 +56,11 @@ test('an invalid link address yields nothing to dial', () => {
   // The last address is the form used for an IPv6 link between two legacy peers.
   for (const remoteTcpAddr of [...wrong, '[2001:db8::7]:6783']) {
     for (const outbound of [true, false]) {
-      assert.deepEqual(listeningAddresses({ remoteTcpAddr, outbound }, PORT), [], remoteTcpAddr);
+      assert.deepEqual(
+        listDiallableAddresses({ remoteTcpAddr, outbound }, PORT),
+        [],
+        remoteTcpAddr,
+      );
     }
   }
 });

@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { LinkReader, type RoutedPeer } from '../../../../mesh/topology/link-graph.js';
+import { LinkGraphBuilder, type PeerRoutingInput } from '../../../../mesh/topology/link-graph.js';
 import { forSeeds } from '../../../sim/world/seeded-random.js';
 
 test('an incrementally updated link graph equals one built from scratch', () => {
   forSeeds(9400, 5, (random) => {
     const names = Array.from({ length: 200 }, (_, i) => (7 * i + 1) as PeerName);
-    const peers = new Map<PeerName, RoutedPeer>(
+    const peers = new Map<PeerName, PeerRoutingInput>(
       names.map((name) => [name, { connections: new Map() }]),
     );
     /**
@@ -27,15 +27,15 @@ test('an incrementally updated link graph equals one built from scratch', () => 
     };
     for (let i = 0; i < 2_000; i++) change();
     let changed: Set<PeerName> | null = null;
-    const reader = new LinkReader();
+    const reader = new LinkGraphBuilder();
     const read = () => reader.read({ peers, takeChangedLinks: () => changed }, names[0]!);
     read();
     for (let round = 0; round < 60; round++) {
       changed = new Set(Array.from({ length: random.below(4) }, change));
-      const expected = new LinkReader().read({ peers }, names[0]!);
+      const expected = new LinkGraphBuilder().read({ peers }, names[0]!);
       assert.deepEqual(read(), expected);
     }
     changed = new Set();
-    assert.equal(read(), read(), 'nothing is made anew without a change');
+    assert.equal(read(), read(), 'nothing is rebuilt without a change');
   });
 });

@@ -7,17 +7,17 @@ import { test } from 'node:test';
 import type { Clock } from '../../../../core/clock.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  RECALCULATION_DELAY_MS,
+  ROUTE_RECALCULATION_DELAY_MS,
   RouteScheduler,
 } from '../../../../mesh/topology/route-scheduler.js';
-import type { RoutedPeer } from '../../../../mesh/topology/routes.js';
+import type { PeerRoutingInput } from '../../../../mesh/topology/routes.js';
 import { seededRandom } from '../../../support/topology.js';
 
 /**
  * Creates a scheduler for peer 1 in a ring of `count` peers, each linked to the next `width` peers.
  */
 function createScheduler(count: number, width: number, clock?: Clock) {
-  const peers = new Map<PeerName, RoutedPeer>();
+  const peers = new Map<PeerName, PeerRoutingInput>();
   for (let name = 1; name <= count; name++) {
     const links = Array.from({ length: width }, (_, i) => {
       const remotePeer = (((name + i) % count) + 1) as PeerName;
@@ -36,7 +36,7 @@ function createScheduler(count: number, width: number, clock?: Clock) {
 test('routing tables for a small topology are recalculated on demand without delay', () => {
   const { scheduler, tables } = createScheduler(5, 2);
   scheduler.request(1000);
-  assert.equal(scheduler.nextTimeout()?.atMs, 1000 + RECALCULATION_DELAY_MS);
+  assert.equal(scheduler.nextTimeout()?.atMs, 1000 + ROUTE_RECALCULATION_DELAY_MS);
   assert.equal(scheduler.current(1000), scheduler.routes);
   assert.equal(tables(), 1);
   scheduler.request(1000);

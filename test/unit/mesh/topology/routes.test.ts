@@ -6,11 +6,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
-import { LinkReader } from '../../../../mesh/topology/link-graph.js';
+import { LinkGraphBuilder } from '../../../../mesh/topology/link-graph.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
 import {
   computeRoutes,
-  type RoutedPeer,
+  type PeerRoutingInput,
   type TopologyView,
 } from '../../../../mesh/topology/routes.js';
 import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
@@ -24,7 +24,7 @@ interface Link {
 }
 
 function viewOf(names: readonly number[], links: readonly Link[]): TopologyView {
-  const peers = new Map<PeerName, RoutedPeer>();
+  const peers = new Map<PeerName, PeerRoutingInput>();
   for (const name of names) {
     const own = links.filter((link) => link.from === name);
     const connections = new Map(
@@ -281,7 +281,7 @@ test('incremental route calculation gives the same routes as a full calculation'
   const below = (limit: number): number => Math.floor(random.float() * limit);
   const self = { name: 1 as PeerName, nickname: 'host1', uid: 1n, shortId: null };
   const table = new PeerTable({ self }, { random });
-  const reader = new LinkReader();
+  const reader = new LinkGraphBuilder();
   for (let version = 1n; version <= 300n; version++) {
     if (below(4) === 0) {
       const remotePeer = (2 + below(12)) as PeerName;

@@ -3,13 +3,13 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { SHORT_ID_COUNT, ShortIds } from '../../../../mesh/topology/short-ids.js';
+import { SHORT_ID_COUNT, ShortIdRegistry } from '../../../../mesh/topology/short-ids.js';
 import { seededRandom } from '../../../support/topology.js';
 
 const [A, B, C] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 
 test('the peer with the lowest name owns a contested short ID, and the next lowest inherits it', () => {
-  const ids = new ShortIds();
+  const ids = new ShortIdRegistry();
   assert.equal(ids.add(B, 5), false, 'a fresh id changes no mapping');
   assert.equal(ids.add(C, 5), false, 'a higher name waits');
   assert.equal(ids.ownerOf(5), B);
@@ -24,7 +24,7 @@ test('the peer with the lowest name owns a contested short ID, and the next lowe
 });
 
 test('a missing short ID or one wider than 12 bits has no owner', () => {
-  const ids = new ShortIds();
+  const ids = new ShortIdRegistry();
   for (const id of [SHORT_ID_COUNT, 65535, null]) {
     assert.equal(ids.add(A, id), false);
     assert.equal(ids.owns(A, id), false);
@@ -33,7 +33,7 @@ test('a missing short ID or one wider than 12 bits has no owner', () => {
 });
 
 test('choose() finds the last free short ID and returns null when all 4,096 are taken', () => {
-  const ids = new ShortIds();
+  const ids = new ShortIdRegistry();
   for (let id = 0; id < SHORT_ID_COUNT; id++) if (id !== 1234) ids.add((100 + id) as PeerName, id);
   assert.equal(ids.choose(seededRandom(1)), 1234);
   ids.add(A, 1234);
@@ -47,7 +47,7 @@ test('after any sequence of changes, a short ID belongs to the lowest peer name 
   });
   fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
-      const ids = new ShortIds();
+      const ids = new ShortIdRegistry();
       const announced = new Map<number, number | null>();
       for (const { name, id } of steps) {
         if (announced.get(name) === id) continue;

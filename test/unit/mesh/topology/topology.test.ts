@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { Topology, UPDATE_DELAY_MS } from '../../../../mesh/topology/topology.js';
+import { TOPOLOGY_ANNOUNCEMENT_DELAY_MS, Topology } from '../../../../mesh/topology/topology.js';
 import { seededRandom } from '../../../support/topology.js';
 
 const [SELF, NEIGHBOUR] = [1 as PeerName, 2 as PeerName];
@@ -36,6 +36,6 @@ test('an established link is announced to that neighbour immediately and to othe
   assert.deepEqual(sent, []);
   topology.linkEstablished(NEIGHBOUR, true, 10);
   assert.deepEqual(sent, ['2'], 'it forwards frames only over links that both ends report');
-  topology.handleTimeout(UPDATE_DELAY_MS);
+  topology.handleTimeout(TOPOLOGY_ANNOUNCEMENT_DELAY_MS);
   assert.deepEqual(sent, ['2', 'all']);
 });

@@ -5,7 +5,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
 import { MAX_KEYLESS_PEERS, PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
-import { VersionLimits } from '../../../../mesh/topology/version-limits.js';
+import { TopologyVersionLimits } from '../../../../mesh/topology/version-limits.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 
 const [OWNER, READER, LEGACY_PEER] = [1, 2, 3] as PeerName[] as [PeerName, PeerName, PeerName];
@@ -16,7 +16,7 @@ function twoHosts() {
   const withKey = new Set([OWNER, READER]);
   const readers: RecordSubscriber<unknown>[] = [];
   const [owner, reader] = [OWNER, READER].map((self) => {
-    const members = new VersionLimits({
+    const members = new TopologyVersionLimits({
       self,
       hasKey: (host) => withKey.has(host),
       onRaised: () => {},

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import {
-  canonicalRuleText,
   formatAllowRule,
+  formatCanonicalRule,
   parseCanonicalRule,
   parseRule,
 } from '../../../../policy/allow/rule.js';
@@ -20,7 +20,7 @@ test('normalises each allow rule to a canonical form', () => {
     ['nobody 2001:db8::1', 'nobody -> 2001:db8::1/128'],
   ] as const) {
     assert.equal(formatAllowRule(parse(typed)), shown);
-    assert.deepEqual(parseCanonicalRule(canonicalRuleText(parse(typed))), parse(typed));
+    assert.deepEqual(parseCanonicalRule(formatCanonicalRule(parse(typed))), parse(typed));
   }
 });
 
@@ -52,7 +52,7 @@ test('every valid allow rule survives a round trip through its wire format', () 
           return null;
         }
       })();
-      if (rule !== null) assert.deepEqual(parseCanonicalRule(canonicalRuleText(rule)), rule);
+      if (rule !== null) assert.deepEqual(parseCanonicalRule(formatCanonicalRule(rule)), rule);
     }),
     { numRuns: 20_000, seed: 53 },
   );

@@ -10,12 +10,12 @@ import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import {
-  fixedChains,
+  buildStaticChains,
   HOOK_PRIORITY,
   renderRuleset,
   renderRulesetChange,
 } from '../../../../policy/compiler/render.js';
-import { startupRuleset } from '../../../../policy/compiler/ruleset.js';
+import { buildStartupRuleset } from '../../../../policy/compiler/ruleset.js';
 
 const NODE = 'n1';
 
@@ -63,7 +63,7 @@ test('a selector that matches 3,000 namespaces uses the same chains as one that 
 
 test('multicast bypasses network policies only when allowMulticast is set', () => {
   const rules = (allowMulticast: boolean): readonly string[] =>
-    fixedChains(startupRuleset({ bridge: 'weave', allowMulticast })).forward;
+    buildStaticChains(buildStartupRuleset({ bridge: 'weave', allowMulticast })).forward;
   const accepts = ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'];
   const allowed = rules(true);
   for (const accept of accepts) {

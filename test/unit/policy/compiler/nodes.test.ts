@@ -12,9 +12,12 @@ import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import { parseNode, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { renderRulesetChange } from '../../../../policy/compiler/render.js';
-import { explainByNames, explainDrop } from '../../../../policy/network-policy/verdicts.js';
+import {
+  explainConnectionBetweenEndpoints,
+  explainDrop,
+} from '../../../../policy/network-policy/verdicts.js';
 
-const twins = new Ipv6Mapping(parseCidr('fd00::/96'));
+const ipv6Mapping = new Ipv6Mapping(parseCidr('fd00::/96'));
 
 const putNode = (
   cluster: ClusterState,
@@ -27,7 +30,7 @@ const putNode = (
     { type: 'Hostname', address: name },
     { type: 'InternalIP', address },
   ];
-  const parsed = parseNode({ metadata: { name, annotations }, status: { addresses } }, twins);
+  const parsed = parseNode({ metadata: { name, annotations }, status: { addresses } }, ipv6Mapping);
   assert.ok(parsed.ok);
   return cluster.set('nodes', parsed.value);
 };
@@ -72,12 +75,15 @@ test("an ipBlock that contains a node's address also allows its bridge address",
   // A periodic node status update is not a change.
   assert.equal(putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1'), false);
 
-  const { allowed, lines } = explainByNames(cluster, '192.0.2.2', 'x/web', '80');
+  const { allowed, lines } = explainConnectionBetweenEndpoints(cluster, '192.0.2.2', 'x/web', '80');
   assert.ok(allowed);
   assert.match(lines.join('\n'), /allows it: a node in an ipBlock/);
   assert.equal(lines.at(-1), 'n2 reaches pods on other nodes from its bridge address, 10.36.0.1');
-  assert.equal(explainByNames(cluster, '192.0.2.130', 'x/web', '80').allowed, false);
-  assert.deepEqual(explainByNames(cluster, '192.0.2.1', 'x/web', '80').lines, [
+  assert.equal(
+    explainConnectionBetweenEndpoints(cluster, '192.0.2.130', 'x/web', '80').allowed,
+    false,
+  );
+  assert.deepEqual(explainConnectionBetweenEndpoints(cluster, '192.0.2.1', 'x/web', '80').lines, [
     'n1 hosts x/web, so it can always reach that pod',
   ]);
   const flow = { source: '10.40.0.1', destination: '10.32.5.5' } as never;
@@ -103,7 +109,12 @@ test('an IPv6 ipBlock matches a node by its IPv6 bridge address', () => {
   assert.ok(admits('fd00::a24:1', 'fd00::a20:505'));
   assert.ok(!admits('fd00::a28:1', 'fd00::a20:505'), 'an exception');
   assert.ok(!admits('10.36.0.1', '10.32.5.5'), 'the block has no IPv4 addresses');
-  const { allowed, lines } = explainByNames(cluster, '2001:db8::2', 'x/web', '80');
+  const { allowed, lines } = explainConnectionBetweenEndpoints(
+    cluster,
+    '2001:db8::2',
+    'x/web',
+    '80',
+  );
   assert.ok(allowed);
   assert.equal(lines.at(-1), 'n2 reaches pods on other nodes from its bridge address, fd00::a24:1');
 });

@@ -7,26 +7,26 @@ import { test } from 'node:test';
 import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { Reflector } from '../../../../kubernetes/client/reflector.js';
 import {
-  connectedCondition,
-  notConnectedCondition,
+  buildConnectedCondition,
+  buildNotConnectedCondition,
 } from '../../../../kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import { parsePod } from '../../../../policy/compiler/parse.js';
 import {
-  CLUSTER_NETWORK,
-  SECOND_NETWORK,
+  PRIMARY_NETWORK_RESOURCES,
+  SECOND_NETWORK_RESOURCES,
 } from '../../../../policy/network-policy/cluster-sources.js';
-import { NpcCounters } from '../../../../policy/network-policy/counters.js';
+import { NetworkPolicyCounters } from '../../../../policy/network-policy/counters.js';
 import { ClusterObjectIntake } from '../../../../policy/network-policy/intake.js';
 import { testEnv } from '../../../support/env.js';
 
 test('strips pod fields that policies do not need while listing pods', () => {
   const cluster = new ClusterState();
   const deps = {
-    sources: CLUSTER_NETWORK,
+    sources: PRIMARY_NETWORK_RESOURCES,
     cluster,
-    twins: new Ipv6Mapping(null),
-    counters: new NpcCounters(),
+    ipv6Mapping: new Ipv6Mapping(null),
+    counters: new NetworkPolicyCounters(),
     env: testEnv(),
   };
   const intake = new ClusterObjectIntake({ ...deps, onChange: () => {} });
@@ -60,17 +60,17 @@ test('on the secondary network, takes pod addresses from the status and selects 
   const cluster = new ClusterState();
   const deps = {
     cluster,
-    counters: new NpcCounters(),
-    twins: new Ipv6Mapping(null),
+    counters: new NetworkPolicyCounters(),
+    ipv6Mapping: new Ipv6Mapping(null),
   };
   const intake = new ClusterObjectIntake({
     ...deps,
-    sources: SECOND_NETWORK,
+    sources: SECOND_NETWORK_RESOURCES,
     env: testEnv(),
     onChange: () => {},
   });
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];
-  const connected = connectedCondition(interfaces);
+  const connected = buildConnectedCondition(interfaces);
   const pod = (name: string, conditions: object[], annotation = ''): object => ({
     metadata: {
       name,
@@ -87,14 +87,14 @@ test('on the secondary network, takes pod addresses from the status and selects 
     .replaceAll([
       pod('with', [ready, connected]),
       pod('without', [ready]),
-      pod('thief', [ready], '198.18.0.7'),
-      pod('refused', [notConnectedCondition('198.18.0.7')]),
+      pod('attacker', [ready], '198.18.0.7'),
+      pod('refused', [buildNotConnectedCondition('198.18.0.7')]),
     ]);
   const addresses = [...cluster.pods.values()].map((one) => [one.name, one.addresses.join()]);
   assert.deepEqual(Object.fromEntries(addresses), {
     with: '198.18.0.7',
     without: '',
-    thief: '',
+    attacker: '',
     refused: '',
   });
   const policy = (name: string, networks?: string): object => ({

@@ -4,10 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { policyMetrics } from '../../../../policy/network-policy/metrics.js';
-import { formatNpcReport, type NpcReport } from '../../../../policy/network-policy/report.js';
+import { renderPolicyMetrics } from '../../../../policy/network-policy/metrics.js';
+import {
+  formatNetworkPolicyReport,
+  type NetworkPolicyReport,
+} from '../../../../policy/network-policy/report.js';
 
-const REPORT: NpcReport = {
+const REPORT: NetworkPolicyReport = {
   version: '3.0.0',
   node: 'n1',
   phase: 'enforcing',
@@ -43,7 +46,7 @@ const REPORT: NpcReport = {
 };
 
 test('exports the Weave Net 2 policy metrics alongside the new ones', async () => {
-  const text = await policyMetrics(REPORT);
+  const text = await renderPolicyMetrics(REPORT);
   for (const line of [
     'weavenpc_blocked_connections_total{protocol="tcp",dport="80"} 11',
     'weavenpc_blocked_connections_total{protocol="udp",dport="other"} 2',
@@ -62,13 +65,13 @@ test('exports the Weave Net 2 policy metrics alongside the new ones', async () =
 });
 
 test('the policy status shows what is enforced and lists objects with problems', () => {
-  const page = formatNpcReport(REPORT);
+  const page = formatNetworkPolicyReport(REPORT);
   assert.match(page, /Status: enforcing\n/);
   assert.match(page, /4 policies, 3 namespaces, 5 pods \(2 on this node\)/);
   assert.match(page, /Blocked: 13 \(9 not logged\)/);
   assert.match(page, /policies x\/p skipped: unknown selector operator "Odd" \(selector-invalid\)/);
   const failing = [{ kind: 'pods', reason: 'ECONNREFUSED' }];
-  const away = formatNpcReport({
+  const away = formatNetworkPolicyReport({
     ...REPORT,
     phase: 'waiting',
     api: { ...REPORT.api, failing },

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
-import { DELETE_FRAME_TABLE } from '../../../../policy/compiler/frame-rules.js';
+import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../policy/compiler/frame-rules.js';
 import {
-  type PolicyHost,
+  type PolicyHostServices,
   PolicyService,
 } from '../../../../policy/network-policy/policy-service.js';
 import { testEnv } from '../../../support/env.js';
@@ -31,11 +31,14 @@ test('deletes leftover per-port rules at startup if bridge ports are no longer t
         bridge: 'weave',
         allowMulticast: false,
         isSecond: false,
-        twins: new Ipv6Mapping(null),
+        ipv6Mapping: new Ipv6Mapping(null),
       },
       { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
     );
-    await service.start(host as unknown as PolicyHost, { server: '', isSynced: () => false });
-    assert.deepEqual(done, ports === null ? [DELETE_FRAME_TABLE, 'start'] : ['start']);
+    await service.start(host as unknown as PolicyHostServices, {
+      server: '',
+      isSynced: () => false,
+    });
+    assert.deepEqual(done, ports === null ? [DELETE_BRIDGE_TABLE_SCRIPT, 'start'] : ['start']);
   }
 });

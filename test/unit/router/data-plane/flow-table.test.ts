@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex } from '../../../../core/bytes.js';
-import { FLOW_PERIOD_MS, FlowTable } from '../../../../router/data-plane/flow-table.js';
+import { FLOW_MEASUREMENT_PERIOD_MS, FlowTable } from '../../../../router/data-plane/flow-table.js';
 
 const MACS = '020000000001020000000002';
 /** Headers of a 1000-byte TCP frame from 10.0.0.1:40000 to 10.0.0.2:80. */
@@ -15,12 +15,12 @@ test('aggregates sampled frames into flow rates, sorted with the largest first',
   table.addSample(fromHex(TCP), 2);
   for (let i = 0; i < 10; i++) table.addSample(fromHex(ICMP6), 1);
   assert.deepEqual(table.largest(5), [], 'the first period is not over');
-  table.handleTimeout(FLOW_PERIOD_MS);
+  table.handleTimeout(FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(table.largest(5), [
     { source: 'fd00::1', destination: 'fd00::2', service: 'icmp', bytesPerSecond: 2000 },
     { source: '10.0.0.1', destination: '10.0.0.2', service: 'tcp/80', bytesPerSecond: 400 },
   ]);
-  table.handleTimeout(2 * FLOW_PERIOD_MS);
+  table.handleTimeout(2 * FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(table.largest(5), [], 'silence');
 });
 
@@ -30,7 +30,7 @@ test('records a fragment without a port number and ignores truncated frames', ()
   fragment[21] = 100;
   table.addSample(fragment, 1);
   for (let length = 0; length < 34; length++) table.addSample(fromHex(TCP).subarray(0, length), 1);
-  table.handleTimeout(FLOW_PERIOD_MS);
+  table.handleTimeout(FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(
     table.largest(5).map(({ service }) => service),
     ['tcp'],

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { KernelTests } from '../../../../router/data-plane/kernel-tests.js';
+import { KernelSelfTestCache } from '../../../../router/data-plane/kernel-tests.js';
 import { StateStore } from '../../../../router/state/state-store.js';
 import { newHealth } from '../../../support/env.js';
 
@@ -17,11 +17,11 @@ test('a passed kernel self-test is cached only for the current boot and router v
     { dbPrefix: `${directory}/` },
     { log: silentLogger, health: newHealth() },
   );
-  const tests = new KernelTests(store, '3.0.0');
+  const tests = new KernelSelfTestCache(store, '3.0.0');
   assert.equal(tests.isPassed('offloads'), false);
   store.update({ passedSelfTests: tests.records({ offloads: true, forwarding: false }) });
   assert.deepEqual([tests.isPassed('offloads'), tests.isPassed('forwarding')], [true, false]);
-  assert.equal(new KernelTests(store, '3.0.1').isPassed('offloads'), false);
+  assert.equal(new KernelSelfTestCache(store, '3.0.1').isPassed('offloads'), false);
   const [record = ''] = store.state.passedSelfTests;
   store.update({ passedSelfTests: [record.replace(/.$/, '?')] });
   assert.equal(tests.isPassed('offloads'), false, 'another boot');

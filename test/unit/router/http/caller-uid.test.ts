@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import { lookUpClientUid } from '../../../../router/http/caller-uid.js';
-import { ApiCounters } from '../../../../router/http/counters.js';
+import { ApiRejectionCounters } from '../../../../router/http/counters.js';
 import type { ApiServerDeps } from '../../../../router/http/request-handler.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
@@ -18,7 +18,7 @@ const off = { status: null, metrics: null, socketPath: null };
 const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
 
 async function listen(t: TestContext, host: string, caller: ApiServerDeps['lookUpClientUid']) {
-  const [control, counters] = [new FakeRouter(), new ApiCounters()];
+  const [control, counters] = [new FakeRouter(), new ApiRejectionCounters()];
   const deps = { routes: control.routes(), counters, lookUpClientUid: caller, log: silentLogger };
   const server = new ApiServer({ ...off, http: { kind: 'tcp', host, port: 0 } }, deps);
   await server.start();

@@ -8,11 +8,14 @@ import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { httpTransport } from '../../../../api/io/http-transport.js';
+import { createHttpTransport } from '../../../../api/io/http-transport.js';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { ApiCounters } from '../../../../router/http/counters.js';
-import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
+import { ApiRejectionCounters } from '../../../../router/http/counters.js';
+import {
+  createApiHandler,
+  selectRoutesForListener,
+} from '../../../../router/http/request-handler.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { type InjectedRequest, inject } from '../../../support/inject.js';
@@ -30,9 +33,9 @@ interface Call {
 
 function control() {
   const fake = new FakeRouter();
-  const counters = new ApiCounters();
+  const counters = new ApiRejectionCounters();
   const app = createApiHandler(
-    routesForListener('control', fake.routes()),
+    selectRoutesForListener('control', fake.routes()),
     { host: true },
     { counters, log: silentLogger },
   );
@@ -260,9 +263,9 @@ test('the HTTP API rejects an unknown query parameter and names it', async () =>
 
 test('the status and metrics listeners serve only their own routes', async () => {
   const fake = new FakeRouter();
-  const deps = { counters: new ApiCounters(), log: silentLogger };
-  const status = createApiHandler(routesForListener('status', fake.routes()), {}, deps);
-  const metrics = createApiHandler(routesForListener('metrics', fake.routes()), {}, deps);
+  const deps = { counters: new ApiRejectionCounters(), log: silentLogger };
+  const status = createApiHandler(selectRoutesForListener('status', fake.routes()), {}, deps);
+  const metrics = createApiHandler(selectRoutesForListener('metrics', fake.routes()), {}, deps);
   const code = async (app: typeof status, method: 'GET' | 'POST', url: string) =>
     (await inject(app, { method, url })).status;
   assert.equal(await code(status, 'GET', '/status/peers'), 200);
@@ -283,7 +286,7 @@ test('creates the API socket with mode 0600, replacing a stale socket but not on
   const off = { http: null, status: null, metrics: null };
   const server = (options: Partial<ConstructorParameters<typeof ApiServer>[0]>) => {
     const control = new FakeRouter();
-    const counters = new ApiCounters();
+    const counters = new ApiRejectionCounters();
     const deps = { routes: control.routes(), counters, lookUpClientUid: null, log: silentLogger };
     return {
       api: new ApiServer({ ...off, socketPath: path, ...options }, deps),
@@ -296,7 +299,7 @@ test('creates the API socket with mode 0600, replacing a stale socket but not on
   t.after(() => first.api.close());
   assert.equal(statSync(path).mode & 0o777, 0o600);
   assert.equal(statSync(join(folder, 'run')).mode & 0o777, 0o700);
-  const transport = httpTransport([{ kind: 'unix', path }]);
+  const transport = createHttpTransport([{ kind: 'unix', path }]);
   const page = await transport.send({ method: 'GET', path: '/status' });
   assert.equal(page.status, 200);
 

@@ -7,10 +7,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MANIFEST_VARIABLES } from '../../../../kubernetes/options.js';
+import { MANIFEST_ENV_VARIABLES_BY_OPTION } from '../../../../kubernetes/options.js';
 import { type OptionName, optionSpecs } from '../../../../router/options/option-table.js';
 import type { FileReader } from '../../../../router/options/password.js';
-import { parseStartRequest } from '../../../../router/options/router-config.js';
+import { parseStartupAction } from '../../../../router/options/router-config.js';
 
 const LONG_PATH = `/${'x'.repeat(5000)}`;
 const LONG_SOCKET = `/run/${'x'.repeat(120)}`;
@@ -81,7 +81,7 @@ function refusal(argv: string[], env: Record<string, string> = {}, yaml: string 
     yaml !== null && path === '/etc/weave/weave.yaml'
       ? { ok: true, text: yaml, mode: 0o600 }
       : { ok: false, missing: true, text: `${path} does not exist` };
-  const request = parseStartRequest({ argv, env, readFile, hostName: 'host1', version: '3' });
+  const request = parseStartupAction({ argv, env, readFile, hostName: 'host1', version: '3' });
   assert.ok(request.kind === 'exit', `accepted: ${argv.join(' ')} ${JSON.stringify(env)} ${yaml}`);
   assert.equal(request.code, 2);
   return request.stderr;
@@ -114,7 +114,7 @@ test('every router option rejects unusable values from the command line, environ
       check(`${name} in the file`, value, () => refusal([], {}, yaml));
     }
   }
-  for (const [name, [variable]] of Object.entries(MANIFEST_VARIABLES)) {
+  for (const [name, [variable]] of Object.entries(MANIFEST_ENV_VARIABLES_BY_OPTION)) {
     if (optionSpecs[name as OptionName].switch) continue;
     for (const value of IMPOSSIBLE[name as OptionName] ?? []) {
       const env = { HOSTNAME: 'node-1', [variable]: value };

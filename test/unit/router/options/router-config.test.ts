@@ -12,8 +12,8 @@ import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { type FileReader, redactArguments } from '../../../../router/options/password.js';
 import {
   type LoadedConfig,
-  parseStartRequest,
-  type StartRequest,
+  parseStartupAction,
+  type StartupAction,
 } from '../../../../router/options/router-config.js';
 
 const YAML = '/etc/weave/weave.yaml';
@@ -24,7 +24,7 @@ interface Given {
   readonly mode?: number;
 }
 
-function start(argv: readonly string[], given: Given = {}): StartRequest {
+function start(argv: readonly string[], given: Given = {}): StartupAction {
   const readFile: FileReader = (path) => {
     const text = given.files?.[path];
     return text === undefined
@@ -32,7 +32,7 @@ function start(argv: readonly string[], given: Given = {}): StartRequest {
       : { ok: true, text, mode: given.mode ?? 0o600 };
   };
   const env = given.env ?? {};
-  return parseStartRequest({ argv, env, readFile, hostName: 'host1', version: '3.0.0' });
+  return parseStartupAction({ argv, env, readFile, hostName: 'host1', version: '3.0.0' });
 }
 
 function loaded(argv: readonly string[], given: Given = {}): LoadedConfig {

@@ -1,8 +1,8 @@
 /** Tests that `--save-config` updates the config file while preserving its comments and layout. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { settingsFromFile } from '../../../../router/options/option-sources.js';
-import { parseStartRequest } from '../../../../router/options/router-config.js';
+import { parseConfigFileSettings } from '../../../../router/options/option-sources.js';
+import { parseStartupAction } from '../../../../router/options/router-config.js';
 
 const FILE = `# Our routers
 password-file: /etc/weave/password # also for the backup
@@ -12,7 +12,7 @@ trusted-subnets:
 `;
 
 function save(text: string | null, argv: readonly string[], env: Record<string, string> = {}) {
-  const request = parseStartRequest({
+  const request = parseStartupAction({
     argv: ['--save-config', ...argv],
     env,
     hostName: 'host1',
@@ -48,7 +48,7 @@ test('--save-config quotes values so that they are read back unchanged', () => {
   };
   const argv = Object.entries(given).map(([name, value]) => `--${name}=${value}`);
   const text = save(null, argv);
-  const { settings, errors } = settingsFromFile(text, 'file');
+  const { settings, errors } = parseConfigFileSettings(text, 'file');
   assert.deepEqual(errors, []);
   assert.deepEqual(Object.fromEntries(settings.map(({ option, value }) => [option, value])), given);
 });
@@ -65,7 +65,7 @@ test('--check-config reports a config file setting that is overridden, and by wh
   const check = (argv: readonly string[], env: Record<string, string> = {}): string => {
     const readFile = () => ({ ok: true, text: 'mtu: 1400\npeers: [a]\n', mode: 0o644 }) as const;
     const how = { readFile, hostName: 'host1', version: '3' };
-    const request = parseStartRequest({
+    const request = parseStartupAction({
       argv: ['--check-config', '--password=', ...argv],
       env,
       ...how,

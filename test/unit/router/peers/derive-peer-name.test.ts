@@ -1,7 +1,7 @@
 /** Tests deriving peer names from system IDs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8 } from '../../../../core/bytes.js';
 import { formatPeerName } from '../../../../core/peer-name.js';
 import { derivePeerName, peerNameFromSystemId } from '../../../../router/peers/derive-peer-name.js';
 import { systemIdsOf } from '../../../support/system-ids.js';
@@ -12,7 +12,7 @@ test('derives the same peer name from the system ID as Weave Net 2', () => {
     'names.json',
   );
   for (const { name, system_id: id } of vectors.from_system_id) {
-    assert.equal(formatPeerName(peerNameFromSystemId(utf8(id))), name);
+    assert.equal(formatPeerName(peerNameFromSystemId(encodeUtf8(id))), name);
   }
   const both = vectors.from_system_id.at(-1) as { name: string; system_id: string };
   const [machine, uuid] = both.system_id.split(/(?<=\n)/) as [string, string];

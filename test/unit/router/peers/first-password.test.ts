@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { StateFile } from '../../../../api/host-resources.js';
+import { StateFileName } from '../../../../api/host-resources.js';
 import { fromUtf8 } from '../../../../core/bytes.js';
 import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
 import type { LoadedConfig } from '../../../../router/options/router-config.js';
@@ -29,6 +29,6 @@ test('generates a password into an empty password file, unless the host has peer
     () => start(['host1']),
     /password of host1's network; run 'weave join-token' on host1/,
   );
-  writeFileSync(`${dbPrefix}${StateFile.members}`, '');
+  writeFileSync(`${dbPrefix}${StateFileName.members}`, '');
   assert.throws(() => start([]), /password is empty; write the network password/);
 });

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { JoinExchange, runJoinInitiator } from '../../../../api/join-exchange.js';
 import { type JoinToken, parseJoinToken } from '../../../../api/join-token.js';
-import { concatBytes, utf8 } from '../../../../core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
 import { HostKey } from '../../../../core/crypto/host-key.js';
 import {
@@ -15,8 +15,8 @@ import {
 } from '../../../../core/crypto/network-password.js';
 import { silentLogger } from '../../../../core/log.js';
 import { peerNameFromNumber } from '../../../../core/peer-name.js';
-import { Members } from '../../../../mesh/members/members.js';
-import { ACCEPT_BURST, ACCEPT_INTERVAL_MS } from '../../../../mesh/peer/accept-gate.js';
+import { NetworkMembership } from '../../../../mesh/members/members.js';
+import { ACCEPT_INTERVAL_MS, ACCEPT_RATE_LIMIT_BURST } from '../../../../mesh/peer/accept-gate.js';
 import { JoinService } from '../../../../router/peers/join-service.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { testEnv } from '../../../support/env.js';
@@ -35,9 +35,9 @@ function serve(t: TestContext) {
   const time = { nowMs: 1000, wallMs: 1_700_000_000_000 };
   const lines: string[] = [];
   const identity = { name: ISSUER, hostKey: newKey() };
-  const membersOf = (password: string): Members =>
-    new Members(
-      { ...identity, password: parseNetworkPassword(utf8(password)) },
+  const membersOf = (password: string): NetworkMembership =>
+    new NetworkMembership(
+      { ...identity, password: parseNetworkPassword(encodeUtf8(password)) },
       { random: systemRandom, wallMs: () => 0 },
     );
   const members = membersOf(PASSWORD);
@@ -165,7 +165,7 @@ test('rejects a join without crashing if the token file is unreadable', (t) => {
 test('admits a full burst of hosts that join concurrently', (t) => {
   const { service } = serve(t);
   const token = tokenOf(service, ANY);
-  const calls = Array.from({ length: ACCEPT_BURST }, (_, i) =>
+  const calls = Array.from({ length: ACCEPT_RATE_LIMIT_BURST }, (_, i) =>
     startJoin(t, service, token, `192.0.2.${i}:1`),
   );
   for (const { caller, proceed } of calls) {
@@ -177,12 +177,12 @@ test('admits a full burst of hosts that join concurrently', (t) => {
 test('rate-limits join attempts without starving other source addresses', (t) => {
   const { service, time } = serve(t);
   const token = tokenOf(service, ANY);
-  const flood = Array.from({ length: 2 * ACCEPT_BURST }, () =>
+  const flood = Array.from({ length: 2 * ACCEPT_RATE_LIMIT_BURST }, () =>
     startJoin(t, service, token, '198.51.100.7:1'),
   );
   // Count only the attempts that received more than the greeting.
   const answered = flood.filter(({ caller }) => caller.answer.length > 5);
-  assert.equal(answered.length, ACCEPT_BURST);
+  assert.equal(answered.length, ACCEPT_RATE_LIMIT_BURST);
   const other = startJoin(t, service, token);
   assert.equal(other.caller.answer.length, 0);
   time.nowMs += 2 * ACCEPT_INTERVAL_MS;

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { RequestError } from '../../../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import type { IpamStatus } from '../../../../ipam/interfaces.js';
-import type { Members } from '../../../../mesh/members/members.js';
+import type { NetworkMembership } from '../../../../mesh/members/members.js';
 import type { MeshStatus } from '../../../../mesh/status.js';
 import { MemberService, type MemberServiceDeps } from '../../../../router/peers/member-service.js';
 import type { RouterState } from '../../../../router/state/state-store.js';
@@ -53,7 +53,7 @@ function service(
         if (calls.length > 2) waiting.delete(NEAR);
         return { heard: [], awaited: [...waiting] };
       },
-    } as unknown as Members,
+    } as unknown as NetworkMembership,
     mesh: {
       status: () => mesh({ name: SELF, ...status }),
       canReach: (peer) => peer !== OFF,
@@ -125,7 +125,7 @@ test('the host that removed a member later releases any addresses that the membe
         one(ATTACKER, SELF),
         one(OFF, NEAR),
       ],
-    } as unknown as Members,
+    } as unknown as NetworkMembership,
     ipam: allocator(async (peer) => released.push(peer), [SELF, NEAR, OFF, ATTACKER]),
   });
   await made.check();

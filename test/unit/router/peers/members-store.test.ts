@@ -14,10 +14,13 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { listStateFiles } from '../../../../api/io/stored-files.js';
-import { utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8 } from '../../../../core/bytes.js';
 import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { makeCard, markOf } from '../../../../mesh/members/card.js';
+import {
+  computeAdmissionTag,
+  createMemberIdentity,
+} from '../../../../mesh/members/member-identity.js';
 import { MembersStore } from '../../../../router/peers/members-store.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 
@@ -31,7 +34,10 @@ function hostWith(t: TestContext, password: string) {
   writeFileSync(passwordFile, `${password}\n`);
   const start = (dbPrefix = join(folder, 'db')): MembersStore => {
     const text = readFileSync(passwordFile, 'utf8').trim();
-    return new MembersStore({ dbPrefix, password: utf8(text), passwordFile }, testEnv({ health }));
+    return new MembersStore(
+      { dbPrefix, password: encodeUtf8(text), passwordFile },
+      testEnv({ health }),
+    );
   };
   return { folder, passwordFile, start, health };
 }
@@ -71,7 +77,8 @@ test('updates the password file after a rotation and uses the new password on re
   // Simulate a configuration management tool that restores the initial password.
   writeFileSync(passwordFile, 'sesame\n');
   assert.ok(
-    store.isKnownPassword(utf8('sesame')) && !store.isKnownPassword(utf8('another network')),
+    store.isKnownPassword(encodeUtf8('sesame')) &&
+      !store.isKnownPassword(encodeUtf8('another network')),
   );
   assert.equal(start().open(NAME)?.password(), newest);
   assert.equal(readFileSync(passwordFile, 'utf8'), `${newest}\n`);
@@ -98,13 +105,17 @@ test('warns when the network approaches the member limit', (t) => {
   const { start, health } = hostWith(t, password);
   const store = start();
   const members = store.open(NAME);
-  const { secret } = parseNetworkPassword(utf8(password));
+  const { secret } = parseNetworkPassword(encodeUtf8(password));
   assert.ok(members && secret);
   const join = (first: number, count: number): void => {
     const cards = Array.from({ length: count }, (_, i) =>
-      makeCard((first + i) as PeerName, new Uint8Array(32).fill(1)),
+      createMemberIdentity((first + i) as PeerName, new Uint8Array(32).fill(1)),
     );
-    const hosts = cards.map((card) => ({ card, mark: markOf(secret, card.id), vote: null }));
+    const hosts = cards.map((card) => ({
+      card,
+      mark: computeAdmissionTag(secret, card.id),
+      vote: null,
+    }));
     members.learn({ roster: null, hosts }, null);
     store.update();
   };

@@ -3,7 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NetworkWatch } from '../../../../router/peers/network-watch.js';
+import { HostNetworkChangeWatcher } from '../../../../router/peers/network-watch.js';
 
 /** Number of polls needed to get past the hold-down period after a change. */
 const ROUNDS = 3;
@@ -14,7 +14,7 @@ test('the network watcher survives EMFILE and reports the address changes that i
     if (kernel.isFull) throw new Error('EMFILE');
   };
   const changes: string[][] = [];
-  const watch = new NetworkWatch(
+  const watch = new HostNetworkChangeWatcher(
     {
       onChange: (lost) => changes.push([...lost]),
     },

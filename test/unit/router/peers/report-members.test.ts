@@ -3,17 +3,17 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { buildOverview } from '../../../../dashboard/build-overview.js';
-import type { Member } from '../../../../mesh/members/members.js';
-import { reportMembers } from '../../../../router/peers/report-members.js';
+import { buildDashboardOverview } from '../../../../dashboard/build-overview.js';
+import type { MemberSummary } from '../../../../mesh/members/members.js';
+import { buildMembersReport } from '../../../../router/peers/report-members.js';
 import { updateIpv6RangeWarning } from '../../../../router/peers/warnings.js';
 import { buildReport } from '../../../../router/report/report.js';
-import { renderStatus, statusViews } from '../../../../router/report/status-views.js';
+import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
 import { connection, mesh, sampleReportInput } from '../report/report-rig.js';
 
 const own = mesh().name;
-const member = (name: number, changed: Partial<Member> = {}): Member => ({
+const member = (name: number, changed: Partial<MemberSummary> = {}): MemberSummary => ({
   name: name as PeerName,
   id: `id${name}`,
   fingerprint: `key-${name}`,
@@ -35,9 +35,9 @@ test('lists members and removed hosts with their fingerprints and the host that 
   const nicknames = new Map([5, 6, 7].map((name) => [name as PeerName, `host${name}`]));
   const shown = { localPeer: own, members, nicknames: nicknames.set(own, 'host1') };
   const hasLeftPermanently = (peer: PeerName): boolean => peer === 5;
-  const Members = reportMembers({ ...shown, hasLeftPermanently, passwordFile: '/p' });
+  const Members = buildMembersReport({ ...shown, hasLeftPermanently, passwordFile: '/p' });
   const report = buildReport(sampleReportInput({ sections: [{ extras: { Members } }] }));
-  const page = statusViews.get('members')?.(report) ?? '';
+  const page = statusViewRenderers.get('members')?.(report) ?? '';
   assert.deepEqual(
     page.split('\n').map((line) => line.replace(/^\S+\((\S*)\) +/, '$1 ')),
     [
@@ -50,9 +50,9 @@ test('lists members and removed hosts with their fingerprints and the host that 
     ],
   );
   assert.match(renderStatus(report), new RegExp(`^ +Fingerprint: key-${own}$`, 'm'));
-  const { hosts, removed } = buildOverview(report, [], null);
+  const { hosts, removed } = buildDashboardOverview(report, [], null);
   assert.deepEqual([hosts[0]?.fingerprint, removed], [`key-${own}`, ['host6 by host5']]);
-  assert.equal(statusViews.get('members')?.(buildReport(sampleReportInput())), null);
+  assert.equal(statusViewRenderers.get('members')?.(buildReport(sampleReportInput())), null);
 });
 
 test('a removed host shows a warning with rejoin instructions while it has no established connection', () => {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { choosePeerName, type PeerNameInput } from '../../../../router/peers/choose-peer-name.js';
-import { chooseStartTargets } from '../../../../router/peers/choose-start-targets.js';
+import { chooseInitialPeers } from '../../../../router/peers/choose-start-targets.js';
 import { peerNameFromSystemId } from '../../../../router/peers/derive-peer-name.js';
 import { systemIdsOf } from '../../../support/system-ids.js';
 import { seededRandom } from '../../../support/topology.js';
@@ -50,7 +50,7 @@ test('a host with no stable identity gets a random, locally administered unicast
 
 test('resumes with the stored targets unless different peers are given', () => {
   const stored = { given: ['a'], targets: ['a', 'b'] };
-  assert.deepEqual(chooseStartTargets({ given: ['a'], resume: false, stored }), ['a', 'b']);
-  assert.deepEqual(chooseStartTargets({ given: ['c'], resume: false, stored }), ['c']);
-  assert.deepEqual(chooseStartTargets({ given: [], resume: true, stored }), ['a', 'b']);
+  assert.deepEqual(chooseInitialPeers({ given: ['a'], resume: false, stored }), ['a', 'b']);
+  assert.deepEqual(chooseInitialPeers({ given: ['c'], resume: false, stored }), ['c']);
+  assert.deepEqual(chooseInitialPeers({ given: [], resume: true, stored }), ['a', 'b']);
 });

@@ -4,7 +4,7 @@ import { mock, test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.js';
-import { UnresolvedTargets } from '../../../../router/peers/unresolved-targets.js';
+import { PeerHostnameResolver } from '../../../../router/peers/unresolved-targets.js';
 
 /** Lets pending promises settle without advancing the clock. */
 async function settle(): Promise<void> {
@@ -17,7 +17,7 @@ test('retries unresolved targets with backoff and picks up DNS address changes',
   const known = new Map([['host1', '192.0.2.1']]);
   const resolved: ResolvedTarget[] = [];
   let lookups = 0;
-  const targets = new UnresolvedTargets({
+  const targets = new PeerHostnameResolver({
     log: silentLogger,
     onResolved: (item) => resolved.push(item),
     resolve: async (text) => {
@@ -74,7 +74,7 @@ test('a hanging DNS lookup does not delay other targets', async (t) => {
   t.after(() => mock.timers.reset());
   const late: string[] = [];
   let answer = (_: ResolvedTarget): void => {};
-  const targets = new UnresolvedTargets({
+  const targets = new PeerHostnameResolver({
     log: silentLogger,
     onResolved: ({ text }) => late.push(text),
     resolve: (text) =>

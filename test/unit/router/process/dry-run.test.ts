@@ -14,7 +14,7 @@ const LIMIT_MS = 60_000;
 
 test('a dry-run router exits when the IPC channel to its parent closes', async (t) => {
   if (!requireNetns(t)) return;
-  const folder = mkdtempSync(join(tmpdir(), 'rehearsal-'));
+  const folder = mkdtempSync(join(tmpdir(), 'dry-run-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const socket = join(folder, 'socket');
   const options = [`--db-prefix=${folder}/`, `--socket=${socket}`, '--host-root=', '--docker-api='];

@@ -4,14 +4,14 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { StateFile } from '../../../../api/host-resources.js';
+import { StateFileName } from '../../../../api/host-resources.js';
 import { ExitReasonRecorder } from '../../../../router/process/exit-reason.js';
 
 test('does not throw if the last exit reason cannot be written to disk', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'fault-'));
   t.after(() => rmSync(folder, { recursive: true }));
   // A directory at this path cannot be written or unlinked, even by root.
-  mkdirSync(join(folder, `db${StateFile.fault}`));
+  mkdirSync(join(folder, `db${StateFileName.fault}`));
   const fault = new ExitReasonRecorder(join(folder, 'db'));
   assert.doesNotThrow(() => {
     fault.starting();

@@ -1,16 +1,16 @@
 /** Tests reloading the configuration. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { utf8 } from '../../../../core/bytes.js';
+import { encodeUtf8 } from '../../../../core/bytes.js';
 import { silentLogger } from '../../../../core/log.js';
-import type { LoadedConfig, StartRequest } from '../../../../router/options/router-config.js';
+import type { LoadedConfig, StartupAction } from '../../../../router/options/router-config.js';
 import { ConfigReloader } from '../../../../router/process/reload.js';
 import { newHealth } from '../../../support/env.js';
 
 const STARTED: LoadedConfig = {
   config: { peers: [] } as unknown as LoadedConfig['config'],
   options: {},
-  password: utf8('one'),
+  password: encodeUtf8('one'),
   passwordFile: '/p',
   warnings: [],
   overrideWarnings: [],
@@ -23,7 +23,7 @@ test('a reload starts a replacement process for settings that cannot be changed 
   const tracker = newHealth();
   let replaced = 0;
   const reload = new ConfigReloader(STARTED, {
-    read: () => ({ kind: 'run', loaded: next }) as StartRequest,
+    read: () => ({ kind: 'run', loaded: next }) as StartupAction,
     log: silentLogger,
     health: tracker,
     replace: () => ++replaced > 0,
@@ -41,8 +41,8 @@ test('a reload starts a replacement process for settings that cannot be changed 
     [{ options: { port: 7000 } }, 1],
     [{ options: { port: 7000, 'db-prefix': '/elsewhere/' } }, 1],
     // The router wrote this password itself, so no restart is needed.
-    [{ password: utf8('newest') }, 1],
-    [{ password: utf8('two') }, 2],
+    [{ password: encodeUtf8('newest') }, 1],
+    [{ password: encodeUtf8('two') }, 2],
     [{ password: null }, 3],
   ] as const) {
     next = { ...STARTED, ...changed };

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { SuccessorProcess } from '../../../../router/process/start-successor.js';
+import { ReplacementRouterProcess } from '../../../../router/process/start-successor.js';
 import { waitFor } from '../../../support/wait.js';
 
 const DEADLINE_MS = 10_000;
@@ -27,8 +27,11 @@ test("starts a newly installed version once, with the current router's arguments
     argv: ['--take-over', '--password', 'secret', '--port', '7000'],
     env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen },
   };
-  const make = (installed: string, env: Record<string, string> = given.env): SuccessorProcess =>
-    new SuccessorProcess({
+  const make = (
+    installed: string,
+    env: Record<string, string> = given.env,
+  ): ReplacementRouterProcess =>
+    new ReplacementRouterProcess({
       program,
       given: { ...given, env },
       running: '3.0.0',
@@ -72,7 +75,7 @@ test('signals the new process to reload if settings change while it is starting'
     setTimeout(() => {}, 30_000);`,
   );
   const given = { argv: [], env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen } };
-  const successor = new SuccessorProcess({
+  const successor = new ReplacementRouterProcess({
     program,
     given,
     running: '3.0.0',

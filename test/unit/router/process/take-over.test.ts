@@ -8,7 +8,7 @@ import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { StateLock } from '../../../../host/state-lock.js';
 import type { HandshakeProbeResult } from '../../../../mesh/io/handshake-probe.js';
-import { TakeOver } from '../../../../router/process/take-over.js';
+import { RouterHandover } from '../../../../router/process/take-over.js';
 import { testEnv } from '../../../support/env.js';
 
 const deps = {
@@ -68,10 +68,10 @@ async function running(
 
 test('acquires the state lock immediately when no router is running, and then holds it exclusively', async (t) => {
   const where = tempLocation(t);
-  const first = new TakeOver({ ...where, takeOver: true }, deps);
+  const first = new RouterHandover({ ...where, takeOver: true }, deps);
   await first.begin();
   await first.finish();
-  const second = new TakeOver({ ...where, takeOver: false }, deps);
+  const second = new RouterHandover({ ...where, takeOver: false }, deps);
   await assert.rejects(second.begin(), { code: 'state-in-use' });
   first.release();
   await second.begin();
@@ -81,7 +81,7 @@ test('acquires the state lock immediately when no router is running, and then ho
 test('requests a handover from the running router only after the new router has loaded', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
-  const next = new TakeOver({ ...where, takeOver: true }, deps);
+  const next = new RouterHandover({ ...where, takeOver: true }, deps);
   await next.begin();
   assert.deepEqual(calls, []);
   await next.finish();
@@ -102,7 +102,7 @@ for (const [name, answers, isReplaced] of [
     const where = tempLocation(t);
     const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
     let nowMs = 0;
-    const next = new TakeOver(
+    const next = new RouterHandover(
       { ...where, takeOver: true },
       {
         ...deps,
@@ -128,7 +128,7 @@ test('aborts a takeover if none of the newly configured peers responds', async (
   const calls = await running(t, where, 202, [INBOUND]);
   const dialled: string[] = [];
   let nowMs = 0;
-  const next = new TakeOver(
+  const next = new RouterHandover(
     { ...where, takeOver: true },
     {
       ...deps,
@@ -149,7 +149,10 @@ test('aborts a takeover if none of the newly configured peers responds', async (
 test('refuses to take over from a router that uses a different state directory', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 202);
-  const next = new TakeOver({ ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true }, deps);
+  const next = new RouterHandover(
+    { ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true },
+    deps,
+  );
   await assert.rejects(next.begin(), { code: 'state-elsewhere' });
   next.release();
 });
@@ -157,7 +160,7 @@ test('refuses to take over from a router that uses a different state directory',
 test('takes over despite unresponsive peers if the running router has only inbound connections', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
-  const next = new TakeOver({ ...where, takeOver: true }, deps);
+  const next = new RouterHandover({ ...where, takeOver: true }, deps);
   await next.begin();
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
@@ -167,7 +170,7 @@ test('takes over despite unresponsive peers if the running router has only inbou
 test("does not request a handover if the new router's dry run fails", async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
-  const next = new TakeOver(
+  const next = new RouterHandover(
     { ...where, takeOver: true },
     { ...deps, dryRun: async () => 'no TAP device' },
   );
@@ -182,7 +185,7 @@ test("does not request a handover if the new router's dry run fails", async (t) 
 test('aborts a takeover if the running router does not support handover', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 404);
-  const next = new TakeOver({ ...where, takeOver: true }, deps);
+  const next = new RouterHandover({ ...where, takeOver: true }, deps);
   await next.begin();
   await assert.rejects(next.finish(), { code: 'hand-over-refused' });
 });
@@ -190,6 +193,6 @@ test('aborts a takeover if the running router does not support handover', async 
 test('names the path in the error if the state directory cannot be created', async (t) => {
   const { socketPath } = tempLocation(t);
   const options = { dbPrefix: '/dev/null/db', socketPath, port: 6783, takeOver: false };
-  const next = new TakeOver(options, deps);
+  const next = new RouterHandover(options, deps);
   await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });
 });

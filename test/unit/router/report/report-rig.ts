@@ -1,13 +1,13 @@
 /** Sample mesh and data plane status for the report tests. */
 
-import type { Report } from '../../../../api/report.js';
+import type { RouterStatusReport } from '../../../../api/report.js';
 import { parseMac } from '../../../../core/mac.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/status.js';
 import { dataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
 import { peerMetrics } from '../../../../router/peers/metrics.js';
-import { type ProcessStats, routerMetrics } from '../../../../router/report/metrics.js';
+import { type ProcessStats, renderRouterMetrics } from '../../../../router/report/metrics.js';
 import { buildReport, type ReportInput } from '../../../../router/report/report.js';
 
 export const HOST1_PEER = parsePeerName('82:00:00:00:00:01');
@@ -135,9 +135,9 @@ export const PROCESS: ProcessStats = {
 
 export function renderSampleMetrics(
   changed: Partial<ReportInput> = {},
-  parts: Partial<Report> = {},
+  parts: Partial<RouterStatusReport> = {},
 ): Promise<string> {
-  return routerMetrics({ ...buildReport(sampleReportInput(changed)), ...parts }, PROCESS, [
+  return renderRouterMetrics({ ...buildReport(sampleReportInput(changed)), ...parts }, PROCESS, [
     ...peerMetrics,
     ...dataPlaneMetrics,
   ]);

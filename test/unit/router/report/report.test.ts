@@ -1,15 +1,15 @@
 /** Tests the router report, its JSON encoding and the metrics derived from it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report } from '../../../../api/report.js';
-import { reportJson } from '../../../../core/exact-json.js';
+import type { RouterStatusReport } from '../../../../api/report.js';
+import { stringifyReportJson } from '../../../../core/exact-json.js';
 import { parseMac } from '../../../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
-import { measureProcess } from '../../../../router/report/process-stats.js';
+import { startProcessStatsMonitor } from '../../../../router/report/process-stats.js';
 import { buildReport } from '../../../../router/report/report.js';
-import { renderStatus, statusViews } from '../../../../router/report/status-views.js';
+import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
 import { loadVectors } from '../../../support/vectors.js';
 import {
@@ -25,7 +25,8 @@ import {
 const line = (changed: Partial<ConnectionStatus>, encryption = true): string | undefined => {
   const status = mesh({ connections: [connection(changed)], encryption });
   return (
-    statusViews.get('connections')?.(buildReport(sampleReportInput({ mesh: status }))) ?? undefined
+    statusViewRenderers.get('connections')?.(buildReport(sampleReportInput({ mesh: status }))) ??
+    undefined
   );
 };
 
@@ -86,7 +87,8 @@ test('lists relayed peers and their relays after the direct connections', () => 
   ];
   const status = mesh({ routes: { unicast, broadcast: [] } });
   const page =
-    statusViews.get('connections')?.(buildReport(sampleReportInput({ mesh: status }))) ?? '';
+    statusViewRenderers.get('connections')?.(buildReport(sampleReportInput({ mesh: status }))) ??
+    '';
   const rows = page.trimEnd().split('\n');
   assert.match(rows[1] ?? '', /^ {3}82:00:00:00:00:65\(\) +relayed by 82:00:00:00:00:02\(host2\)$/);
   assert.equal(rows.at(-1), '   and 5 more relayed peers');
@@ -107,7 +109,7 @@ test('includes RTT and packet loss in the report, the status and the metrics', a
     dataPlane: { ...dataPlane, links: [{ ...link, ...change }] },
   });
   const report = buildReport(sampleReportInput(measured({})));
-  const page = statusViews.get('connections');
+  const page = statusViewRenderers.get('connections');
   assert.match(page?.(report) ?? '', / encrypted=true mtu=1414 rtt=0.314ms loss=2%\n$/);
   const silent = buildReport(sampleReportInput(measured({ roundTripMs: null, lost: 150 })));
   assert.match(page?.(silent) ?? '', / rtt=unknown loss=100%\n$/);
@@ -124,8 +126,10 @@ test('includes RTT and packet loss in the report, the status and the metrics', a
 
 test('the report has the same keys as Weave Net 2, in the same order', () => {
   const vectors = loadVectors<{ cases: { report: string }[] }>('status-pages.json');
-  const original = JSON.parse(vectors.cases[4]?.report ?? '') as Report;
-  const ours = JSON.parse(reportJson(buildReport(sampleReportInput()))) as Report;
+  const original = JSON.parse(vectors.cases[4]?.report ?? '') as RouterStatusReport;
+  const ours = JSON.parse(
+    stringifyReportJson(buildReport(sampleReportInput())),
+  ) as RouterStatusReport;
   const keys = (value: unknown): string[] => Object.keys(value as object);
   const known = keys(original).filter((key) => key !== 'IPAM' && key !== 'DNS');
   assert.deepEqual(keys(ours), [...known, 'WeaveNet']);
@@ -142,7 +146,10 @@ test('the report has the same keys as Weave Net 2, in the same order', () => {
 });
 
 test('the JSON report keeps 64-bit integers exact and encodes empty lists as null, except TrustedSubnets', () => {
-  const text = reportJson(buildReport(sampleReportInput({ mesh: mesh({ targets: [] }) })), 4);
+  const text = stringifyReportJson(
+    buildReport(sampleReportInput({ mesh: mesh({ targets: [] }) })),
+    4,
+  );
   assert.ok(text.includes('"UID": 18446744073709551615'));
   assert.ok(text.includes('\n        "Targets": null,\n'));
   assert.ok(text.includes('\n        "TrustedSubnets": [],\n'));
@@ -150,7 +157,7 @@ test('the JSON report keeps 64-bit integers exact and encodes empty lists as nul
   assert.ok(text.includes('"Via": "00:00:00:00:00:00"'));
   assert.ok(!text.includes('"IPAM"'));
   assert.equal(
-    reportJson({ a: '<&>', b: undefined, c: [] }),
+    stringifyReportJson({ a: '<&>', b: undefined, c: [] }),
     '{"a":"\\u003c\\u0026\\u003e","c":null}',
   );
 });
@@ -165,12 +172,12 @@ test('reproduces recorded Weave Net 2 reports byte for byte', () => {
       const big = typeof value === 'string' ? /^u64 (\d+)$/.exec(value)?.[1] : undefined;
       return big === undefined ? value : BigInt(big);
     });
-    const subnets = (parsed as Report).Router.TrustedSubnets ?? [];
+    const subnets = (parsed as RouterStatusReport).Router.TrustedSubnets ?? [];
     const expected =
       subnets.length > 0
         ? report
         : report.replace('"TrustedSubnets": []', '"TrustedSubnets": null');
-    assert.equal(reportJson(parsed, 4), expected, title);
+    assert.equal(stringifyReportJson(parsed, 4), expected, title);
   }
 });
 
@@ -240,8 +247,8 @@ test('escapes control characters in peer nicknames in the status and the report'
     targets: [evil],
   });
   const report = buildReport(sampleReportInput({ mesh: status, health: [evil] }));
-  const pages = [...statusViews.values()].map((render) => render(report) ?? '');
-  const texts = [renderStatus(report), ...pages, reportJson(report, 4)].join('');
+  const pages = [...statusViewRenderers.values()].map((render) => render(report) ?? '');
+  const texts = [renderStatus(report), ...pages, stringifyReportJson(report, 4)].join('');
   assert.ok(texts.includes('\\u001b[2J'));
   // The only remaining control characters are the output's own newlines.
   assert.doesNotMatch(texts.replaceAll('\n', ''), /[\p{Cc}\u202e]/u);
@@ -249,7 +256,7 @@ test('escapes control characters in peer nicknames in the status and the report'
 });
 
 test('reports process CPU time, memory and start time', () => {
-  const { eventLoopDelay, cpuSeconds, ...others } = measureProcess()();
+  const { eventLoopDelay, cpuSeconds, ...others } = startProcessStatsMonitor()();
   assert.deepEqual(eventLoopDelay, { median: 0, p99: 0, max: 0 });
   const { user } = process.cpuUsage();
   assert.ok(cpuSeconds.user > 0 && cpuSeconds.user <= user / 1e6);

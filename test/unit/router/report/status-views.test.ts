@@ -1,8 +1,8 @@
 /** Compares the status output with output recorded from Weave Net 2 for the same reports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report } from '../../../../api/report.js';
-import { renderStatus, statusViews } from '../../../../router/report/status-views.js';
+import type { RouterStatusReport } from '../../../../api/report.js';
+import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { emptyReport } from '../../../support/fakes/reporter.js';
 import { loadVectors } from '../../../support/vectors.js';
 
@@ -35,9 +35,9 @@ const normal = (page: string): string =>
 
 for (const { title, report, pages } of cases) {
   test(`status output matches the Weave Net 2 recording: ${title}`, () => {
-    const data = JSON.parse(report) as Report;
+    const data = JSON.parse(report) as RouterStatusReport;
     for (const [path, expected] of Object.entries(pages)) {
-      const render = path === '/status' ? renderStatus : statusViews.get(path.slice(8));
+      const render = path === '/status' ? renderStatus : statusViewRenderers.get(path.slice(8));
       const page = render?.(data);
       if (expected.status === 500) {
         assert.equal(page, null, path);
@@ -63,7 +63,8 @@ for (const { title, report, pages } of cases) {
 test('formats the version check, proxy and plugin status, which the recordings do not cover', () => {
   const report = emptyReport();
   const check = { ...report.VersionCheck, Enabled: true, NextCheckAt: '2022-04-06T12:30:00.5Z' };
-  const page = (changed: Partial<Report>): string => renderStatus({ ...report, ...changed });
+  const page = (changed: Partial<RouterStatusReport>): string =>
+    renderStatus({ ...report, ...changed });
   assert.match(
     page({ VersionCheck: { ...check, Success: true } }),
     /Version: unreleased \(up to date; next check at 2022\/04\/06 12:30:00\)/,

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { RequestError } from '../../../../core/errors.js';
-import { keepEmptyLists, toGoMap } from '../../../../core/exact-json.js';
-import { runTemplate } from '../../../../router/report/template.js';
+import { preserveEmptyJsonArrays, toGoMap } from '../../../../core/exact-json.js';
+import { renderReportTemplate } from '../../../../router/report/template.js';
 
 const report = {
   Version: '2.8.1',
@@ -13,7 +13,7 @@ const report = {
     UID: 9856658877133865692n,
     Targets: ['a', 'b'],
     None: [],
-    TrustedSubnets: keepEmptyLists([]),
+    TrustedSubnets: preserveEmptyJsonArrays([]),
     Attrs: toGoMap({ name: 'sleeve', mtu: 1438 }),
     Peers: [
       { Name: 'p1', Connections: ['x', 'y'] },
@@ -36,7 +36,7 @@ test('report templates produce the same output as in Weave Net 2', () => {
     ['no action', 'no action'],
   ];
   for (const [template, expected] of examples) {
-    assert.equal(runTemplate(template, report), expected, template);
+    assert.equal(renderReportTemplate(template, report), expected, template);
   }
 });
 
@@ -59,13 +59,16 @@ test('rejects invalid or unsupported report templates with an explanation', () =
   ];
   for (const [template, message] of wrong) {
     const expected = { name: 'RequestError', code: 'template-invalid', message };
-    assert.throws(() => runTemplate(template, report), expected, template);
+    assert.throws(() => renderReportTemplate(template, report), expected, template);
   }
 });
 
 test('limits the output size of a report template', () => {
   const large = { list: new Array(200).fill('x'.repeat(100_000)) };
-  assert.throws(() => runTemplate('{{range .list}}{{.}}{{end}}', large), /output is too long/);
+  assert.throws(
+    () => renderReportTemplate('{{range .list}}{{.}}{{end}}', large),
+    /output is too long/,
+  );
 });
 
 test('an arbitrary template either runs or fails with a RequestError', () => {
@@ -76,7 +79,7 @@ test('an arbitrary template either runs or fails with a RequestError', () => {
   fc.assert(
     fc.property(fc.array(fc.oneof(piece, fc.string()), { maxLength: 20 }), (pieces) => {
       try {
-        runTemplate(pieces.join(''), report);
+        renderReportTemplate(pieces.join(''), report);
       } catch (error) {
         assert.ok(error instanceof RequestError, String(error));
       }

@@ -7,14 +7,14 @@ import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { StateFile } from '../../../../api/host-resources.js';
-import { utf8 } from '../../../../core/bytes.js';
+import { StateFileName } from '../../../../api/host-resources.js';
+import { encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
 import { HostKey } from '../../../../core/crypto/host-key.js';
 import { silentLogger as log } from '../../../../core/log.js';
 import { peerNameFromNumber } from '../../../../core/peer-name.js';
 import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
-import { HostFiles } from '../../../../kubernetes/node/host-files.js';
+import { NodeFileManager } from '../../../../kubernetes/node/host-files.js';
 import { JoinService } from '../../../../router/peers/join-service.js';
 import { MembersStore } from '../../../../router/peers/members-store.js';
 import { checkStateFiles } from '../../../../router/state/check-state-files.js';
@@ -24,7 +24,7 @@ import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 
-type FileKind = keyof typeof StateFile;
+type FileKind = keyof typeof StateFileName;
 /** State files that have no schema version, with the reason why they need none. */
 const UNVERSIONED: Readonly<Partial<Record<FileKind, string>>> = {
   lock: 'nothing is written to it',
@@ -49,7 +49,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
   state.update({});
   const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME, sections: [] }, deps);
   workloads.touch();
-  const password = utf8('sesame');
+  const password = encodeUtf8('sesame');
   const members = new MembersStore({ dbPrefix, password, passwordFile: null }, testEnv());
   members.open(NAME);
   members.update();
@@ -64,7 +64,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
     validMs: 60_000,
     uses: 1,
   });
-  const host = new HostFiles({
+  const host = new NodeFileManager({
     dbPrefix,
     log,
     hostRoot: '/none',
@@ -85,14 +85,16 @@ test('refuses to start and changes nothing if any state file has a newer schema'
   checkStateFiles(dbPrefix, log);
   // A normal start would move this directory aside, so it reveals any change made before the
   // refusal.
-  mkdirSync(dbPrefix + StateFile.fault);
+  mkdirSync(dbPrefix + StateFileName.fault);
   const contents = (): string[] =>
     readdirSync(folder).map((name) =>
-      name.endsWith(StateFile.fault) ? name : `${name} ${readFileSync(join(folder, name), 'hex')}`,
+      name.endsWith(StateFileName.fault)
+        ? name
+        : `${name} ${readFileSync(join(folder, name), 'hex')}`,
     );
-  for (const kind of Object.keys(StateFile) as FileKind[]) {
+  for (const kind of Object.keys(StateFileName) as FileKind[]) {
     if (kind in UNVERSIONED) continue;
-    const path = dbPrefix + StateFile[kind];
+    const path = dbPrefix + StateFileName[kind];
     const text = readFileSync(path, 'utf8');
     writeFileSync(path, text.replace(/"schema":\d+/, '"schema":1000'));
     const before = contents();

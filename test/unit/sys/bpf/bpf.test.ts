@@ -10,10 +10,10 @@ import { declareCFunction, libc } from '../../../../sys/libc.js';
 import { Memory } from '../../../../sys/memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import {
-  attachedPrograms,
   attachFilter,
   attachProgram,
   detachProgram,
+  listAttachedPrograms,
   Verdict,
 } from '../../../../sys/netlink/traffic-control.js';
 import { withNetns } from '../../../../sys/netns.js';
@@ -160,11 +160,11 @@ test('an eBPF program can be attached to an interface, inspected, replaced and d
     const netlink = new RouteNetlink();
     const { index } = netlink.link('lo');
     netlink.close();
-    assert.deepEqual(attachedPrograms(index, 'in'), []);
+    assert.deepEqual(listAttachedPrograms(index, 'in'), []);
     attachProgram(index, 'in', program);
-    const [first] = attachedPrograms(index, 'in');
+    const [first] = listAttachedPrograms(index, 'in');
     assert.equal(first?.name, 'test_count');
-    assert.deepEqual(attachedPrograms(index, 'out'), []);
+    assert.deepEqual(listAttachedPrograms(index, 'out'), []);
     const maps = openProgramMaps(first?.id ?? 0);
     assert.deepEqual(
       maps.map(({ name, shape }) => [name, shape.valueBytes]),
@@ -175,11 +175,11 @@ test('an eBPF program can be attached to an interface, inspected, replaced and d
     const next = BpfProgram.load(program.name, code);
     attachProgram(index, 'in', next);
     next.close();
-    const [second, ...others] = attachedPrograms(index, 'in');
+    const [second, ...others] = listAttachedPrograms(index, 'in');
     assert.notEqual(second?.id, first?.id);
     assert.deepEqual(others, []);
     detachProgram(index, 'in', program.name);
-    assert.deepEqual(attachedPrograms(index, 'in'), []);
+    assert.deepEqual(listAttachedPrograms(index, 'in'), []);
   });
 });
 
@@ -190,10 +190,10 @@ test('attaching an eBPF program replaces a tc filter left by an earlier version'
   withNetns(netns.path, () => {
     const index = libc.ifNameToIndex('lo');
     attachFilter(index, 'out', program);
-    assert.equal(attachedPrograms(index, 'out').length, 1);
+    assert.equal(listAttachedPrograms(index, 'out').length, 1);
     attachProgram(index, 'out', program);
-    assert.equal(attachedPrograms(index, 'out').length, 1);
+    assert.equal(listAttachedPrograms(index, 'out').length, 1);
     detachProgram(index, 'out', program.name);
-    assert.deepEqual(attachedPrograms(index, 'out'), []);
+    assert.deepEqual(listAttachedPrograms(index, 'out'), []);
   });
 });

@@ -1,6 +1,6 @@
 /** Calls libaegis directly, as a reference for the cipher tests. */
-import { packageFile } from '../../../../core/io/package-file.js';
-import { CallList, findFunction } from '../../../../sys/crypto/call-list.js';
+import { resolvePackageFile } from '../../../../core/io/package-file.js';
+import { findNativeFunctionAddress, NativeCallBatch } from '../../../../sys/crypto/call-list.js';
 import { Memory } from '../../../../sys/memory.js';
 
 const TAG_BYTES = 16;
@@ -12,15 +12,15 @@ export function openAegis(
   aad: Uint8Array,
   sealed: Uint8Array,
 ): Uint8Array | null {
-  const library = packageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
-  const open = findFunction('aegis256_decrypt_detached', library);
+  const library = resolvePackageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
+  const open = findNativeFunctionAddress('aegis256_decrypt_detached', library);
   const [keyAt, nonceAt, aadAt, text] = [key, nonce, aad, sealed].map((bytes) => {
     const memory = new Memory(bytes.length + 1);
     memory.bytes.set(bytes);
     return memory;
   }) as [Memory, Memory, Memory, Memory];
   const textBytes = sealed.length - TAG_BYTES;
-  const calls = new CallList();
+  const calls = new NativeCallBatch();
   [
     ...[open, text.address, text.address, textBytes, text.address + textBytes, TAG_BYTES],
     ...[aadAt.address, aad.length, nonceAt.address, keyAt.address],

@@ -8,11 +8,11 @@ import { createDecipheriv, randomBytes } from 'node:crypto';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
-import { aegisAead } from '../../../../sys/crypto/aegis.js';
-import { CallList } from '../../../../sys/crypto/call-list.js';
-import { opensslAead } from '../../../../sys/crypto/libcrypto.js';
+import { loadAegisBackend } from '../../../../sys/crypto/aegis.js';
+import { NativeCallBatch } from '../../../../sys/crypto/call-list.js';
+import { loadOpensslGcmBackend } from '../../../../sys/crypto/libcrypto.js';
 import { loadAead } from '../../../../sys/crypto/load-aead.js';
-import { portableAead } from '../../../../sys/crypto/node-crypto.js';
+import { createNodeCryptoGcmBackend } from '../../../../sys/crypto/node-crypto.js';
 import { openAegis } from './libaegis.js';
 
 const KEY = new Uint8Array(32).fill(1);
@@ -26,16 +26,18 @@ const OFFSET = 21;
  * native calls.
  */
 const available: AeadFactory[] = [
-  opensslAead(),
-  opensslAead(() => new CallList(false)),
-  portableAead(),
-  aegisAead(),
-  aegisAead(() => new CallList(false)),
+  loadOpensslGcmBackend(),
+  loadOpensslGcmBackend(() => new NativeCallBatch(false)),
+  createNodeCryptoGcmBackend(),
+  loadAegisBackend(),
+  loadAegisBackend(() => new NativeCallBatch(false)),
 ].filter((aead) => aead !== null);
 const isAegis = (library: string): boolean => library === 'libaegis';
 /** Returns a second implementation of the same cipher, for cross-checking. */
 const otherOf = (library: string): AeadFactory =>
-  isAegis(library) ? (aegisAead(() => new CallList(false)) as AeadFactory) : portableAead();
+  isAegis(library)
+    ? (loadAegisBackend(() => new NativeCallBatch(false)) as AeadFactory)
+    : createNodeCryptoGcmBackend();
 
 /**
  * Decrypts a datagram as the protocol specifies: the nonce is salt ‖ counter, and the associated
@@ -61,7 +63,7 @@ function reference(sealed: Uint8Array, library: string): Uint8Array {
 }
 
 test('the OpenSSL library inside Node can be called directly', () => {
-  assert.match(opensslAead()?.library ?? '', /^OpenSSL 3/);
+  assert.match(loadOpensslGcmBackend()?.library ?? '', /^OpenSSL 3/);
   assert.notEqual(loadAead().library, 'node:crypto');
 });
 

@@ -6,15 +6,15 @@ import type { Secretbox } from '../../../../core/crypto/datagram-ciphers.js';
 import { secretboxSeal } from '../../../../core/crypto/nacl.js';
 import {
   loadSecretbox,
-  nativeSecretbox,
-  portableSecretbox,
-  systemSecretbox,
+  loadSodiumNativeSecretbox,
+  loadSystemSecretbox,
+  loadWasmSecretbox,
 } from '../../../../sys/crypto/secretbox.js';
 
 const OFFSET = 37;
 
 async function available(): Promise<Secretbox[]> {
-  const all = [systemSecretbox(), await nativeSecretbox(), await portableSecretbox()];
+  const all = [loadSystemSecretbox(), await loadSodiumNativeSecretbox(), await loadWasmSecretbox()];
   return all.filter((box) => box !== null);
 }
 
@@ -64,7 +64,7 @@ test('a secretbox fails to open if it is modified or truncated, or if the key is
 });
 
 test('the secretbox wrapper rejects offsets and lengths that are out of bounds', () => {
-  const box = systemSecretbox();
+  const box = loadSystemSecretbox();
   if (box === null) return;
   const [nonce, key] = [new Uint8Array(24), new Uint8Array(32)];
   const buffer = new Uint8Array(64);

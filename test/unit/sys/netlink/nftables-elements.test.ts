@@ -1,7 +1,7 @@
 /** Tests updating nftables set elements and base chains against the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NftablesElements } from '../../../../sys/netlink/nftables-elements.js';
+import { NftablesSetClient } from '../../../../sys/netlink/nftables-elements.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { Lab } from '../../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../../support/requirements.js';
@@ -15,7 +15,7 @@ test('nftables set elements are updated atomically and listed with their comment
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');
-  const elements = withNetns(`/run/netns/${netns}`, () => new NftablesElements(BRIDGE));
+  const elements = withNetns(`/run/netns/${netns}`, () => new NftablesSetClient(BRIDGE));
   t.after(() => elements.close());
   lab.nft(netns, ONE);
   const element = (name: string, more: object = {}) => ({
@@ -47,7 +47,7 @@ test('attaching a chain to a netfilter hook and detaching it are both idempotent
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');
-  const elements = withNetns(`/run/netns/${netns}`, () => new NftablesElements(BRIDGE));
+  const elements = withNetns(`/run/netns/${netns}`, () => new NftablesSetClient(BRIDGE));
   t.after(() => elements.close());
   lab.nft(netns, `${ONE}add chain bridge t inner\n`);
   const hook = { table: 't', name: 'outer', hook: 4, priority: -250, chain: 'inner' };

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NetfilterSocket } from '../../../../sys/netlink/netfilter-socket.js';
-import { PacketTrace } from '../../../../sys/netlink/packet-trace.js';
+import { NftablesTraceReader } from '../../../../sys/netlink/packet-trace.js';
 
 test('a flood of traced packets does not block the event loop', (t) => {
   let reads = 0;
@@ -12,5 +12,5 @@ test('a flood of traced packets does not block the event loop', (t) => {
     return 'lost';
   };
   t.mock.method(NetfilterSocket, 'open', () => ({ receive }) as unknown as NetfilterSocket);
-  assert.deepEqual(new PacketTrace().read(), []);
+  assert.deepEqual(new NftablesTraceReader().read(), []);
 });

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import { RouteEvents } from '../../../../sys/netlink/route-events.js';
+import { RouteChangeMonitor } from '../../../../sys/netlink/route-events.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { requireNetns } from '../../../support/requirements.js';
@@ -20,7 +20,7 @@ test('address, route and link changes are reported, but bridge port changes are 
   netns.ip('link', 'add', 'br0', 'address', '02:00:00:00:00:01', 'type', 'bridge');
   netns.ip('link', 'add', 'v0', 'type', 'veth', 'peer', 'name', 'v1');
   netns.ip('link', 'set', 'v0', 'master', 'br0');
-  const events = withNetns(netns.path, () => new RouteEvents());
+  const events = withNetns(netns.path, () => new RouteChangeMonitor());
   t.after(() => events.close());
   assert.equal(events.take(), false);
   netns.ip('link', 'set', 'v0', 'alias', 'some-container');

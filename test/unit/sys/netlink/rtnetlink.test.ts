@@ -5,7 +5,7 @@ import { formatCidr, isLinkLocal, networkOf, parseCidr, parseIp } from '../../..
 import { parseIpv4 } from '../../../../core/ipv4.js';
 import { libc } from '../../../../sys/libc.js';
 import { Memory } from '../../../../sys/memory.js';
-import type { Route } from '../../../../sys/netlink/route-messages.js';
+import type { KernelRouteEntry } from '../../../../sys/netlink/route-messages.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
@@ -89,7 +89,7 @@ for (const { family, own, gateway, far, any } of [
     const route = { destination: parseCidr(far), device, gateway: parseIp(gateway) };
     const onLink = { destination: networkOf(cidr), device, gateway: null };
     netlink.addRoute(route);
-    const isOurs = ({ destination }: Route): boolean => !isLinkLocal(destination);
+    const isOurs = ({ destination }: KernelRouteEntry): boolean => !isLinkLocal(destination);
     assert.deepEqual(netlink.routes(family).filter(isOurs), [onLink, route]);
     assert.equal(netlink.deviceTo(parseCidr(far).address), device);
     const elsewhere = parseIp(family === 4 ? '192.0.2.1' : '2001:db8::1');

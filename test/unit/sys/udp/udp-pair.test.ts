@@ -13,7 +13,12 @@ import { SOL_SOCKET, setIntOption } from '../../../../sys/socket.js';
 import { GsoFailureTracker } from '../../../../sys/udp/gso-failures.js';
 import { ReceiveBatch } from '../../../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../../../sys/udp/send-batch.js';
-import { ANY_ADDRESS, pathMtu, sourceAddress, UdpPair } from '../../../../sys/udp/udp-pair.js';
+import {
+  ANY_ADDRESS,
+  pathMtu,
+  sourceAddress,
+  UdpSocketPair,
+} from '../../../../sys/udp/udp-pair.js';
 import { requireIpv6, requireNetns } from '../../../support/requirements.js';
 import { addNetns, addVethPair, sysctl } from '../netns-lab.js';
 
@@ -27,8 +32,8 @@ const ENDS = {
 const PREFIX = { 4: 24, 6: 64 };
 const none = (): void => assert.fail('a send failed');
 
-const open = (family: Family, port = 0, gro = true): UdpPair =>
-  UdpPair.open({ port, address: ANY_ADDRESS[family], gro });
+const open = (family: Family, port = 0, gro = true): UdpSocketPair =>
+  UdpSocketPair.open({ port, address: ANY_ADDRESS[family], gro });
 
 const way = (ip: Ip, port: number, source: Ip | null = null): UnderlayPath => ({
   remote: SocketAddress.of({ ip, port }),
@@ -47,7 +52,7 @@ interface Received {
 const SILENCE_MS = 3_000;
 
 /** Receives datagrams until `count` have arrived or none arrives for SILENCE_MS. */
-function receive(pair: UdpPair, count: number, slots = 8): Received[] {
+function receive(pair: UdpSocketPair, count: number, slots = 8): Received[] {
   const batch = new ReceiveBatch(pair.plainFd, slots);
   const poll = new PollSet([pair.plainFd]);
   const out: Received[] = [];
@@ -100,7 +105,7 @@ for (const family of FAMILIES) {
 }
 
 test('an empty UDP datagram is delivered like any other', async (t) => {
-  const pair = UdpPair.open({ port: 0 });
+  const pair = UdpSocketPair.open({ port: 0 });
   const socket = createSocket('udp4');
   t.after(() => [pair, socket].map((each) => each.close()));
   for (const bytes of ['a', '', '', 'bc']) {
@@ -114,7 +119,7 @@ test('an empty UDP datagram is delivered like any other', async (t) => {
 
 for (const grouping of [true, false]) {
   test(`a batch queued as one buffer arrives as separate datagrams (GSO ${grouping})`, (t) => {
-    const [a, b] = [UdpPair.open({ port: 0 }), UdpPair.open({ port: 0 })];
+    const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
     t.after(() => [a, b].map((pair) => pair.close()));
     const sizes = [50, ...Array<number>(63).fill(900), 300];
     const { memory, offsets } = filled(sizes);
@@ -174,7 +179,7 @@ test('IPv4 and IPv6 sockets can be bound to the same port independently', (t) =>
 });
 
 test('UDP GSO can be disabled for one connection without affecting others', (t) => {
-  const [a, b] = [UdpPair.open({ port: 0 }), UdpPair.open({ port: 0 })];
+  const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
   t.after(() => [a, b].map((pair) => pair.close()));
   const memory = new Memory(4 * 100);
   const batch = new SendBatch(a.plainFd, 16);
@@ -208,7 +213,7 @@ for (const family of FAMILIES) {
     // The short datagram ends its GSO batch, so a third message is needed.
     assert.equal(batch.count, 3);
     batch.flush(none);
-    const numbers = (pair: UdpPair) =>
+    const numbers = (pair: UdpSocketPair) =>
       receive(pair, 5).map(({ bytes }) => [bytes[0], bytes.length]);
     assert.deepEqual(
       [numbers(b), numbers(c)],
@@ -343,7 +348,7 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
 
 test('GSO is disabled for one minute only for a destination where it keeps failing', (t) => {
   const SO_NO_CHECK = 11;
-  const [a, b] = [UdpPair.open({ port: 0 }), UdpPair.open({ port: 0 })];
+  const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
   t.after(() => [a, b].map((pair) => pair.close()));
   let nowMs = 1000;
   const batch = new SendBatch(a.dfFd, 8, true, () => nowMs);

@@ -9,7 +9,10 @@ import { type Ip, parseCidr, parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { Mac } from '../../../../core/mac.js';
 import type { ArpReply } from '../../../../sys/ethernet/arp-probe.js';
-import { AddressProbes, type ProbeSocket } from '../../../../workloads/addresses/address-probes.js';
+import {
+  ArpAddressProber,
+  type ProbeSocket,
+} from '../../../../workloads/addresses/address-probes.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { nextIp } from '../../../support/next-ip.js';
 
@@ -42,7 +45,7 @@ function rig() {
   };
   const warnings: string[] = [];
   const health = newHealth({ ...silentLogger, warn: (text) => warnings.push(text) });
-  const probes = new AddressProbes('weave', {
+  const probes = new ArpAddressProber('weave', {
     host: {
       routes: {
         describeUnderlayOwner: (ip) => (ip === '192.0.2.7' ? 'this host on "eth0"' : null),

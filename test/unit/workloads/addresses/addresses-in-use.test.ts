@@ -9,9 +9,9 @@ import type { Mac } from '../../../../core/mac.js';
 import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
 import {
   findConfiguredAddresses,
-  findPreClaims,
-  type InspectedHost,
-  storedAddressOwners,
+  findExistingAllocations,
+  getStoredAddressOwners,
+  type HostAddressInspector,
 } from '../../../../workloads/addresses/addresses-in-use.js';
 
 type Workload = readonly [ident: string, portName: string, cidrs: readonly string[]];
@@ -20,7 +20,7 @@ type Workload = readonly [ident: string, portName: string, cidrs: readonly strin
 function host(
   workloads: readonly Workload[],
   pods: Readonly<Record<string, readonly string[]>> = {},
-): InspectedHost {
+): HostAddressInspector {
   return {
     bridgeState: () => Promise.resolve({ mac: 2 as Mac, mtu: 1376, cidrs: ['10.32.0.1/12'] }),
     attachments: () =>
@@ -52,13 +52,13 @@ const filedAs = (holders: Readonly<Record<string, string>>) =>
     ]),
   );
 
-const twins = new Ipv6Mapping(parseCidr('fd00:1:2::/96'));
+const ipv6Mapping = new Ipv6Mapping(parseCidr('fd00:1:2::/96'));
 
 async function claimed(
-  found: InspectedHost,
-  filed: Parameters<typeof findPreClaims>[1],
+  found: HostAddressInspector,
+  filed: Parameters<typeof findExistingAllocations>[1],
 ): Promise<string[]> {
-  const { claims } = await findPreClaims(found, filed, twins);
+  const { claims } = await findExistingAllocations(found, filed, ipv6Mapping);
   return claims.slice(1).map(({ ident, cidr }) => `${ident} ${formatCidr(toCidr(cidr))}`);
 }
 
@@ -74,7 +74,11 @@ test('addresses that a pod assigned to itself are not claimed at startup', async
 
 test('an address leased to a container engine is not tied to its container, even if IPAM state is lost', async () => {
   const found = host([['c1', 'vethwepg1', ['10.32.0.7/12']]]);
-  const { claims } = await findPreClaims(found, storedAddressOwners(null, ['10.32.0.7/12']), twins);
+  const { claims } = await findExistingAllocations(
+    found,
+    getStoredAddressOwners(null, ['10.32.0.7/12']),
+    ipv6Mapping,
+  );
   const leased = {
     ident: '10.32.0.7',
     cidr: toIpv4Cidr(parseCidr('10.32.0.7/12')),
@@ -82,7 +86,7 @@ test('an address leased to a container engine is not tied to its container, even
   };
   assert.deepEqual(claims.slice(1), [leased]);
   const owned = [{ ident: 'c1', watched: true, cidrs: [[leased.cidr.address, 12]] }];
-  const filed = storedAddressOwners({ owned } as unknown as IpamSnapshot, ['10.32.0.7/12']);
+  const filed = getStoredAddressOwners({ owned } as unknown as IpamSnapshot, ['10.32.0.7/12']);
   assert.equal(
     filed.get(formatIpv4(leased.cidr.address))?.ident,
     'c1',
@@ -104,7 +108,7 @@ test('an address that a workload copied from another workload stays with its own
     ['c2', 'vethwepl2', ['10.32.0.8/12', '10.32.0.7/12']],
   ];
   const filed = filedAs({ '10.32.0.7': 'c1', '10.32.0.8': 'c2' });
-  const { claims, ports } = await findPreClaims(host(workloads), filed, twins);
+  const { claims, ports } = await findExistingAllocations(host(workloads), filed, ipv6Mapping);
   assert.equal(claims.length, 3);
   // Each workload keeps its own port. Otherwise c1 would be treated as gone when c2 exits.
   assert.deepEqual(
@@ -128,7 +132,7 @@ test('a derived IPv6 address is claimed once, as its IPv4 address', async () => 
   ];
   const found = host(workloads, { vethwepl2: ['fd00:1:2::a20:8'] });
   assert.deepEqual(await claimed(found, new Map()), ['c1 10.32.0.7/12', 'cni-2 10.32.0.8/12']);
-  assert.deepEqual((await findConfiguredAddresses(found, twins)).get('cni-2'), [
+  assert.deepEqual((await findConfiguredAddresses(found, ipv6Mapping)).get('cni-2'), [
     '10.32.0.8',
     '10.32.0.9',
   ]);

@@ -18,7 +18,7 @@ test('a workload keeps its interface when one address is attached while another 
     host: { routes: { conflicts: () => [] } },
     probes: { expectUnused: async () => {} },
     env: testEnv(),
-    twins: new Ipv6Mapping(null),
+    ipv6Mapping: new Ipv6Mapping(null),
     workloads: {
       expect: () => {},
       identify: async () => ({ id: 'blue', portName: 'p1', addresses: present.map(parseCidr) }),

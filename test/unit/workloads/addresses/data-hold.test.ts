@@ -2,19 +2,19 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr, toCidr } from '../../../../core/ipv4.js';
+import { parseIpv4Cidr, toCidr } from '../../../../core/ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
 import {
   AddressService,
   type AddressServiceDeps,
 } from '../../../../workloads/addresses/address-service.js';
-import type { Renumbering } from '../../../../workloads/addresses/renumber.js';
+import type { WorkloadRenumberer } from '../../../../workloads/addresses/renumber.js';
 import { testEnv } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
 test('traffic is held until renumbering finishes, even if a later conflict check finds nothing', async () => {
-  const subnet = parseCidr('10.32.0.0/12');
+  const subnet = parseIpv4Cidr('10.32.0.0/12');
   const mesh = {
     dataHold: () => null,
     onPending: () => {},
@@ -44,8 +44,8 @@ test('traffic is held until renumbering finishes, even if a later conflict check
   );
   let finish = (): void => {};
   const replace = (): Promise<void> => new Promise((resolve) => (finish = resolve));
-  await service.renumberWith({ replace, recent: [] } as unknown as Renumbering);
-  const stray = { ident: 'blue', cidr: parseCidr('10.32.0.5/12'), owner: 2 as PeerName };
+  await service.renumberWith({ replace, recent: [] } as unknown as WorkloadRenumberer);
+  const stray = { ident: 'blue', cidr: parseIpv4Cidr('10.32.0.5/12'), owner: 2 as PeerName };
   service.runner.onArrived([stray]);
   service.runner.onArrived([]);
   assert.notEqual(mesh.dataHold(), null);

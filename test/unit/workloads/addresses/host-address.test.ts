@@ -1,21 +1,21 @@
 /** Tests when a host automatically assigns itself an overlay address. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../core/ipv4.js';
+import { parseIpv4Cidr } from '../../../../core/ipv4.js';
 import {
+  decideHostAddressAssignment,
   type MeshSummary,
-  nextHostAddressStep,
 } from '../../../../workloads/addresses/host-address.js';
 
 const ipam = (range: string, subnet = range) => ({
-  universe: parseCidr(range),
-  defaultSubnet: parseCidr(subnet),
+  universe: parseIpv4Cidr(range),
+  defaultSubnet: parseIpv4Cidr(subnet),
 });
 const ALONE: MeshSummary = { targets: 0, hosts: 1, hasLegacyPeers: false };
 
 test('a new host gets an overlay address unless legacy peers are present or the range is too small', () => {
   const kind = (facts: Partial<MeshSummary>, range = '10.32.0.0/12', subnet = range): string =>
-    nextHostAddressStep(null, ipam(range, subnet), { ...ALONE, ...facts }).kind;
+    decideHostAddressAssignment(null, ipam(range, subnet), { ...ALONE, ...facts }).kind;
   assert.equal(kind({}), 'take');
   // Wait for a connection, because another peer may own the whole range.
   assert.equal(kind({ targets: 1 }), 'wait');
@@ -31,6 +31,6 @@ test('no overlay address is assigned automatically if the host has stored expose
   const exposure = { cidr: '10.32.0.1/12', masquerade: false, automatic: true };
   // `weave hide` leaves an empty list.
   for (const stored of [[], [exposure]]) {
-    assert.equal(nextHostAddressStep(stored, ipam('10.32.0.0/12'), ALONE).kind, 'rest');
+    assert.equal(decideHostAddressAssignment(stored, ipam('10.32.0.0/12'), ALONE).kind, 'rest');
   }
 });

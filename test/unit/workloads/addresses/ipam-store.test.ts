@@ -30,7 +30,7 @@ class Rig {
   readonly folder: string;
   readonly lines: string[] = [];
   readonly store: IpamFileStore;
-  readonly holdings = new Map<string, Holding>();
+  readonly allocationState = new Map<string, Holding>();
   version = 0;
 
   constructor(t: TestContext) {
@@ -63,7 +63,7 @@ class Rig {
       localPeer: 1,
       universe: { start: 0x0a000000, end: 0x0a000100 },
       ring: { seeds: [1], entries: [[0x0a000000, 1, this.version, 4]] },
-      owned: [...this.holdings.values()],
+      owned: [...this.allocationState.values()],
       vote: null,
       uid: '7',
       reclaimAfterMs: null,
@@ -71,19 +71,21 @@ class Rig {
   }
 
   async hold(ident: string, address: number): Promise<void> {
-    this.holdings.set(ident, { ident, watched: true, cidrs: [[address, 24]], stranded: [] });
+    this.allocationState.set(ident, { ident, watched: true, cidrs: [[address, 24]], stranded: [] });
     await this.store.save(this.change(ident));
   }
 
   async release(ident: string): Promise<void> {
-    this.holdings.delete(ident);
+    this.allocationState.delete(ident);
     await this.store.save(this.change(ident));
   }
 
   /** Builds the change that the allocator would report for the given owners. */
   change(...idents: string[]): IpamChange {
     const { owned: _, ...head } = this.state();
-    const holders = new Map(idents.map((ident) => [ident, this.holdings.get(ident) ?? null]));
+    const holders = new Map(
+      idents.map((ident) => [ident, this.allocationState.get(ident) ?? null]),
+    );
     return { head, holders, snapshot: () => this.state() };
   }
 }
@@ -176,7 +178,7 @@ test('an IPAM journal that belongs to an older snapshot is ignored', async (t) =
   copyFileSync(rig.journal, old);
   const next = rig.open();
   assert.equal(serialise(next.load()), serialise(rig.state()));
-  rig.holdings.delete('b');
+  rig.allocationState.delete('b');
   // The first save after startup writes a snapshot, which invalidates the old journal.
   await next.save(rig.change());
   copyFileSync(old, rig.journal);
@@ -248,7 +250,7 @@ test('a corrupt IPAM snapshot is recovered from the previous snapshot and the jo
     ['c', 0x0a000003],
     ['d', 0x0a000004],
   ] as const) {
-    rig.holdings.set(ident, { ident, watched: false, cidrs: [[address, 24]], stranded: [] });
+    rig.allocationState.set(ident, { ident, watched: false, cidrs: [[address, 24]], stranded: [] });
     await second.save(rig.change(ident));
   }
   await second.close();

@@ -3,14 +3,17 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { RequestError } from '../../../../core/errors.js';
-import { parseCidr, toCidr } from '../../../../core/ipv4.js';
+import { parseIpv4Cidr, toCidr } from '../../../../core/ipv4.js';
 import { silentLogger } from '../../../../core/log.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { Allocator } from '../../../../ipam/allocator.js';
 import { IpamRunner } from '../../../../ipam/io/runner.js';
 import { readClocks } from '../../../../ipam/io/stall-detection.js';
-import { ApiCounters } from '../../../../router/http/counters.js';
-import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
+import { ApiRejectionCounters } from '../../../../router/http/counters.js';
+import {
+  createApiHandler,
+  selectRoutesForListener,
+} from '../../../../router/http/request-handler.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
@@ -26,7 +29,7 @@ interface Call {
 /** Starts an allocator that has no peers, like the router in the recording. */
 function startSinglePeerRunner(): IpamRunner {
   const self = { name: parsePeerName('82:00:00:00:00:01'), nickname: 'host1' };
-  const range = parseCidr('10.32.0.0/12');
+  const range = parseIpv4Cidr('10.32.0.0/12');
   const machine = new Allocator(
     {
       localPeer: self.name,
@@ -69,10 +72,14 @@ test('IPAM API responses match those recorded from Weave Net 2', async (t) => {
   const expectRunning = async (ident: string): Promise<void> => {
     throw new RequestError('ipam-cancelled', `${ident} is not running`);
   };
-  const defaultSubnet = toCidr(parseCidr('10.32.0.0/12'));
+  const defaultSubnet = toCidr(parseIpv4Cidr('10.32.0.0/12'));
   const ipam = { defaultSubnet, keepsSources: false, runner, expectRunning };
-  const routes = routesForListener('control', Object.assign(control, { ipam }).routes());
-  const app = createApiHandler(routes, {}, { counters: new ApiCounters(), log: silentLogger });
+  const routes = selectRoutesForListener('control', Object.assign(control, { ipam }).routes());
+  const app = createApiHandler(
+    routes,
+    {},
+    { counters: new ApiRejectionCounters(), log: silentLogger },
+  );
   const { calls } = loadVectors<{ calls: Call[] }>('http-api-calls.json');
   const ipamCalls = calls.filter(({ path }) => /^\/(ip|ipinfo|ring|peer)(\/|$)/.test(path));
   assert.ok(ipamCalls.length >= 29);

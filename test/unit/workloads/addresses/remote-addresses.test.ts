@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { activeRemoteAddresses } from '../../../../workloads/addresses/remote-addresses.js';
+import { listActiveRemoteAddresses } from '../../../../workloads/addresses/remote-addresses.js';
 
 const HEAD = '  sl  local_address rem_address   st tx_queue rx_queue\n';
 const IPV4 = `${HEAD}   0: 0100007F:1A7E 00000000:0000 0A 00000000:00000000
@@ -15,7 +15,7 @@ const IPV6 = `${HEAD}   0: 0000000000000000FFFF0000010200C0:0016 000000000000000
 `;
 
 test('the remote IPv4 addresses of established TCP connections and nameservers are found', () => {
-  const found = activeRemoteAddresses(
+  const found = listActiveRemoteAddresses(
     [IPV4, IPV6],
     ['nameserver 10.33.0.10\nnameserver fd00::1\n', ''],
   );

@@ -3,15 +3,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../core/ip.js';
-import { parseCidr } from '../../../../core/ipv4.js';
+import { parseIpv4Cidr } from '../../../../core/ipv4.js';
 import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { Attachment } from '../../../../host/linux/link-state.js';
-import { EXPOSE_IDENT } from '../../../../ipam/interfaces.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../../../ipam/interfaces.js';
 import {
-  formatRenumbered,
-  type RenumberDeps,
-  Renumbering,
+  formatRenumberedWorkload,
+  WorkloadRenumberer,
+  type WorkloadRenumbererDeps,
 } from '../../../../workloads/addresses/renumber.js';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
 import { testEnv } from '../../../support/env.js';
@@ -30,7 +30,7 @@ interface Case {
 }
 
 async function replace(given: Case) {
-  const cidr = parseCidr('10.32.0.5/12');
+  const cidr = parseIpv4Cidr('10.32.0.5/12');
   const done: string[] = [];
   const note = (text: string): void => void done.push(text);
   const answer = (): readonly string[] => {
@@ -38,7 +38,7 @@ async function replace(given: Case) {
     return ['10.40.0.3/12'];
   };
   const attachment = { ident: given.ident, target: 'blue', cidrs: ['10.32.0.5/12'] };
-  const deps: RenumberDeps = {
+  const deps: WorkloadRenumbererDeps = {
     control: {
       attach: async (target, addresses, { names }) => {
         note(`attach ${target} ${addresses.join(' ')} ${names === null ? 'nameless' : ''}`.trim());
@@ -75,20 +75,20 @@ async function replace(given: Case) {
       free: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
     },
     docker: { renumber: async () => given.byEngine ?? null },
-    book: {
+    registry: {
       getSpec: (id) =>
         id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, nameless: ['10.32.0.5/12'] } : null,
     },
     names: { follow: (before, after) => note(`follow ${before} ${after}`) },
     cni: { discard: async (ident) => note(`discard ${ident}`) },
-    twins: new Ipv6Mapping(parseIpv6('fd00::/96')),
+    ipv6Mapping: new Ipv6Mapping(parseIpv6('fd00::/96')),
     env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
   };
-  const renumbering = new Renumbering(deps);
+  const renumbering = new WorkloadRenumberer(deps);
   const { ident, count = 1 } = given;
   const taken = new Set(given.isTaken === false ? [] : [parseIp('10.32.0.5')]);
   await renumbering.replace(Array(count).fill({ ident, cidr, owner: 7 as PeerName }), taken);
-  return { done, said: renumbering.recent.map(formatRenumbered) };
+  return { done, said: renumbering.recent.map(formatRenumberedWorkload) };
 }
 
 test('renumbering attaches the new address and moves DNS names before detaching the old address', async () => {
@@ -112,7 +112,7 @@ test('a container is renumbered with its original attach options, or through its
 });
 
 test('renumbering an exposed host address keeps its masquerade setting', async () => {
-  const { done, said } = await replace({ ident: EXPOSE_IDENT, isExposed: true });
+  const { done, said } = await replace({ ident: EXPOSED_HOST_OWNER_ID, isExposed: true });
   assert.deepEqual(done, [
     'free weave 10.32.0.5',
     'expose net:10.32.0.0/12 false',

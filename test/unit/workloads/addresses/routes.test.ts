@@ -6,8 +6,11 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { ApiCounters } from '../../../../router/http/counters.js';
-import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
+import { ApiRejectionCounters } from '../../../../router/http/counters.js';
+import {
+  createApiHandler,
+  selectRoutesForListener,
+} from '../../../../router/http/request-handler.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeIpam } from '../../../support/fakes/ipam.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
@@ -18,9 +21,9 @@ function api() {
   const control = new FakeRouter();
   const ipam = new FakeIpam();
   control.ipam = ipam;
-  const counters = new ApiCounters();
+  const counters = new ApiRejectionCounters();
   const app = createApiHandler(
-    routesForListener('control', control.routes()),
+    selectRoutesForListener('control', control.routes()),
     { host: true },
     { counters, log: silentLogger },
   );
@@ -97,10 +100,10 @@ test('DELETE /peer takes over the ranges of another peer or gives up the local o
   assert.deepEqual(await ask('DELETE', '/peer/host9'), [409, 'host9 is alive\n']);
   control.ipam = null;
   const off = createApiHandler(
-    routesForListener('control', control.routes()),
+    selectRoutesForListener('control', control.routes()),
     {},
     {
-      counters: new ApiCounters(),
+      counters: new ApiRejectionCounters(),
       log: silentLogger,
     },
   );
@@ -154,7 +157,7 @@ test('pending IPAM requests are limited, and a client that disconnects frees its
     { http: null, status: null, metrics: null, socketPath },
     {
       routes: control.routes(),
-      counters: new ApiCounters(),
+      counters: new ApiRejectionCounters(),
       lookUpClientUid: null,
       log: silentLogger,
     },

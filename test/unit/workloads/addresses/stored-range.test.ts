@@ -5,21 +5,24 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr } from '../../../../core/ip.js';
-import { defaultIpv6Range } from '../../../../core/ipv6-mapping.js';
+import { deriveDefaultIpv6Range } from '../../../../core/ipv6-mapping.js';
 import type { IpamConfig } from '../../../../workloads/addresses/options.js';
-import { effectiveIpamConfig } from '../../../../workloads/addresses/stored-range.js';
+import { resolveEffectiveIpamConfig } from '../../../../workloads/addresses/stored-range.js';
 
 test('the current IPv4 and IPv6 ranges are kept while in use, even if ipalloc-range changes', () => {
   const universe = parseCidr('10.50.0.0/16');
-  const given = { universe, defaultSubnet: universe, ipv6Range: defaultIpv6Range(universe) };
+  const given = { universe, defaultSubnet: universe, ipv6Range: deriveDefaultIpv6Range(universe) };
   const kept = { universe: '10.36.0.0/16', defaultSubnet: '10.36.0.0/16', isUsed: true };
-  const { ipam, fault } = effectiveIpamConfig(given as IpamConfig, kept);
+  const { ipam, fault } = resolveEffectiveIpamConfig(given as IpamConfig, kept);
   assert.ok(ipam !== null);
   assert.deepEqual(
     [ipam.universe, ipam.defaultSubnet].map(formatCidr),
     Array(2).fill('10.36.0.0/16'),
   );
-  assert.deepEqual(ipam.ipv6Range, defaultIpv6Range(ipam.universe));
+  assert.deepEqual(ipam.ipv6Range, deriveDefaultIpv6Range(ipam.universe));
   assert.match(fault ?? '', /^ignoring ipalloc-range 10\.50\.0\.0\/16 .* 'weave reset' on all/);
-  assert.equal(effectiveIpamConfig(given as IpamConfig, { ...kept, isUsed: false }).ipam, given);
+  assert.equal(
+    resolveEffectiveIpamConfig(given as IpamConfig, { ...kept, isUsed: false }).ipam,
+    given,
+  );
 });

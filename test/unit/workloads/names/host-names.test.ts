@@ -1,27 +1,27 @@
 /** Tests that each host gets a unique DNS name derived from its nickname. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_IDENT } from '../../../../api/workloads.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../api/workloads.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { NameRegistry } from '../../../../dns/names.js';
-import { parseAddress } from '../../../../dns/record-data.js';
-import { HostNames, toDnsLabel } from '../../../../workloads/names/host-names.js';
+import { DnsNameRegistry } from '../../../../dns/names.js';
+import { parseAddressRecord } from '../../../../dns/record-data.js';
+import { HostDnsNameRegistrar, toDnsLabel } from '../../../../workloads/names/host-names.js';
 
 const DOMAIN = 'weave.local.';
 
 /** A set of simulated hosts. Calling `sync` merges their DNS tables. */
 class Mesh {
-  readonly #tables: NameRegistry[] = [];
+  readonly #tables: DnsNameRegistry[] = [];
 
   host(peer: number, nickname: string, former: string | null = null) {
-    const names = new NameRegistry(
+    const names = new DnsNameRegistry(
       { localPeer: peer as PeerName, domain: DOMAIN },
       { clock: { nowMs: () => 0, wallMs: () => 1.7e12 }, isKnownPeer: () => true, warn: () => {} },
     );
     this.#tables.push(names);
     const host = { nickname, addresses: [`10.32.0.${peer}`], knowsOthers: true };
-    const own = new HostNames(peer as PeerName, {
+    const own = new HostDnsNameRegistrar(peer as PeerName, {
       names,
       log: silentLogger,
       addresses: () => host.addresses,
@@ -88,7 +88,11 @@ test('hostnames that could inject entries into /etc/hosts are ignored', () => {
   const [honest, hostile] = [mesh.host(1, 'p1'), mesh.host(2, 'p2')];
   honest.check();
   for (const label of ['a\nfe80::1\tlocalhost\t#', 'a localhost', 'www.bank', '']) {
-    hostile.names.register(`${label}.${DOMAIN}`, HOST_IDENT, parseAddress('10.32.0.2'));
+    hostile.names.register(
+      `${label}.${DOMAIN}`,
+      HOST_DNS_PSEUDO_CONTAINER_ID,
+      parseAddressRecord('10.32.0.2'),
+    );
   }
   mesh.sync();
   assert.deepEqual(honest.list(), ['p1.weave.local. 10.32.0.1']);

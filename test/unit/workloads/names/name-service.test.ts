@@ -19,7 +19,7 @@ test('registering DNS names for a new workload does not list all attached worklo
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const workloads = { registry: { getSpec: () => null } };
   const workloadStore = { touch: () => {} };
-  const hostDeps = { twins: new Ipv6Mapping(null) };
+  const hostDeps = { ipv6Mapping: new Ipv6Mapping(null) };
   const given = { host, hostDeps, workloads, workloadStore, env: testEnv({ clock }) };
   const deps = given as unknown as NameServiceDeps;
   const service = new NameService(

@@ -4,8 +4,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { ApiCounters } from '../../../../router/http/counters.js';
-import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
+import { ApiRejectionCounters } from '../../../../router/http/counters.js';
+import {
+  createApiHandler,
+  selectRoutesForListener,
+} from '../../../../router/http/request-handler.js';
 import { FakeNames } from '../../../support/fakes/names.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
@@ -26,10 +29,10 @@ function start() {
   const names = new FakeNames();
   control.names = names;
   const app = createApiHandler(
-    routesForListener('control', control.routes()),
+    selectRoutesForListener('control', control.routes()),
     {},
     {
-      counters: new ApiCounters(),
+      counters: new ApiRejectionCounters(),
       log: silentLogger,
     },
   );

@@ -5,16 +5,16 @@ import type { ContainerInfo } from '../../../../core/containers.js';
 import { parseCidr } from '../../../../core/ip.js';
 import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../../core/log.js';
-import { containerFqdn } from '../../../../workloads/names/container-name.js';
-import type { ContainerNaming } from '../../../../workloads/names/options.js';
-import { WorkloadNames } from '../../../../workloads/names/workload-names.js';
+import { deriveContainerFqdn } from '../../../../workloads/names/container-name.js';
+import type { ContainerNamingRules } from '../../../../workloads/names/options.js';
+import { WorkloadDnsNameRegistrar } from '../../../../workloads/names/workload-names.js';
 import {
   type AttachSpec,
   EMPTY_ATTACH_SPEC,
 } from '../../../../workloads/registry/workload-registry.js';
 import { NamesFixture } from '../../dns/entries.js';
 
-const PLAIN: ContainerNaming = { label: null, match: /(.*)/g, replacement: '$1' };
+const PLAIN: ContainerNamingRules = { label: null, match: /(.*)/g, replacement: '$1' };
 const ID = 'ab'.repeat(32);
 
 const container = (changed: Partial<ContainerInfo> = {}): ContainerInfo => ({
@@ -29,7 +29,7 @@ const container = (changed: Partial<ContainerInfo> = {}): ContainerInfo => ({
 
 test('the DNS name of a container comes from its FQDN, a label, its hostname or its container name', () => {
   const named = (changed: Partial<ContainerInfo>, naming = PLAIN) =>
-    containerFqdn(container(changed), naming, 'weave.local.');
+    deriveContainerFqdn(container(changed), naming, 'weave.local.');
   assert.equal(named({}), 'web.weave.local.');
   // With --net=container:OTHER, the hostname is the other container's ID.
   assert.equal(named({ hostname: '0123456789ab' }), 'web.weave.local.');
@@ -49,15 +49,15 @@ test('the DNS name of a container comes from its FQDN, a label, its hostname or 
 function rig() {
   const names = new NamesFixture();
   const engine = new Map<string, ContainerInfo>();
-  const state = { wish: null as AttachSpec | null };
-  const workloads = new WorkloadNames(PLAIN, {
+  const state = { attachSpec: null as AttachSpec | null };
+  const workloads = new WorkloadDnsNameRegistrar(PLAIN, {
     names: names.names,
     inspect: async (target) => {
       if (target === 'broken') throw new Error('the engine is gone');
       return engine.get(target) ?? null;
     },
-    book: { getSpec: () => state.wish },
-    twins: new Ipv6Mapping(parseCidr('fd00::/96')),
+    registry: { getSpec: () => state.attachSpec },
+    ipv6Mapping: new Ipv6Mapping(parseCidr('fd00::/96')),
     log: silentLogger,
   });
   const live = (): string[] =>
@@ -90,7 +90,7 @@ test('addresses attached without DNS get no automatic name', async () => {
   engine.set(ID, container());
   // The engine's container list may be processed before the attach request completes.
   await workloads.attached(ID, ['10.1.0.1/24'], []);
-  state.wish = { ...EMPTY_ATTACH_SPEC, nameless: ['10.1.0.1/24'] };
+  state.attachSpec = { ...EMPTY_ATTACH_SPEC, nameless: ['10.1.0.1/24'] };
   await workloads.attached(ID, ['10.1.0.1/24'], []);
   assert.deepEqual(live(), []);
   await workloads.attached(ID, ['10.1.0.1/24', '10.2.0.1/24'], []);

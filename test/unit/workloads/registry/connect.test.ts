@@ -3,10 +3,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
-import { podPortName, workloadPortName } from '../../../../host/linux/interface-names.js';
+import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
+import {
+  derivePodVethName,
+  deriveWorkloadVethName,
+} from '../../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
-import { type ConnectorDeps, WorkloadConnector } from '../../../../workloads/registry/connect.js';
+import {
+  WorkloadConnector,
+  type WorkloadConnectorDeps,
+} from '../../../../workloads/registry/connect.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../../host/linux/links.js';
 
@@ -24,20 +30,20 @@ function connector(inside: LinkState | null, port: LinkState | null): WorkloadCo
     netns: { host: HOST, idOf: () => 1 },
     env: testEnv(),
   };
-  return new WorkloadConnector('weave', deps as unknown as ConnectorDeps);
+  return new WorkloadConnector('weave', deps as unknown as WorkloadConnectorDeps);
 }
 
 const veth = (fields: Partial<LinkState>): LinkState => link({ kind: 'veth', ...fields });
 const inner = veth({ name: 'ethwe', index: 2, peerIndex: 9, peerNetnsId: 0 });
 const portWith = (fields: Partial<LinkState> = {}): LinkState => {
-  const name = workloadPortName(WORKLOAD.inode);
+  const name = deriveWorkloadVethName(WORKLOAD.inode);
   return veth({ name, index: 9, peerIndex: 2, peerNetnsId: 1, ...fields });
 };
 
 test('a workload interface is recognised by its bridge or by its port name', () => {
   const find = (port: LinkState | null, inside: LinkState | null = inner, alias = 'c1') =>
     connector(inside, port).find(WORKLOAD, 'ethwe', alias)?.port.name ?? null;
-  assert.equal(find(portWith()), workloadPortName(WORKLOAD.inode));
+  assert.equal(find(portWith()), deriveWorkloadVethName(WORKLOAD.inode));
   const original = portWith({ name: 'vethwepl4711', master: 'weave' });
   assert.equal(find(original), 'vethwepl4711');
   assert.equal(find(null, null), null);
@@ -61,11 +67,11 @@ test('the interface of a pod matches only that pod, while other workloads may sh
     connector(inner, portWith({ master: 'weave', ...port })).find(WORKLOAD, 'ethwe', alias) !==
     null;
   for (const alias of [pod, '', 'uplink of c1']) {
-    const port = { name: podPortName(pod), alias };
+    const port = { name: derivePodVethName(pod), alias };
     assert.equal(find(port, pod), true, alias);
     assert.equal(find(port, 'cni:other:c1:ethwe'), false, alias);
   }
-  assert.equal(find({ name: podPortName(pod), alias: pod }, '/run/netns/c1'), false);
+  assert.equal(find({ name: derivePodVethName(pod), alias: pod }, '/run/netns/c1'), false);
   assert.equal(find({ alias: '/run/netns/c1' }, pod), false);
   assert.equal(find({ alias: '/run/netns/c1' }, '4711'), true, 'the same in other words');
 });
@@ -79,7 +85,10 @@ test('each workload is attached in a separate event loop iteration', async () =>
       throw new Error('it has ended');
     },
   };
-  const one = new WorkloadConnector('weave', { ip, env: testEnv() } as unknown as ConnectorDeps);
+  const one = new WorkloadConnector('weave', {
+    ip,
+    env: testEnv(),
+  } as unknown as WorkloadConnectorDeps);
   const plan = {
     netns: WORKLOAD,
     interfaceName: 'eth0',

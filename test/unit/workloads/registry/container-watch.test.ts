@@ -10,8 +10,8 @@ import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { silentLogger } from '../../../../core/log.js';
-import { ContainerWatch } from '../../../../workloads/registry/container-watch.js';
-import { isEngineAwake } from '../../../../workloads/registry/engine-presence.js';
+import { ContainerEngineWatcher } from '../../../../workloads/registry/container-watch.js';
+import { isContainerEngineAvailable } from '../../../../workloads/registry/engine-presence.js';
 import { waitFor } from '../../../support/wait.js';
 
 const [A, B, C] = ['a', 'b', 'c'].map((digit) => digit.repeat(64)) as [string, string, string];
@@ -58,7 +58,7 @@ function rig(t: TestContext) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-engine-'));
   const engine = new FakeEngine(join(folder, 'engine.sock'));
   const seen: string[] = [];
-  const watch = new ContainerWatch(
+  const watch = new ContainerEngineWatcher(
     [join(folder, 'absent.sock'), engine.path],
     {
       onEvent: ({ kind, id, formerName = '' }) =>
@@ -116,7 +116,10 @@ test('watching containers does not start a socket-activated Docker engine', asyn
     writeFileSync(join(root, path), text);
   };
   const [docker, podman] = ['/run/docker.sock', '/run/podman/podman.sock'];
-  const isAwake = () => [isEngineAwake(docker, root), isEngineAwake(podman, root)];
+  const isAwake = () => [
+    isContainerEngineAvailable(docker, root),
+    isContainerEngineAvailable(podman, root),
+  ];
   write('/proc/1/comm', 'systemd\n');
   assert.deepEqual(isAwake(), [false, false]);
   for (const path of [docker, podman]) write(path, '');
@@ -143,7 +146,7 @@ test('watching containers does not start a socket-activated Docker engine', asyn
   let isUp = false;
   const asked: string[] = [];
   const handlers = { onEvent: () => {}, onListed: () => seen.push('listed') };
-  const watch = new ContainerWatch([engine.path], handlers, silentLogger, async (path) => {
+  const watch = new ContainerEngineWatcher([engine.path], handlers, silentLogger, async (path) => {
     asked.push(path);
     if (asked.length === 1) throw new Error('EMFILE');
     return isUp;
@@ -162,7 +165,7 @@ test('a stopped container engine is polled with backoff', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   let polls = 0;
   const handlers = { onEvent: () => {}, onListed: () => {} };
-  const watch = new ContainerWatch([engine.path], handlers, silentLogger, async () => {
+  const watch = new ContainerEngineWatcher([engine.path], handlers, silentLogger, async () => {
     polls += 1;
     return false;
   });

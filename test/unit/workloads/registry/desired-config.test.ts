@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import { formatCidr, parseCidr } from '../../../../core/ip.js';
 import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import {
+  computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
-  desiredNetworkConfig,
 } from '../../../../workloads/registry/desired-config.js';
 
 const cidrs = (texts: string) => texts.split(' ').filter(Boolean).map(parseCidr);
@@ -16,7 +16,11 @@ function gateways(own: string, exposed: string, forwardsIpv6: boolean): string {
     forwardsIpv6,
     resolverForGateway: (address: string) => ({ address, search: 'weave.local.' }),
   };
-  const { routes, resolver } = desiredNetworkConfig({ routes: DEFAULT_ROUTES }, cidrs(own), host);
+  const { routes, resolver } = computeDesiredNetworkConfig(
+    { routes: DEFAULT_ROUTES },
+    cidrs(own),
+    host,
+  );
   return [...routes.map(({ gateway }) => gateway), resolver?.address].join(' ');
 }
 
@@ -32,12 +36,12 @@ test('the gateway and nameserver of a workload are the first host addresses in i
 
 test('derived IPv6 addresses follow a change of range, and unrelated IPv6 addresses are kept', () => {
   const present = cidrs('10.2.1.5/24 fd00::a02:105/120 10.2.1.7/24 fd00::5/64 fd77::a02:107/120');
-  const twinsFor = (range: string | null) => {
-    const twins = new Ipv6Mapping(range === null ? null : parseCidr(range));
-    const { missing, stale } = twins.diff(present, cidrs('10.2.1.5/24'));
+  const derivedAddressesFor = (range: string | null) => {
+    const ipv6Mapping = new Ipv6Mapping(range === null ? null : parseCidr(range));
+    const { missing, stale } = ipv6Mapping.diff(present, cidrs('10.2.1.5/24'));
     return [missing, stale].map((list) => list.map(formatCidr).join());
   };
-  assert.deepEqual(twinsFor('fd00::/96'), ['', '']);
-  assert.deepEqual(twinsFor('fd11::/96'), ['fd11::a02:105/120', 'fd00::a02:105/120']);
-  assert.deepEqual(twinsFor(null), ['', 'fd00::a02:105/120']);
+  assert.deepEqual(derivedAddressesFor('fd00::/96'), ['', '']);
+  assert.deepEqual(derivedAddressesFor('fd11::/96'), ['fd11::a02:105/120', 'fd00::a02:105/120']);
+  assert.deepEqual(derivedAddressesFor(null), ['', 'fd00::a02:105/120']);
 });

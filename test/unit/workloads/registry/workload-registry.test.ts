@@ -15,7 +15,7 @@ import {
 const ID = 'ab'.repeat(32);
 const SECOND = 1000;
 
-const wish = (changed: Partial<AttachSpec> = {}): AttachSpec => ({
+const attachSpec = (changed: Partial<AttachSpec> = {}): AttachSpec => ({
   ...EMPTY_ATTACH_SPEC,
   cidrs: ['10.36.0.1/16'],
   names: ['web.weave.local.'],
@@ -26,7 +26,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
   const ports = new Set<string>();
   const namespaces = new Set<string>();
   const state = { nowMs: 0, container: null as ContainerState | null };
-  const book = new WorkloadRegistry(stored, {
+  const registry = new WorkloadRegistry(stored, {
     containerState: () => state.container,
     engineOf: () => (state.container === null ? null : 'its socket'),
     namespaceExists: (target) => namespaces.has(target),
@@ -38,7 +38,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
   /** Returns the actions requested since the last call, except saves. */
   const done = (): string[] => {
     const actions: string[] = [];
-    for (let next = book.pollAction(); next !== null; next = book.pollAction()) {
+    for (let next = registry.pollAction(); next !== null; next = registry.pollAction()) {
       if (next.type !== 'save') actions.push(describe(next));
     }
     return actions;
@@ -51,61 +51,61 @@ function rig(stored: readonly StoredWorkload[] = []) {
     const actions: string[] = [];
     for (const endMs = state.nowMs + ms; state.nowMs < endMs; ) {
       state.nowMs += 5 * SECOND;
-      book.handleInterfaces(ports, state.nowMs);
+      registry.handleInterfaces(ports, state.nowMs);
       actions.push(...done());
     }
     return actions;
   };
   const happens = (kind: 'started' | 'died' | 'destroyed'): string[] => {
-    book.handleContainer({ kind, id: ID }, state.nowMs);
+    registry.handleContainer({ kind, id: ID }, state.nowMs);
     return done();
   };
-  return { book, ports, namespaces, state, done, pass, happens };
+  return { registry, ports, namespaces, state, done, pass, happens };
 }
 
 test('a workload without a port is considered gone after two checks of its namespace or engine', () => {
-  const { book, namespaces, state, pass } = rig();
+  const { registry, namespaces, state, pass } = rig();
   namespaces.add('blue');
-  for (const id of ['blue', 'gone', ID]) book.expect(id);
+  for (const id of ['blue', 'gone', ID]) registry.expect(id);
   assert.deepEqual(pass(5 * SECOND), [], 'news of its start may be late');
   assert.deepEqual(pass(5 * SECOND), ['ended gone'], 'an engine that is away ends nothing');
-  assert.ok(book.mayRun(ID));
+  assert.ok(registry.mayRun(ID));
   state.container = 'stopped';
-  assert.ok(!book.mayRun(ID));
+  assert.ok(!registry.mayRun(ID));
   assert.deepEqual(pass(10 * SECOND), ['ended abab']);
 });
 
 test('a dead container stays attached only if its port outlives it, as with a shared namespace', () => {
-  const { book, ports, state, pass, happens } = rig();
-  book.expect(ID, 'p1');
+  const { registry, ports, state, pass, happens } = rig();
+  registry.expect(ID, 'p1');
   ports.add('p1');
   state.container = 'stopped';
   happens('died');
   pass(5 * SECOND);
   ports.clear();
   assert.deepEqual(pass(30 * SECOND), ['release-addresses abab'], 'since its end');
-  book.expect(ID, 'p1');
+  registry.expect(ID, 'p1');
   ports.add('p1');
   happens('died');
   assert.deepEqual(pass(60 * SECOND), []);
-  assert.ok(book.isAttached(ID));
+  assert.ok(registry.isAttached(ID));
 });
 
 test('reusing a port name does not revive the previous workload', () => {
-  const { book, ports, state, pass, happens } = rig();
+  const { registry, ports, state, pass, happens } = rig();
   ports.add('p1');
-  book.expect(ID, 'p1');
+  registry.expect(ID, 'p1');
   state.container = 'stopped';
   happens('died');
   // The kernel reuses the namespace inode number, so the next workload gets the same port name.
-  book.expect('blue', 'p1');
+  registry.expect('blue', 'p1');
   assert.deepEqual(pass(40 * SECOND), ['release-addresses abab']);
-  assert.deepEqual([...book.ports()], [['p1', 'blue']]);
+  assert.deepEqual([...registry.ports()], [['p1', 'blue']]);
 });
 
 test('a running container that lost an interface is not considered gone while its engine restarts', () => {
-  const { book, state, pass } = rig();
-  book.expect(ID, 'p1');
+  const { registry, state, pass } = rig();
+  registry.expect(ID, 'p1');
   state.container = 'running';
   pass(5 * SECOND);
   state.container = null;
@@ -115,21 +115,24 @@ test('a running container that lost an interface is not considered gone while it
 });
 
 test('a container unknown to every engine is forgotten once its port or last address is removed', () => {
-  const { book, ports, pass } = rig();
-  for (const end of [() => ports.clear(), () => book.detach(ID, ['10.36.0.1/16'], true)]) {
+  const { registry, ports, pass } = rig();
+  for (const end of [() => ports.clear(), () => registry.detach(ID, ['10.36.0.1/16'], true)]) {
     ports.add('p1');
-    book.expect(ID, 'p1');
-    book.addSpec(ID, wish());
+    registry.expect(ID, 'p1');
+    registry.addSpec(ID, attachSpec());
     pass(5 * SECOND);
     end();
     pass(40 * SECOND);
-    assert.deepEqual([book.list(), book.getSpec(ID), book.isDetached(ID)], [[], null, false]);
+    assert.deepEqual(
+      [registry.list(), registry.getSpec(ID), registry.isDetached(ID)],
+      [[], null, false],
+    );
   }
 });
 
 test('workloads that exited while the router was down lose their addresses at startup', () => {
   const stored = { port: 'p1', engine: null, spec: null, routes: [] };
-  const { book, ports, done } = rig([
+  const { registry, ports, done } = rig([
     { ...stored, id: 'blue' },
     { ...stored, id: 'gone', port: 'p2' },
   ]);
@@ -137,119 +140,125 @@ test('workloads that exited while the router was down lose their addresses at st
   // The allocator knows two more owners. One is a container that may still be running, because its
   // engine has not responded yet.
   const holders = [ID, 'lost', 'gone'].map((id): [string, null] => [id, null]);
-  book.begin(new Map(holders), ports, 0);
+  registry.begin(new Map(holders), ports, 0);
   assert.deepEqual(done(), ['release-addresses gone', 'release-addresses lost']);
-  assert.deepEqual(book.list(), [{ ...stored, id: 'blue' }]);
+  assert.deepEqual(registry.list(), [{ ...stored, id: 'blue' }]);
 });
 
 test('a restarted container is reattached with its previous addresses and names', () => {
-  const { book, state, done, happens } = rig();
+  const { registry, state, done, happens } = rig();
   assert.deepEqual(happens('started'), [], 'not attached by us');
-  book.addSpec(ID, wish());
-  book.addSpec(ID, wish({ cidrs: ['10.36.0.2/16'], names: [], nameless: ['10.36.0.2/16'] }));
+  registry.addSpec(ID, attachSpec());
+  registry.addSpec(
+    ID,
+    attachSpec({ cidrs: ['10.36.0.2/16'], names: [], nameless: ['10.36.0.2/16'] }),
+  );
   happens('died');
   assert.deepEqual(happens('started'), ['attach abab 10.36.0.1/16 10.36.0.2/16']);
   // The container restarts again, so the attach in progress targets a namespace that no longer
   // exists.
   assert.deepEqual(happens('started'), []);
-  book.handleAttached(ID, ['10.36.0.1/16', '10.36.0.2/16'], 0);
+  registry.handleAttached(ID, ['10.36.0.1/16', '10.36.0.2/16'], 0);
   assert.deepEqual(done(), ['attach abab 10.36.0.1/16 10.36.0.2/16']);
-  book.handleAttached(ID, ['10.36.0.1/16', '10.36.0.2/16'], 0);
-  assert.deepEqual(book.getSpec(ID)?.names, ['web.weave.local.']);
-  assert.deepEqual(book.getSpec(ID)?.nameless, ['10.36.0.2/16']);
-  book.detach(ID, ['10.36.0.1/16'], false);
-  assert.deepEqual(book.getSpec(ID)?.cidrs, ['10.36.0.2/16']);
+  registry.handleAttached(ID, ['10.36.0.1/16', '10.36.0.2/16'], 0);
+  assert.deepEqual(registry.getSpec(ID)?.names, ['web.weave.local.']);
+  assert.deepEqual(registry.getSpec(ID)?.nameless, ['10.36.0.2/16']);
+  registry.detach(ID, ['10.36.0.1/16'], false);
+  assert.deepEqual(registry.getSpec(ID)?.cidrs, ['10.36.0.2/16']);
   state.container = 'running';
-  book.detach(ID, ['10.36.0.2/16'], true);
-  assert.deepEqual([book.getSpec(ID), book.isDetached(ID), book.list()], [null, true, []]);
+  registry.detach(ID, ['10.36.0.2/16'], true);
+  assert.deepEqual(
+    [registry.getSpec(ID), registry.isDetached(ID), registry.list()],
+    [null, true, []],
+  );
   assert.deepEqual(happens('started'), []);
-  assert.ok(!book.isDetached(ID));
+  assert.ok(!registry.isDetached(ID));
 });
 
 test('the /etc/hosts entries of a container are remembered until its last address is detached', () => {
-  const { book } = rig();
+  const { registry } = rig();
   for (const hosts of [{ own: true, others: [] }, { own: false, others: ['10.2.1.9\tdb'] }, null]) {
-    book.addSpec(ID, wish({ hosts }));
+    registry.addSpec(ID, attachSpec({ hosts }));
   }
-  assert.deepEqual(book.getSpec(ID)?.hosts, { own: true, others: ['10.2.1.9\tdb'] });
-  book.detach(ID, ['10.36.0.1/16'], true);
-  book.addSpec(ID, wish());
-  assert.equal(book.getSpec(ID)?.hosts, null);
+  assert.deepEqual(registry.getSpec(ID)?.hosts, { own: true, others: ['10.2.1.9\tdb'] });
+  registry.detach(ID, ['10.36.0.1/16'], true);
+  registry.addSpec(ID, attachSpec());
+  assert.equal(registry.getSpec(ID)?.hosts, null);
 });
 
 test('an address added while a container is being reattached is remembered', () => {
-  const { book, happens } = rig();
-  book.addSpec(ID, wish({ cidrs: ['net:10.36.0.0/16'] }));
+  const { registry, happens } = rig();
+  registry.addSpec(ID, attachSpec({ cidrs: ['net:10.36.0.0/16'] }));
   happens('started');
-  book.addSpec(ID, wish({ cidrs: ['10.2.1.1/24'], nameless: ['10.2.1.1/24'] }));
-  book.handleAttached(ID, ['10.36.0.7/16'], 0);
-  assert.deepEqual(book.getSpec(ID)?.cidrs, ['10.36.0.7/16', '10.2.1.1/24']);
-  assert.deepEqual(book.getSpec(ID)?.nameless, ['10.2.1.1/24']);
+  registry.addSpec(ID, attachSpec({ cidrs: ['10.2.1.1/24'], nameless: ['10.2.1.1/24'] }));
+  registry.handleAttached(ID, ['10.36.0.7/16'], 0);
+  assert.deepEqual(registry.getSpec(ID)?.cidrs, ['10.36.0.7/16', '10.2.1.1/24']);
+  assert.deepEqual(registry.getSpec(ID)?.nameless, ['10.2.1.1/24']);
 });
 
 test('on reattach, addresses that are now taken are replaced unless the user specified them', () => {
-  const { book, done, happens } = rig();
+  const { registry, done, happens } = rig();
   const refusal = { code: 'address-in-use', text: 'taken' };
   const cidrs = ['net:10.37.0.0/16', '10.36.0.1/16'];
-  book.addSpec(ID, wish({ cidrs, nameless: ['10.36.0.1/16'] }));
+  registry.addSpec(ID, attachSpec({ cidrs, nameless: ['10.36.0.1/16'] }));
   happens('started');
-  book.handleRefused(ID, refusal, 0);
+  registry.handleRefused(ID, refusal, 0);
   assert.deepEqual(done(), ['attach abab net:10.37.0.0/16 net:10.36.0.0/16']);
-  book.handleAttached(ID, ['10.37.0.4/16', '10.36.0.9/16'], 0);
-  assert.deepEqual(book.getSpec(ID)?.cidrs, ['10.37.0.4/16', '10.36.0.9/16']);
-  assert.deepEqual(book.getSpec(ID)?.nameless, ['10.36.0.9/16']);
+  registry.handleAttached(ID, ['10.37.0.4/16', '10.36.0.9/16'], 0);
+  assert.deepEqual(registry.getSpec(ID)?.cidrs, ['10.37.0.4/16', '10.36.0.9/16']);
+  assert.deepEqual(registry.getSpec(ID)?.nameless, ['10.36.0.9/16']);
   happens('destroyed');
-  book.addSpec(ID, wish({ isExact: true }));
+  registry.addSpec(ID, attachSpec({ isExact: true }));
   happens('started');
-  book.handleRefused(ID, refusal, 0);
-  assert.deepEqual([done(), book.getSpec(ID)?.cidrs], [[], ['10.36.0.1/16']]);
+  registry.handleRefused(ID, refusal, 0);
+  assert.deepEqual([done(), registry.getSpec(ID)?.cidrs], [[], ['10.36.0.1/16']]);
 });
 
 test('a failure to reattach a container is reported and retried', () => {
-  const { book, state, done, pass, happens } = rig();
+  const { registry, state, done, pass, happens } = rig();
   state.container = 'running';
   const refuse = (code: string): void =>
-    book.handleRefused(ID, { code, text: 'no way' }, state.nowMs);
-  book.addSpec(ID, wish({ isExact: true }));
+    registry.handleRefused(ID, { code, text: 'no way' }, state.nowMs);
+  registry.addSpec(ID, attachSpec({ isExact: true }));
   happens('started');
   refuse('ipam-not-free');
-  assert.match(book.warnings().join(), /^failed to reattach .* abababababab .*: no way$/);
+  assert.match(registry.warnings().join(), /^failed to reattach .* abababababab .*: no way$/);
   assert.deepEqual(pass(15 * SECOND), ['attach abab 10.36.0.1/16']);
   refuse('ipam-not-free');
   pass(15 * SECOND);
-  book.handleAttached(ID, ['10.36.0.1/16'], state.nowMs);
-  assert.deepEqual([book.warnings(), pass(60 * SECOND)], [[], []]);
+  registry.handleAttached(ID, ['10.36.0.1/16'], state.nowMs);
+  assert.deepEqual([registry.warnings(), pass(60 * SECOND)], [[], []]);
   happens('started');
   refuse('container-not-running');
-  assert.deepEqual([book.warnings(), done()], [[], []], 'it has ended again');
+  assert.deepEqual([registry.warnings(), done()], [[], []], 'it has ended again');
   happens('started');
   happens('died');
   refuse('ipam-cancelled');
-  assert.deepEqual(book.warnings(), [], 'it ended while it waited for an address');
+  assert.deepEqual(registry.warnings(), [], 'it ended while it waited for an address');
   happens('started');
-  book.detach(ID, ['10.36.0.1/16'], true);
+  registry.detach(ID, ['10.36.0.1/16'], true);
   refuse('address-released');
-  assert.deepEqual([book.warnings(), pass(60 * SECOND)], [[], []], 'it was detached meanwhile');
+  assert.deepEqual([registry.warnings(), pass(60 * SECOND)], [[], []], 'it was detached meanwhile');
 });
 
 test('container events missed while the engine was unreachable are reconciled on reconnect', () => {
-  const { book, state, ports, done, pass } = rig();
+  const { registry, state, ports, done, pass } = rig();
   ports.add('p1');
-  book.expect(ID, 'p1');
-  book.addSpec(ID, wish());
+  registry.expect(ID, 'p1');
+  registry.addSpec(ID, attachSpec());
   const list = (container: ContainerState | null, ...cidrs: string[]): string[] => {
     state.container = container;
-    book.handleListed(new Map([['p1', cidrs]]), state.nowMs);
+    registry.handleListed(new Map([['p1', cidrs]]), state.nowMs);
     return done();
   };
   assert.deepEqual(list('running', '10.36.0.1/16'), []);
   assert.deepEqual(list(null), [], 'the engine is away');
   assert.deepEqual(list('running'), ['attach abab 10.36.0.1/16']);
   assert.deepEqual(list('running'), [], 'under way');
-  book.handleAttached(ID, ['10.36.0.1/16'], state.nowMs);
+  registry.handleAttached(ID, ['10.36.0.1/16'], state.nowMs);
   assert.deepEqual(list('stopped', '10.36.0.1/16'), ['ended abab'], 'its namespace lives on');
   pass(60 * SECOND);
-  assert.ok(book.isAttached(ID));
+  assert.ok(registry.isAttached(ID));
   assert.deepEqual(list('gone'), ['ended abab', 'release-addresses abab']);
-  assert.equal(book.getSpec(ID), null);
+  assert.equal(registry.getSpec(ID), null);
 });

@@ -12,7 +12,10 @@ import { z } from 'zod';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
-import { type StoreSection, WorkloadStore } from '../../../../workloads/registry/workload-store.js';
+import {
+  WorkloadStore,
+  type WorkloadStoreSectionSpec,
+} from '../../../../workloads/registry/workload-store.js';
 import { newHealth } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
@@ -32,7 +35,7 @@ const ENTRY = {
   routes: [{ destination: '0.0.0.0/0', gateway: '10.2.1.9' }],
 };
 
-const LEASE_SECTION: StoreSection<{ lent: string[] }> = {
+const LEASE_SECTION: WorkloadStoreSectionSpec<{ lent: string[] }> = {
   schema: z.object({ lent: z.array(z.string()) }),
   empty: { lent: [] },
   leasedAddresses: ({ lent }) => lent,

@@ -1,17 +1,17 @@
 /** Tests how an attach target is resolved, and that namespace handles are closed after errors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle, NetnsTool } from '../../../../host/linux/host-modules.js';
+import type { NetnsHandle, NetnsTool } from '../../../../host/linux/host-deps.js';
 import {
-  identifyTarget,
-  openTarget,
-  type TargetDeps,
+  identifyTargetWorkload,
+  openTargetNetns,
+  type WorkloadTargetDeps,
 } from '../../../../workloads/registry/workload-target.js';
 
 const HOST_INODE = 1;
 const CONTAINER = 'ab'.repeat(32);
 
-function deps(open: string[]): TargetDeps {
+function deps(open: string[]): WorkloadTargetDeps {
   const netns: NetnsTool = {
     host: { path: null, inode: HOST_INODE, close: () => {} },
     open: (path): NetnsHandle => {
@@ -61,7 +61,7 @@ test('an attach target is resolved as a path, namespace name, PID or container, 
     '123456789012': '/proc/43/ns/net',
   };
   for (const [target, path] of Object.entries(expected)) {
-    assert.equal((await openTarget(target, deps([]))).path, path);
+    assert.equal((await openTargetNetns(target, deps([]))).path, path);
   }
 });
 
@@ -78,7 +78,7 @@ test('a workload gets the same identifier regardless of how the target is specif
   };
   for (const [target, ident] of Object.entries(expected)) {
     const open: string[] = [];
-    const identified = await identifyTarget(target, deps(open));
+    const identified = await identifyTargetWorkload(target, deps(open));
     assert.equal(identified.ident, ident, target);
     identified.netns.close();
     assert.deepEqual(open, []);
@@ -99,7 +99,7 @@ test('a failed target lookup leaks no namespace handle', async () => {
   for (const [target, code] of Object.entries(expected)) {
     const open: string[] = [];
     await assert.rejects(
-      openTarget(target, deps(open)),
+      openTargetNetns(target, deps(open)),
       (error: { code: string }) => error.code === code,
       target,
     );

@@ -6,7 +6,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';
-import { DhcpType, dhcpReply, parseDhcp } from '../../../../workloads/vms/dhcp-message.js';
+import {
+  buildDhcpReply,
+  DhcpMessageType,
+  parseDhcp,
+} from '../../../../workloads/vms/dhcp-message.js';
 
 const MAC = parseMac('52:54:00:00:00:01');
 const HEAD = 'ffffffffffff5254000000010800';
@@ -22,7 +26,7 @@ test('a DHCPDISCOVER is parsed, and the offer includes netmask, gateway, DNS ser
   assert.deepEqual(
     { ...question, client: Buffer.from(question.client).toString('hex') },
     {
-      type: DhcpType.discover,
+      type: DhcpMessageType.discover,
       isReply: false,
       transaction: 0x12345678,
       clientMac: MAC,
@@ -41,7 +45,7 @@ test('a DHCPDISCOVER is parsed, and the offer includes netmask, gateway, DNS ser
     domain: 'weave.local',
     mtuBytes: 1376,
   };
-  const frame = Buffer.from(dhcpReply(question, from, '10.32.0.7' as Ip, settings));
+  const frame = Buffer.from(buildDhcpReply(question, from, '10.32.0.7' as Ip, settings));
   // The reply is unicast to the VM, from port 67 to port 68, with a valid IP checksum.
   assert.equal(frame.subarray(0, 14).toString('hex'), '5254000000017a00000000010800');
   assert.equal(frame.readUInt32BE(34), (67 << 16) | 68);
@@ -49,13 +53,13 @@ test('a DHCPDISCOVER is parsed, and the offer includes netmask, gateway, DNS ser
   for (let at = 14; at < 34; at += 2) sum += frame.readUInt16BE(at);
   assert.equal((sum & 0xffff) + (sum >>> 16), 0xffff);
   const answer = parseDhcp(frame);
-  assert.equal(answer.type, DhcpType.offer);
+  assert.equal(answer.type, DhcpMessageType.offer);
   assert.equal(answer.server, from.address);
   const text = frame.toString('hex');
   const options = ['0104fff00000', '03040a200001', '06040a200001', '1a020560', '33040001518 0'];
   for (const option of options) assert.ok(text.includes(option.replace(' ', '')), option);
-  const refusal = parseDhcp(dhcpReply(question, from, null, settings));
-  assert.equal(refusal.type, DhcpType.nak);
+  const refusal = parseDhcp(buildDhcpReply(question, from, null, settings));
+  assert.equal(refusal.type, DhcpMessageType.nak);
 });
 
 test('a truncated DHCP message is rejected', () => {

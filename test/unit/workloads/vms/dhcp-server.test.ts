@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
 import type { Mac } from '../../../../core/mac.js';
-import { type DhcpMessage, DhcpType } from '../../../../workloads/vms/dhcp-message.js';
+import { type DhcpMessage, DhcpMessageType } from '../../../../workloads/vms/dhcp-message.js';
 import { DhcpServer } from '../../../../workloads/vms/dhcp-server.js';
 
 const [OWN, OTHER, A, B] = ['10.32.0.1', '10.32.0.2', '10.32.0.7', '10.32.0.8'] as Ip[];
@@ -23,7 +23,7 @@ function ask(
     isLost: (address) => lost.includes(address),
   });
   const message = {
-    type: DhcpType.discover,
+    type: DhcpMessageType.discover,
     isReply: false,
     transaction: 1,
     clientMac: VM_MAC,
@@ -52,7 +52,7 @@ function ask(
   return actions;
 }
 
-const request = (rest: Partial<DhcpMessage>) => ({ type: DhcpType.request, ...rest });
+const request = (rest: Partial<DhcpMessage>) => ({ type: DhcpMessageType.request, ...rest });
 
 test('the host that holds the DHCP lease replies immediately, wherever the VM is running', () => {
   for (const isBeside of [true, false]) {
@@ -82,7 +82,7 @@ test('a DHCP lease that lost an address conflict is refused at the next renewal'
   const taken = { held: [A], lost: [A] };
   assert.deepEqual(ask(request({ current: A }), taken), ['at once: answer none']);
   assert.deepEqual(ask({ wanted: A }, taken), [`later: obtain ${A}`]);
-  const declined = { type: DhcpType.decline, wanted: A, server: OWN };
+  const declined = { type: DhcpMessageType.decline, wanted: A, server: OWN };
   assert.deepEqual(ask(declined, { held: [A] }), [`at once: declined ${A}`]);
 });
 

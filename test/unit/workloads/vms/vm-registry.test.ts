@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { type Ip, parseCidr } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';
 import {
-  type ExternalPort,
+  type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,
   MAX_VMS,
   VmRegistry,
@@ -19,7 +19,7 @@ const ID = 'mac:52:54:00:00:00:01';
 /** Combines the VM table with a fake allocator. */
 class Fixture {
   readonly held = new Map<string, string>();
-  readonly ports = new Map<string, ExternalPort>([
+  readonly ports = new Map<string, ExternalBridgePort>([
     ['tap1', { index: 5, isOn: true, isVm: true }],
     ['eth1', { index: 6, isOn: true, isVm: false }],
   ]);

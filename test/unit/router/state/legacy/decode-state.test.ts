@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { DecodeError } from '../../../../../core/errors.js';
-import { formatCidr, formatIpv4, type Ipv4 } from '../../../../../core/ipv4.js';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../core/ipv4.js';
 import { formatPeerName } from '../../../../../core/peer-name.js';
 import { readBoltBucket } from '../../../../../router/state/legacy/bolt.js';
 import {
@@ -22,7 +22,7 @@ function read(file: Uint8Array): LegacyRouterState {
 }
 
 const addressesByOwner = ({ owned }: LegacyRouterState): Record<string, string[]> =>
-  Object.fromEntries(owned.map(({ ident, cidrs }) => [ident, cidrs.map(formatCidr)]));
+  Object.fromEntries(owned.map(({ ident, cidrs }) => [ident, cidrs.map(formatIpv4Cidr)]));
 
 test('reads the peer name, addresses, ring and targets from a Weave Net 2 database', () => {
   const state = read(legacyDatabase('small'));

@@ -1,7 +1,7 @@
 /**
  * Freezes a router, like a paused VM, while another host takes over its range. After resuming, it
  * must not allocate duplicates, even for requests that were already pending.
- * `IPAM_STANDSTILL_SECONDS` sets the length of the pause.
+ * `IPAM_STALL_SECONDS` sets the length of the pause.
  *
  *   [h1] ──┐
  *   [h2] ──┼── switch
@@ -17,7 +17,7 @@ import { nftMatch } from '../../support/lab/underlay.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/20', '--ipalloc-init', 'consensus=3', '--no-dns'];
-const given = Number(process.env['IPAM_STANDSTILL_SECONDS'] ?? 0) * 1000;
+const given = Number(process.env['IPAM_STALL_SECONDS'] ?? 0) * 1000;
 const PAUSE_MS = Math.max(given, STALL_THRESHOLD_MS + 3_000);
 const MEANWHILE = 200;
 

@@ -14,7 +14,14 @@
  * compute the same ID.
  */
 import { createHash, createHmac } from 'node:crypto';
-import { ByteReader, ByteWriter, concatBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
+import {
+  ByteReader,
+  ByteWriter,
+  concatBytes,
+  encodeUtf8,
+  fromHex,
+  toHex,
+} from '../../core/bytes.js';
 import {
   computeHostId,
   HOST_ID_BYTES,
@@ -27,11 +34,11 @@ import { NETWORK_SECRET_BYTES } from '../../core/crypto/network-password.js';
 import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Vote } from './card.js';
-import type { SignatureCheck } from './key-book.js';
+import type { SignatureVerifier } from './keyring.js';
+import type { MembershipVote } from './member-identity.js';
 
 const MAX_REPLACED = 256;
-export const MAX_REMOVED = 256;
+export const MAX_REMOVED_HOSTS = 256;
 
 const TAG_BYTES = 16;
 const ALIAS_BYTES = 8;
@@ -39,16 +46,16 @@ const MEMBER_BYTES = 6 + HOST_ID_BYTES;
 const AUTHOR_BYTES = 6 + HOST_KEY_BYTES + SIGNATURE_BYTES;
 const MAX_EXTENSION_BYTES = 4096;
 const LABEL = 'weave-net 3 roster';
-const TAG_LABEL = utf8('weave-net 3 replaced');
+const TAG_LABEL = encodeUtf8('weave-net 3 replaced');
 
-export interface Removed {
+export interface RemovedMember {
   readonly name: PeerName;
   readonly by: PeerName;
   /** The number of the membership list that removed the host. */
   readonly number: number;
 }
 
-export interface RosterContent {
+export interface MembershipListContent {
   /**
    * The list's sequence number. It is higher than that of every list it replaces, which rules out
    * cycles.
@@ -60,10 +67,10 @@ export interface RosterContent {
   /** The members' peer names, by host ID. */
   readonly members: ReadonlyMap<string, PeerName>;
   /** The removed hosts, by host ID. */
-  readonly removed: ReadonlyMap<string, Removed>;
+  readonly removed: ReadonlyMap<string, RemovedMember>;
 }
 
-export interface Roster extends RosterContent {
+export interface MembershipList extends MembershipListContent {
   /** A hash of the list's content, as 32 hex digits. It is not secret. */
   readonly id: string;
   /** A value of 32 hex digits that can only be computed from the list's secret. */
@@ -82,17 +89,21 @@ export interface Roster extends RosterContent {
 }
 
 /** Creates the empty membership list with which a network starts. */
-export function firstRoster(secret: Uint8Array): Roster {
+export function createInitialMembershipList(secret: Uint8Array): MembershipList {
   const empty = { members: new Map(), replaced: new Map(), removed: new Map() };
   const content = { ...empty, number: 0, secret };
-  const id = firstIdOf(computeTag(secret));
+  const id = computeInitialListId(computeTag(secret));
   return complete(content, { id, author: '', bytes: new Uint8Array() });
 }
 
-export function writeRoster(content: RosterContent, name: PeerName, hostKey: HostKey): Roster {
+export function signMembershipList(
+  content: MembershipListContent,
+  name: PeerName,
+  hostKey: HostKey,
+): MembershipList {
   const { number, secret, members } = content;
   const replaced = keepNewest(content.replaced, (of) => of, MAX_REPLACED);
-  const removed = keepNewest(content.removed, (removal) => removal.number, MAX_REMOVED);
+  const removed = keepNewest(content.removed, (removal) => removal.number, MAX_REMOVED_HOSTS);
   const writer = new ByteWriter(512 + members.size * MEMBER_BYTES).u48be(number).bytes(secret);
   writer.u16be(replaced.size);
   for (const [tag, of] of replaced) writer.u48be(of).bytes(fromHex(tag));
@@ -114,7 +125,10 @@ export function writeRoster(content: RosterContent, name: PeerName, hostKey: Hos
  * of members.
  * @throws {DecodeError} If the list is malformed or its signature is invalid.
  */
-export function readRoster(bytes: Uint8Array, isSigned: SignatureCheck = isSignedBy): Roster {
+export function decodeMembershipList(
+  bytes: Uint8Array,
+  isSigned: SignatureVerifier = isSignedBy,
+): MembershipList {
   const reader = new ByteReader(bytes);
   const number = reader.u48be();
   const secret = reader.bytes(NETWORK_SECRET_BYTES).slice();
@@ -128,8 +142,12 @@ export function readRoster(bytes: Uint8Array, isSigned: SignatureCheck = isSigne
     const name = reader.u48be() as PeerName;
     members.set(toHex(reader.bytes(HOST_ID_BYTES)), name);
   }
-  const removed = new Map<string, Removed>();
-  for (let left = checkCount(reader.u16be(), MAX_REMOVED, 'removed hosts'); left > 0; left--) {
+  const removed = new Map<string, RemovedMember>();
+  for (
+    let left = checkCount(reader.u16be(), MAX_REMOVED_HOSTS, 'removed hosts');
+    left > 0;
+    left--
+  ) {
     const name = reader.u48be() as PeerName;
     const id = toHex(reader.bytes(HOST_ID_BYTES));
     const by = reader.u48be() as PeerName;
@@ -155,14 +173,14 @@ export function readRoster(bytes: Uint8Array, isSigned: SignatureCheck = isSigne
  * Returns whether list `a` replaces list `b`: `a` has a higher number, and its author knew the
  * secret of `b`.
  */
-export const replaces = (a: Roster, b: Roster): boolean =>
+export const supersedesMembershipList = (a: MembershipList, b: MembershipList): boolean =>
   a.number > b.number && (a.replaced.has(b.tag) || a.tag === b.tag);
 
 /**
  * Returns the number of the last common ancestor of two membership lists, which may be one of the
  * two.
  */
-export function commonNumber(a: Roster, b: Roster): number {
+export function findCommonAncestorNumber(a: MembershipList, b: MembershipList): number {
   if (a.tag === b.tag) return Math.min(a.number, b.number);
   const shared = [...a.replaced].filter(([tag]) => tag === b.tag || b.replaced.has(tag));
   return Math.max(0, b.replaced.get(a.tag) ?? 0, ...shared.map(([, number]) => number));
@@ -172,7 +190,7 @@ export function commonNumber(a: Roster, b: Roster): number {
  * Returns whether a vote supports the given list. It does if the voter has adopted that list, or
  * currently uses a list that it replaces.
  */
-export const isFor = (vote: Vote, { alias, aliases }: Roster): boolean =>
+export const isVoteForList = (vote: MembershipVote, { alias, aliases }: MembershipList): boolean =>
   vote.follows.includes(alias) || aliases.has(vote.follows[0] ?? '');
 
 /**
@@ -180,7 +198,10 @@ export const isFor = (vote: Vote, { alias, aliases }: Roster): boolean =>
  * first list. The second list contributes only the removals that were made by members of the first
  * list.
  */
-export function joinRosters(first: Roster, second: Roster): RosterContent {
+export function mergeMembershipLists(
+  first: MembershipList,
+  second: MembershipList,
+): MembershipListContent {
   const names = new Set(first.members.values());
   const others = [...second.removed].filter(([, { by }]) => names.has(by));
   const removed = new Map([...first.removed, ...others]);
@@ -193,22 +214,29 @@ export function joinRosters(first: Roster, second: Roster): RosterContent {
   return {
     number: Math.max(first.number, second.number) + 1,
     secret: first.tag === second.tag ? first.secret : new Uint8Array(joined.digest()),
-    replaced: new Map([...replacedBy(first), ...replacedBy(second)]),
+    replaced: new Map([...listSupersededTags(first), ...listSupersededTags(second)]),
     members,
     removed,
   };
 }
 
 /** Returns the `replaced` map for a successor of the given list. */
-export const replacedBy = ({ replaced, tag, number }: Roster): ReadonlyMap<string, number> =>
-  new Map([...replaced, [tag, number]]);
+export const listSupersededTags = ({
+  replaced,
+  tag,
+  number,
+}: MembershipList): ReadonlyMap<string, number> => new Map([...replaced, [tag, number]]);
 
 /**
  * Returns whether `removed` still contains every host that was removed after the list with the
  * given number.
  */
-export const reachesBackTo = (number: number, removed: ReadonlyMap<string, Removed>): boolean =>
-  removed.size < MAX_REMOVED || [...removed.values()].some((removal) => removal.number <= number);
+export const hasAllRemovalsSince = (
+  number: number,
+  removed: ReadonlyMap<string, RemovedMember>,
+): boolean =>
+  removed.size < MAX_REMOVED_HOSTS ||
+  [...removed.values()].some((removal) => removal.number <= number);
 
 /** Returns up to `limit` entries with the highest numbers, in a deterministic order. */
 function keepNewest<T>(
@@ -222,7 +250,10 @@ function keepNewest<T>(
   return new Map(sorted.slice(-limit));
 }
 
-function complete(content: RosterContent, rest: Pick<Roster, 'id' | 'author' | 'bytes'>): Roster {
+function complete(
+  content: MembershipListContent,
+  rest: Pick<MembershipList, 'id' | 'author' | 'bytes'>,
+): MembershipList {
   const tag = computeTag(content.secret);
   const aliases = new Set([...content.replaced.keys(), tag].map(computeAlias));
   return { ...content, ...rest, tag, alias: computeAlias(tag), aliases };
@@ -232,7 +263,7 @@ function complete(content: RosterContent, rest: Pick<Roster, 'id' | 'author' | '
  * Returns the ID of the initial membership list for a tag. A host uses that list while it knows
  * only the network password.
  */
-export const firstIdOf = (tag: string): string => shortHash(fromHex(tag));
+export const computeInitialListId = (tag: string): string => shortHash(fromHex(tag));
 
 const computeTag = (secret: Uint8Array): string =>
   toHex(createHmac('sha256', secret).update(TAG_LABEL).digest().subarray(0, TAG_BYTES));

@@ -97,7 +97,7 @@ e2e(
 
     await h3.stopRouter();
     await h3.startRouter(options);
-    assert.equal(await nameOf(h3), own, 'for good');
+    assert.equal(await nameOf(h3), own, 'permanently');
   },
 );
 

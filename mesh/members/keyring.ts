@@ -2,7 +2,7 @@
 import type { HostKey, isSignedBy } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
 
-export interface KeyBook {
+export interface MemberKeyring {
   /** The local host's key pair. */
   readonly hostKey: HostKey;
   /**
@@ -16,4 +16,4 @@ export interface KeyBook {
  * Verifies a signature. Simulations substitute a faster function, because hundreds of hosts verify
  * the same signatures.
  */
-export type SignatureCheck = typeof isSignedBy;
+export type SignatureVerifier = typeof isSignedBy;

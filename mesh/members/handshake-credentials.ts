@@ -14,18 +14,18 @@ export interface HandshakeCredentials {
    * Returns the current network password as text, for legacy peers, which do not use the PSK. It
    * must be kept secret.
    */
-  passwordForOriginals(): Uint8Array;
+  passwordForLegacyPeers(): Uint8Array;
 }
 
 /**
  * Builds credentials for connections that only prove the network password and skip the membership
  * check.
  */
-export const handshakeCredentialsFor = (
+export const createHandshakeCredentials = (
   hostKey: HostKey,
   { psk: door, text }: NetworkPassword,
 ): HandshakeCredentials => ({
   hostKey,
   door,
-  passwordForOriginals: () => text,
+  passwordForLegacyPeers: () => text,
 });

@@ -11,7 +11,7 @@
  * Votes resolve conflicts between two lists.
  */
 import { createHmac } from 'node:crypto';
-import { ByteReader, ByteWriter, fromHex, toHex, utf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
 import {
   computeHostId,
   HOST_KEY_BYTES,
@@ -20,17 +20,17 @@ import {
 } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { SignatureCheck } from './key-book.js';
+import type { SignatureVerifier } from './keyring.js';
 
 const ADMISSION_TAG_BYTES = 16;
 const LIST_ALIAS_BYTES = 8;
 /** Maximum number of membership lists in a vote: the host's current list and its predecessors. */
-export const MAX_FOLLOWED = 4;
-const ADMISSION_TAG_LABEL = utf8('weave-net 3 let in');
+export const MAX_LISTS_PER_VOTE = 4;
+const ADMISSION_TAG_LABEL = encodeUtf8('weave-net 3 let in');
 const VOTE_LABEL = 'weave-net 3 vote';
 const NO_ADMISSION_TAG = '0'.repeat(2 * ADMISSION_TAG_BYTES);
 
-export interface Card {
+export interface MemberIdentity {
   readonly name: PeerName;
   readonly publicKey: Uint8Array;
   /**
@@ -47,33 +47,39 @@ export interface Card {
   readonly id: string;
 }
 
-export interface Vote {
+export interface MembershipVote {
   /** The version of the vote. It starts at 1 and increases with every change. */
   readonly version: number;
   /**
    * Aliases of the membership lists that the host has adopted, newest first. BOUNDED by
-   * MAX_FOLLOWED.
+   * MAX_LISTS_PER_VOTE.
    */
   readonly follows: readonly string[];
   readonly signature: Uint8Array;
 }
 
-export interface HostRecord {
-  readonly card: Card;
+export interface MemberRecord {
+  readonly card: MemberIdentity;
   /** The admission tag (see `markOf`), or an empty string if there is none. */
   readonly mark: string;
-  readonly vote: Vote | null;
+  readonly vote: MembershipVote | null;
 }
 
-export const makeCard = (
+export const createMemberIdentity = (
   name: PeerName,
   publicKey: Uint8Array,
   letInBy: PeerName = UNKNOWN_PEER,
   turn = 0,
-): Card => ({ name, publicKey, turn, letInBy, id: toHex(computeHostId(name, publicKey)) });
+): MemberIdentity => ({
+  name,
+  publicKey,
+  turn,
+  letInBy,
+  id: toHex(computeHostId(name, publicKey)),
+});
 
 /** Merges two identities that have the same key. The order of the arguments does not matter. */
-export function mergeCards(a: Card, b: Card): Card {
+export function mergeMemberIdentities(a: MemberIdentity, b: MemberIdentity): MemberIdentity {
   const turn = Math.max(a.turn, b.turn);
   const admitters = [a.letInBy, b.letInBy].filter((name) => name !== UNKNOWN_PEER);
   const letInBy = admitters.length === 0 ? UNKNOWN_PEER : (Math.min(...admitters) as PeerName);
@@ -85,26 +91,33 @@ export function mergeCards(a: Card, b: Card): Card {
  * @param secret The secret of the membership list.
  * @param id The host ID in hex.
  */
-export function markOf(secret: Uint8Array, id: string): string {
+export function computeAdmissionTag(secret: Uint8Array, id: string): string {
   const mac = createHmac('sha256', secret).update(ADMISSION_TAG_LABEL).update(id, 'hex').digest();
   return toHex(mac.subarray(0, ADMISSION_TAG_BYTES));
 }
 
-export function signVote(key: HostKey, id: string, vote: Omit<Vote, 'signature'>): Vote {
+export function signMembershipVote(
+  key: HostKey,
+  id: string,
+  vote: Omit<MembershipVote, 'signature'>,
+): MembershipVote {
   return { ...vote, signature: key.sign(VOTE_LABEL, fromHex(id), encodeVote(vote)) };
 }
 
 /** Verifies that the given member signed the vote. This takes about 0.15 ms. */
-export const isVoteOf = ({ id, publicKey }: Card, vote: Vote, isSigned: SignatureCheck): boolean =>
-  isSigned(publicKey, vote.signature, VOTE_LABEL, fromHex(id), encodeVote(vote));
+export const isVoteSignedBy = (
+  { id, publicKey }: MemberIdentity,
+  vote: MembershipVote,
+  isSigned: SignatureVerifier,
+): boolean => isSigned(publicKey, vote.signature, VOTE_LABEL, fromHex(id), encodeVote(vote));
 
-function encodeVote({ version, follows }: Omit<Vote, 'signature'>): Uint8Array {
+function encodeVote({ version, follows }: Omit<MembershipVote, 'signature'>): Uint8Array {
   const writer = new ByteWriter().u48be(version).u8(follows.length);
   for (const alias of follows) writer.bytes(fromHex(alias));
   return writer.finish();
 }
 
-export function writeHost(writer: ByteWriter, { card, mark, vote }: HostRecord): void {
+export function writeMemberRecord(writer: ByteWriter, { card, mark, vote }: MemberRecord): void {
   writer.u48be(card.name).bytes(card.publicKey).u48be(card.turn).u48be(card.letInBy);
   writer.bytes(fromHex(mark || NO_ADMISSION_TAG));
   if (vote === null) writer.u48be(0);
@@ -115,20 +128,20 @@ export function writeHost(writer: ByteWriter, { card, mark, vote }: HostRecord):
  * Reads one member record.
  * @throws {DecodeError} If the record is malformed.
  */
-export function readHost(reader: ByteReader): HostRecord {
+export function readMemberRecord(reader: ByteReader): MemberRecord {
   const name = reader.u48be() as PeerName;
   const publicKey = reader.bytes(HOST_KEY_BYTES).slice();
   const turn = reader.u48be();
-  const card = makeCard(name, publicKey, reader.u48be() as PeerName, turn);
+  const card = createMemberIdentity(name, publicKey, reader.u48be() as PeerName, turn);
   const mark = toHex(reader.bytes(ADMISSION_TAG_BYTES));
   return { card, mark: mark === NO_ADMISSION_TAG ? '' : mark, vote: readVote(reader) };
 }
 
-function readVote(reader: ByteReader): Vote | null {
+function readVote(reader: ByteReader): MembershipVote | null {
   const version = reader.u48be();
   if (version === 0) return null;
   const count = reader.u8();
-  if (count > MAX_FOLLOWED) {
+  if (count > MAX_LISTS_PER_VOTE) {
     throw new DecodeError(
       'members-message',
       `a membership vote refers to too many membership lists (${count})`,
@@ -139,9 +152,9 @@ function readVote(reader: ByteReader): Vote | null {
 }
 
 /** Encodes a member record as hex for the state file. */
-export function hostToHex(host: HostRecord): string {
+export function encodeMemberRecordHex(host: MemberRecord): string {
   const writer = new ByteWriter();
-  writeHost(writer, host);
+  writeMemberRecord(writer, host);
   return toHex(writer.finish());
 }
 
@@ -149,4 +162,5 @@ export function hostToHex(host: HostRecord): string {
  * Decodes a member record from the state file.
  * @throws {DecodeError} If the record is malformed.
  */
-export const hostFromHex = (hex: string): HostRecord => readHost(new ByteReader(fromHex(hex)));
+export const decodeMemberRecordHex = (hex: string): MemberRecord =>
+  readMemberRecord(new ByteReader(fromHex(hex)));

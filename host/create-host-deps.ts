@@ -6,13 +6,13 @@ import type { Cidr } from '../core/ip.js';
 import { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../core/limits.js';
 import { nftTool } from './firewall/nft-tool.js';
-import { packetTool } from './firewall/packet-tool.js';
-import type { HostDeps } from './linux/host-modules.js';
+import { kernelPacketTracer } from './firewall/packet-tool.js';
+import type { HostDeps } from './linux/host-deps.js';
 import { createIpTool } from './linux/ip-tool.js';
 import { createNetnsTool } from './linux/netns-tool.js';
 import { createSysctlTool } from './linux/sysctl-tool.js';
 
-export interface HostModulesOptions {
+export interface HostDepsOptions {
   /** The procfs mount point (`--proc-path`). Defaults to `/proc`. */
   readonly procPath?: string;
   readonly engines: ContainerEngines;
@@ -33,7 +33,7 @@ export interface HostModulesOptions {
 /** This sysctl is missing if the kernel has no IPv6 support, and is 1 if IPv6 is disabled. */
 const DISABLE_IPV6_SYSCTL = 'net/ipv6/conf/all/disable_ipv6';
 
-export function createHostDeps(options: HostModulesOptions, env: Env): HostDeps {
+export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
   const procPath = options.procPath ?? '/proc';
   const { hostNetnsPath, ipv6Range = null, bridge = DEFAULT_BRIDGE_NAME } = options;
   const netns = createNetnsTool(
@@ -52,11 +52,11 @@ export function createHostDeps(options: HostModulesOptions, env: Env): HostDeps 
   return {
     ip,
     nft: nftTool,
-    packets: packetTool,
+    packets: kernelPacketTracer,
     netns,
     sysctl,
     hasIpv6: disableIpv6 !== null,
-    twins: new Ipv6Mapping(canUseIpv6 ? ipv6Range : null),
+    ipv6Mapping: new Ipv6Mapping(canUseIpv6 ? ipv6Range : null),
     engines: options.engines,
     env,
   };

@@ -2,12 +2,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { joinRosters, type Roster } from '../../../../mesh/members/roster.js';
+import {
+  type MembershipList,
+  mergeMembershipLists,
+} from '../../../../mesh/members/membership-list.js';
 
 const HOSTS = [1, 2, 3, 4] as PeerName[];
 
 /** Returns the list that `by` writes when it removes `name` from a network of four hosts. */
-function listWithout(name: number, by: number): Roster {
+function listWithout(name: number, by: number): MembershipList {
   const tag = `${name}`.repeat(32);
   return {
     number: 1,
@@ -25,11 +28,11 @@ function listWithout(name: number, by: number): Roster {
 }
 
 test('both removals take effect when two members remove different hosts concurrently', () => {
-  const merged = joinRosters(listWithout(3, 1), listWithout(4, 2));
+  const merged = mergeMembershipLists(listWithout(3, 1), listWithout(4, 2));
   assert.deepEqual([...merged.members.values()], [1, 2]);
 });
 
 test('ignores a concurrent removal made by a host that was itself removed', () => {
-  const merged = joinRosters(listWithout(3, 1), listWithout(4, 3));
+  const merged = mergeMembershipLists(listWithout(3, 1), listWithout(4, 3));
   assert.deepEqual([...merged.members.values()], [1, 2, 4]);
 });

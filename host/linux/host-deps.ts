@@ -10,15 +10,15 @@ import type { Cidr, Family, Ip } from '../../core/ip.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Mac } from '../../core/mac.js';
 import type {
-  ChainHook,
-  ListedChain,
-  ListedElement,
-  ListedRule,
+  NftBaseChainSpec,
+  NftChainInfo,
+  NftRuleInfo,
+  NftSetElementInfo,
+  NftTraceEvent,
   SetElement,
-  TraceStep,
 } from '../../core/nftables.js';
 import type { KernelTableUsage } from './full-kernel-tables.js';
-import type { IpChange } from './ip-change.js';
+import type { NetworkConfigChange } from './ip-change.js';
 import type { LinkState, RouteState } from './link-state.js';
 
 /**
@@ -56,7 +56,7 @@ export interface VethPairSpec {
   readonly alias?: string;
 }
 
-export interface UnderlayPlan {
+export interface UnderlayRoutingPlan {
   /** The name of the overlay bridge. */
   readonly bridge: string;
   /** The overlay subnets in which this host has an address. */
@@ -67,7 +67,7 @@ export interface UnderlayPlan {
   readonly peerPorts: readonly number[];
 }
 
-export interface LanPlan {
+export interface LanRoutingPlan {
   /** The IPv4 routes to install. */
   readonly routes: readonly RouteState[];
   /** The source networks to which the routes apply. */
@@ -100,7 +100,7 @@ export interface IpTool {
    * Applies the changes in order, and stops at the first failure without rolling back.
    * @throws {WeaveError} `ip-failed`, naming the interface and the cause.
    */
-  change(netns: NetnsHandle, changes: readonly IpChange[]): void;
+  change(netns: NetnsHandle, changes: readonly NetworkConfigChange[]): void;
   /**
    * Creates a veth pair, and returns the index and MAC address of its host end.
    * @throws {SysError} `EEXIST` if either name is in use.
@@ -131,40 +131,40 @@ export interface IpTool {
    * `plan` is null. Call this at startup and whenever routes change. Idempotent.
    * @throws {SysError} If the netlink request fails.
    */
-  syncUnderlayRoutes(netns: NetnsHandle, plan: UnderlayPlan | null): void;
+  syncUnderlayRoutes(netns: NetnsHandle, plan: UnderlayRoutingPlan | null): void;
   /**
    * Replaces the routes of `weave route`, and returns whether anything changed.
    * @throws {SysError} If the netlink request fails.
    */
-  syncLanRoutes(netns: NetnsHandle, plan: LanPlan): boolean;
+  syncLanRoutes(netns: NetnsHandle, plan: LanRoutingPlan): boolean;
 }
 
 /** Identifies an nftables table by family and name. */
-export interface TableName {
+export interface NftTableName {
   readonly family: 'ip' | 'ip6' | 'inet' | 'bridge';
   readonly name: string;
 }
 
-export interface ChainName {
+export interface NftChainName {
   readonly family: string;
   readonly table: string;
   readonly name: string;
 }
 
 /** An atomic update to the set elements of `bridge` family tables. */
-export interface ElementChange {
+export interface NftSetElementUpdate {
   /** Elements to delete. Elements that do not exist are ignored. */
   readonly removed: readonly SetElement[];
   readonly added: readonly SetElement[];
   /** Base chains to add to or remove from their netfilter hooks in the same transaction. */
-  readonly hooks?: { readonly chains: readonly ChainHook[]; readonly isHooked: boolean };
+  readonly hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean };
 }
 
 /**
  * An nftables filter in a workload's namespace that only accepts multicast sent from the
  * interface's subnets. Each interface has a separate chain.
  */
-export interface MulticastGuard {
+export interface MulticastSourceFilter {
   readonly table: string;
   readonly chain: string;
   readonly interfaceName: string;
@@ -176,7 +176,7 @@ export interface NftTool {
    * Replaces an interface's multicast filter, using netlink.
    * @throws {WeaveError} `nft-failed` if the kernel rejects it.
    */
-  guardMulticast(netns: NetnsHandle, guard: MulticastGuard): void;
+  guardMulticast(netns: NetnsHandle, guard: MulticastSourceFilter): void;
   /**
    * Deletes a chain from an `ip` family table, using netlink. The table is deleted too if this was
    * its last chain, or if `chain` is null. Idempotent.
@@ -193,47 +193,47 @@ export interface NftTool {
    * none of the tables exist.
    * @throws {SysError} If the netlink request fails.
    */
-  fingerprint(netns: NetnsHandle, tables: readonly TableName[]): string;
+  fingerprint(netns: NetnsHandle, tables: readonly NftTableName[]): string;
   /**
    * Calls `onTouched` whenever another process may have changed one of the tables. Returns a
    * function that stops watching.
    */
   watch(
     netns: NetnsHandle,
-    tables: readonly TableName[],
+    tables: readonly NftTableName[],
     onTouched: () => void,
   ): () => Promise<void>;
   /**
    * Returns the elements of a set in a `bridge` family table.
    * @throws {SysError} `ENOENT` if the set does not exist.
    */
-  listElements(netns: NetnsHandle, table: string, set: string): readonly ListedElement[];
+  listElements(netns: NetnsHandle, table: string, set: string): readonly NftSetElementInfo[];
   /**
    * Adds and deletes set elements over netlink, without running `nft`.
    * @throws {SysError} If the kernel rejects the update.
    */
-  changeElements(netns: NetnsHandle, change: ElementChange): void;
+  changeElements(netns: NetnsHandle, change: NftSetElementUpdate): void;
   /**
    * Returns the chains of all tables in all families.
    * @throws {SysError} If the netlink request fails.
    */
-  listChains(netns: NetnsHandle): readonly ListedChain[];
+  listChains(netns: NetnsHandle): readonly NftChainInfo[];
   /**
    * Looks up the rule that an nftrace event refers to. Returns the chain as `FAMILY TABLE CHAIN`,
    * and the rule in `nft` syntax.
    */
   describeRule(
     netns: NetnsHandle,
-    step: Pick<TraceStep, 'family' | 'table' | 'chain' | 'handle'>,
+    step: Pick<NftTraceEvent, 'family' | 'table' | 'chain' | 'handle'>,
   ): Promise<{ readonly chain: string; readonly rule: string | null }>;
   /**
    * Returns the rules of a chain, or an empty list if the chain does not exist.
    * @throws {SysError} If the netlink request fails.
    */
-  readRules(netns: NetnsHandle, chain: ChainName): readonly ListedRule[];
+  readRules(netns: NetnsHandle, chain: NftChainName): readonly NftRuleInfo[];
 }
 
-export interface PacketTool {
+export interface FirewallPacketTracer {
   /**
    * Injects a packet, and returns the trace events of all packets traced in the meantime.
    * @param packet An Ethernet frame to be received on `device`, or an IP packet to be sent from
@@ -244,8 +244,8 @@ export interface PacketTool {
   trace(
     netns: NetnsHandle,
     packet: { readonly bytes: Uint8Array; readonly device: string | null },
-    isComplete: (steps: readonly TraceStep[]) => boolean,
-  ): Promise<readonly TraceStep[]>;
+    isComplete: (steps: readonly NftTraceEvent[]) => boolean,
+  ): Promise<readonly NftTraceEvent[]>;
 }
 
 export interface NetnsTool {
@@ -276,7 +276,7 @@ export interface NetnsTool {
    * Returns every network namespace that is named in /run/netns or used by a process, without
    * duplicates. Throws if the host is out of file descriptors or memory.
    */
-  list(): readonly KnownNetns[];
+  list(): readonly DiscoveredNetns[];
   /**
    * Sends gratuitous ARP requests for an interface's addresses, after waiting for its bridge port
    * to start forwarding.
@@ -288,7 +288,7 @@ export interface NetnsTool {
    */
   loadModule(name: string): void;
   /** Returns the receive counters of all interfaces. */
-  traffic(netns: NetnsHandle): PortTraffic;
+  traffic(netns: NetnsHandle): PortTrafficCounters;
   /** Returns whether any process is capturing packets on the interface. */
   isCaptured(netns: NetnsHandle, interfaceIndex: number): boolean;
   /** Returns the usage of the kernel's neighbour and conntrack tables. */
@@ -320,7 +320,7 @@ export interface IptablesLegacyFilter {
   }[];
 }
 
-export interface KnownNetns {
+export interface DiscoveredNetns {
   /** The namespace's name in /run/netns, or null if it is only reachable through a process. */
   readonly name: string | null;
   /** The namespace's name if it has one, and otherwise the PID of a process in it. */
@@ -330,7 +330,7 @@ export interface KnownNetns {
 }
 
 /** The cumulative receive counters of each bridge port, sampled at time `atMs`. */
-export interface PortTraffic {
+export interface PortTrafficCounters {
   readonly atMs: number;
   readonly ports: ReadonlyMap<string, { readonly frames: number; readonly bytes: number }>;
 }
@@ -352,13 +352,13 @@ export interface SysctlTool {
 export interface HostDeps {
   readonly ip: IpTool;
   readonly nft: NftTool;
-  readonly packets: PacketTool;
+  readonly packets: FirewallPacketTracer;
   readonly netns: NetnsTool;
   readonly sysctl: SysctlTool;
   /** Whether the kernel supports IPv6, even if the overlay does not use it. */
   readonly hasIpv6: boolean;
   /** Maps overlay IPv4 addresses to their derived IPv6 addresses. */
-  readonly twins: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv6Mapping;
   readonly engines: ContainerEngines;
   readonly env: Env;
 }

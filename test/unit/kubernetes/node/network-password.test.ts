@@ -10,7 +10,7 @@ import {
   loadOrGeneratePassword,
   maintainPasswordSecret,
   type PasswordDeps,
-} from '../../../../kubernetes/node/mesh-password.js';
+} from '../../../../kubernetes/node/network-password.js';
 
 class FakeSecret {
   version = 0;

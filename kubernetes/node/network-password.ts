@@ -36,7 +36,7 @@ export interface PasswordDeps {
   readonly generate: () => string;
 }
 
-export type PasswordSource = 'stored' | 'generated' | 'none';
+export type ClusterPasswordOrigin = 'stored' | 'generated' | 'none';
 
 /**
  * Reads the network password from the Secret, generating it if necessary. The password is empty if
@@ -46,7 +46,7 @@ export type PasswordSource = 'stored' | 'generated' | 'none';
  */
 export async function loadOrGeneratePassword(
   deps: PasswordDeps,
-): Promise<{ readonly password: string; readonly source: PasswordSource }> {
+): Promise<{ readonly password: string; readonly source: ClusterPasswordOrigin }> {
   for (;;) {
     const stored = await deps.read();
     if (stored === null) {
@@ -88,11 +88,11 @@ function checkText(password: string): void {
  * The state of the password Secret. `old` means that it holds a password that has since been
  * rotated.
  */
-export type SecretState = 'current' | 'old' | 'empty';
+export type PasswordSecretState = 'current' | 'old' | 'empty';
 
-export interface PasswordKeeperDeps {
+export interface PasswordSecretMaintenanceDeps {
   /** Reads the state of the Secret. Returns null if it does not exist. */
-  readonly readState: () => Promise<SecretState | null>;
+  readonly readState: () => Promise<PasswordSecretState | null>;
   /**
    * Writes the current password to the Secret. Returns false if the Secret has changed since it was
    * read.
@@ -113,7 +113,7 @@ export interface PasswordKeeperDeps {
 const POLL_INTERVAL_MS = 10_000;
 
 /** Keeps the current password in the Secret. Runs until `sleep` rejects. */
-export async function maintainPasswordSecret(deps: PasswordKeeperDeps): Promise<never> {
+export async function maintainPasswordSecret(deps: PasswordSecretMaintenanceDeps): Promise<never> {
   const { readState: readSecretState, store, nodes, random, log, sleep } = deps;
   // Do the first poll soon after startup. A node refills an empty Secret only if it has previously
   // seen the current password in it.
