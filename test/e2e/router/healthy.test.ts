@@ -131,7 +131,7 @@ async function reportedProblems(host: Host): Promise<string> {
     overview.summary.level === 'ok' ? '' : overview.summary.text,
     JSON.stringify(overview.problems).slice(1, -1),
     // The metrics that the alerts in deploy/prometheus use.
-    metrics.match(/^weave_(warnings|faulty_hosts) [^0].*$/gm)?.join('\n'),
+    metrics.match(/^weave_(warnings|unreachable_hosts) [^0].*$/gm)?.join('\n'),
     /^weave_ready 1$/m.test(metrics) ? '' : 'not ready',
   ]
     .filter((text) => text)
