@@ -56,8 +56,8 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
     const fault = context.host.inspector.lastFault();
     return fault && redactMessage(fault);
   };
-  const examine = { ...context.host.inspector, lastFault };
-  const host = Object.create(context.host, { examine: { value: examine } });
+  const inspector = { ...context.host.inspector, lastFault };
+  const host = Object.create(context.host, { inspector: { value: inspector } });
   const part = async (title: string, work: () => Promise<string>): Promise<Section> => {
     try {
       return [title, await work()];

@@ -231,7 +231,12 @@ const handshakeTargets = [XX_PATTERN, KK_PATTERN].map((pattern): FuzzTarget => {
     const secret = pattern.knowsKeys
       ? { remoteStatic: other.publicKey }
       : { psks: [new Uint8Array(32)] };
-    const options = { initiator, prologue: new Uint8Array(0), own, random: new SeededRandom(1) };
+    const options = {
+      initiator,
+      prologue: new Uint8Array(0),
+      localStatic: own,
+      random: new SeededRandom(1),
+    };
     return new NoiseHandshake(pattern, { ...options, ...secret });
   };
   return {

@@ -287,7 +287,7 @@ function pair({ asker, answerer }: Input): object {
     pairing.sender = { ...NOOP_GOSSIP_SENDER, unicast: (_to, payload) => sent.push(payload) > 0 };
     return { name, pairing };
   }) as [Input, Input];
-  a.pairing.want(b.name, 0);
+  a.pairing.requestKey(b.name, 0);
   b.pairing.onGossipUnicast(sent[0], a.name, 0);
   a.pairing.onGossipUnicast(sent[1], b.name, 0);
   assert.deepEqual(agreed.slice(0, 2), agreed.slice(2));
@@ -363,8 +363,13 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   },
   '6.2 digests': digests,
   '7.2 topology': topology,
-  '8.1 page': ({ seed, author, content, ...rest }) => {
-    const unsigned = { ...rest, author: parsePeerName(author), content: fromHex(content) };
+  '8.1 page': ({ seed, author, subject, content, ...rest }) => {
+    const unsigned = {
+      ...rest,
+      origin: parsePeerName(author),
+      recordType: subject,
+      content: fromHex(content),
+    };
     const page = { ...unsigned, signature: pages.signRecord(keyOf({ seed }), unsigned) };
     assert.ok(pages.isRecordSignedBy(keyOf({ seed }).publicKey, page, isSignedBy));
     const encode = (all: pages.SignedRecord[]) => concatBytes(...pages.encodeSignedRecords(all));

@@ -97,6 +97,14 @@ test('weave bugreport produces a report whether or not a router is running', asy
   assert.match(direct.stdout, /weave report\n\(none: Weave Net is not running/);
 });
 
+test('weave bugreport redacts the exit reason of the last router', async (t) => {
+  const { host, weave } = await fixture(t, false);
+  host.inspector = { ...host.inspector, lastFault: () => 'bad value s3cret/K7MDENG9 in line' };
+  const { stdout } = await weave(['bugreport', '--file', '-']);
+  assert.ok(stdout.includes(`bad value ${REDACTED} in line`), stdout);
+  assert.doesNotMatch(stdout, /s3cret/);
+});
+
 test('weave top shows traffic rates, lists faulty hosts first and fits the terminal', async (t) => {
   const { control, host, weave } = await fixture(t);
   const connection = (index: number, State: string) => ({
