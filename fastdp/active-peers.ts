@@ -12,11 +12,17 @@ export class ActivePeerTracker {
    * The time at which each peer was last reported as active. BOUNDED by the number of known peers.
    */
   readonly #reportedMs = new Map<PeerName, number>();
-  /** Cache of the most recent peer, because consecutive frames usually belong to the same flow. */
+  /**
+   * The peer of the previous frame. It is cached to skip the map lookup, because consecutive frames
+   * usually involve the same peer.
+   */
   #lastPeer = -1;
   #lastUntilMs = 0;
 
-  /** Creates a tracker that calls `onActive` at most once per PEER_ACTIVITY_REPORT_INTERVAL_MS for each peer. */
+  /**
+   * Creates a tracker that calls `onActive` when a peer has traffic. For each peer, the callback
+   * runs at most once per PEER_ACTIVITY_REPORT_INTERVAL_MS.
+   */
   constructor(onActive: (peer: PeerName) => void) {
     this.#onActive = onActive;
   }

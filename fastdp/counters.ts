@@ -22,7 +22,10 @@ export class DataPlaneCounters {
   framesRelayed = 0;
   datagramsSealed = 0;
   datagramsOpened = 0;
-  /** Number of broadcast copies made, counting one per neighbour. */
+  /**
+   * Number of copies of broadcast frames sent. A broadcast sent to three neighbours counts as three
+   * copies.
+   */
   broadcastCopies = 0;
   /** Number of times this host switched to a new send key, across all connections. */
   keyChanges = 0;

@@ -77,13 +77,13 @@ export interface DataPlaneOptions {
    */
   readonly strictSource?: boolean;
   /**
-   * Whether to flood every ARP and NDP request, even if the address owner is known. Defaults to
-   * false.
+   * Whether to flood every ARP and NDP request to all hosts. By default, a request is sent only to
+   * the host that is known to have the requested address.
    */
   readonly floodsArp?: boolean;
   /**
-   * Index of this data plane thread: 0 (the default) for the primary thread, or 1 and up for a lane
-   * (an additional thread).
+   * Index of the thread that runs this data plane. The primary thread has index 0, which is the
+   * default. Additional threads are numbered from 1.
    */
   readonly lane?: number;
 }
@@ -93,28 +93,33 @@ export interface DataPlaneDeps extends AeadCiphers {
   readonly tap: TapPort;
   readonly secretbox: Secretbox;
   /**
-   * The shared MAC table lookup. Set only for lanes (additional data plane threads), which keep no
-   * MAC table.
+   * Looks up MAC addresses in the primary thread's MAC table. It is set only on additional data
+   * plane threads, which have no MAC table of their own.
    */
   readonly laneMacs?: MacLookup;
   readonly log?: Logger;
-  /** High-resolution clock for RTT measurements. Defaults to the timestamp of the current call. */
+  /**
+   * Returns a high-resolution time in milliseconds, for measuring RTTs. If omitted, the data plane
+   * uses the `nowMs` argument of the method that is running.
+   */
   readonly preciseMs?: () => number;
 }
 
 /**
- * Maximum number of send passes per flush. One send can cause another: for example, a probe that
- * fails with EMSGSIZE is followed by a smaller probe.
+ * Maximum number of times that one `flush` call sends newly queued datagrams. Several passes may be
+ * needed because one send can trigger another. For example, an MTU probe that fails with EMSGSIZE
+ * is followed by a smaller probe.
  */
 const MAX_FLUSH_ROUNDS = 8;
 const EMSGSIZE = 90;
 /**
- * Offset that flips the top bit of the local peer name. The result is the IGMP querier's MAC
- * address.
+ * The source MAC address of IGMP and MLD queries is the local peer name with its top bit flipped.
+ * Adding this value modulo 2^48 flips that bit.
  */
 const QUERIER_MAC_OFFSET = 2 ** 47;
 /**
- * Rate limit for notifying source peers that their end-to-end encrypted frames exceed a link's MTU.
+ * Rate limit for "frame too big" notifications. This host sends such a notification to the source
+ * peer when it cannot relay an end-to-end encrypted frame because of the link's MTU.
  */
 const TOO_BIG_REPORTS = { capacity: 16, refillMs: 100 };
 const KEY_EXHAUSTED_REASON =
@@ -148,9 +153,15 @@ export class DataPlane {
   readonly #opened = new Uint8Array(MAX_BATCH_DATAGRAMS);
   /** Links by connection ID. BOUNDED by the mesh's connection limit. */
   readonly #links = new Map<number, Link>();
-  /** Links that may have pending actions. BOUNDED by the number of links. */
+  /**
+   * Links whose state machines may have queued actions, which the next `flush` performs. BOUNDED by
+   * the number of links.
+   */
   readonly #dirty = new Set<Link>();
-  /** Event queue for `pollEvent`. BOUNDED by the per-link rate limit on probe replies. */
+  /**
+   * Events waiting to be returned by `pollEvent`. BOUNDED, because each link limits the rate at
+   * which it replies to probes.
+   */
   readonly #events: OverlayEvent[] = [];
   /** Ping replies queued for `pollPong`. BOUNDED by the number of `ping` calls. */
   readonly #pongs: Pong[] = [];
@@ -160,16 +171,28 @@ export class DataPlane {
    * Peers whose links lose UDP GSO batches, queued for reporting. BOUNDED by the number of links.
    */
   readonly #gsoLossPeers: PeerName[] = [];
-  /** Timer for the next check for silent links, or null while no frames are flowing. */
+  /**
+   * Timer for the next check for neighbours that have stopped responding. It is null while there is
+   * no traffic.
+   */
   #watch: TimerDeadline | null = null;
-  /** Value of `framesMoved` at the last check for silent links. */
+  /**
+   * The total frame count (`framesMoved`) at the time of the last check for unresponsive
+   * neighbours.
+   */
   #watchedFrames = 0;
   /** Cached next timeout, or undefined if it must be recomputed. */
   #timeout: TimerDeadline | null | undefined;
-  /** MAC address sync for the kernel fast path, or null if the fast path is not in use. */
+  /**
+   * Copies learnt MAC addresses to the eBPF map of the kernel fast path. It is null if the fast
+   * path is not in use.
+   */
   #kernelAddresses: KernelMacSync | null = null;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
-  /** Timestamp of the current call, for use in port callbacks. */
+  /**
+   * The time that the caller passed to the method now running. It is stored for callbacks that
+   * receive no timestamp, such as the send error handler.
+   */
   #nowMs = 0;
 
   constructor(options: DataPlaneOptions, deps: DataPlaneDeps) {
@@ -232,10 +255,13 @@ export class DataPlane {
     this.#kernelAddresses?.setShortIds(this.#shortIds);
   }
 
-  /** Installs an end-to-end key for a relayed peer. See `Overlay.setPairKey`. */
+  /**
+   * Installs the key for end-to-end encryption with a peer that is reachable only through a relay.
+   * See `Overlay.setPairKey`.
+   */
   setPairKey(peer: PeerName, key: EndToEndKey, nowMs: number): void {
-    // // Only the primary data plane thread uses end-to-end keys. Sharing a key between threads
-    // would cause nonce reuse.
+    // Only the primary data plane thread uses end-to-end keys. Sharing a key between threads would
+    // cause nonce reuse.
     if (this.#lane > 0) return;
     this.#nowMs = nowMs;
     this.#pairs.install(peer, key, nowMs);
@@ -246,14 +272,17 @@ export class DataPlane {
     this.#pairs.setMtu(peer, mtu);
   }
 
-  /** Sets the branches of a source's multicast tree. See `Overlay.setBranches`. */
+  /**
+   * Sets the distribution tree for multicast from the `source` peer. `branches` maps each
+   * destination host to the neighbour that leads to it. See `Overlay.setBranches`.
+   */
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
     this.#groups.setBranches(source, branches);
   }
 
   /**
-   * Creates the link for a connection. Emits a `failed` event if its addresses or cipher are
-   * unusable.
+   * Creates the UDP link for a new peer connection. Emits a `failed` event if the connection's
+   * addresses or cipher cannot be used.
    */
   prepare(peering: OverlayConnectionParams): void {
     if (this.#links.has(peering.connId)) return;
@@ -286,8 +315,8 @@ export class DataPlane {
   }
 
   /**
-   * Installs the next session key, which the neighbour will start using soon. `key` is not
-   * retained.
+   * Installs the next session key for a connection, so that this host can decrypt datagrams when
+   * the neighbour switches to that key. The caller may wipe `key` after the call.
    */
   renewKey(connId: number, epoch: number, key: Uint8Array): void {
     const link = this.#links.get(connId);
@@ -369,7 +398,10 @@ export class DataPlane {
     this.#timeout = undefined;
   }
 
-  /** Starts mirroring learnt MAC addresses to the shared table that lanes read. */
+  /**
+   * Registers an observer of the MAC table. The observer copies learnt addresses to a shared table,
+   * which the additional data plane threads read.
+   */
   shareMacs(observer: MacObserver): void {
     this.#macs.addObserver(observer);
   }
@@ -409,9 +441,11 @@ export class DataPlane {
   }
 
   /**
-   * Forwards a GSO frame and returns the number of frames to charge against the burst limit.
-   * Returns 0 if the frame was not handled. The caller must then segment it and pass each segment
-   * to `handleFrame`.
+   * Tries to forward a GSO frame without segmenting it first. Returns the number of frames that the
+   * caller should count towards its limit per loop iteration.
+   *
+   * Returns 0 if the frame cannot be forwarded whole. The caller must then segment the frame and
+   * pass each segment to `handleFrame`.
    */
   handleGsoFrame(frame: GsoFrame, nowMs: number): number {
     this.#nowMs = nowMs;
@@ -432,8 +466,8 @@ export class DataPlane {
   }
 
   /**
-   * Processes a received datagram, decrypting it in place. `opened` is the result of batch
-   * decryption, if any.
+   * Decrypts a received datagram in place and processes its frames. If the datagram was part of a
+   * batch given to `openBatch`, pass its decryption result as `opened`.
    */
   handleDatagram(
     buffer: Uint8Array,
@@ -455,7 +489,10 @@ export class DataPlane {
     if (link !== null) this.#touch(link);
   }
 
-  /** Ends a batch by encrypting and sending everything that is queued. */
+  /**
+   * Encrypts and sends all queued frames. Call this after processing each batch of frames or
+   * datagrams.
+   */
   flush(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#scheduleSilenceCheck(nowMs);
@@ -477,8 +514,8 @@ export class DataPlane {
     if (this.#watch !== null && nowMs >= this.#watch.atMs) this.#watchLinks(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
-    // // Send the probes for all links together, because each separate probe would wake this thread
-    // twice.
+    // When one link is due for an RTT probe, also probe the links that will be due soon. Sending
+    // probes together reduces the number of times that this thread wakes up.
     const isProbing = links.some(({ meter }) => meter.isDue(nowMs));
     const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
     for (const link of links) {
@@ -488,8 +525,9 @@ export class DataPlane {
       if (link.active && link.sendKeys?.isExhausted === true)
         this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
       link.path.handleTimeout(nowMs);
-      // A link is idle if it carried no frames since the last probe. Fast path traffic is invisible
-      // here, so links never count as idle while the fast path is in use.
+      // Idle links are probed less often. A link is idle if it has carried no frames since its last
+      // probe. This thread cannot see traffic on the kernel fast path, so no link counts as idle
+      // while the fast path is in use.
       const isSeen = this.#kernelAddresses === null;
       const isIdle = isSeen && meter.isDue(probesUntilMs) && !link.takeActivity();
       const waitMs = isIdle ? IDLE_PROBE_INTERVAL_MS : intervalMs;
@@ -545,8 +583,8 @@ export class DataPlane {
   }
 
   /**
-   * Returns the next neighbour whose link loses UDP GSO batches, or null if there is none. Each
-   * connection is reported once.
+   * Returns the next neighbour for which datagrams sent with UDP GSO are being lost, or null if
+   * there is no such neighbour. Each connection is reported only once.
    */
   pollGsoLossPeer(): PeerName | null {
     return this.#gsoLossPeers.shift() ?? null;
@@ -564,8 +602,8 @@ export class DataPlane {
   }
 
   /**
-   * Sets the MAC addresses of the multicast groups that a remote host needs. Pass null for all
-   * groups.
+   * Sets the multicast groups that a remote host subscribes to, identified by their MAC addresses.
+   * If `macs` is null, the host receives all groups.
    */
   setGroups(host: PeerName, macs: readonly Mac[] | null): void {
     this.#groups.setNeeds(host, macs);
@@ -639,8 +677,8 @@ export class DataPlane {
   }
 
   /**
-   * Schedules a check for silent links if frames have flowed since the last check. An idle data
-   * plane sets no timer.
+   * Schedules a check for neighbours that have stopped responding. The check is scheduled only if
+   * there has been traffic since the last check, so an idle host does not wake up for it.
    */
   #scheduleSilenceCheck(nowMs: number): void {
     if (this.#watch !== null || this.framesMoved === this.#watchedFrames) return;
@@ -670,7 +708,10 @@ export class DataPlane {
     return Math.max(PROBE_INTERVAL_MS, sharedMs);
   }
 
-  /** Invalidates the flow caches, which depend on peer and link state. */
+  /**
+   * Invalidates the cached forwarding decisions for inbound and outbound frames. Call this whenever
+   * a peer, route or link changes.
+   */
   #endRuns(): void {
     this.#dispatcher.endRun();
     this.#outbound.endRun();
@@ -690,8 +731,8 @@ export class DataPlane {
   }
 
   /**
-   * Handles a send error. The port calls this method while sending, so it must not send anything
-   * itself.
+   * Handles a failure to send a UDP datagram. This callback runs in the middle of a send, so it
+   * must not send anything itself.
    */
   #handleSendFailure(failure: SendFailure): void {
     this.#counters.drop(errnoToDropReason(failure.errno));

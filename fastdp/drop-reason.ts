@@ -8,15 +8,15 @@ export const DropReason = {
   none: 0,
   /** The frame is shorter than an Ethernet header (14 bytes). */
   frameTooShort: 1,
-  /** The frame exceeds the maximum record size of 65,535 bytes. */
+  /** The frame is longer than 65,535 bytes, which is the most that the wire format can carry. */
   frameTooLong: 2,
   /** The frame is a spanning tree BPDU, which must not leave the host. */
   spanningTree: 3,
   /** The destination is on this host, so the bridge has already delivered the frame. */
   localDestination: 4,
   /**
-   * The captured frame has a remote source MAC address, which means that the bridge sent an
-   * injected frame back.
+   * A frame captured from the local bridge has the source MAC address of a remote workload. This
+   * happens when the bridge sends back a frame that the router wrote to it.
    */
   macReflected: 5,
   /** There is no route to the destination, or no neighbour to broadcast to. */
@@ -32,8 +32,8 @@ export const DropReason = {
   /** The packet exceeds the path MTU, but ICMP rules forbid sending an error for it. */
   tooBigSilent: 11,
   /**
-   * The frame is too large for a datagram. The limit depends on whether the datagram has the DF bit
-   * set.
+   * The frame does not fit into one UDP datagram. The size limit depends on whether the datagram is
+   * sent with the DF (don't fragment) bit.
    */
   exceedsDatagram: 12,
   /** The IPv4 packet cannot be fragmented because it is truncated or the MTU is too small. */
@@ -44,15 +44,15 @@ export const DropReason = {
   sourceIsSelf: 15,
   /** The source or destination peer is not in the topology. */
   unknownPeer: 16,
-  /** There is no confirmed connection to the datagram's sender. */
+  /** The datagram came from a peer to which this host has no established connection. */
   unknownSender: 17,
   datagramTooShort: 18,
   /** The datagram failed authentication. */
   forged: 19,
   replayed: 20,
-  /** A record extends past the end of its datagram. */
+  /** The length field of an encapsulated frame points past the end of the datagram. */
   recordTruncated: 21,
-  /** The datagram has 1 to 13 extra bytes after its last record. */
+  /** The datagram has 1 to 13 extra bytes after its last encapsulated frame. */
   trailingBytes: 22,
   /**
    * A control frame was relayed or addressed to another peer. Control frames must come directly
@@ -82,15 +82,25 @@ export const DropReason = {
   epochUnknown: 34,
   /** A captured GSO frame has a segment size below the minimum TCP MSS. */
   segmentsTooSmall: 35,
-  /** A GSO frame exceeded the rate limit for small segments (outbound/segment-limit.ts). */
+  /**
+   * The sender exceeded the rate limit for GSO frames with very small segments. See
+   * outbound/segment-limit.ts.
+   */
   segmentFlood: 36,
-  /** The sender exceeded the rate limit for unknown unicast (outbound/flood-limit.ts). */
+  /**
+   * The sender exceeded the rate limit for frames to unknown MAC addresses, which have to be
+   * flooded. See outbound/flood-limit.ts.
+   */
   unknownFlood: 37,
   /**
-   * The same broadcast or relayed frame recently arrived on another link (inbound/loop-guard.ts).
+   * The frame appears to be in a forwarding loop, because an identical frame recently arrived on
+   * another link. See inbound/loop-guard.ts.
    */
   looping: 38,
-  /** The end-to-end key for a relayed peer was not negotiated in time (relayed-pairs.ts). */
+  /**
+   * The frame needs end-to-end encryption, but the key exchange with the destination peer did not
+   * finish in time. See relayed-pairs.ts.
+   */
   noPairKey: 39,
   /**
    * A lane (an additional data plane thread) received a broadcast, multicast or relayed frame.

@@ -29,8 +29,8 @@ export class InboundPipeline {
   }
 
   /**
-   * Processes one datagram. Returns the sender's link if the datagram may have queued actions on
-   * that link, or null otherwise.
+   * Decrypts one datagram and dispatches its frames. Returns the sender's link if the caller needs
+   * to check that link for queued actions, such as a heartbeat reply. Otherwise returns null.
    */
   handleDatagram(datagram: ReceivedDatagram): Link | null {
     const { routes, dispatcher, secretbox, counters } = this.#deps;

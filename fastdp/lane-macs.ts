@@ -14,21 +14,28 @@ export interface ObservedMac {
   readonly mac: number;
   readonly peer: PeerName;
   /**
-   * Whether the address was seen at a different peer than the MAC table lists. If false, the report
-   * only refreshes the entry, so a delayed report cannot undo a move.
+   * Whether the MAC address has moved, meaning that the MAC table lists a different peer for it. If
+   * false, the primary thread only refreshes the existing entry. This prevents a delayed report
+   * from undoing a more recent move.
    */
   readonly isMove: boolean;
 }
 
 interface CacheEntry {
   peer: number;
-  /** The table's change counter at the time `peer` was read. */
+  /**
+   * The value of the MAC table's change counter when this entry was cached. The entry is stale if
+   * the counter has changed since then.
+   */
   changes: number;
   reportedMs: number;
 }
 
 const MAX_KNOWN = 16_384;
-/** Interval for refreshing an address, well within the MAC table's ten-minute expiry. */
+/**
+ * How often an active MAC address is reported to the primary thread. The reports keep its MAC table
+ * entry from expiring, which happens after ten minutes.
+ */
 const REFRESH_MS = 60_000;
 const MOVE_REPORT_MS = 100;
 /**
@@ -42,7 +49,7 @@ export class SharedMacTableReader implements MacLookup {
   readonly #table: ReadonlyMacTable;
   readonly #onHeard: (heard: ObservedMac) => void;
   readonly #reports = new TokenBucket(REPORTS, 0);
-  /** Lookup cache. BOUNDED by MAX_KNOWN. */
+  /** Cached MAC table lookups, keyed by MAC address. BOUNDED by MAX_KNOWN. */
   readonly #known = new Map<number, CacheEntry>();
 
   constructor(localPeer: PeerName, table: ReadonlyMacTable, onHeard: (heard: ObservedMac) => void) {

@@ -29,17 +29,20 @@ const MAX_AGE_MS = 10 * 60_000;
 const REFRESH_MS = 60_000;
 const SCAN_MS = 60_000;
 /**
- * How long a remote MAC address must be silent before a captured frame can move it to this host.
- * The delay filters out injected frames that the bridge sends back, which return within
- * milliseconds. outbound.ts detects most real moves sooner by checking the frame's contents.
+ * After a frame from a remote MAC address arrives, the address cannot be learnt as local for this
+ * long. The local bridge sometimes sends such frames back within milliseconds, and that must not
+ * look like a move. outbound.ts detects most real moves sooner by checking the frame's contents.
  */
 export const MAC_MOVE_HOLD_DOWN_MS = 2_000;
 /**
- * How long the flow caches may reuse a MAC lookup. Cached frames do not refresh the table, so this
- * must be a small fraction of MAC_MOVE_HOLD_DOWN_MS.
+ * How long the data plane may reuse a cached MAC lookup. Frames that hit the cache do not update
+ * the MAC table's timestamps, so this value must be much smaller than MAC_MOVE_HOLD_DOWN_MS.
  */
 export const FLOW_CACHE_TTL_MS = 250;
-/** Number of moves within CONTEST_MS after which an address is reported as a duplicate. */
+/**
+ * A MAC address that moves between hosts this many times within CONTEST_MS is reported as a
+ * duplicate.
+ */
 const CONTESTED_MOVES = 6;
 const CONTEST_MS = 5 * 60_000;
 /**
@@ -49,7 +52,10 @@ const CONTEST_MS = 5 * 60_000;
 const VIRTUAL_ROUTERS = [0x5e_0001, 0x5e_0002];
 /** Maximum number of duplicate addresses to report. */
 const MAX_CONTESTED = 8;
-/** Divisor that isolates the multicast (I/G) bit of a MAC address stored as a number. */
+/**
+ * MAC addresses are stored as 48-bit numbers. Dividing an address by this value moves its multicast
+ * (I/G) bit into the lowest position.
+ */
 const GROUP_BIT = 2 ** 40;
 
 /** Receives every change to the MAC table. */
@@ -78,8 +84,8 @@ interface MacEntry {
    */
   seenMs: number;
   /**
-   * The time at which the last frame arrived from the remote peer, excluding flow cache hits. See
-   * MAC_MOVE_HOLD_DOWN_MS.
+   * When the last frame from this address arrived from a remote peer. Frames that hit the flow
+   * cache do not update it. The time is compared with MAC_MOVE_HOLD_DOWN_MS to detect moves.
    */
   remoteFrameMs: number;
   /** Number of moves since `movesSinceMs`. The count restarts after CONTEST_MS. */
@@ -95,8 +101,8 @@ export class MacTable {
   /** Each peer's entries in LRU order. Refreshing an entry moves it to the end. */
   readonly #byPeer = new Map<PeerName, Map<number, MacEntry>>();
   /**
-   * Cache of the most recently used entries, because consecutive frames usually belong to the same
-   * flow.
+   * The entries that were most recently learnt and looked up. They are cached because consecutive
+   * frames usually have the same addresses.
    */
   #lastLearnt: MacEntry | undefined;
   #lastLookup: MacEntry | undefined;
@@ -164,8 +170,9 @@ export class MacTable {
   }
 
   /**
-   * Learns the source address of a captured frame. Returns false if the address belongs to a remote
-   * peer. The bridge has then probably sent back an injected frame, and the caller should drop it.
+   * Learns the source MAC address of a frame read from the local bridge. Returns false if a remote
+   * peer has just used that address. In that case the bridge has probably sent a received frame
+   * back, and the caller should drop the frame.
    */
   learnLocal(mac: number, nowMs: number): boolean {
     const entry = this.#entryFor(mac, this.#localPeer, nowMs);

@@ -21,8 +21,8 @@ export interface OutboundDeps {
   readonly forwarding: FrameForwarder;
   readonly counters: DataPlaneCounters;
   /**
-   * Records the frames that were recently flooded to the bridge, to detect when the bridge sends
-   * them back.
+   * Remembers the flooded frames that recently arrived from other hosts. It is used to recognise
+   * such a frame if the local bridge sends it back.
    */
   readonly loops: LoopGuard;
 }
@@ -76,10 +76,12 @@ export class OutboundPipeline {
   }
 
   /**
-   * Returns true if a captured frame shows that a remote MAC address has moved to this host.
-   * Returns false if the bridge may just have sent back an injected frame. The move must be
-   * detected immediately, because VRRP routers briefly share an address and need each other's
-   * frames to elect a master.
+   * Decides whether a frame with a remote source MAC address means that the address has moved to
+   * this host. Returns false if the bridge may only have sent back a frame received from another
+   * host.
+   *
+   * Moves must be detected immediately for VRRP to work. VRRP routers briefly share a MAC address,
+   * and they need each other's frames to elect a master.
    */
   #hasMoved(frame: Frame, nowMs: number): boolean {
     const isForOthers = this.#macs.lookup(frame.destinationMac) !== this.#localPeer;
@@ -87,9 +89,9 @@ export class OutboundPipeline {
   }
 
   /**
-   * Forwards a GSO frame with a single lookup for all of its segments. Returns the number of frames
-   * to charge against the burst limit, or 0 if the caller must segment the frame and forward the
-   * segments individually.
+   * Forwards a GSO frame with a single route lookup for all of its segments. Returns the number of
+   * frames that the caller should count towards its read limit. Returns 0 if the caller must
+   * segment the frame and forward each segment itself.
    */
   handleGsoFrame(gsoFrame: GsoFrame, nowMs: number): number {
     const limit = this.#segments.check(gsoFrame, nowMs);

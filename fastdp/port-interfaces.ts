@@ -25,8 +25,9 @@ export interface DatagramPort {
    */
   readonly arena: Uint8Array;
   /**
-   * Memory for the 16 datagram builders, 65,507 bytes each. It shares an allocation with the send
-   * buffer, so copying between them is cheaper. If omitted, DatagramSealer allocates the memory.
+   * Working memory in which DatagramSealer assembles up to 16 datagrams of 65,507 bytes each.
+   * Copying is faster if it shares an ArrayBuffer with `arena`. If omitted, DatagramSealer
+   * allocates its own memory.
    */
   readonly scratch?: Uint8Array;
   /**
@@ -35,8 +36,9 @@ export interface DatagramPort {
    */
   reserve(bytes: number): number;
   /**
-   * Queues the first `bytes` of the last reservation as up to MAX_BATCH_DATAGRAMS datagrams of
-   * `segmentBytes` each. The last datagram may be shorter.
+   * Queues data for sending after the caller has written it to the space returned by `reserve`. The
+   * data is `bytes` long and is split into datagrams of `segmentBytes` each, of which the last may
+   * be shorter. There must be at most MAX_BATCH_DATAGRAMS datagrams.
    * @param df Whether the datagrams must not be fragmented. Over IPv4, this sets the DF bit.
    */
   commit(

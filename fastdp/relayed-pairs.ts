@@ -26,8 +26,8 @@ const MAX_WAITING = 1024;
 const WAIT_MS = 3_000;
 const KEY_REQUEST_INTERVAL_MS = 1_000;
 /**
- * Rate limit for key exchanges triggered by encrypted frames for which this host has no key, for
- * example after a restart. The limit is needed because the source peer of such a frame may be
+ * An encrypted frame from a peer without a known key triggers a key exchange, for example after
+ * this host restarts. These exchanges are rate-limited, because the frame's source peer could be
  * spoofed.
  */
 const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };

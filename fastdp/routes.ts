@@ -24,14 +24,17 @@ export class ForwardingTable {
   /** Index from short ID to peer, built on first use. */
   #byShortId: ReadonlyMap<number, PeerName> | null = null;
   /**
-   * Cache of the last lookups, because consecutive frames usually belong to the same flow. A peer
-   * name of -1 marks an empty cache entry.
+   * The following fields cache the most recent route lookups, because consecutive frames usually go
+   * to the same peer. A peer name of -1 means that nothing is cached.
    */
   #lastDestination = -1;
   #lastLink: Link | null = null;
   #lastPlainLink: Link | null = null;
   #lastKnown = -1;
-  /** Cache of the last sender lookup, keyed by the high and low parts of the peer name. */
+  /**
+   * These fields cache the most recent result of `senderLink`. The sender's 48-bit peer name is
+   * stored as its high 16 bits and its low 32 bits.
+   */
   #senderHigh = -1;
   #senderLow = 0;
   #senderLink: Link | undefined;
@@ -92,8 +95,9 @@ export class ForwardingTable {
   }
 
   /**
-   * The next hop for each reachable host. These are also the branches of the local broadcast tree
-   * (docs/reference/wire-protocol.md 7.3).
+   * Maps each reachable host to the neighbour that is its next hop. Broadcasts that originate on
+   * this host follow the same routes.
+   * Source: docs/reference/wire-protocol.md 7.3.
    */
   get nextHops(): ReadonlyMap<PeerName, PeerName> {
     return this.#tables.unicast;
@@ -106,8 +110,8 @@ export class ForwardingTable {
   }
 
   /**
-   * Returns the link to the next hop, or null if there is none or the destination needs end-to-end
-   * encryption.
+   * Returns the next-hop link for a destination that does not need end-to-end encryption. Returns
+   * null if the destination needs such encryption or is unreachable.
    */
   plainLink(destination: PeerName): Link | null {
     if (destination !== this.#lastDestination) this.#findLink(destination);

@@ -68,7 +68,10 @@ export interface MulticastStreamStats {
    * included in `copies`.
    */
   readonly unaskedCopies: number;
-  /** Number of copies for unsubscribed hosts that were dropped by the sender's rate limit. */
+  /**
+   * Number of frame copies that were not sent because the workload exceeded its flooding rate
+   * limit. The limit applies only to copies for hosts that have not joined the group.
+   */
   readonly droppedCopies: number;
 }
 

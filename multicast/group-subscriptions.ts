@@ -1,10 +1,12 @@
 /**
- * Tracks the multicast groups that each host needs, which the host publishes in the record store. A
- * host receives every group until it has published a record since its last start, so a missing
- * record only causes extra traffic.
+ * Tracks the multicast groups that each host subscribes to. Each host publishes its subscriptions
+ * as a record that is replicated to all other hosts. A host is sent every group until it has
+ * published a record since its last start, so a missing record only causes extra traffic.
  *
- *   peer UID u64 ‖ 0 ‖ IPv4 count u16 ‖ IPv4 groups, 4 bytes each ‖ IPv6 groups, 16 bytes each
- *   peer UID u64 ‖ 1 ‖ reason for needing every group, UTF-8
+ * A record starts with the host's 64-bit process UID and a type byte. Integers are big-endian.
+ * - Type 0 is followed by a 16-bit count of IPv4 groups, the IPv4 groups (4 bytes each), and the
+ *   IPv6 groups (16 bytes each).
+ * - Type 1 means that the host needs every group. It is followed by the reason, as UTF-8 text.
  */
 import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
@@ -35,7 +37,10 @@ const MAX_REASON_CHARS = 100;
 
 export interface GroupSubscriptionTableDeps {
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
-  /** Returns the UID of a host's current process, or null if the host is not in the topology. */
+  /**
+   * Returns the UID of a host's router process, which changes on every restart. Returns null if the
+   * host is not in the topology.
+   */
   readonly uidOf: (host: PeerName) => bigint | null;
 }
 
@@ -46,14 +51,20 @@ interface GroupRecord {
 
 export class GroupSubscriptionTable {
   /**
-   * Called when a remote host's multicast groups change. `needs` is null if the host has no current
-   * record. Such a host is sent every group.
+   * Called when a remote host's multicast subscriptions change. `needs` is null if the host's
+   * subscriptions are unknown, in which case it must be sent every group.
    */
   onNeeds: (host: PeerName, needs: GroupSubscription | null) => void = () => {};
   readonly #deps: GroupSubscriptionTableDeps;
-  /** The latest record from each host. BOUNDED by the number of origins in the record store. */
+  /**
+   * The latest subscription list that each host has published, even if the host has since
+   * restarted. BOUNDED by the number of hosts in the record store.
+   */
   readonly #records = new Map<PeerName, GroupRecord>();
-  /** The groups in effect for each host, excluding records from before the host's last restart. */
+  /**
+   * The multicast subscriptions that currently apply to each host. Subscriptions published before a
+   * host's last restart are excluded.
+   */
   readonly #known = new Map<PeerName, GroupSubscription>();
   #pairs = 0;
 
@@ -70,8 +81,8 @@ export class GroupSubscriptionTable {
   }
 
   /**
-   * Returns the multicast groups that a host needs, or null if it has no current record. Such a
-   * host is sent every group.
+   * Returns the multicast groups that a host subscribes to. Returns null if the host has published
+   * no subscriptions since it started, in which case it must be sent every group.
    */
   of(host: PeerName): GroupSubscription | null {
     return this.#known.get(host) ?? null;
@@ -84,7 +95,10 @@ export class GroupSubscriptionTable {
     this.#deps.records.publish(HOST_RECORD_TYPE.groups, 0, encodeGroupRecord({ uid, needs }));
   }
 
-  /** Revalidates all records after hosts have left or restarted. */
+  /**
+   * Stops using the subscriptions of hosts that have left or restarted. Call this whenever the set
+   * of peers changes.
+   */
   handlePeersChanged(): void {
     for (const host of this.#records.keys()) this.#revalidate(host);
   }
@@ -121,7 +135,7 @@ export function encodeGroupRecord({ uid, needs }: GroupRecord): Uint8Array {
 }
 
 /**
- * Decodes a host's group record.
+ * Decodes the multicast subscriptions that a host has published.
  * @throws {DecodeError} `truncated` or `multicast-invalid`.
  */
 export function decodeGroupRecord(content: Uint8Array): GroupRecord {

@@ -25,8 +25,8 @@ export interface LocalWorkload {
 }
 
 /**
- * Dependencies of the multicast feature. The functions are called only when building a report, so
- * they may use features that start later.
+ * Dependencies of the multicast feature. The functions declared here are called only to build a
+ * status report, so they may rely on components that are created after this feature.
  */
 export interface MulticastDeps extends MulticastServiceDeps {
   /** Returns the status of the data plane, or null if it does not respond. */

@@ -31,11 +31,17 @@ const FAMILIES: readonly IpFamily[] = [4, 6];
 const QUERY_INTERVAL_MS = 60_000;
 /** Maximum response time advertised in general queries. */
 const MAX_RESPONSE_MS = 10_000;
-/** Membership timeout, which tolerates two lost reports. */
+/**
+ * A workload stops counting as a member of a group if it sends no IGMP or MLD report for this long.
+ * The timeout allows for two lost reports.
+ */
 const LIFETIME_MS = 200_000;
 /** How long a multicast router is remembered after its last message. Source: RFC 3376 8.5. */
 const ROUTER_LIFETIME_MS = 255_000;
-/** Number of startup queries, after which the table is considered complete. */
+/**
+ * Number of general IGMP and MLD queries sent at startup. After these queries, all local listeners
+ * are assumed to be known.
+ */
 const STARTUP_QUERIES = 3;
 const STARTUP_INTERVAL_MS = 5_000;
 const STARTUP_RESPONSE_MS = 4_000;
@@ -44,8 +50,9 @@ const LAST_MEMBER_RESPONSE_MS = 800;
 const LAST_MEMBER_INTERVAL_MS = 1_000;
 const LAST_MEMBER_QUERIES = 2;
 /**
- * If the timer for removing a group fires later than this tolerance, the removal is postponed,
- * because reports may still be queued.
+ * A group is removed when its last member queries time out. If that timer fires more than this much
+ * too late, the process was probably stalled and reports may still be queued. The removal is then
+ * postponed by the same amount.
  */
 const LATE_MS = 200;
 /** Rate limit for queries to a single group or workload: a burst of 64, then one every 5 ms. */
@@ -66,7 +73,11 @@ const OVERFLOW_MS = 60_000;
 interface Membership {
   /** Time of the last report from each listener. */
   readonly listeners: Map<Mac, number>;
-  /** State of the last member queries, or null while the group has listeners. */
+  /**
+   * Progress of the IGMP or MLD queries that are sent after the group's last listener leaves. It
+   * holds the number of queries sent and the time of the next step. It is null while the group has
+   * listeners.
+   */
   search: { asked: number; nextMs: number } | null;
 }
 
@@ -78,7 +89,10 @@ export class LocalMulticastListenerTable {
    * The time at which each local multicast router or querier was last seen. BOUNDED by MAX_ROUTERS.
    */
   readonly #routers = new Map<Mac, number>();
-  /** Queries to send, which the caller drains after each input. BOUNDED by QUERY_LIMIT. */
+  /**
+   * IGMP and MLD queries waiting to be returned by `pollQuery`. BOUNDED by QUERY_LIMIT, because the
+   * caller empties the queue after every event.
+   */
   readonly #queries: MulticastMembershipQuery[] = [];
   readonly #queryLimit: TokenBucket;
   #incompleteReason: string | null = null;
@@ -93,8 +107,9 @@ export class LocalMulticastListenerTable {
   }
 
   /**
-   * The reason this host must receive every group, as a clause for status output, or null if
-   * `groups` is complete.
+   * Explains why the list of local groups may be incomplete, for example "it has just started".
+   * While there is such a reason, this host must receive every multicast group. The value is null
+   * if the list is complete.
    */
   get incompleteReason(): string | null {
     return this.hasRouter ? 'it has a multicast router' : this.#incompleteReason;

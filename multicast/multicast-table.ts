@@ -26,22 +26,26 @@ import {
 import { LocalMulticastListenerTable } from './local-listeners.js';
 
 /**
- * Delay for batching changes before publishing, since an application often joins several groups at
- * startup.
+ * How long to collect subscription changes before announcing them to other hosts. An application
+ * often joins several groups at once, and the delay combines those changes into one update.
  */
 const COLLECT_MS = 10;
-/** Rate limit for publishing the group record: a burst of 20, then one per second. */
+/**
+ * Rate limit for announcing this host's multicast subscriptions to other hosts: a burst of 20
+ * updates, then one per second.
+ */
 const PUBLISH_LIMIT = { capacity: 20, refillMs: 1_000 };
 /**
- * How long a host subscribes to every group after its subscriptions have changed faster than
- * PUBLISH_LIMIT allows.
+ * If this host joins groups faster than PUBLISH_LIMIT lets it announce them, it subscribes to all
+ * groups instead. It stays subscribed to all groups for this long.
  */
 const BACKOFF_MS = 60_000;
 
 export type MulticastAction =
   | { readonly type: 'ask'; readonly question: MulticastMembershipQuery }
   /**
-   * Sets the MAC addresses of the groups that a remote host needs. `macs` is null for all groups.
+   * Tells the data plane which multicast groups a remote host subscribes to, identified by their
+   * MAC addresses. If `macs` is null, the host receives all groups.
    */
   | { readonly type: 'needs'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
   /** Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. */
@@ -76,7 +80,10 @@ export class MulticastTable {
   readonly #deps: MulticastTableDeps;
   readonly #local: LocalMulticastListenerTable;
   readonly #subscriptions: GroupSubscriptionTable;
-  /** Reasons for receiving every group, by component. BOUNDED by the number of components. */
+  /**
+   * Requests from other components for this host to receive every multicast group. The key is the
+   * component's name and the value is its reason. BOUNDED by the number of components.
+   */
   readonly #reasons = new Map<string, string>();
   readonly #budget: TokenBucket;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
@@ -86,8 +93,8 @@ export class MulticastTable {
    */
   #publishAtMs: number | null = null;
   /**
-   * Whether remote reports are delivered to local workloads. The initial value matches the data
-   * plane's default.
+   * Whether IGMP and MLD reports from other hosts are delivered to local workloads. The initial
+   * value matches the data plane's default.
    */
   #deliversReports = true;
 
@@ -110,7 +117,10 @@ export class MulticastTable {
     this.#handleLocal(nowMs);
   }
 
-  /** Revalidates the remote records after hosts have joined, left or restarted. */
+  /**
+   * Stops using the subscriptions of hosts that have left or restarted. Call this whenever the set
+   * of peers changes.
+   */
   handlePeersChanged(): void {
     this.#subscriptions.handlePeersChanged();
   }
@@ -197,8 +207,8 @@ export class MulticastTable {
       this.#publishAtMs = this.#backoffUntilMs;
       return;
     }
-    // Skip publishing if nothing has changed. Having no record is equivalent to requesting every
-    // group.
+    // Skip publishing if the subscriptions have not changed. A host that has published nothing
+    // receives every group, so null is replaced by a string, which also means "every group".
     if (covers(published ?? '', needs) && covers(needs, published ?? '')) return;
     if (!this.#budget.tryTake(nowMs)) {
       if (covers(published ?? '', needs)) {

@@ -16,7 +16,10 @@ export class ReceivedDatagram {
   bytes = 0;
   from = NOWHERE;
   nowMs = 0;
-  /** Result of batch decryption, or `notTried` if the datagram is still encrypted. */
+  /**
+   * The result of decrypting this datagram as part of a UDP GRO batch. The value `notTried` means
+   * that the datagram still has to be decrypted.
+   */
   opened: DecryptResult = DecryptResult.notTried;
   /** Link to the datagram's sender. Set once the datagram has been accepted. */
   link: Link | null = null;

@@ -1,6 +1,7 @@
 /**
- * Third inbound stage: dispatches each record of a decrypted datagram. Control frames go to the
- * link's state machine, frames for other peers are relayed, and the rest go to the bridge.
+ * Third stage of the inbound pipeline: dispatches each frame in a decrypted datagram. Control
+ * frames go to the link's state machine. Frames for other peers are relayed. All other frames are
+ * written to the local bridge.
  * Source: docs/reference/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
@@ -65,7 +66,10 @@ export class RecordDispatcher implements RecordSink {
    * request may be sent first as unicast and then as a broadcast.
    */
   readonly #relayed = new LoopGuard();
-  /** Whether the current datagram may have queued actions on its link. */
+  /**
+   * Whether the current datagram was passed to its link's state machine. If so, the caller must
+   * check the link for queued actions.
+   */
   #linkTouched = false;
 
   constructor(options: DispatchOptions, deps: DispatchDeps) {
@@ -73,7 +77,10 @@ export class RecordDispatcher implements RecordSink {
     this.#deps = deps;
   }
 
-  /** Starts a new datagram, whose `link` must be set. Call this before `handleRecord`. */
+  /**
+   * Prepares to dispatch the frames of a new datagram. Call this before `handleRecord`, with
+   * `datagram.link` already set.
+   */
   begin(datagram: ReceivedDatagram): void {
     this.#datagram = datagram;
     this.#linkTouched = false;
@@ -115,8 +122,8 @@ export class RecordDispatcher implements RecordSink {
     if (destination === localPeer) {
       deliverInboundFrame(this.#deps, frame, source, null, nowMs);
     } else {
-      // // Sending this ICMP error cannot trigger another. The packet is either a small IPv4 packet
-      // without DF, or an IPv6 packet of at most 1,280 bytes.
+      // Sending this ICMP error cannot trigger a second "packet too big" error. The ICMP packet is
+      // either a small IPv4 packet without the DF bit, or an IPv6 packet of at most 1,280 bytes.
       this.#deps.forwarding.unicast(frame, source, destination, null);
     }
   }
@@ -199,7 +206,8 @@ export class RecordDispatcher implements RecordSink {
     const { buffer, offset, bytes } = this.#frame;
     const reason = pairs.open(source, buffer, offset, bytes, nowMs);
     const frameBytes = bytes - SEALED_OVERHEAD_BYTES;
-    // An empty frame only confirms that the sender has the key.
+    // A peer sends an empty encrypted frame to confirm that it has the key. There is nothing to
+    // deliver in that case.
     if (reason !== DropReason.none || frameBytes === 0) return reason;
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
     const frame = parseFrame(this.#frame, buffer, offset + SEALED_HEADER_BYTES, frameBytes);
@@ -224,7 +232,7 @@ export class RecordDispatcher implements RecordSink {
       return DropReason.looping;
     }
     if (from !== null) counters.framesRelayed += 1;
-    // The forwarding stage counts its own drops.
+    // `unicast` updates the drop counters itself, so return `none` to avoid counting a drop twice.
     forwarding.unicast(frame, source, destination, from);
     return DropReason.none;
   }
@@ -254,8 +262,8 @@ export class RecordDispatcher implements RecordSink {
       const mtu = frameBytes - ETHERNET_HEADER_BYTES;
       return path.handleMtuTest(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
     }
-    // // Do not acknowledge a corrupted fragmentation probe, but do not treat it as a connection
-    // error either.
+    // A valid fragmentation probe contains only zeros. Ignore a corrupted probe: do not acknowledge
+    // it, and do not fail the connection.
     for (let i = offset; i < offset + frameBytes; i++) {
       if (buffer[i] !== 0) return DropReason.none;
     }

@@ -12,7 +12,10 @@ import { DataViewCache } from '../packet/checksum.js';
 import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
 import type { ReceivedDatagram } from './datagram.js';
 
-/** Size of the source and destination peer names in a record header. */
+/**
+ * Combined size of the source and destination peer names in the header that precedes each
+ * encapsulated frame.
+ */
 const NAMES_BYTES = 12;
 /** Size of the two MAC addresses that precede the EtherType. */
 const MACS_BYTES = 12;
@@ -28,8 +31,9 @@ export class InboundFlowCache {
   #changes = 0;
 
   /**
-   * Caches the flow of the frame at `offset`, which must be preceded by its record header.
-   * `changes` is the MAC table's current change counter.
+   * Caches the flow of the frame at `offset`. The frame's encapsulation header must directly
+   * precede it in `buffer`. `changes` is the MAC table's change counter, which is used later to
+   * detect a stale cache entry.
    */
   begin(buffer: Uint8Array, offset: number, datagram: ReceivedDatagram, changes: number): void {
     const view = this.#views.of(buffer);

@@ -13,8 +13,9 @@ import { type Frame, FrameKind } from '../packet/frame.js';
 import { findTransportProtocol, TCP } from '../packet/transport.js';
 
 /**
- * How long a frame is remembered. This is longer than one pass around a loop of busy hosts, and
- * shorter than the one-second ARP retry interval, because a retry may take a different route.
+ * How long a frame is remembered for loop detection. The window must be longer than the time a
+ * frame takes to travel around a loop. It must also be shorter than the one-second ARP retry
+ * interval, so that a retry over a different route is not mistaken for a loop.
  */
 export const LOOP_DETECTION_WINDOW_MS = 500;
 /**
@@ -23,12 +24,15 @@ export const LOOP_DETECTION_WINDOW_MS = 500;
  */
 const TABLE_SIZE = 8_192;
 /**
- * Number of bytes hashed in full at the start of the frame and after the checksum. Beyond that,
- * only every eighth word is hashed.
+ * Number of leading bytes that are hashed in full in each hashed region of a frame. For speed, the
+ * rest of the region is only sampled, at four bytes in every STRIDE_BYTES.
  */
 const DENSE_BYTES = 128;
 const STRIDE_BYTES = 32;
-/** Largest frame that may have zero padding: the Ethernet minimum without FCS, plus a VLAN tag. */
+/**
+ * Size of the largest frame that may end in Ethernet padding. It is the 60-byte minimum frame size
+ * (excluding the FCS) plus a 4-byte VLAN tag.
+ */
 const MAX_PADDED_BYTES = 64;
 const TCP_SYN = 0x02;
 

@@ -48,7 +48,8 @@ function openBox(
     secretbox.open(buffer, at, boxBytes, nonce, newest) ||
     (previous !== null && secretbox.open(buffer, at, boxBytes, nonce, previous));
   if (!isGenuine) return DropReason.forged;
-  // // Read the DF flag from the sequence field, because a router on the path may clear the DF bit
+  // Datagrams sent with and without the DF (don't fragment) bit have separate replay windows. Read
+  // the flag from the top bit of the sequence number, because a middlebox may have cleared the bit
   // in the IP header.
   const window = high >>> 31 === 1 ? link.replayDf : link.replayNonDf;
   return window.accept(high & 0x7fff_ffff, low) ? DropReason.none : DropReason.replayed;

@@ -48,14 +48,15 @@ export function deliverInboundFrame(
   isPrivate = false,
 ): boolean {
   const { macs, forwarding } = deps;
-  // // Learn the source MAC address first, so that the frame is recognised if the bridge sends it
-  // back.
+  // Learn the source MAC address before writing to the bridge. If the bridge sends the frame back,
+  // the outbound pipeline can then recognise it as remote and drop it.
   macs.learnRemote(frame.sourceMac, source, nowMs);
   if (frame.bytes <= MAX_ARP_FRAME_BYTES) deps.arp?.noteRemote(frame);
   const isLocalDestination = forwarding.isLocalDestination(frame.destinationMac);
   if (frame.mayBePartial && !isLocalDestination) {
-    // Complete the checksum before the write. The TAP device may queue the frame without copying
-    // it, and forwarding to a legacy peer would later modify it in place.
+    // Complete the checksum now, because the frame must not change once it is queued for the TAP
+    // device. Otherwise, forwarding the frame to a Weave Net 2 peer would complete the checksum
+    // later, in the same buffer.
     forwarding.completeChecksum(frame);
   }
   const connId = from?.connId ?? NO_CONNECTION_ID;
@@ -83,9 +84,10 @@ function writeToGroup(deps: BridgeWriteDeps, frame: Frame): void {
     writeToBridge(deps, buffer, offset, bytes, mayBePartial);
     return;
   }
-  // // Rewrite the destination to broadcast so that the bridge does not snoop this query. A snooped
-  // MLD query would make the bridge filter neighbour discovery. A snooped group-specific IGMP
-  // query, which may be forged, would make it prune listeners that do not reply.
+  // Change the query's destination MAC address to broadcast, so that the bridge's multicast
+  // snooping ignores it. If the bridge saw an MLD query, it would start filtering IPv6 neighbour
+  // discovery. If it saw a group-specific IGMP query, it would drop listeners that do not reply,
+  // and such a query could be forged.
   const copy = buffer.slice(offset, offset + bytes);
   writeU48(copy, 0, BROADCAST_MAC);
   writeToBridge(deps, copy, 0, bytes, mayBePartial);

@@ -10,8 +10,8 @@
  * polling: their replies arrive quickly, but no traffic follows.
  */
 /**
- * How long to busy-poll before sleeping. This is roughly the RTT through two routers, so a reply
- * usually arrives in time.
+ * How long to busy-poll before the thread sleeps. This is roughly the RTT between workloads on two
+ * nearby hosts, so a reply usually arrives while the thread is still polling.
  */
 export const BUSY_POLL_MS = 0.2;
 /** Busy polling stops after this many consecutive polling periods without input. */
@@ -19,8 +19,8 @@ const MAX_MISSES = 3;
 
 export interface BusyPollerDeps {
   /**
-   * Waits up to `timeoutMs` (an integer, or 0 to not block) and returns the number of ready
-   * descriptors.
+   * Waits for file descriptors to become ready, like poll(2), and returns how many are ready.
+   * `timeoutMs` must be an integer. A timeout of 0 returns immediately.
    */
   readonly poll: (timeoutMs: number) => number;
   /** Yields the CPU to other threads. */

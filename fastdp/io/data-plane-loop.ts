@@ -38,9 +38,9 @@ import { TapDevice } from './tap-device.js';
 import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from './udp-port.js';
 
 /**
- * Maximum number of frames captured per loop iteration, counting each GSO segment. This fills about
- * four maximum-size UDP GSO batches. Smaller bursts cost 10% more CPU, and larger bursts gain
- * nothing.
+ * Maximum number of frames read from the TAP device per loop iteration. Each segment of a GSO frame
+ * counts as one frame. In benchmarks, smaller values cost 10% more CPU and larger values brought no
+ * gain.
  */
 const FRAME_BURST = 192;
 /**
@@ -63,11 +63,17 @@ const FAILURE_PAUSE_MS = 50;
 
 const TAP_SLOT = 0;
 const WAKE_SLOT = 1;
-/** Poll slot of the first UDP socket. Each address family uses one slot. */
+/**
+ * Index of the first UDP socket in the poll(2) array. The array has one UDP socket for each address
+ * family.
+ */
 const UDP_SLOT = 2;
 
 export interface DataPlaneLoopDeps extends AeadCiphers {
-  /** One UDP socket pair per address family that the host supports. */
+  /**
+   * The UDP sockets. Each supported address family has two: one socket sets the DF (don't fragment)
+   * bit and the other does not.
+   */
   readonly udp: readonly UdpSocketPair[];
   readonly offloads: Offloads;
   readonly wake: EventFd;
@@ -106,10 +112,16 @@ export class DataPlaneLoop {
    */
   #tapBusy = false;
   #hasPendingCommands = false;
-  /** Value of the broadcast copy counter at which the current capture burst ends. */
+  /**
+   * The loop stops reading from the TAP device for this iteration when the data plane's
+   * `broadcastCopies` counter reaches this value.
+   */
   #copiesLimit = 0;
   #rounds = 0;
-  /** The data plane's frame count at the start of the last wait. */
+  /**
+   * The total number of frames processed when the loop last waited for input. It is used to detect
+   * whether there has been traffic since then.
+   */
   #framesMoved = 0;
   #datagramsReceived = 0;
   #receiveFailures = 0;
@@ -118,7 +130,8 @@ export class DataPlaneLoop {
 
   readonly #onFrame = (buffer: Uint8Array, offset: number, frameBytes: number): boolean => {
     const reason = this.#dataPlane.handleFrame(buffer, offset, frameBytes, this.#nowMs);
-    // After one ICMP error, skip the remaining segments of the GSO frame.
+    // If this segment was too big and caused an ICMP error, return false to skip the remaining
+    // segments of the same GSO frame.
     return reason !== DropReason.tooBigAnswered;
   };
 
@@ -290,7 +303,8 @@ export class DataPlaneLoop {
   }
 
   #receiveDatagrams(receiver: Receiver): void {
-    // If processing a datagram throws, more datagrams may still be waiting in the socket.
+    // Mark the socket as busy first. If processing a datagram throws, the next iteration then reads
+    // the remaining datagrams without sleeping.
     receiver.isBusy = true;
     let received: number;
     try {
@@ -341,7 +355,7 @@ export class DataPlaneLoop {
     switch (command.type) {
       case 'prepare':
         dataPlane.prepare(command.peering);
-        // Wipe the message's copy of the key. The data plane has made its own.
+        // Wipe the session key in the command, now that the data plane has made its own copy.
         command.peering.sessionKey?.fill(0);
         return;
       case 'confirm':
@@ -483,7 +497,8 @@ export class DataPlaneLoop {
     this.#failuresInARow++;
     this.#warn('data plane loop iteration failed', errorCode(error), errorText(error));
     if (this.#failuresInARow >= FAILURES_BEFORE_PAUSE) {
-      // Blocking is safe because this thread does not run an event loop.
+      // Sleep briefly so that repeated failures do not use a whole CPU. Blocking is safe because
+      // this thread does not use the Node.js event loop.
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, FAILURE_PAUSE_MS);
     }
   }

@@ -19,7 +19,10 @@ export interface DataPlaneThreadDeps {
   /** The eventfd that wakes the data plane thread. The caller retains ownership. */
   readonly wake: EventFd;
   readonly onReport: (report: DataPlaneReport) => void;
-  /** Called after the thread's last report, with the error message, or null on a clean exit. */
+  /**
+   * Called when the thread has exited and all of its reports have been delivered. `text` is the
+   * error message, or null after a clean exit.
+   */
   readonly onExit: (text: string | null) => void;
 }
 

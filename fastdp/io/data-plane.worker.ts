@@ -3,7 +3,7 @@
  * and runs the loop until the `close` command. The loop never returns to the Node.js event loop, so
  * it polls the message port for commands.
  */
-// // Import `performance` explicitly, because the global is a getter that would run on every loop
+// Import `performance` explicitly, because the global is a getter that would run on every loop
 // iteration.
 import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
@@ -42,9 +42,9 @@ export interface DataPlaneWorkerData {
 const TIME_SLICE_NS = 100_000;
 
 /**
- * Nice value of the data plane thread. At normal priority on a busy host, the TAP device's
- * 1,000-frame queue overflows because it has no backpressure, and TCP streams stall for seconds.
- * The kernel's own packet processing also takes priority over user threads.
+ * Nice value that raises the priority of the data plane thread. At normal priority, the thread can
+ * fall behind on a busy host. The TAP device's 1,000-frame queue then overflows, and TCP streams
+ * stall for seconds.
  */
 const DATA_NICE = -10;
 
@@ -68,7 +68,7 @@ function testOffloads(offloads: Offloads): () => void {
 }
 
 /**
- * Loads the ciphers, tests the offloads and opens the loop.
+ * Loads the cipher libraries, runs the offload self-test and creates the data plane's main loop.
  * @throws {WeaveError} With a user-facing message.
  */
 async function open(): Promise<DataPlaneLoop> {
@@ -128,8 +128,8 @@ function openLoop(
       udp,
       offloads,
       wake: new EventFd(start.wakeFd),
-      // // Use whole milliseconds, because V8 allocates fractional numbers on the heap when they
-      // are passed between functions.
+      // Use whole milliseconds, because V8 allocates fractional numbers on the heap when they are
+      // passed between functions.
       nowMs: () => Math.floor(performance.now()),
       nextCommand: () => receiveMessageOnPort(start.port)?.message as DataPlaneCommand | undefined,
       report,
@@ -164,7 +164,8 @@ async function run(): Promise<void> {
   } catch (error) {
     report({ type: 'start-failed', code: errorCode(error), text: errorText(error) });
   }
-  // Closing the last open handle ends the thread.
+  // The message port is the last handle that keeps this worker thread alive, so closing it ends the
+  // thread.
   start.port.close();
 }
 

@@ -42,16 +42,18 @@ export interface SleeveOptions {
   readonly strictSource?: boolean;
   /** Size of each socket's send and receive buffers. */
   readonly socketBufferBytes?: number;
-  /** Data path features to disable. */
+  /** Offloads and other optimisations that the user turned off with `--disable`. */
   readonly disabled?: readonly DataPathFeature[];
   /** Whether the offloads already passed the self-test on the running kernel. Defaults to false. */
   readonly offloadsTested?: boolean;
   /**
-   * Queue steering handles, set if several data planes share the TAP device. Requires `persistTap`.
+   * Handles to the eBPF program that distributes frames across the TAP device's queues. Set this
+   * only if several data plane threads share the device. `persistTap` must then be true.
    */
   readonly steering?: QueueSteeringHandles;
   /**
-   * Index of the data plane thread, where 0 is the primary thread. Other values require `steering`.
+   * Index of the data plane thread. The primary thread has index 0. Any other index requires the
+   * `steering` option.
    */
   readonly lane?: number;
 }
@@ -94,13 +96,17 @@ export type DataPlaneCommand =
    */
   | { readonly type: 'heard'; readonly heard: ObservedMac }
   /**
-   * Makes a lane (an additional data plane thread) reopen its queue on a recreated TAP device. All
-   * lower-numbered queues are already open.
+   * Tells an additional data plane thread to reopen its queue after the TAP device was recreated.
+   * Queues must be opened in order, so this command is sent only after the preceding thread has
+   * opened its queue.
    */
   | { readonly type: 'reopen-tap' }
   /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */
   | { readonly type: 'send-singly'; readonly peer: PeerName | null; readonly reason: string }
-  /** Multicast commands. See the corresponding methods of `DataPlane`. */
+  /**
+   * The next three commands control multicast. They invoke `sendMulticastQuery`, `setGroups` and
+   * `setReportDelivery` on the data plane.
+   */
   | { readonly type: 'ask-groups'; readonly question: MulticastMembershipQuery }
   | { readonly type: 'groups'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
   | { readonly type: 'hear-reports'; readonly isWanted: boolean }

@@ -150,8 +150,9 @@ function testTap(offloads: Offloads, devices: TapDevice[]): void {
   const plain = open('wtest-plain', new Offloads(['tap-checksum']));
   const segmenting = open('wtest-cutting', new Offloads());
   setLinkUp(BRIDGE);
-  // The bridge floods to both readers, so first discard the frames left over from the previous
-  // exchange.
+  // Sends frames through the bridge and returns the frames that `reader` receives. The bridge
+  // floods frames to both reading devices, so frames left over from the previous call are discarded
+  // first.
   const exchange = (sent: readonly TestPacket[], reader: TapDevice): TestPacket[] => {
     for (const device of [plain, segmenting]) readFrames(device);
     writeFrames(writer, sent);

@@ -39,8 +39,8 @@ export interface UdpOffloadTestSenders {
 }
 
 /**
- * Functions that send test frames through a TAP device. Both coalesce the segments into a GSO frame
- * before writing.
+ * Functions that write test frames to one TAP device and read them back from another. Both
+ * functions coalesce the segments into a single GSO frame before writing.
  */
 export interface TapOffloadTestSenders {
   /**

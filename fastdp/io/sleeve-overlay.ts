@@ -35,8 +35,8 @@ const STATUS_TIMEOUT_MS = 3000;
 /** How long to wait for the thread to handle `close` before terminating it. */
 const CLOSE_TIMEOUT_MS = 2000;
 /**
- * Interval for checking whether the data plane thread has loaded. Loading takes a few hundred
- * milliseconds.
+ * How often to check during startup whether the data plane thread has loaded its modules. Loading
+ * takes a few hundred milliseconds.
  */
 const LOADED_POLL_MS = 5;
 /** Maximum number of outstanding status requests. */
@@ -84,7 +84,10 @@ export class SleeveOverlay implements OverlayTransport {
   #nextRequestId = 1;
   #ready: ReadyReport | null = null;
   #state: 'starting' | 'running' | 'closing' | 'ended' = 'starting';
-  /** The last neighbour whose link lost UDP GSO batches, or null if there has been none. */
+  /**
+   * The most recent neighbour for which datagrams sent with UDP GSO were lost. It is null if no
+   * such loss has been detected.
+   */
   #lastGsoLossPeer: PeerName | null = null;
   #isGsoDisabled = false;
   /** The reason the thread exited, used in errors from later calls. */
@@ -103,8 +106,9 @@ export class SleeveOverlay implements OverlayTransport {
   /**
    * Starts the data plane thread, which opens the TAP device and the sockets.
    *
-   * If `openAfter` is a promise, the thread loads immediately but waits for it before opening
-   * anything. If it is a function, it is called and awaited once the thread has loaded.
+   * The thread loads its modules immediately, but `openAfter` can delay the opening of the device
+   * and sockets. If `openAfter` is a promise, the thread waits for that promise. If `openAfter` is
+   * a function, it is called after the modules have loaded, and the thread waits for its result.
    * @throws {WeaveError} `udp-port-in-use`, or an errno name with a user-facing message, for
    *   example if /dev/net/tun is missing. Nothing is left open on failure.
    */
@@ -230,8 +234,8 @@ export class SleeveOverlay implements OverlayTransport {
   }
 
   /**
-   * Sets the MAC addresses of the multicast groups that a remote host needs. Pass null for all
-   * groups.
+   * Sets the multicast groups that a remote host subscribes to, identified by their MAC addresses.
+   * If `macs` is null, the host receives all groups.
    */
   setGroups(host: PeerName, macs: readonly Mac[] | null): void {
     this.#send({ type: 'groups', host, macs });
@@ -248,8 +252,9 @@ export class SleeveOverlay implements OverlayTransport {
   }
 
   /**
-   * Disables the kernel fast path. Call this before adding the TAP device to the bridge, or
-   * workloads could forge punted frames.
+   * Tells the data plane that the kernel fast path is no longer in use. Call this before adding the
+   * TAP device to the bridge. Otherwise a workload could forge frames that appear to come from the
+   * fast path's eBPF program.
    */
   leaveKernel(): void {
     this.#send({ type: 'leave-kernel' });

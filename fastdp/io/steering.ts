@@ -1,9 +1,13 @@
 /**
- * The eBPF program that steers each frame to a TAP queue, and its two maps:
+ * Distributes frames across the queues of the TAP device, so that several data plane threads can
+ * share the load. An eBPF program selects the queue using two maps:
  *
- *   map     key                  value                                written by
- *   where   MAC (6) ‖ 0 0     →  peer (6) ‖ 1 if local ‖ 0            the primary data plane
- *   queues  peer (6) ‖ 0 0    →  count u32 ‖ queues u32, 4 bits each  the main thread
+ * - `where` maps a MAC address to its peer, and is written by the primary data plane thread. The
+ *   key is the 6-byte address, padded to 8 bytes. The value is the 6-byte peer name, a byte that is
+ *   1 for local addresses, and a zero byte.
+ * - `queues` maps a peer to its usable queues, and is written by the main thread. The key is the
+ *   6-byte peer name, padded to 8 bytes. The value is a u32 count, followed by a u32 that holds one
+ *   queue index in every 4 bits.
  *
  * Source: TUNSETSTEERINGEBPF in linux/if_tun.h, Linux 4.16.
  */
@@ -15,13 +19,19 @@ import type { MacObserver } from '../mac-table.js';
 import { readU48, writeU48 } from '../packet/datagram-layout.js';
 import { TCP, UDP } from '../packet/transport.js';
 
-/** Definition of both maps. Their capacity matches that of the data plane's MAC table. */
+/**
+ * The type and size of the two eBPF maps that the steering program uses. Each map has as many
+ * entries as the data plane's MAC table.
+ */
 const SHAPE = { type: 'hash', keyBytes: 8, valueBytes: 8, maxEntries: 65_536 } as const;
 const IS_HERE_AT = 6;
 /** eBPF helper IDs from linux/bpf.h. */
 const LOOK_UP = 1;
 const LOAD_BYTES = 26;
-/** Stack offsets of the map key, and of the IP header followed by the ports. */
+/**
+ * Offsets into the eBPF program's stack. `KEY` holds the key for map lookups. `IP` holds a copy of
+ * the packet's IP header and its TCP or UDP ports.
+ */
 const KEY = -8;
 const IP = -56;
 
@@ -67,7 +77,7 @@ export class TapQueueSteering {
    */
   setLane(peer: PeerName, lane: number, isUsable: boolean): void {
     const others = (this.#lanes.get(peer) ?? []).filter((other) => other !== lane);
-    // // Sort the thread numbers so that both peers assign a flow to the same thread.
+    // Sort the thread numbers so that both peers assign a flow to the same thread.
     const lanes = isUsable ? [...others, lane].sort() : others;
     if (lanes.length === 0) {
       this.#lanes.delete(peer);
@@ -138,8 +148,9 @@ function entryOf(macOrPeer: number): Uint8Array {
 }
 
 /**
- * Assembles the steering program. It selects queue 0 unless the frame is unfragmented TCP or UDP
- * from a local address to a peer that has lanes.
+ * Assembles the eBPF program that selects a TAP queue for each frame. The program hashes
+ * unfragmented TCP and UDP flows from local workloads across the queues that are usable for the
+ * destination peer. All other frames go to queue 0.
  *
  * R6 holds the packet, R7 the queue count, R8 the queue list and R9 the flow hash.
  */

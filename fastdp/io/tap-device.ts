@@ -117,17 +117,17 @@ export class TapDevice implements TapPort {
   }
 
   /**
-   * Registers a buffer whose contents stay valid until `flush`, so that its frames can be
-   * coalesced.
+   * Registers the buffer that holds incoming frames. Only frames in this buffer are coalesced. The
+   * caller must not overwrite the buffer until it has called `flush`.
    */
   setStableBuffer(buffer: Uint8Array): void {
     this.#coalescer.setStableBuffer(buffer);
   }
 
   /**
-   * Reads about `limit` frames, and returns true if more may be waiting. A GSO frame is always
-   * processed completely, which may exceed the limit.
-   * @param isEnough Checked before each read. Returning true ends the batch early.
+   * Reads up to `limit` frames from the device, and returns true if more frames may be waiting. All
+   * segments of a GSO frame are processed, even if that exceeds the limit.
+   * @param shouldStop Called before each read. Reading stops if it returns true.
    */
   drain(
     limit: number,
@@ -138,8 +138,8 @@ export class TapDevice implements TapPort {
   ): boolean {
     for (let count = 0; count < limit && !shouldStop(); ) {
       if (this.#tap === null) return false;
-      // // If the device has no vnet header, leave that part of the buffer zeroed. An all-zero
-      // header describes an ordinary frame.
+      // If the device has no vnet header, leave that part of the buffer zeroed. An all-zero header
+      // describes an ordinary frame.
       const skipped = VNET_HEADER_BYTES - this.#vnetBytes;
       const read = this.#tap.read(this.#memory.address + skipped, CAPTURE_BUFFER_BYTES - skipped);
       const bytes = read > 0 ? read + skipped : read;
@@ -202,8 +202,9 @@ export class TapDevice implements TapPort {
   }
 
   /**
-   * Delivers a frame punted by the kernel fast path, and returns the result of
-   * `FrameSplitter.split`. Returns null for an ordinary bridge frame.
+   * Handles a frame that the kernel fast path passed to user space. Returns the number of frames
+   * delivered, or −1 if the frame is malformed. Returns null without doing anything if the frame
+   * came from the bridge instead.
    */
   #splitPunted(bytes: number): number | null {
     const sink = this.onPuntedFrame;
@@ -226,8 +227,8 @@ export class TapDevice implements TapPort {
 
   /** Schedules a reopen and reports the lost device, unless the same error was already reported. */
   #handleDeviceLost(code: string, nowMs: number): void {
-    // // Additional data plane threads reopen only on command, because the order of opening
-    // determines their queue indexes.
+    // Only the primary thread reopens the device on a timer. Additional threads wait for a command,
+    // because the kernel numbers the TAP queues in the order in which they are opened.
     const isLane = this.#options.steeringFd !== undefined;
     this.#reopenAtMs = isLane ? Number.POSITIVE_INFINITY : nowMs + REOPEN_MS;
     if (code === this.#lostCode) return;
@@ -252,7 +253,10 @@ export class TapDevice implements TapPort {
     return this.#writePieces(2);
   }
 
-  /** Returns the vnet header for the partial checksum that was just detected. */
+  /**
+   * Returns a vnet header that tells the kernel where to complete the frame's checksum. The offsets
+   * come from the preceding call to `#partialChecksum.find`.
+   */
   #describePartialChecksum(): Memory {
     const header = this.#partialChecksumHeader;
     header.setShort(VnetHeaderOffset.checksumStart, this.#partialChecksum.transport);
@@ -284,7 +288,8 @@ export class TapDevice implements TapPort {
       return true;
     }
     this.writeFailures++;
-    // A deleted device is not handled here. It wakes poll(2), and the next read detects it.
+    // These errors mean that the device is down. If the device was deleted instead, the next read
+    // detects that.
     if (written === -Errno.EIO || written === -Errno.ENETDOWN) this.#setDown(true);
     return false;
   }

@@ -12,7 +12,10 @@ export class ThreadStartBarrier {
   readonly buffer: SharedArrayBuffer;
   readonly #state: Int32Array;
 
-  /** Creates a gate, or attaches to another thread's gate if given its buffer. */
+  /**
+   * Creates a new barrier. To use a barrier that another thread created, pass that barrier's
+   * `buffer`.
+   */
   constructor(buffer = new SharedArrayBuffer(8)) {
     this.buffer = buffer;
     this.#state = new Int32Array(buffer);
@@ -22,19 +25,19 @@ export class ThreadStartBarrier {
     this.#set(OPEN);
   }
 
-  /** Cancels the gate, so that `pass` returns false. */
+  /** Cancels startup. The waiting thread wakes up, and its `pass` call returns false. */
   cancel(): void {
     this.#set(CANCELLED);
   }
 
-  /** Whether the other thread has reached the gate. */
+  /** Whether the worker thread has reached the barrier by calling `pass`. */
   get arrived(): boolean {
     return Atomics.load(this.#state, ARRIVED) !== 0;
   }
 
   /**
-   * Blocks until the gate is opened or cancelled, and returns false if cancelled. Must not be
-   * called on the main thread.
+   * Blocks until another thread calls `open` or `cancel`. Returns true after `open` and false after
+   * `cancel`. Do not call this on the main thread.
    */
   pass(): boolean {
     Atomics.store(this.#state, ARRIVED, 1);

@@ -11,8 +11,8 @@ import type { DatagramPort, SendFailure } from '../port-interfaces.js';
 import { CAPTURE_BUFFER_BYTES } from './tap-device.js';
 
 /**
- * Size of the send buffer (the arena). It holds several maximum-size datagrams. One loop iteration
- * typically uses about 100 KiB.
+ * Size of the buffer in which outgoing datagrams are queued. One iteration of the data plane loop
+ * typically uses about 100 KiB of it.
  */
 const ARENA_BYTES = 512 * 1024;
 /** Number of messages per receive call. With UDP GRO, each holds up to 64 KiB of datagrams. */
@@ -21,7 +21,10 @@ const RECEIVE_BYTES = MESSAGES_PER_RECEIVE_CALL * RECEIVE_SLOT_BYTES;
 /** Maximum number of messages per socket in one flush. */
 const BATCH_MESSAGES = 64;
 
-/** The send queues for a socket pair, with and without the DF bit. */
+/**
+ * The two send queues of one address family. `df` is for datagrams with the DF (don't fragment)
+ * bit, and `plain` is for all other datagrams.
+ */
 interface Batches {
   readonly df: SendBatch;
   readonly plain: SendBatch;
@@ -59,8 +62,8 @@ export class UdpPort implements DatagramPort {
   /** Whether any send batch is full. */
   #isFull = false;
   /**
-   * Cache of the last path MTU lookup in this flush, since failures for one destination come in
-   * bursts.
+   * The destination of the most recent path MTU lookup, whose result is in `#cachedMtu`. The result
+   * is cached until the next flush, because EMSGSIZE errors for one destination come in bursts.
    */
   #cachedMtuPath: UnderlayPath | null = null;
   #cachedMtu = 0;

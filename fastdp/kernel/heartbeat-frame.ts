@@ -1,12 +1,16 @@
 /**
- * Encodes the heartbeats that routers exchange over VXLAN, and defines the related control
- * messages.
- * Source: docs/reference/wire-protocol.md 11.2.
+ * Encodes the heartbeats that peers exchange over VXLAN, and defines the related control messages.
+ * A heartbeat is an 8-byte VXLAN header followed by a frame with this layout:
  *
- *   VXLAN header: 0 08 00 00 00 · 4 VNI (3) · 7 zero
- *   frame: 0 zero (14) · 14 connection UID (8) · 22 length of the frame (2) · 24 MARK (4) · zeros
+ *   offset  bytes  field
+ *   0       14     all-zero Ethernet header
+ *   14      8      connection UID
+ *   22      2      length of the frame
+ *   24      4      the constant MARK
+ *   28      rest   zeros
  *
  * Weave Net 2 sends zeros in place of MARK and ignores the field.
+ * Source: docs/reference/wire-protocol.md 11.2.
  */
 import { type Ip, isIpv6 } from '../../core/ip.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
@@ -18,39 +22,54 @@ export const vxlanOverheadBytes = (remote: Ip): number =>
 const UDP_HEADER_BYTES = 8;
 /** Minimum heartbeat length, which is the number of bytes that the eBPF program reads. */
 const MIN_FRAME_BYTES = 30;
-/** Frame lengths that identify the liveness probes and replies exchanged by v3 peers. */
+/**
+ * Liveness probes and their replies are heartbeats that differ only in length. These are the frame
+ * lengths of a reply (`answer`) and of a probe (`question`).
+ */
 export const LIVENESS_PROBE_FRAME_BYTES = {
   answer: MIN_FRAME_BYTES,
   question: MIN_FRAME_BYTES + 1,
 } as const;
 /**
- * Heartbeat marker: the ASCII bytes `WNK` and a version number. The marker identifies a v3 peer.
- * Such peers support all control tags and send heartbeats only while frames flow.
+ * A marker that identifies heartbeats from Weave Net 3 peers. It consists of the ASCII bytes `WNK`
+ * and a version number. A peer that sends the marker supports all control messages, and sends
+ * heartbeats only while there is traffic.
  */
 const MARK = 0x574e_4b01;
 /**
- * Offset of the heartbeat bytes that the eBPF program records (see HEARTBEATS in map-layout.ts).
+ * Offset in a heartbeat frame of the eight bytes that the eBPF program saves for user space. See
+ * HEARTBEATS_MAP_LAYOUT in map-layout.ts.
  */
 const REST_AT = 22;
 
-/** Sub-tags of the control messages that the fastdp transport sends. */
+/**
+ * Type codes of the control messages that the kernel fast path sends over the peer's TCP
+ * connection.
+ */
 export const FastdpControlTag = {
   /**
-   * Acknowledges a heartbeat. A v3 peer includes the frame length (u16be); a legacy peer sends no
-   * payload.
+   * Acknowledges a heartbeat. Weave Net 3 sends the heartbeat's frame length as a big-endian 16-bit
+   * payload. Weave Net 2 sends no payload.
    */
   heard: 0,
-  // Tag 1 carries Weave Net 2's IPsec keys, and is sent even on unencrypted connections.
-  /** Reports that heartbeats have stopped arriving. The peer replies with `alive`. v3 only. */
+  // Tag 1 is reserved. Weave Net 2 uses it for IPsec keys, and sends it even on unencrypted
+  // connections.
+  /**
+   * Tells the peer that its heartbeats have stopped arriving. The peer replies with `alive`. Weave
+   * Net 2 does not support this message.
+   */
   silent: 2,
   /** The reply to `silent`. Confirms that the router is running and has sent another heartbeat. */
   alive: 3,
   /**
-   * Reports an overdue heartbeat, and asks the peer to send another and recheck the path MTU. v3
-   * only.
+   * Tells the peer that its heartbeat is late. The peer should send another heartbeat and recheck
+   * the path MTU. Weave Net 2 does not support this message.
    */
   overdue: 4,
-  /** Request and reply for measuring the RTT. v3 only. */
+  /**
+   * `echo` is a request for measuring the RTT, and `echoed` is its reply. Weave Net 2 supports
+   * neither message.
+   */
   echo: 5,
   echoed: 6,
   /**

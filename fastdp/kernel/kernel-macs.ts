@@ -30,8 +30,8 @@ export class KernelMacSync {
   /** Remote addresses in the data plane's MAC table. BOUNDED by the size of that table. */
   readonly #known = new Map<number, PeerName>();
   /**
-   * Last activity time of addresses that are only in the kernel's map. BOUNDED by the size of that
-   * map.
+   * When traffic was last seen from each MAC address that is in the eBPF map but no longer in the
+   * data plane's MAC table. BOUNDED by the size of the eBPF map.
    */
   readonly #orphaned = new Map<number, number>();
   #scanAtMs: number | null = null;

@@ -27,11 +27,14 @@ import { type KernelPathAction, KernelPathStateMachine } from './path-lifecycle.
 import { COUNTER_POLL_INTERVAL_MS } from './reply-monitor.js';
 
 export const PATH_LINGER_MS = 5 * 60_000;
-/** How long a new connection or route must exist before it replaces a lingering path. */
+/**
+ * A VXLAN path stays in the kernel after its connection closes. It is removed once a new connection
+ * or route to the same peer has existed for this long.
+ */
 export const PATH_REPLACE_DELAY_MS = 5_000;
 /**
- * How long to keep accepting frames after a path is removed or a short ID changes, since the peer
- * may learn of the change later.
+ * How long to keep accepting VXLAN frames from a sender after its path is removed or its short peer
+ * ID changes. The delay is needed because the sender may not know about the change yet.
  */
 const RETIRE_MS = 10_000;
 /** Interval for polling the heartbeat map while a new path is being probed. */
@@ -49,8 +52,8 @@ export interface KernelRoute {
   /** Maximum frame size, including the Ethernet header. */
   readonly maxFrameBytes: number;
   /**
-   * Whether TCP SYNs are punted to the router for MSS clamping, because the workload MTU exceeds
-   * the path MTU.
+   * Whether the eBPF program passes TCP SYN packets to user space for MSS clamping. This is needed
+   * when the workload MTU exceeds the path MTU.
    */
   readonly clamps?: boolean;
 }
@@ -92,7 +95,7 @@ export interface FastPathMapOperations {
 
 export interface KernelPathManagerOptions {
   readonly localPeer: PeerName;
-  /** The mesh port. VXLAN uses the next higher port. */
+  /** The TCP port for peer connections. VXLAN uses UDP port `port + 1`. */
   readonly port: number;
   /** MTU of workload interfaces. */
   readonly workloadMtu: number;
@@ -124,18 +127,23 @@ interface Path {
   readonly overheadBytes: number;
   /** Whether frames may be sent only to the remote address of the TCP connection. */
   readonly isPinned: boolean;
-  /** Heartbeat and frame counts at the last poll. */
+  /**
+   * The number of heartbeats received when the eBPF maps were last polled. `frames` holds the frame
+   * counters from the same poll.
+   */
   heartbeats: number;
   frames: FrameCounts | null;
   confirmedMs: number | null;
   /**
-   * The neighbour's allowed source address, and whether the neighbour may relay frames for other
-   * peers. Null until an address is allowed.
+   * The IP address from which the neighbour's VXLAN frames are accepted, or null if none are
+   * accepted yet. `relays` is true if the neighbour may also relay frames from other peers.
    */
   admitted: { readonly remoteIp: Ip; readonly relays: boolean } | null;
   /** The route for outgoing frames, or null if the path is not in use. */
   used: Omit<KernelRoute, 'vni'> | null;
-  /** Whether the path was last reported to the mesh as established. */
+  /**
+   * Whether the most recent event for this path was `established`. This prevents duplicate events.
+   */
   reportedInUse: boolean;
 }
 
@@ -160,7 +168,10 @@ export class KernelPathManager {
   readonly #deps: KernelPathManagerDeps;
   /** Paths by connection ID. BOUNDED by the mesh's connection limit. */
   readonly #paths = new Map<number, Path>();
-  /** Lingering paths by short ID. BOUNDED by the number of short IDs, as is `#entries`. */
+  /**
+   * Paths that are still in use after their connection closed, keyed by the peer's short ID.
+   * BOUNDED by the number of short IDs.
+   */
   readonly #lingering = new Map<number, Lingering>();
   readonly #entries = new Map<number, Entry>();
   /**
@@ -170,7 +181,10 @@ export class KernelPathManager {
   #retired: { readonly pair: VxlanSender; readonly untilMs: number }[] = [];
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   #unicast: ReadonlyMap<PeerName, PeerName> = new Map();
-  /** Event queue for `pollEvent`. BOUNDED, because the caller drains it after every input. */
+  /**
+   * Events waiting to be returned by `pollEvent`. BOUNDED, because the caller empties the queue
+   * after every method call.
+   */
   readonly #events: OverlayEvent[] = [];
   #pollAtMs: number | null = null;
   /** The reason the fast path was permanently disabled, or null while it is available. */
@@ -182,8 +196,9 @@ export class KernelPathManager {
   }
 
   /**
-   * Adopts the routes and allowed senders that the previous router left in the maps, and removes
-   * senders that have no route. Call this before any other method.
+   * Takes over the routes and allowed senders that the previous router process left in the eBPF
+   * maps. Any allowed sender without a matching route is removed. Call this before any other
+   * method.
    */
   inherit(
     routes: ReadonlyMap<number, KernelRoute>,
@@ -212,8 +227,8 @@ export class KernelPathManager {
     if (this.#paths.has(connId)) return;
     const refusal = this.#findRefusalReason(peering);
     if (refusal !== null) {
-      // // Remove any plaintext paths left over from earlier connections to this peer, because the
-      // new connection may be encrypted.
+      // Remove any plaintext paths left over from earlier connections to this peer, because the new
+      // connection may be encrypted.
       this.#endLingering((path, shortId) => {
         const samePeer = this.#isPeer(remotePeer, path, shortId);
         return samePeer || path.remoteIp === peering.remoteIp;
@@ -256,8 +271,8 @@ export class KernelPathManager {
   handleControl(connId: number, subTag: number, data: Uint8Array, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
-    // // Poll the heartbeat map first. If the peer's heartbeat has already arrived, this message
-    // may complete the handshake.
+    // Check the eBPF map for new heartbeats before handling the message. Establishing the path
+    // requires both a heartbeat and an acknowledgement, and the heartbeat may already have arrived.
     this.#pollPath(path, nowMs);
     path.lifecycle.handleControl(subTag, data, nowMs);
     this.#drain(path, nowMs);
@@ -271,7 +286,10 @@ export class KernelPathManager {
     this.#events.push({ type: 'key-ready', connId, epoch });
   }
 
-  /** Applies the underlay path MTU that sleeve discovered for the connection. */
+  /**
+   * Updates a connection's maximum frame size from the underlay path MTU. The MTU is discovered by
+   * sleeve, the user-space transport.
+   */
   setPathMtu(connId: number, pathMtu: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
@@ -375,8 +393,8 @@ export class KernelPathManager {
   }
 
   /**
-   * Starts probing a path once its connection is confirmed and both peers' short IDs are known. The
-   * short IDs form the VNI.
+   * Starts sending heartbeats on a path. Does nothing until the connection is confirmed and the
+   * short IDs of both peers are known, because the VNI is built from those IDs.
    */
   #begin(path: Path, nowMs: number): void {
     if (path.confirmedMs === null || this.#pairTo(path) === null) return;
@@ -411,7 +429,10 @@ export class KernelPathManager {
     if (hasChanged) this.#syncMaps(nowMs);
   }
 
-  /** Performs a path action. Returns true if the eBPF maps may need updating. */
+  /**
+   * Performs an action requested by the path's state machine. Returns true if the eBPF maps may
+   * need updating.
+   */
   #perform(path: Path, action: KernelPathAction): boolean {
     const { connId } = path;
     switch (action.type) {
@@ -476,8 +497,9 @@ export class KernelPathManager {
   }
 
   /**
-   * Adds a path to the desired map contents. Any route left over from an earlier connection is kept
-   * until the new path is in use.
+   * Adds a path's route and allowed senders to `wanted`, which holds the desired contents of the
+   * eBPF maps. A route from an earlier connection to the same peer is kept until the new path is in
+   * use.
    */
   #addWanted(wanted: Map<number, Entry>, path: Path, shortId: number, localShortId: number): void {
     const { admitted, used } = path;
@@ -575,7 +597,10 @@ export class KernelPathManager {
 const longestFrame = (pathMtu: number, overheadBytes: number): number =>
   Math.min(pathMtu - overheadBytes, MAX_FRAME_BYTES);
 
-/** Returns the sender address and VNI of return traffic for a route. */
+/**
+ * Returns the source IP address and VNI that the remote peer uses when it sends frames back along a
+ * route.
+ */
 const returnSender = ({ remoteIp, vni }: KernelRoute): VxlanSender => ({
   remoteIp,
   vni: makeVni(getVniDestinationShortId(vni), getVniSourceShortId(vni)),

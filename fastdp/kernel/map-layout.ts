@@ -11,25 +11,31 @@
 export const MAP_LAYOUT_VERSION = 4;
 
 /**
- * The skb priority of outgoing VXLAN packets ("WN"). The firewall uses it to distinguish them from
- * datagrams sent by unprivileged processes, which cannot set a priority above 6.
+ * The skb priority that marks outgoing VXLAN packets. Its top two bytes are the ASCII letters "WN".
+ * Firewall rules use the mark to reject VXLAN packets forged by unprivileged processes, which
+ * cannot set a priority above 6.
  */
 export const VXLAN_PRIORITY = 0x574e_0000;
 
-/** Number of possible 12-bit short IDs. Source: docs/reference/wire-protocol.md 4.3. */
+/**
+ * Size of the eBPF arrays that are indexed by a peer's short ID. Short IDs have 12 bits.
+ * Source: docs/reference/wire-protocol.md 4.3.
+ */
 export const SHORT_ID_MAP_ENTRIES = 4096;
 
 /**
- * Layout of the `addresses` map, which maps a MAC address to its peer.
- * key: 0 MAC (6) · 6 zero (2)
- * value: 0 short ID of the peer · 4 seen flag, set by each frame from the address
+ * Layout of the `addresses` eBPF map, which maps a MAC address to its peer. The key is the 6-byte
+ * MAC address followed by two zero bytes. The value is two 32-bit integers: the peer's short ID,
+ * and a `seen` flag. The eBPF program sets the flag when it receives a frame from the address.
  */
 export const ADDRESSES_MAP_LAYOUT = { keyBytes: 8, valueBytes: 8, seen: 4 } as const;
 
 /**
- * Layout of the kernel's `struct bpf_tunnel_key`: 0 VNI · 4 remote address · 21 TTL · 28 local
- * address. An IPv4 address is a host-order u32 followed by 12 zero bytes, and an IPv6 address is in
- * network order. Before Linux 6.0, the struct has no local address and the kernel chooses one.
+ * Sizes and field offsets of the kernel's `struct bpf_tunnel_key`, in bytes. Before Linux 6.0, the
+ * struct is only `oldBytes` long and has no local address.
+ *
+ * Each address field is 16 bytes long. An IPv6 address is stored in network byte order. An IPv4
+ * address is stored as a host-order u32 followed by zeros.
  */
 export const BPF_TUNNEL_KEY_LAYOUT = {
   bytes: 44,
@@ -47,10 +53,14 @@ export const BPF_TUNNEL_KEY_LAYOUT = {
 export const TunnelFlag = { ipv6: 1, noChecksum: 2, dontFragment: 4 } as const;
 
 /**
- * Layout of the `routes` map, which is indexed by short ID. The value is all zeros if the peer has
- * no path.
- * value: 0 tunnel key (44) · 44 tunnel flags · 48 maximum frame size with Ethernet header ·
- * 52 MSS clamping flag, which punts TCP SYNs to the router
+ * Layout of the `routes` eBPF map, which is indexed by the peer's short ID. The value is all zeros
+ * if the peer has no route. Otherwise it has these fields:
+ *
+ *   offset  bytes  field
+ *   0       44     struct bpf_tunnel_key
+ *   44      4      tunnel flags
+ *   48      4      maximum frame size, including the Ethernet header
+ *   52      4      1 if TCP SYNs go to user space for MSS clamping
  */
 export const ROUTES_MAP_LAYOUT = {
   valueBytes: 56,
@@ -61,9 +71,13 @@ export const ROUTES_MAP_LAYOUT = {
 } as const;
 
 /**
- * Layout of the `pairs` map, which lists the allowed senders.
- * key: 0 IP address (16) · 16 VNI, or ANY_VNI for a relay · 20 always 1, so that no key is zero
- * value: 0 short ID of the sender
+ * Layout of the `pairs` eBPF map, which lists the senders whose VXLAN frames are accepted. The
+ * value is the sender's short ID. The key has these fields:
+ *
+ *   offset  bytes  field
+ *   0       16     the sender's IP address
+ *   16      4      VNI, or ANY_VNI for a peer that relays frames
+ *   20      4      always 1, so that a valid key is never all zeros
  */
 export const ALLOWED_SENDERS_MAP_LAYOUT = {
   keyBytes: 24,
@@ -74,21 +88,26 @@ export const ALLOWED_SENDERS_MAP_LAYOUT = {
 export const ANY_VNI = 0xffff_ffff;
 
 /**
- * Layout of the `senders` map, which caches each peer's latest `pairs` key by short ID. The value
- * is all zeros if there is no such key.
+ * Layout of the `senders` eBPF array, which speeds up the check for allowed senders. It is indexed
+ * by short peer ID. Each value is a copy of that peer's latest key in the `pairs` hash map, or all
+ * zeros if the peer has no key.
  */
 export const SENDERS_MAP_LAYOUT = { valueBytes: ALLOWED_SENDERS_MAP_LAYOUT.keyBytes } as const;
 
 /**
- * Layout of the `heartbeats` map, which records received heartbeats by connection UID (8,
- * big-endian).
- * value: 0 count · 8 sender's IP address (16) · 24 bytes 22 to 29 of the frame
+ * Layout of the `heartbeats` eBPF map, which records the heartbeats received on each connection.
+ * The key is the 8-byte connection UID in big-endian order. The value has these fields:
+ *
+ *   offset  bytes  field
+ *   0       8      number of heartbeats received
+ *   8       16     source IP address of the latest heartbeat
+ *   24      8      bytes 22 to 29 of the latest heartbeat
  */
 export const HEARTBEATS_MAP_LAYOUT = { keyBytes: 8, valueBytes: 32, remote: 8, rest: 24 } as const;
 
 /**
- * Layout of the `traffic` map, which holds the counters for each peer by short ID.
- * value, 8 bytes each: 0 frames sent · 8 bytes sent · 16 frames received · 24 bytes received
+ * Layout of the `traffic` eBPF map, which is indexed by short peer ID. Each value holds four 64-bit
+ * counters in this order: frames sent, bytes sent, frames received and bytes received.
  */
 export const TRAFFIC_MAP_LAYOUT = { valueBytes: 32, sent: 0, received: 16 } as const;
 
@@ -102,14 +121,16 @@ export const KERNEL_DROP_REASONS = [
 export type KernelDropReason = (typeof KERNEL_DROP_REASONS)[number];
 
 /**
- * Size of the header prepended to frames that are punted to the router: 0 zero (10) · 10 VNI. No
- * real Ethernet frame starts with these bytes.
+ * Size of the header that the eBPF program prepends when it passes a received frame to user space.
+ * The header is ten zero bytes followed by the 4-byte VNI. No valid Ethernet frame starts with ten
+ * zero bytes.
  */
 export const PUNT_HEADER_BYTES = 14;
 
 /**
- * Encodes the source and destination short IDs as a VNI. Source: docs/reference/wire-protocol.md
- * 11.1.
+ * Builds a 24-bit VXLAN network identifier (VNI) from the 12-bit short IDs of the source and
+ * destination peers.
+ * Source: docs/reference/wire-protocol.md 11.1.
  */
 export function makeVni(sourceShortId: number, destinationShortId: number): number {
   return sourceShortId | (destinationShortId << 12);

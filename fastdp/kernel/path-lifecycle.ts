@@ -24,22 +24,25 @@ import { COUNTER_POLL_INTERVAL_MS, MAX_ROUND_TRIP_MS, ReplyMonitor } from './rep
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
 /**
- * Number of unacknowledged heartbeats before backing off. After this many failures, the VXLAN port
- * is probably blocked permanently.
+ * After this many unacknowledged heartbeats, the interval between heartbeats increases to
+ * BACKOFF_MS. By then, a firewall is probably blocking the VXLAN port.
  */
 const TRIES_BEFORE_BACKOFF = 60;
 const BACKOFF_MS = 30_000;
 /** Heartbeat interval while frames are flowing. */
 const HEARTBEAT_MS = 500;
 /**
- * Time after which the next heartbeat is overdue while frames are still arriving. It includes one
- * poll interval at each end.
+ * A peer that is sending traffic must also send heartbeats. Its next heartbeat counts as overdue
+ * this long after its previous heartbeat. The value allows for one polling delay on each host.
  */
 const DUE_MS = HEARTBEAT_MS + 2 * COUNTER_POLL_INTERVAL_MS;
 /** Interval between requests for an overdue heartbeat. */
 const OVERDUE_RETRY_MS = 300;
 const V3_SILENT_MS = 5_000;
-/** Number of copies sent of each probe and reply, so that a path with 33% packet loss stays up. */
+/**
+ * Number of times that each liveness probe or reply is sent. The duplicates keep a path up even
+ * with 33% packet loss.
+ */
 const COPIES = 3;
 /** Heartbeat timeout for legacy peers, matching the timeout in Weave Net 2. */
 const LEGACY_SILENT_MS = 60_000;
@@ -48,13 +51,16 @@ const LEGACY_SILENT_MS = 60_000;
  * missed heartbeats.
  */
 const LEGACY_HEARTBEAT_MS = 10_000;
-/** How long to wait for a heartbeat after the peer's `alive` control message arrives. */
+/**
+ * After the peer confirms over TCP that it is running, its heartbeat must arrive within this time.
+ * Otherwise the path is taken out of use.
+ */
 const ALIVE_GRACE_MS = 500;
 /** Number of unacknowledged heartbeats before a smaller size is tried. */
 const TRIES_PER_SIZE = 3;
 /**
- * Fallback frame sizes: the default overlay MTU and the IPv6 minimum MTU, each plus an Ethernet
- * header.
+ * Smaller heartbeat sizes to try if full-size heartbeats get no acknowledgement. They are the
+ * default overlay MTU and the IPv6 minimum MTU, each plus a 14-byte Ethernet header.
  */
 const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
 /** Interval for retrying full-size heartbeats on a path that only carries smaller frames. */
@@ -97,7 +103,8 @@ export class KernelPathStateMachine {
   /** Whether frames were sent since the previous poll. */
   #isSending = false;
   /**
-   * Times at which the last full-size heartbeat was sent and received, and the last probe was sent.
+   * Three timestamps: when this host last sent a full-size heartbeat, when it last received such a
+   * heartbeat, and when it last sent a liveness probe.
    */
   #sentMs = Number.NEGATIVE_INFINITY;
   #receivedMs = Number.NEGATIVE_INFINITY;
@@ -143,13 +150,13 @@ export class KernelPathStateMachine {
     if (frameBytes === this.#fullBytes) return;
     this.#fullBytes = frameBytes;
     if (this.#state === 'prepared') return;
-    // A legacy peer acknowledges only the first heartbeat, so accept the new size without
-    // confirmation.
+    // Weave Net 2 acknowledges only the first heartbeat, so it will never confirm a new frame size.
+    // For such a peer, use the new size without confirmation.
     const acceptUnconfirmed = !this.#isV3Peer && this.#state === 'in-use';
     if (this.#ackedBytes > frameBytes || acceptUnconfirmed) {
       this.#ackedBytes = frameBytes;
       if (this.#state === 'in-use') this.#state = 'probing';
-      // // Send a heartbeat now, because the previous heartbeat was probably too large to arrive.
+      // Send a heartbeat now, because the previous heartbeat was probably too large to arrive.
       this.#heartbeatAtMs = nowMs;
       this.#tryUse(nowMs);
     } else if (this.#state === 'in-use') {
@@ -167,8 +174,9 @@ export class KernelPathStateMachine {
     const isFirst = !this.#replyMonitor.isProbing;
     this.#replyMonitor.handleFrames(hasSent, hasReceived, nowMs);
     if (this.#leaveIfDead(nowMs)) return;
-    // // Send either a full-size heartbeat or a short probe, but not both, because the remote
-    // kernel records only the latest frame. A full-size heartbeat also acts as a probe.
+    // Send either a full-size heartbeat or a short liveness probe, but not both. The peer's eBPF
+    // program records only the latest heartbeat, so the second would overwrite the first. A
+    // full-size heartbeat also serves as a probe.
     if (hasSent && nowMs >= this.#sentMs + HEARTBEAT_MS) {
       this.#heartbeatAtMs = nowMs;
       this.#lastProbeMs = nowMs;
@@ -195,19 +203,21 @@ export class KernelPathStateMachine {
     this.#isV3Peer = isV3Peer;
     if (isV3Peer && this.#handleShort(frameBytes, nowMs)) return;
     if (!this.#isReceivingHeartbeats || remoteIp !== this.#remoteIp) {
-      // Only legacy peers relay over VXLAN. v3 peers relay over sleeve.
+      // Accept relayed VXLAN frames only from Weave Net 2 peers. Weave Net 3 peers relay frames in
+      // user space instead.
       this.#actions.push({ type: 'admit', remoteIp, relays: !isV3Peer });
     }
     const hasMoved = remoteIp !== this.#remoteIp;
     this.#remoteIp = remoteIp;
     if (!this.#isReceivingHeartbeats && this.#sent > TRIES_BEFORE_BACKOFF) this.#startOver(nowMs);
-    // // Send a heartbeat in return, because the peer may be waiting for it.
+    // Send a heartbeat in return, because the peer may be waiting for it.
     if (!this.#isReceivingHeartbeats) this.#heartbeatAtMs ??= nowMs;
     if (frameBytes > this.#lastReceivedBytes) {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
       this.#actions.push({ type: 'control', subTag: FastdpControlTag.heard, data });
     }
-    // // Also record a smaller heartbeat size, so that a later, larger heartbeat is acknowledged.
+    // Store the size even if it has decreased. A heartbeat is acknowledged only if it is larger
+    // than the stored size, so this lets the peer raise the size again later.
     this.#lastReceivedBytes = frameBytes;
     this.#isReceivingHeartbeats = true;
     this.#receivedMs = nowMs;
@@ -239,8 +249,8 @@ export class KernelPathStateMachine {
       this.#heartbeatAtMs = nowMs;
       this.#actions.push({ type: 'doubt' });
     }
-    // // Do not send a heartbeat here, because it would overwrite this host's probe reply in the
-    // peer's eBPF map.
+    // Recheck the path, but do not send a heartbeat. The peer's eBPF map keeps only the latest
+    // heartbeat, so a new heartbeat could overwrite the probe reply that the peer is waiting for.
     if (subTag === FastdpControlTag.unanswered) this.#actions.push({ type: 'doubt' });
     if (subTag === FastdpControlTag.alive && !this.#isReceivingHeartbeats) {
       this.#leaveAtMs = nowMs + ALIVE_GRACE_MS;
@@ -250,8 +260,8 @@ export class KernelPathStateMachine {
       this.#replyMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
     if (subTag !== FastdpControlTag.heard) return;
-    // // A legacy peer does not say which heartbeat arrived, so assume that it was the smallest
-    // heartbeat sent.
+    // Weave Net 2 does not say which heartbeat size it received. In that case, assume the smallest
+    // size that was sent.
     const reportedBytes =
       data.length >= 2 ? ((data[0] as number) << 8) | (data[1] as number) : null;
     const bytes = Math.min(reportedBytes ?? this.#shortestSent, this.#fullBytes);
@@ -279,7 +289,8 @@ export class KernelPathStateMachine {
     if (this.#state === 'prepared') return;
     if (this.#replyMonitor.handleTimeout(nowMs)) {
       this.#actions.push({ type: 'doubt' });
-      // The MTU of the return path may have dropped, which only the peer can test.
+      // Ask the peer to recheck the path MTU. Its replies may be lost because the MTU towards this
+      // host has dropped, and only the peer can test that direction.
       this.#sendControl(FastdpControlTag.unanswered);
     }
     this.#leaveIfDead(nowMs);
@@ -310,9 +321,11 @@ export class KernelPathStateMachine {
   }
 
   /**
-   * Handles a liveness probe or reply, and returns true. Returns false for a full-size heartbeat.
-   * Probes get no reply while this host is sending data frames, because those frames already prove
-   * liveness.
+   * Processes a heartbeat as a liveness probe or reply. Returns true if it was such a short frame,
+   * or false if it was a full-size heartbeat.
+   *
+   * This host does not reply to probes while it is sending data frames, because those frames
+   * already show that the path works.
    */
   #handleShort(frameBytes: number, nowMs: number): boolean {
     if (frameBytes === LIVENESS_PROBE_FRAME_BYTES.question) this.#expectHeartbeat(nowMs);
@@ -355,8 +368,8 @@ export class KernelPathStateMachine {
   #sendHeartbeat(nowMs: number): void {
     const sizes = [this.#fullBytes, ...SHORTER_FRAMES.filter((bytes) => bytes < this.#fullBytes)];
     const step = Math.floor(this.#sent / TRIES_PER_SIZE) % sizes.length;
-    // // Once the peer has acknowledged a frame size, keep using it, so that each heartbeat
-    // verifies the path MTU.
+    // Once the peer has acknowledged a frame size, keep using it, so that each heartbeat verifies
+    // the path MTU.
     const frameBytes = this.#ackedBytes > 0 ? this.#ackedBytes : (sizes[step] as number);
     this.#shortestSent = Math.min(this.#shortestSent || frameBytes, frameBytes);
     this.#actions.push({ type: 'send-heartbeat', frameBytes });

@@ -18,8 +18,8 @@ export const MAX_ROUND_TRIP_MS = 3_000;
 const DOUBT_MS = 300;
 const DEAD_MS = 600;
 /**
- * Minimum duration of traffic that counts as a continuous stream. If such a stream stops, the path
- * may have failed.
+ * Outgoing traffic that lasts at least this long counts as a continuous stream. When such a stream
+ * stops, the peer is probed, because a path failure may have stalled the stream.
  */
 const STREAM_MS = 2 * COUNTER_POLL_INTERVAL_MS;
 
@@ -71,14 +71,14 @@ export class ReplyMonitor {
   }
 
   /**
-   * Advances the state if the deadline has passed. Returns true if the path has just become
-   * suspect.
+   * Checks whether the deadline for a reply has passed. After the first missed deadline, the path
+   * is suspect and this method returns true. After the second, the path is marked as dead.
    */
   handleTimeout(nowMs: number): boolean {
     if (!this.isProbing || nowMs < this.#untilMs) return false;
     this.#state = this.#state === 'asking' ? 'doubted' : 'dead';
-    // // Start the timeout from the current time, so that a local stall is not mistaken for a peer
-    // failure.
+    // Measure the next deadline from now, not from the missed deadline. Otherwise a pause in this
+    // process could be mistaken for a failure of the peer.
     this.#untilMs = nowMs + DEAD_MS;
     return this.#state === 'doubted';
   }

@@ -25,10 +25,12 @@ import type { EpochKeys } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
 /**
- * Usage limits for one key. 2^40 bytes is 2^36 cipher blocks, which limits an attacker's advantage
- * to about 2^-57, the margin used by TLS 1.3 and QUIC (RFC 8446 5.5, RFC 9001 B.1). 2^30 datagrams
- * keeps the counter well within 32 bits. Over a key's three-minute lifetime, these limits allow 48
- * Gbit/s and six million datagrams per second.
+ * Maximum numbers of bytes and datagrams that may be encrypted with one key.
+ *
+ * The byte limit keeps an attacker's advantage at about 2^-57, the same margin as in TLS 1.3 and
+ * QUIC (RFC 8446 5.5, RFC 9001 B.1). The datagram limit keeps the nonce counter within 32 bits.
+ * Keys are replaced every three minutes, so the limits allow 48 Gbit/s and six million datagrams
+ * per second.
  */
 const MAX_BYTES = 2 ** 40;
 const MAX_DATAGRAMS = 2 ** 30;
@@ -129,7 +131,10 @@ export type DecryptResult = (typeof DecryptResult)[keyof typeof DecryptResult];
 /** Minimum datagram size: the header, counter and tag. */
 const MIN_BYTES = AEAD_NONCE_COUNTER_OFFSET + 8 + 16;
 
-/** Returns true if two datagrams have the same sender, epoch and upper half of the counter. */
+/**
+ * Returns true if the datagrams at offsets `first` and `other` come from the same sender and use
+ * the same key. The upper 32 bits of their nonce counters must also match.
+ */
 function hasSamePrefix(buffer: Uint8Array, first: number, other: number): boolean {
   for (let i = 0; i < AEAD_NONCE_COUNTER_OFFSET + 4; i++) {
     if (buffer[first + i] !== buffer[other + i]) return false;
@@ -138,7 +143,9 @@ function hasSamePrefix(buffer: Uint8Array, first: number, other: number): boolea
 }
 
 interface ReceiveEpoch {
-  /** The low 16 bits of the epoch, as they appear in a datagram. */
+  /**
+   * The key's generation number (epoch), truncated to the 16 bits that a datagram header carries.
+   */
   readonly epoch: number;
   readonly opener: AeadOpener;
   readonly window: ReplayWindow;
@@ -181,7 +188,8 @@ export class ReceiveKeys {
   ): DropReason {
     const epoch = this.#find(buffer, offset);
     if (epoch === null) return DropReason.epochUnknown;
-    // A valid counter never exceeds 32 bits. See MAX_DATAGRAMS.
+    // The sender stops using a key long before its 64-bit nonce counter exceeds 32 bits. A datagram
+    // with any of the upper 32 bits set is therefore forged.
     if (readU32(buffer, offset + AEAD_NONCE_COUNTER_OFFSET) !== 0) return DropReason.forged;
     const counter = readU32(buffer, offset + AEAD_NONCE_COUNTER_OFFSET + 4);
     if (!epoch.window.isFresh(counter)) return DropReason.replayed;
@@ -199,8 +207,9 @@ export class ReceiveKeys {
   }
 
   /**
-   * Decrypts in place the leading datagrams of a batch that have the same sender and epoch. The
-   * caller must still pass each datagram and its result to `open` for the replay check.
+   * Decrypts a batch of datagrams in place, stopping at the first datagram with a different sender
+   * or key. The caller must still pass each datagram and its result to `open`, which checks for
+   * replays.
    * @param stride Length of every datagram except the last.
    * @param results Receives one result per datagram. Must hold at least MAX_BATCH_DATAGRAMS
    *   entries.

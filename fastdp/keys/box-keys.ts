@@ -17,7 +17,10 @@ export class SecretboxKeys {
     this.sealing = this.newest;
   }
 
-  /** Installs a copy of a new key for receiving. Sending switches to it when `use` is called. */
+  /**
+   * Installs a copy of a new key. The key is accepted for decryption immediately, but is not used
+   * for encryption until `use` is called.
+   */
   add(key: Uint8Array): void {
     if (this.previous !== null) wipeBytes(this.previous);
     this.previous = this.newest;

@@ -1,11 +1,14 @@
 /**
- * Derives the AEAD key for one direction and epoch of a connection, using HKDF-SHA256 (RFC 5869).
+ * Derives the AEAD keys of a connection with HKDF-SHA256 (RFC 5869). Each direction has its own
+ * key, and each rekey starts a new key generation, called an epoch. The HKDF parameters are:
  *
- *   key ‖ salt = HKDF(session key of the epoch, salt = connection UID u64be,
- *                     info = "weave-net data CIPHER 1 key" ‖ sender (6) ‖ receiver (6), 32 + 4)
+ *   secret  the session key of the epoch
+ *   salt    the connection UID, as a big-endian 64-bit integer
+ *   info    "weave-net data CIPHER 1 key", then the sender's and receiver's 6-byte peer names
+ *   output  a 32-byte key, then a 4-byte nonce salt
  *
- * For a lane, the label ends with "key of lane N". Each lane needs its own key because its nonces
- * start at zero.
+ * For additional data plane thread N, the label ends with "key of lane N". Each thread needs its
+ * own key because its nonces start at zero.
  */
 import { hkdfSync } from 'node:crypto';
 import { ByteWriter, encodeUtf8 } from '../../core/bytes.js';
@@ -18,7 +21,10 @@ const KEY_BYTES = 32;
 const SALT_BYTES = 4;
 /** Size of the AEAD's additional authenticated data, excluding the trailing length field. */
 export const AEAD_ASSOCIATED_DATA_BYTES = 11;
-/** The bytes "WN" followed by the layout version. */
+/**
+ * The last three bytes of the additional authenticated data: the ASCII letters "WN" and the format
+ * version.
+ */
 const CONTEXT_END = [0x57, 0x4e, 1];
 
 /**
@@ -31,7 +37,7 @@ export function getAeadFactory(ciphers: AeadCiphers, cipher: DataCipher): AeadFa
   return factory;
 }
 
-/** One direction of a connection. */
+/** The parameters for deriving the encryption key of one direction of a connection. */
 export interface KeyDerivationContext {
   readonly cipher: DataCipher;
   /** Index of the data plane thread that uses the key, where 0 is the primary thread. */
@@ -41,13 +47,16 @@ export interface KeyDerivationContext {
   readonly receiver: PeerName;
 }
 
-/** Key material for one epoch. The caller must wipe `key` and `salt` after use. */
+/** Key material for one key generation (epoch). The caller must wipe `key` and `salt` after use. */
 export interface EpochKeys {
   readonly epoch: number;
   readonly key: Uint8Array;
   /** The first four bytes of every nonce. */
   readonly salt: Uint8Array;
-  /** Additional authenticated data: sender (6) ‖ epoch u16be ‖ "WN" ‖ 1. */
+  /**
+   * The AEAD's additional authenticated data. It consists of the sender's 6-byte peer name, the
+   * 16-bit big-endian epoch number, the ASCII letters "WN" and the version byte 1.
+   */
   readonly context: Uint8Array;
 }
 

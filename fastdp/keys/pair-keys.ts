@@ -29,7 +29,10 @@ import { ReplayWindow } from './replay-window.js';
 
 /** Rekey interval while frames are flowing. The peer with the lower name initiates the rekey. */
 export const END_TO_END_REKEY_INTERVAL_MS = 3 * 60_000;
-/** Extra time that the peer with the higher name waits before initiating a rekey itself. */
+/**
+ * Normally, the peer with the numerically lower name starts a rekey. The other peer waits this much
+ * longer before starting the rekey itself.
+ */
 const REKEY_GRACE_MS = 10_000;
 const PREVIOUS_KEY_MS = 60_000;
 /** Number of frames after which a rekey is requested. Sending stops at twice this number. */
@@ -37,8 +40,8 @@ const REKEY_AFTER_FRAMES = 2 ** 30;
 const MAX_FRAMES = 2 ** 31;
 const NO_SALT = new Uint8Array(0);
 /**
- * Additional authenticated data: "WNP" and the layout version. The peer names are already bound to
- * the key.
+ * The AEAD's additional authenticated data: the ASCII letters "WNP", the format version and zero
+ * padding. The peer names are not needed here, because they are part of the key derivation.
  */
 const CONTEXT = Uint8Array.of(
   0x57,
@@ -92,11 +95,13 @@ export class EndToEndKeyring {
     const { localPeer, remotePeer } = this.#options;
     const last = this.#next;
     if (last !== null) {
-      // Discard a pending key that neither end uses, because it may come from a replayed request.
+      // An earlier key is still waiting to be confirmed. Make it the current key if this host has
+      // used it or initiated the new key exchange. Otherwise discard it, because it may have come
+      // from a replayed request.
       if (isReady || last === this.#sealing) this.#advance(last, nowMs);
       else this.#drop(last);
     }
-    // // An existing key with the same epoch number is left over from before the peer restarted, so
+    // An existing key with the same epoch number is left over from before the peer restarted, so
     // discard it.
     for (const old of [this.#current, this.#previous]) if (old?.epoch === epoch) this.#drop(old);
     const label = `weave-net pair ${cipher} 1 `;

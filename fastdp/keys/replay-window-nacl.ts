@@ -12,7 +12,10 @@ const PAGE_BITS = 14;
 const PAGES_PER_WINDOW = 1 << (WINDOW_BITS - PAGE_BITS);
 const WORDS_PER_PAGE = (1 << PAGE_BITS) / 32;
 
-/** The bitmap pages of one window. BOUNDED by PAGES_PER_WINDOW. */
+/**
+ * A bitmap of the sequence numbers seen in one replay window. It is split into pages, which are
+ * allocated on demand. BOUNDED by PAGES_PER_WINDOW.
+ */
 type Pages = (Uint32Array | undefined)[];
 
 export class NaclReplayWindow {
@@ -54,7 +57,8 @@ export class NaclReplayWindow {
   }
 
   /**
-   * Advances to a new window. The old bitmap is kept only if the new window directly follows it.
+   * Moves the replay filter to a new window of sequence numbers and returns that window's empty
+   * bitmap. The old window's contents are kept only if the two windows are adjacent.
    */
   #advance(window: number, adjacent: boolean): Pages {
     const fresh = this.#previous ?? new Array(PAGES_PER_WINDOW).fill(undefined);

@@ -7,8 +7,8 @@ const BITS = 1 << 17;
 const WORDS = BITS / 32;
 const WORD_MASK = WORDS - 1;
 /**
- * Size of the replay window. It is 32 bits smaller than the bitmap, because the bitmap is cleared
- * 32 bits at a time.
+ * Number of recent datagram counters that the replay filter tracks. It is 32 less than the number
+ * of bits in the bitmap, because the bitmap is cleared one 32-bit word at a time.
  */
 export const REPLAY_WINDOW_SIZE = BITS - 32;
 
@@ -33,8 +33,8 @@ export class ReplayWindow {
     this.#words ??= new Uint32Array(WORDS);
     const words = this.#words;
     if (number >= this.#next) {
-      // // Clear the words that the window advances over, because the circular bitmap still holds
-      // old bits there.
+      // Clear the words that the window advances over, because the circular bitmap still holds old
+      // bits there.
       const top = this.#next === 0 ? -1 : (this.#next - 1) >>> 5;
       const last = number >>> 5;
       for (let i = Math.max(top + 1, last - WORD_MASK); i <= last; i++) words[i & WORD_MASK] = 0;

@@ -8,13 +8,16 @@ import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 
 /**
- * Control frames that carry the connection UID, distinguished by their length. Legacy peers support
- * only heartbeats.
+ * The types of reachability frames. They all carry the connection UID and differ only in length, so
+ * each value here is a frame length in bytes. Weave Net 2 supports only `heartbeat`.
  */
 export const ReachabilityFrame = {
-  /** Announces that the sender is using this path. */
+  /** A heartbeat tells the receiver that the sender has selected this UDP path for its traffic. */
   heartbeat: 22,
-  /** A path probe. The receiver replies to the probe's source address. */
+  /**
+   * `question` is a probe that tests a UDP path. The receiver sends an `answer` to the probe's
+   * source address.
+   */
   question: 23,
   answer: 24,
 } as const;
@@ -33,13 +36,13 @@ export type ReachabilityAction =
   /** Sends an MTU probe, which a legacy peer acknowledges over the control connection. */
   | { readonly type: 'test-way' }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
-  /** Reports this host's reflexive address, as observed by the neighbour. */
+  /** Reports this host's IP address and UDP port as the neighbour sees them, after any NAT. */
   | { readonly type: 'seen'; readonly endpoint: Endpoint };
 
 export interface ReachabilityOptions {
   /**
-   * The peer's IP address from the TCP connection, and its UDP port. On an inbound connection the
-   * port is 0 until it is learnt.
+   * The peer's UDP endpoint, whose IP address comes from the TCP connection. If the peer opened
+   * that connection, the port is 0 because it is not known yet.
    */
   readonly remote: SocketAddress;
   /**
@@ -49,14 +52,20 @@ export interface ReachabilityOptions {
   readonly source: SocketAddress | null;
   /** Additional candidate addresses for the peer, in either address family. */
   readonly others?: readonly SocketAddress[];
-  /** Whether the link has no direct TCP connection, so that no candidate address is preferred. */
+  /**
+   * Whether this is a UDP-only link to a peer to which this host has no TCP connection. Such a link
+   * probes all of the peer's addresses from the start.
+   */
   readonly isDirect?: boolean;
   /**
-   * Whether the connection can work without this link. An optional link backs off instead of
-   * failing.
+   * Whether the peer connection can work without this link. If an optional link gets no replies, it
+   * keeps probing at a lower rate instead of timing out.
    */
   readonly isOptional?: boolean;
-  /** Whether this end takes precedence if both ends select a UDP path at the same time. */
+  /**
+   * Whether this host's choice wins if both hosts select different UDP paths at the same time. It
+   * is true on the host that opened the connection.
+   */
   readonly isLeader?: boolean;
   /** Returns the latest RTT measurement, or null if there is none yet. */
   readonly roundTripMs?: () => number | null;
@@ -76,7 +85,10 @@ export interface ReachabilityMonitor {
   start(nowMs: number): void;
   /** Handles a heartbeat, probe or reply whose connection UID has been verified. */
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void;
-  /** Handles a datagram that came from a different port than the current path uses. */
+  /**
+   * Handles a datagram whose UDP source port differs from the neighbour's known port, for example
+   * after a NAT mapping changed.
+   */
   handleOtherPort(from: SocketAddress, nowMs: number): void;
   /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
@@ -116,16 +128,24 @@ export function describeUdpFailure(
 }
 
 export const ControlTag = {
-  /** Acknowledges the first heartbeat. Used with legacy peers. */
+  /** Acknowledges the first UDP heartbeat from a Weave Net 2 peer. */
   established: 1,
   fragmentationReceived: 2,
   mtuVerified: 3,
   /**
-   * Reports the source address of the peer's datagrams: address (4 or 16) ‖ port u16be. v3 only.
+   * Tells the peer which source address its datagrams arrive from. The payload is a 4-byte or
+   * 16-byte IP address followed by a big-endian 16-bit port. Weave Net 2 does not support this
+   * message.
    */
   seen: 4,
-  /** Reports that no datagrams are arriving, and asks the peer to send probes. v3 only. */
+  /**
+   * Tells the peer that its datagrams are not arriving, and asks it to send probes. Weave Net 2
+   * does not support this message.
+   */
   wanted: 5,
-  /** Reports whether the sender's link on this data plane thread is up (1) or down (0). */
+  /**
+   * Tells the peer the state of a link that belongs to an additional data plane thread. The payload
+   * is one byte: 1 if the link is up, or 0 if it is down.
+   */
   laneState: 6,
 } as const;

@@ -36,8 +36,8 @@ export const LINK_DOWN_REPORT_DELAY_MS = 10_000;
 /** Interval between fragmentation probes while frames are flowing. */
 const FRAGMENTATION_TEST_INTERVAL_MS = 5 * 60_000;
 /**
- * Burst limit for acknowledging MTU probes. A v3 peer sends up to 24 probes at a time, and Weave
- * Net 2 sends 8.
+ * Burst size of the rate limit for acknowledging a peer's MTU probes. It leaves room for several
+ * batches of probes: Weave Net 3 sends up to 24 at a time, and Weave Net 2 sends 8.
  */
 const PROBE_ACK_BURST = 64;
 const PROBE_ACK_REFILL_MS = 10;
@@ -54,8 +54,8 @@ export type LinkAction =
   /** Sends a probe frame filled with zeros. */
   | { readonly type: 'send-test'; readonly frameBytes: number; readonly df: boolean }
   /**
-   * Sends a fragmentation probe to a v3 peer. The probe carries FRAGMENTATION_PROBE_MARKER and is
-   * sent without the DF bit.
+   * Tests whether IP fragments reach a Weave Net 3 peer. The probe is larger than the MTU, has no
+   * DF bit, and contains FRAGMENTATION_PROBE_MARKER.
    */
   | { readonly type: 'test-fragments'; readonly frameBytes: number }
   | { readonly type: 'established' }
@@ -75,7 +75,10 @@ export interface LinkLifecycleOptions extends ReachabilityOptions {
   readonly cipher: DataCipher;
   /** Whether the neighbour is a v3 peer. */
   readonly isV3Peer: boolean;
-  /** Whether the link may use only the TCP connection's remote address. See `OverlayConnectionParams`. */
+  /**
+   * Whether the link may use only the remote IP address of the TCP connection. Heartbeats and path
+   * probes from any other address are then rejected.
+   */
   readonly isPinned?: boolean;
 }
 
@@ -93,7 +96,10 @@ export class LinkLifecycle {
   #stackFragmentationTrusted = false;
   #failAtMs: number | null = null;
   #fragmentationTestAtMs: number | null = null;
-  /** Number of frames sent at the time of the last fragmentation probe. */
+  /**
+   * The link's total count of sent frames when the last fragmentation probe was sent. It is used to
+   * skip probes on an idle link.
+   */
   #framesSent = 0;
   /** The last reported overlay MTU, or 0 before the first report. */
   #reportedMtu = 0;
@@ -147,8 +153,8 @@ export class LinkLifecycle {
   }
 
   /**
-   * Whether datagrams without DF would be fragmented even if they fit the path MTU. Over IPv6, the
-   * kernel fragments them to the minimum MTU.
+   * Whether the kernel would fragment a datagram even though it fits the path MTU. This happens
+   * over IPv6, where datagrams that allow fragmentation are split to the 1,280-byte minimum MTU.
    */
   get fragmentsEarly(): boolean {
     return this.#family === 6 && this.#pmtu.known;
@@ -198,7 +204,10 @@ export class LinkLifecycle {
     return true;
   }
 
-  /** Handles a datagram that came from a different port than the current path uses. */
+  /**
+   * Handles a datagram whose UDP source port differs from the neighbour's known port, for example
+   * after a NAT mapping changed.
+   */
   handleOtherPort(from: SocketAddress, nowMs: number): void {
     if (this.#state !== 'established') return;
     this.#reachability.handleOtherPort(from, nowMs);
@@ -256,7 +265,10 @@ export class LinkLifecycle {
     this.#collect(nowMs);
   }
 
-  /** Records that a large datagram was sent. This is cheap enough for the hot path. */
+  /**
+   * Records that a large datagram was sent, so that the path MTU is verified soon. This only sets a
+   * flag, so it can be called for every datagram.
+   */
   noteLargeTraffic(): void {
     this.#pmtu.noteLargeTraffic();
   }
@@ -307,8 +319,8 @@ export class LinkLifecycle {
   #establish(nowMs: number): void {
     this.#state = 'established';
     this.#reportDownAtMs = null;
-    // v3 peers send no periodic heartbeats, so the heartbeat timeout stays armed only for legacy
-    // peers.
+    // Cancel the heartbeat timeout for Weave Net 3 peers, because they do not send periodic
+    // heartbeats.
     if (this.#options.isV3Peer) this.#failAtMs = null;
     this.#downReason = '';
     if (this.#options.isDirect !== true) this.#actions.push({ type: 'established' });
@@ -393,13 +405,13 @@ export class LinkLifecycle {
     }
     const mtu = this.#pmtu.pollChange();
     if (mtu === 0) return;
-    // // Test fragmentation again, because the kernel may still be using the old MTU and producing
-    // fragments that are now too large.
+    // Test again whether IP fragments get through. After an MTU change, the kernel may still use
+    // the old MTU and produce fragments that are too large.
     const isNew = this.#options.isV3Peer || mtu < this.#reportedMtu;
     if (isNew) this.#sendFragmentationTest(nowMs);
     this.#reportedMtu = mtu;
-    // // Report a link without its own TCP connection as established only once its MTU is known.
-    // Until then, frames keep using the existing route.
+    // A UDP-only link (one without its own TCP connection) is reported as established only now that
+    // its MTU is known. Until this point, frames keep using the existing route to the peer.
     if (this.#options.isDirect === true) this.#actions.push({ type: 'established' });
     this.#actions.push({
       type: 'attributes',

@@ -21,7 +21,9 @@ import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';
 import { RoundTripMeter } from './round-trip-meter.js';
 
-/** Offset of the datagram's sequence field within a NaCl nonce. */
+/**
+ * Byte offset in the 24-byte NaCl nonce at which the datagram's 64-bit sequence number is stored.
+ */
 export const NONCE_SEQUENCE_OFFSET = 16;
 
 export interface LinkDeps extends AeadCiphers {
@@ -49,7 +51,10 @@ export class Link {
   /** Key derivation parameters for the send and receive directions. */
   readonly #outward: KeyDerivationContext;
   readonly #inward: KeyDerivationContext;
-  /** Size of the datagram header. `overheadBytes` also includes the trailer. */
+  /**
+   * Size of the header at the start of each datagram, in bytes. `overheadBytes` is the header plus
+   * any authentication tag at the end.
+   */
   readonly headerBytes: number;
   readonly overheadBytes: number;
   readonly path: LinkLifecycle;
@@ -64,8 +69,9 @@ export class Link {
   readonly replayDf = new NaclReplayWindow();
   readonly replayNonDf = new NaclReplayWindow();
   /**
-   * Next NaCl sequence numbers for datagrams with and without DF. They form part of the nonce, so
-   * they must never repeat. At ten million datagrams per second, 2^53 lasts 28 years.
+   * The next NaCl sequence numbers. Datagrams with and without the DF bit are numbered separately.
+   * The numbers are part of the nonce and must never repeat. They cannot overflow in practice:
+   * reaching 2^53 takes 28 years at ten million datagrams per second.
    */
   nextDf = 0;
   nextNonDf = 0;
@@ -94,7 +100,7 @@ export class Link {
     this.receiveNonce[0] = outbound ? 0 : 0x80;
     const isLegacyCipher = cipher === 'none' || cipher === 'nacl';
     const { lane = 0 } = deps;
-    // // Additional data plane threads (lanes) need an AEAD cipher. With NaCl, they would share the
+    // Additional data plane threads require an AEAD cipher. With NaCl, the threads would share one
     // session key and reuse nonces. Without encryption, their UDP ports would be unprotected,
     // because the firewall does not filter those ports.
     if (lane > 0 && isLegacyCipher)
@@ -102,8 +108,9 @@ export class Link {
         'no-lane',
         'additional data plane threads require AEGIS-256 or AES-256-GCM encryption',
       );
-    // // Only v3 peers support partial checksums. Legacy peers never negotiate an AEAD cipher, so
-    // such a cipher implies a v3 peer.
+    // Only Weave Net 3 peers accept frames with partial (offloaded) checksums. A peer that
+    // negotiated an AEAD cipher must be running Weave Net 3, because Weave Net 2 has no such
+    // cipher.
     this.partialChecksums = !isLegacyCipher || peering.partialChecksums === true;
     this.path = new LinkLifecycle({
       connectionUid: peering.connectionUid,

@@ -35,24 +35,29 @@ const ROUND_MS = 500;
 const MAX_ROUND_MS = 5_000;
 const MAX_OPTIONAL_ROUND_MS = 30_000;
 const ROUNDS_BEFORE_BACKOFF = 60;
-/** Number of initial probe rounds that try only the remote address of the TCP connection. */
+/**
+ * A search for a UDP path sends probes in rounds. This many initial rounds probe only the remote
+ * address of the TCP connection. Later rounds also probe the peer's other addresses.
+ */
 const PRIMARY_ONLY_ROUNDS = 3;
 /**
- * Number of probes sent per retry after the first probe gets no reply. About 30 probes are sent in
- * total, so a path with 50% loss stays up.
+ * Number of probes sent in each retry when a neighbour does not reply. The retries add up to about
+ * 30 probes, so a link stays up even with 50% packet loss.
  */
 const PROBES_PER_RETRY = 3;
 const REPEAT_MS = 50;
 /** Minimum probe timeout on an active link. The timeout is twice the RTT if that is longer. */
 const SILENT_MS = 750;
 /**
- * Number of consecutive checks with outgoing frames after which the traffic counts as a stream. The
- * peer is probed when a stream stops. Optional links treat any frame as a stream, so that their
- * flows fail over before TCP backs off.
+ * Outgoing traffic counts as a continuous stream once this many consecutive checks have seen it.
+ * When a stream stops, the peer is probed in case a path failure caused the stall.
  */
 const STREAM_CHECKS = 3;
 const MAX_TIMEOUT_MS = 5_000;
-/** Probe timeout on an idle link. It is long enough for a radio to wake up or a VM to migrate. */
+/**
+ * How long an idle link waits for a probe reply before it is declared down. The time is long enough
+ * for a wireless device to wake up or a VM to migrate.
+ */
 const IDLE_TIMEOUT_MS = 10_000;
 const IDLE_REPEAT_MS = 1_000;
 /**
@@ -62,17 +67,20 @@ const IDLE_REPEAT_MS = 1_000;
 const KEEPALIVE_MS = 25_000;
 const FOLLOWER_KEEPALIVE_MS = 40_000;
 /**
- * A path that fails again within this time is flapping, and needs twice as many successful probes
- * before it is reused.
+ * A UDP path counts as flapping if it fails within this time after coming up. Each such failure
+ * doubles the number of successful probes required before the path is used again.
  */
 const FLAP_WINDOW_MS = 60_000;
 const MAX_SUCCESSES_NEEDED = 32;
 /**
- * How long the peer that opened the connection keeps its newly selected path if the other peer
- * selects a different path.
+ * Both hosts may select different UDP paths at the same time. To resolve the conflict, the host
+ * that opened the connection ignores the other host's choice for this long after making its own.
  */
 const KEEP_MS = 3_000;
-/** Minimum interval between probes to a new source port of the peer. */
+/**
+ * Minimum interval between the probes that are sent when the peer's datagrams arrive from an
+ * unexpected UDP port.
+ */
 const PORT_MS = 1_000;
 const SAME_PORT_MS = 10_000;
 
@@ -83,10 +91,14 @@ export class PathFailover implements ReachabilityMonitor {
   #works = false;
   /** The time at which the next probe is due, or null before `start`. */
   #probeAtMs: number | null = null;
-  /** Number of probe rounds in the current path search. */
+  /**
+   * Number of times that probes have been sent in the current search for a working UDP path. It
+   * determines the delay before the next attempt.
+   */
   #rounds = 0;
   /**
-   * Number of consecutive probe rounds that got a reply, and the number required to select a path.
+   * Number of consecutive probe attempts that got a reply. A path is selected when this count
+   * reaches `#successesNeeded`.
    */
   #successes = 0;
   #successesNeeded = 1;
@@ -103,11 +115,12 @@ export class PathFailover implements ReachabilityMonitor {
    * neighbour is responding.
    */
   #silentSinceMs: number | null = null;
-  /** Number of probe rounds sent since `#silentSinceMs`. */
+  /** Number of probe attempts made since the neighbour stopped responding. */
   #retries = 0;
   /**
-   * Whether the first probe is still unanswered and the silence has not yet been reported to the
-   * neighbour.
+   * Whether this host is waiting for the reply to its first probe after the neighbour stopped
+   * responding. The flag is cleared when a reply arrives or when the neighbour is notified over
+   * TCP.
    */
   #isFirstProbePending = false;
   /**
@@ -120,14 +133,17 @@ export class PathFailover implements ReachabilityMonitor {
   /** Number of consecutive `watch` calls that found new outgoing frames. */
   #busyChecks = 0;
   /**
-   * Whether to probe the neighbour if nothing has arrived by the next check, even if no more frames
-   * are sent.
+   * Whether this host expects traffic from the neighbour. If so, and nothing arrives by the next
+   * `watch` call, the neighbour is probed even if this host has stopped sending.
    */
   #expectsMore = false;
   #received = 0;
   #sent = 0;
   #keepUntilMs = 0;
-  /** The neighbour's reflexive address, as last reported to it. */
+  /**
+   * The neighbour's source address as this host sees it, after any NAT. It is stored so that the
+   * same address is not reported to the neighbour twice.
+   */
   #reportedAddress: SocketAddress | null = null;
   /** Whether the neighbour has confirmed that it receives our probes. */
   #isSeen = false;
@@ -179,8 +195,8 @@ export class PathFailover implements ReachabilityMonitor {
       this.#probeCandidates(nowMs);
       return;
     }
-    // A heartbeat means that the neighbour received our reply, so this path works in both
-    // directions.
+    // The frame is a heartbeat. The neighbour sends one only after receiving this host's probe
+    // reply, so the path works in both directions.
     const isKept = this.#options.isLeader === true && nowMs < this.#keepUntilMs;
     if (!this.#works || !isKept) this.#use(from, nowMs);
   }
@@ -188,7 +204,7 @@ export class PathFailover implements ReachabilityMonitor {
   /** Probes a new source port of the neighbour, in case its NAT mapping has changed. */
   handleOtherPort(from: SocketAddress, nowMs: number): void {
     if (!this.#works || nowMs < this.#portProbeAtMs) return;
-    // // Some NATs always use several ports, so wait longer before probing the same port again.
+    // Some NATs always use several ports, so wait longer before probing the same port again.
     this.#portProbeAtMs = nowMs + (from.port === this.#otherPort ? SAME_PORT_MS : PORT_MS);
     this.#otherPort = from.port;
     this.#send(ReachabilityFrame.question, from);
@@ -204,8 +220,8 @@ export class PathFailover implements ReachabilityMonitor {
       this.#isHeartbeatRequested = true;
       for (let i = 0; i < PROBES_PER_RETRY; i++)
         this.#send(ReachabilityFrame.question, this.#path.remote);
-      // // These probes will satisfy the neighbour even if its replies are lost, so check the
-      // return direction from this end.
+      // Also check that the neighbour's datagrams reach this host. The neighbour will consider the
+      // link healthy once the probes above arrive, even if its replies are lost.
       this.doubt(nowMs);
     }
     if (subTag !== ControlTag.seen || (data.length !== 6 && data.length !== 18)) return;
@@ -224,9 +240,9 @@ export class PathFailover implements ReachabilityMonitor {
     this.#busyChecks = isSending ? this.#busyChecks + 1 : 0;
     const isStream = this.#busyChecks >= STREAM_CHECKS || this.#options.isOptional === true;
     const expectedMore = this.#expectsMore;
-    // // Expect incoming traffic in two cases. After a stream, both ends must notice a stall, even
-    // if one end was only replying. After unanswered frames, the neighbour's probes do not prove
-    // that those frames arrived.
+    // Keep expecting traffic from the neighbour in two cases. The first is a continuous stream,
+    // where both hosts need to notice a stall. The second is when this host has sent frames and
+    // received none, because the sent frames may have been lost.
     this.#expectsMore = isSending && (isStream || !isReceiving);
     if (!this.#works || this.#checkReceived(nowMs) || this.#silentSinceMs !== null) return;
     if (isSending || expectedMore) this.#probeSilentPeer(nowMs);
@@ -267,10 +283,12 @@ export class PathFailover implements ReachabilityMonitor {
     const { datagramsReceived } = this.#options.traffic;
     if (datagramsReceived === this.#received) return false;
     this.#received = datagramsReceived;
-    // Incoming traffic does not prove that our datagrams arrive, so report the unanswered probe.
+    // The neighbour's datagrams arrive, but it has not replied to this host's probe. The outbound
+    // direction may be broken, so notify the neighbour over TCP.
     if (this.#isFirstProbePending) this.#reportSilence();
-    // // Unless a probe was just sent, the NAT mapping may be close to expiry. The peer that opened
-    // the connection therefore sends the next keepalive sooner.
+    // Schedule the next keepalive. If no probe was sent recently, this host's NAT mapping may
+    // expire soon. In that case, the host that opened the connection waits only half of the usual
+    // interval.
     const wasProbed = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
     const usesFullInterval = wasProbed || this.#options.isLeader !== true;
     this.#silentSinceMs = null;
@@ -379,8 +397,8 @@ export class PathFailover implements ReachabilityMonitor {
 
   #reportAddress(from: SocketAddress): void {
     if (this.#reportedAddress?.equals(from) === true) return;
-    // Both ends probe every candidate during a search, so report only the first address until a
-    // path is selected.
+    // While no path is selected, the neighbour's probes may arrive from several addresses. Report
+    // only the first of those addresses back to the neighbour.
     if (this.#reportedAddress !== null && !this.#works) return;
     this.#reportedAddress = from;
     this.#actions.push({

@@ -2,7 +2,10 @@
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { FIRST_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
 
-/** The overlay MTU before discovery completes, which allows frames of any size. */
+/**
+ * The overlay MTU that is assumed until path MTU discovery completes. It is large enough not to
+ * limit any frame.
+ */
 export const UNKNOWN_MTU = 65535;
 /** The minimum IPv4 MTU (RFC 791), which is the lower bound of the search. */
 export const MIN_IPV4_MTU = 68;
@@ -12,19 +15,25 @@ export const MIN_IPV4_MTU = 68;
  */
 export const MIN_IPV6_UNDERLAY_MTU = 1280;
 export const PROBE_MTU = FIRST_PROBE_FRAME_BYTES - ETHERNET_HEADER_BYTES;
-/** Base probe timeouts. Twice the measured acknowledgement delay is added to each timeout. */
+/**
+ * How long to wait for an MTU probe to be acknowledged. The actual timeout is this value plus twice
+ * the measured acknowledgement delay. The same applies to the timeout lists below.
+ */
 export const MTU_PROBE_TIMEOUT_MS = 400;
 export const MTU_VERIFY_TIMEOUTS_MS = [200, 300];
-/** Timeouts for successive rounds of an MTU search while no probe has been acknowledged. */
+/**
+ * Timeouts for the first, second and third batch of probes in an MTU search. They apply as long as
+ * no probe has been acknowledged.
+ */
 export const MTU_SEARCH_TIMEOUTS_MS = [250, 400, 650];
 /**
- * How long to wait for reordered acknowledgements after the largest MTU probe so far is
- * acknowledged.
+ * During an MTU search, how long to keep waiting after a probe is acknowledged. Acknowledgements
+ * for larger probes may still arrive out of order.
  */
 export const MTU_SEARCH_REORDER_WAIT_MS = 100;
 /**
- * Number of larger probes that must be lost, over at least two rounds, before a smaller MTU is
- * accepted. With 33% random packet loss, a false result occurs about once a day.
+ * An MTU search accepts a smaller MTU only after this many larger probes have been lost, across at
+ * least two attempts. With 33% random packet loss, the MTU is wrongly lowered about once a day.
  */
 export const LOST_PROBE_THRESHOLD = 10;
 export const MAX_MTU_SEARCH_ROUNDS = 12;
@@ -39,14 +48,18 @@ export const FIRST_MTU_RAISE_DELAY_MS = 10_000;
 export const MTU_SEARCH_RETRY_DELAY_MS = 5_000;
 /** How long after an MTU search a late acknowledgement can still raise the MTU. */
 export const LATE_ACK_WINDOW_MS = 10_000;
-/** Upper limit on the measured acknowledgement delay. */
+/**
+ * Upper limit for the measured time between sending an MTU probe and receiving its acknowledgement.
+ * It keeps probe timeouts from growing without bound.
+ */
 export const MAX_ACK_DELAY_MS = 2_000;
 /** The underlay MTU to assume after EMSGSIZE if the kernel does not report a path MTU. */
 export const COMMON_UNDERLAY_MTU = 1500;
 
 /**
- * MTUs of common links and tunnels, in descending order. They are all probed together when the
- * current MTU stops working. Each entry costs one datagram per round, so keep the list short.
+ * MTUs of common links and tunnels, in descending order. When the current MTU stops working, the
+ * smaller sizes in this list are probed together. Keep the list short, because each entry adds a
+ * datagram to every batch of probes.
  */
 const UNDERLAY_MTUS = [
   8951, 4352, 2304, 1500, 1492, 1480, 1460, 1450, 1440, 1430, 1420, 1400, 1380, 1360, 1340, 1320,

@@ -1,7 +1,8 @@
 /**
- * Tracks an MTU sweep, which probes several sizes per round, largest first. Acknowledgements arrive
- * in order, so an acknowledgement for one size means that the larger probes in that round were
- * lost. Further rounds determine whether they were too large or lost by chance.
+ * Tracks one MTU search (a sweep). The search sends probes in rounds, and each round contains
+ * several sizes, largest first. Acknowledgements arrive in order, so an acknowledgement for one
+ * size means that the larger probes in that round were lost. Further rounds show whether those
+ * probes were too large or were lost by chance.
  */
 import { LOST_PROBE_THRESHOLD } from './pmtu-plan.js';
 
@@ -16,8 +17,7 @@ export class PmtuSweep {
   #best = 0;
   #lostBefore = 0;
   /**
-   * Number of acknowledgements for each size, at most one per round. BOUNDED by the number of
-   * sizes.
+   * Number of acknowledgements received for each probe size. BOUNDED by the number of probe sizes.
    */
   readonly #answers = new Map<number, number>();
 
@@ -31,7 +31,10 @@ export class PmtuSweep {
     return this.#best !== 0 && this.#best === this.#sizes[0];
   }
 
-  /** Whether enough probes were lost to conclude that sizes above `best` do not fit. */
+  /**
+   * Whether enough larger probes have been lost to conclude that the largest acknowledged size
+   * (`best`) is the largest that fits.
+   */
   get isCertain(): boolean {
     const rounds = this.#answers.get(this.#best) ?? 0;
     const lost = this.#lostBefore + rounds * this.#sizes.indexOf(this.#best);
@@ -58,8 +61,9 @@ export class PmtuSweep {
   }
 
   /**
-   * Returns the probe sizes for the next round. The largest acknowledged size is probed last, to
-   * confirm that the path is still up.
+   * Returns the sizes of the next batch of MTU probes, in descending order. Sizes below the largest
+   * acknowledged size are skipped. That size itself is probed again, to confirm that the path is
+   * still up.
    */
   beginRound(): readonly number[] {
     return this.#sizes.filter((mtu) => mtu >= this.#best);

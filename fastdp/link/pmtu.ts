@@ -66,17 +66,26 @@ export class PathMtuDiscovery {
   #known = false;
   /** The MTU last returned by `pollChange`. */
   #reportedMtu = 0;
-  /** Number of probes, or rounds of probes, sent in the current state. */
+  /**
+   * Number of probe attempts since the last state change. A batch of several probe sizes counts as
+   * one attempt.
+   */
   #sent = 0;
   /** The time at which the current state was entered. */
   #sinceMs = 0;
-  /** Recent acknowledgement delay. Acknowledgements travel over the control connection. */
+  /**
+   * Estimated time between sending an MTU probe and receiving its acknowledgement over the TCP
+   * connection. Probe timeouts grow with this estimate.
+   */
   #ackDelayMs = 0;
   #deadlineMs: number | null = null;
   #raiseAtMs = 0;
   #largeTraffic = false;
   readonly #sweep = new PmtuSweep();
-  /** Sizes of the probe frames to send, oldest first. BOUNDED by the size of one sweep round. */
+  /**
+   * Sizes of the MTU probes that are waiting to be sent. BOUNDED, because each new batch of probes
+   * replaces the list.
+   */
   #probes: number[] = [];
 
   constructor(options: PathMtuDiscoveryOptions) {
@@ -144,11 +153,11 @@ export class PathMtuDiscovery {
   handleTooBig(pathMtuBytes: number, nowMs: number): void {
     const reported = pathMtuBytes > 0 ? pathMtuBytes : COMMON_UNDERLAY_MTU;
     const mtu = Math.max(this.#leastMtu, Math.min(UNKNOWN_MTU, reported - this.#overheadBytes));
-    // // EMSGSIZE errors come in bursts. Outside the `probe` state, ignore an error that does not
-    // lower the MTU.
+    // Act on the error only if it lowers the MTU or is the expected result of the oversized probe.
+    // EMSGSIZE errors come in bursts, and the repeats carry no new information.
     if (mtu < this.#mtu) {
-      // // The kernel's path MTU is usually right, so apply it immediately and verify it
-      // afterwards. The decrease may be temporary, so try to raise the MTU again soon.
+      // The kernel's path MTU is usually right, so apply it immediately and verify it afterwards.
+      // The decrease may be temporary, so try to raise the MTU again soon.
       this.#use(mtu);
       this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_MTU_RAISE_DELAY_MS);
       this.#beginVerify(nowMs);
@@ -204,7 +213,8 @@ export class PathMtuDiscovery {
       case 'idle':
         return;
       case 'probe':
-        // The kernel sent the probe, but the path dropped it. Keep the current MTU if one is known.
+        // The oversized probe timed out without an EMSGSIZE error, so the network dropped it
+        // silently. Keep the current MTU if it is known, and otherwise search for it.
         if (this.#known) this.#settle(this.#mtu, nowMs);
         else this.#beginSweep(0, nowMs);
         return;
@@ -305,8 +315,8 @@ export class PathMtuDiscovery {
       return;
     }
     if (best === 0) {
-      // // Even the smallest probe was lost, so the MTU is not the problem. The heartbeat timeout
-      // will detect a dead link.
+      // Even the smallest probe was lost, so the MTU is not the problem. The heartbeat timeout will
+      // detect a dead link.
       this.#state = 'verified';
       this.#largeTraffic = true;
       this.#deadlineMs = nowMs + MTU_SEARCH_RETRY_DELAY_MS;
@@ -347,8 +357,8 @@ export class PathMtuDiscovery {
   }
 
   /**
-   * Updates the acknowledgement delay. It is measured from the first probe, so a lost probe
-   * temporarily lengthens the timeouts.
+   * Updates the estimate of how long a probe takes to be acknowledged. The time is measured from
+   * the first attempt, so a lost probe inflates the estimate temporarily.
    */
   #recordAckDelay(nowMs: number): void {
     const answerMs = Math.min(nowMs - this.#sinceMs, MAX_ACK_DELAY_MS);
@@ -365,8 +375,8 @@ export class PathMtuDiscovery {
 }
 
 /**
- * Returns the time of the next timer tick. All neighbours share the same ticks, so that an idle
- * router wakes only once per interval.
+ * Returns the next multiple of MTU_VERIFY_INTERVAL_MS after `nowMs`. Aligning the timers of all
+ * links in this way means that an idle host wakes only once per interval.
  */
 const nextRoundMs = (nowMs: number): number =>
   (Math.floor(nowMs / MTU_VERIFY_INTERVAL_MS) + 1) * MTU_VERIFY_INTERVAL_MS;

@@ -1,10 +1,15 @@
 /**
- * Measures RTT and packet loss to a neighbour with small probe datagrams. A v3 peer replies with a
- * datagram, directly from its data plane thread. A legacy peer is sent an MTU probe of a
- * distinctive length, which it acknowledges over the control connection. In that case loss is
- * measured in one direction only, and the RTT includes the control connection's delay.
+ * Measures RTT and packet loss to a neighbour with small probe datagrams. A Weave Net 3 peer
+ * replies over UDP. Probes and replies have the same length and layout:
  *
- *   probe and reply: control frame · 14 MARK (4) · 18 number (4) · zero padding to equal length
+ *   offset  bytes  field
+ *   0       14     all-zero Ethernet header
+ *   14      4      PROBE_MARKER or REPLY_MARKER
+ *   18      4      probe number
+ *   22      rest   zero padding
+ *
+ * A Weave Net 2 peer is sent MTU probes instead, which it acknowledges over TCP. For such a peer,
+ * loss is measured in one direction only, and the RTT includes the delay of the TCP connection.
  */
 
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
@@ -19,13 +24,17 @@ import {
 } from './udp-segment-test.js';
 
 /**
- * Frame markers: the bytes `WNR` followed by the frame type. An MTU probe has zeros in this field.
+ * Markers that identify RTT probes and replies. Each consists of the ASCII letters `WNR` and a type
+ * byte. MTU probes have zeros in the same position.
  */
 const PROBE_MARKER = 0x574e_5201;
 const REPLY_MARKER = 0x574e_5202;
 const MARK_AT = 14;
 const NUMBER_AT = 18;
-/** The minimum Ethernet frame size. It cannot be confused with a heartbeat, which is shorter. */
+/**
+ * Minimum size of an RTT probe, which is the minimum Ethernet frame size. Heartbeats are shorter,
+ * so the receiver can tell the two apart by length.
+ */
 const MIN_PROBE_BYTES = 60;
 /** Delays before the first probes, kept short so that an RTT is available soon after connecting. */
 const FIRST_WAITS_MS = [100, 400];
@@ -41,13 +50,13 @@ export const PROBE_REPLY_TIMEOUT_MS = 5_000;
  */
 const WINDOW = 150;
 /**
- * Maximum age of a probe result on an idle link. Only about three results are kept, so old losses
- * soon expire.
+ * On an idle link, probe results older than this are discarded. Idle links are probed rarely, so an
+ * old loss would otherwise stay in the statistics for hours.
  */
 const MAX_AGE_MS = 11 * 60_000;
 /**
- * A link counts as idle if its probes are further apart than this interval. Active links keep all
- * results in the window, so that low loss rates are visible.
+ * A link counts as idle if its probes are further apart than this. Only idle links discard probe
+ * results by age (see MAX_AGE_MS).
  */
 const IDLE_GAP_MS = 60_000;
 /** Number of recent samples used for the reported RTT. The median is taken to filter out spikes. */
@@ -57,13 +66,16 @@ const ANSWER_BURST = 256;
 const REPLY_REFILL_MS = 5;
 /** Maximum number of outstanding probes. */
 const MAX_PENDING = 256;
-/** Range of probe sizes for legacy peers. The size identifies which probe is being acknowledged. */
+/**
+ * Weave Net 2 acknowledges a probe by its size, so outstanding probes must have different sizes.
+ * The probes cycle through TEST_MTUS consecutive sizes, starting at TEST_MTU bytes.
+ */
 const TEST_MTU = 100;
 const TEST_MTUS = 64;
 
 /**
- * Minimum interval between probes to a neighbour. The interval grows with the number of neighbours,
- * because each probe wakes both hosts.
+ * Minimum interval between RTT probes to a neighbour. The actual interval is the number of links
+ * times PROBE_INTERVAL_PER_LINK_MS, clamped between this value and MAX_PROBE_INTERVAL_MS.
  */
 export const PROBE_INTERVAL_MS = 2_000;
 export const PROBE_INTERVAL_PER_LINK_MS = 400;
@@ -98,7 +110,8 @@ interface Pending {
   /** The caller's token for an on-demand ping, or null for a periodic probe. */
   readonly token: number | null;
   /**
-   * The result recorded when a periodic probe timed out, kept so that a late reply can correct it.
+   * The statistics entry that marked this probe as lost, or null if the probe has not timed out. A
+   * late reply updates this entry.
    */
   result: Result | null;
 }
@@ -111,8 +124,8 @@ export class RoundTripMeter {
   /** Recent probe results, oldest first. BOUNDED by WINDOW. */
   readonly #window: Result[] = [];
   /**
-   * Frames to send, drained after every input. BOUNDED by ANSWER_BURST and the number of `ping`
-   * calls.
+   * RTT probes and replies that are waiting to be sent. BOUNDED by ANSWER_BURST and the number of
+   * `ping` calls, because the caller empties the queue after every event.
    */
   readonly #frames: LatencyProbeFrame[] = [];
   readonly #pongs: Pong[] = [];
@@ -127,7 +140,10 @@ export class RoundTripMeter {
     this.#isV3Peer = isV3Peer;
   }
 
-  /** Records that a large datagram was sent. This is cheap enough for the hot path. */
+  /**
+   * Records that a large datagram was sent, which makes the link eligible for the UDP GSO test.
+   * This only sets a flag, so it can be called for every datagram.
+   */
   noteLargeTraffic(): void {
     this.#gsoTest.noteLargeTraffic();
   }
@@ -142,7 +158,9 @@ export class RoundTripMeter {
     this.#probeAtMs ??= nowMs + (FIRST_WAITS_MS[0] as number);
   }
 
-  /** Brings the next periodic probe forward to `atMs` at the latest. */
+  /**
+   * Reschedules the next periodic probe to `atMs` if it is currently scheduled for a later time.
+   */
   hasten(atMs: number): void {
     if (this.#probeAtMs !== null) this.#probeAtMs = Math.min(this.#probeAtMs, atMs);
   }
@@ -195,9 +213,9 @@ export class RoundTripMeter {
   }
 
   /**
-   * Sends the periodic probe if it is due, and schedules the next one `intervalMs` later.
-   * @param untilMs A probe due by this time is sent early, unless it is one of the link's first
-   *   probes.
+   * Sends the periodic RTT probe if it is due, and schedules the next probe `intervalMs` later.
+   * @param untilMs A probe that is due by this time is sent now, so that probes on different links
+   *   go out together. The first few probes of a new link are never sent early.
    */
   handleTimeout(nowMs: number, intervalMs: number, preciseMs: number, untilMs = nowMs): void {
     if (this.#isV3Peer && this.#probeAtMs !== null) this.#runGsoTest(nowMs);

@@ -17,14 +17,14 @@ export const GSO_PROBE_COUNT = 8;
 /** Size of each probe, small enough to fit any common path MTU. */
 export const GSO_PROBE_BYTES = 1000;
 /**
- * First probe number of the UDP GSO test. It is high enough not to collide with latency probes,
- * which are numbered from 1.
+ * The sequence number at which UDP GSO test probes start. RTT probes use the same field and count
+ * up from 1, so this high value keeps the two kinds apart.
  */
 export const FIRST_GSO_PROBE_NUMBER = 0x8000_0000;
 const ALL = 2 ** GSO_PROBE_COUNT - 1;
 /**
- * UDP GSO is considered broken if the same position in the batch is lost in this many rounds. With
- * 10% random packet loss, a false result occurs about once a century.
+ * UDP GSO is considered broken if the probe at the same position is lost in this many consecutive
+ * test batches. With 10% random packet loss, a false result occurs about once a century.
  */
 const ROUNDS = 6;
 const ANSWER_MS = 500;
@@ -41,15 +41,25 @@ export class UdpSegmentTest {
   #state: 'idle' | 'grouped' | 'singly' | 'broken' = 'idle';
   #hasLargeTraffic = false;
   #firstNumber = FIRST_GSO_PROBE_NUMBER;
-  /** Bitmask of the probes that were answered in the current round. */
+  /**
+   * A bitmask of the replies to the latest batch of probes. Bit N is set if probe N got a reply.
+   */
   #answers = 0;
   #failedRounds = 0;
-  /** Bitmask of the batch positions that were lost in every round so far. */
+  /**
+   * A bitmask of the probes that were lost in every test batch so far. Bit N stands for the probe
+   * at position N in a batch.
+   */
   #lost = ALL;
-  /** The earliest time for the next test while idle, or the reply deadline during a test. */
+  /**
+   * If a test is running, this is the deadline for its replies. Otherwise it is the earliest time
+   * at which the next test may start.
+   */
   #atMs = 0;
 
-  /** Records that a large datagram was sent. This is cheap enough for the hot path. */
+  /**
+   * Records that a large datagram was sent. The test runs only on links that carry large datagrams.
+   */
   noteLargeTraffic(): void {
     this.#hasLargeTraffic = true;
   }
@@ -66,8 +76,8 @@ export class UdpSegmentTest {
   }
 
   /**
-   * Returns the reply deadline, or null if no test is running. Any call to `handleTimeout` can
-   * start a test.
+   * Returns the deadline for probe replies, or null if no test is running. No timer is needed to
+   * start a test, because `handleTimeout` starts it whenever it is next called.
    */
   nextTimeoutMs(): number | null {
     return this.#isWaiting ? this.#atMs : null;

@@ -20,7 +20,8 @@ export class OutboundFlowCache {
   #changes = 0;
 
   /**
-   * Caches the flow of the frame at `offset`. `changes` is the MAC table's current change counter.
+   * Caches the MAC addresses and EtherType of the frame at `offset`. `changes` is the MAC table's
+   * change counter, which is used later to detect a stale cache entry.
    */
   begin(buffer: Uint8Array, offset: number, nowMs: number, changes: number): void {
     const view = this.#views.of(buffer);

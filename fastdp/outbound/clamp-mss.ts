@@ -85,7 +85,8 @@ function lower(buffer: Uint8Array, tcp: number, at: number, mss: number, isParti
   const before = readU16(buffer, at);
   writeU16(buffer, at, mss);
   if (isPartial) return;
-  // At an odd offset the value straddles two 16-bit words, so its bytes are swapped in the sum.
+  // The checksum adds up aligned 16-bit words. If the MSS value is at an odd offset, it spans two
+  // words, so its bytes must be swapped for the update.
   const isOdd = ((at - tcp) & 1) === 1;
   const removed = isOdd ? swapBytes(before) : before;
   const added = isOdd ? swapBytes(mss) : mss;

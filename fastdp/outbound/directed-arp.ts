@@ -29,8 +29,9 @@ export const ARP_REPLY_TIMEOUT_MS = 100;
  */
 const REPEATED_MS = 5_000;
 /**
- * Interval at which one request from each workload is flooded anyway. This refreshes the sender's
- * entry in remote MAC tables, which expires after ten minutes.
+ * ARP and NDP requests are normally sent as unicast, but each workload has one request flooded at
+ * this interval. The flood refreshes the workload's entry in other hosts' MAC tables, where it
+ * would expire after ten minutes.
  */
 export const ARP_REFLOOD_INTERVAL_MS = 4 * 60_000;
 /** Maximum number of cached addresses. Beyond this, the oldest entry is evicted. */
@@ -104,7 +105,7 @@ export class ArpUnicastConverter {
     return owner.mac;
   }
 
-  /** Rewrites the frame's destination to the owner's MAC address. */
+  /** Turns a broadcast ARP or NDP request into unicast by setting its destination to `mac`. */
   direct(frame: Frame, mac: number): void {
     this.#unicastCount += 1;
     writeU48(frame.buffer, frame.offset, mac);
@@ -112,9 +113,10 @@ export class ArpUnicastConverter {
   }
 
   /**
-   * Returns the next request that has timed out and must be flooded, or null if there is none.
-   * @param wasHeard Returns true if the kernel fast path has seen frames from the owner, which may
-   *   have included the reply.
+   * Returns the next unicast ARP or NDP request that got no reply in time, so that the caller can
+   * flood it. Returns null if there is no such request.
+   * @param wasHeard Returns true if the kernel fast path has received frames from a MAC address.
+   *   Such frames may have included the reply, so the request is not flooded.
    */
   takeUnanswered(wasHeard: (mac: number) => boolean, nowMs: number): Uint8Array | null {
     for (const [target, { mac, frame, untilMs }] of this.#waiting) {
@@ -134,8 +136,9 @@ export class ArpUnicastConverter {
   }
 
   /**
-   * Returns true if a message from this sender was flooded recently. Otherwise records that this
-   * message will be flooded.
+   * Returns true if an ARP or NDP message from this sender was flooded recently, so that this
+   * request may be sent as unicast. Otherwise returns false and records that this message is being
+   * flooded.
    */
   #wasFloodedRecently({ ip, mac, target }: AddressResolutionMessage, nowMs: number): boolean {
     const flooded = this.#lastFlooded.get(ip as IpKey);

@@ -20,8 +20,8 @@ export const MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND = 10_000;
  */
 export const MAX_FLOODED_MULTICAST_COPIES_PER_SECOND = 200_000;
 /**
- * Maximum number of copies of one frame that count towards the rate limit. The cap lets 10,000
- * frames per second pass even in a large mesh.
+ * A flooded multicast frame costs one rate limit token per copy, up to this maximum. The cap lets a
+ * workload send 10,000 frames per second even in a network with many hosts.
  */
 export const MAX_RATE_LIMIT_TOKENS_PER_FRAME = 20;
 

@@ -95,9 +95,9 @@ export class FrameForwarder implements FragmentSink {
   }
 
   /**
-   * Forwards a captured frame according to its destination MAC address.
-   * @param target On return, `target.link` is the link that later frames of the flow can reuse, or
-   *   null if the result cannot be cached.
+   * Forwards a frame from the local bridge according to its destination MAC address.
+   * @param target An output parameter. Its `link` is set to the link that later frames of the same
+   *   flow can use, or to null if each frame must be routed again.
    */
   forward(target: SendTarget, frame: Frame, nowMs: number): DropReason {
     const peer = this.#macs.lookup(frame.destinationMac);
@@ -114,8 +114,8 @@ export class FrameForwarder implements FragmentSink {
         return this.#counters.drop(DropReason.unknownFlood);
       }
       const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
-      // // `broadcast` counts drops per neighbour. If there are no neighbours, count the drop here
-      // instead.
+      // `broadcast` counts a drop for each neighbour that it fails to send to. If there are no
+      // neighbours, it counts nothing, so count the drop here.
       return sent === DropReason.noRoute ? this.#counters.drop(sent) : sent;
     }
     target.destination = peer as PeerName;
@@ -143,7 +143,8 @@ export class FrameForwarder implements FragmentSink {
     const peer = this.#macs.lookup(mac);
     const isRemote = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
     if (!isRemote || this.#routes.nextLink(peer as PeerName) === null) return false;
-    // Clear the kernel's seen flag, so that only frames after this request count as a reply.
+    // Reset the kernel fast path's record of traffic from this MAC address. Any traffic that it
+    // records from now on is then treated as a reply to this request.
     this.#macs.takeSeen?.(mac, nowMs);
     this.#arp?.direct(frame, mac);
     this.forward(target, frame, nowMs);
@@ -175,8 +176,8 @@ export class FrameForwarder implements FragmentSink {
   }
 
   /**
-   * Sends a frame to the next hop for `destination`. `from` is the link that received the frame, or
-   * null if there is none.
+   * Sends a frame to the next hop towards the `destination` peer. For a relayed frame, pass the
+   * incoming link as `from`, so that the frame is not sent back on that link.
    */
   unicast(frame: Frame, source: PeerName, destination: PeerName, from: Link | null): DropReason {
     const link = this.#routes.nextLink(destination);
@@ -214,8 +215,9 @@ export class FrameForwarder implements FragmentSink {
   }
 
   /**
-   * Floods a frame down the source's broadcast or multicast tree. Returns `none` if at least one
-   * neighbour gets the frame, or if no neighbour needs it.
+   * Floods a frame to the neighbours in the source peer's broadcast or multicast tree. Returns
+   * `DropReason.none` if at least one copy was sent, or if no neighbour needs this multicast group.
+   * Otherwise returns the reason for the drop.
    */
   broadcast(frame: Frame, source: PeerName, from: Link | null, nowMs: number): DropReason {
     const isGroup = isGroupMac(frame.destinationMac as Mac);
@@ -255,7 +257,8 @@ export class FrameForwarder implements FragmentSink {
     target.link = this.#routes.nextLink(destination);
     if (target.link === null) return this.#dropUnroutable(destination);
     const reason = this.#peerSealer.send(target, frame, nowMs);
-    // Do not cache the link, because later frames must also be encrypted end to end.
+    // Clear `target.link` so that the caller does not cache it. Frames sent through the cache would
+    // skip end-to-end encryption.
     target.link = null;
     return this.#counters.drop(reason);
   }

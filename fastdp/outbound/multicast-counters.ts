@@ -13,7 +13,8 @@ const MAX_STREAMS = 1_024;
 /** Idle time after which a stream may be evicted to make room for another. */
 const IDLE_MS = 60_000;
 /**
- * Minimum window for measuring a rate. Also the minimum interval between scans for idle streams.
+ * A stream's frame rate is averaged over at least this period. The same value is the minimum
+ * interval between scans for idle streams.
  */
 const WINDOW_MS = 1_000;
 /** Idle time after which a stream's rate is reported as zero. */
@@ -51,10 +52,10 @@ export class MulticastCounters {
   #removedMs = Number.NEGATIVE_INFINITY;
 
   /**
-   * Counts a multicast data frame. Returns the stream's frame rate at the end of a measurement
-   * window, or 0 otherwise.
-   * @param copies The numbers of copies for subscribed and unsubscribed hosts. Copies for
-   *   unsubscribed hosts count as dropped unless `floods` is true.
+   * Adds a multicast frame to its stream's counters. About once a second, returns the stream's
+   * newly measured rate in frames per second. All other calls return 0.
+   * @param copies `asked` is the number of copies for hosts that joined the group, and `unasked` is
+   *   the number for other hosts. If `floods` is false, the `unasked` copies count as dropped.
    */
   count(
     frame: Frame,

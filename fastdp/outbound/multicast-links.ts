@@ -37,7 +37,10 @@ const MAX_GROUP_ROUTES = 8_192;
  */
 const BRANCH_REQUEST_LIMIT = { capacity: 20, refillMs: 50 };
 const REPORTS = 0;
-/** Minimum frames per second at which a stream triggers direct connections to its listeners. */
+/**
+ * If a multicast stream reaches this many frames per second, this host tries to connect directly to
+ * the hosts that listen to it.
+ */
 const STEADY_FRAMES = 20;
 /**
  * Maximum number of listening hosts to connect to directly. If a group has more listeners, relays
@@ -48,7 +51,10 @@ const MAX_DIRECT = 8;
 /** The forwarding state for one source and group. */
 interface GroupRoute {
   readonly links: readonly Link[];
-  /** The subset of `links` that lead to a host that has explicitly joined the group. */
+  /**
+   * The links that lead to at least one host that has joined the group. This list excludes links
+   * that only lead to hosts that receive all groups.
+   */
   readonly asked: readonly Link[];
   /** The hosts that have joined the group, or an empty list if there are more than MAX_DIRECT. */
   readonly listeners: readonly PeerName[];
@@ -70,7 +76,10 @@ export class MulticastLinkSelector {
   readonly #localPeer: PeerName;
   readonly #routes: ForwardingTable;
   readonly #active: ActivePeerTracker;
-  /** The groups that each host has published. BOUNDED by the limits in multicast/. */
+  /**
+   * The MAC addresses of the multicast groups that each remote host subscribes to. A host without
+   * an entry receives all groups. BOUNDED by MAX_PAIRS in multicast/group-subscriptions.ts.
+   */
   readonly #needs = new Map<PeerName, ReadonlySet<number>>();
   /**
    * Multicast trees by source, cleared when routes change. BOUNDED by the number of peers in the
@@ -97,7 +106,10 @@ export class MulticastLinkSelector {
     this.#active = active;
   }
 
-  /** Sets the MAC addresses of the groups that a host needs. Pass null for all groups. */
+  /**
+   * Sets the multicast groups that a host subscribes to, identified by their MAC addresses. If
+   * `macs` is null, the host receives all groups.
+   */
   setNeeds(host: PeerName, macs: readonly Mac[] | null): void {
     const before = this.#needs.get(host);
     if (macs === null) this.#needs.delete(host);
@@ -109,7 +121,10 @@ export class MulticastLinkSelector {
     }
   }
 
-  /** Sets the branches of a source's multicast tree. See `Overlay.setBranches`. */
+  /**
+   * Sets the distribution tree for multicast from the `source` peer. `branches` maps each
+   * destination host to the neighbour that leads to it.
+   */
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
     const tree = this.#trees.get(source);
     if (tree !== undefined) tree.branches = branches;
@@ -121,7 +136,8 @@ export class MulticastLinkSelector {
    */
   selectLinks(frame: Frame, source: PeerName, nowMs: number): readonly Link[] | null {
     const isLocal = source === this.#localPeer;
-    // In the common case this host is a leaf of the source's tree, so there is nothing to prune.
+    // Return early if this host does not forward the source's broadcasts to any neighbour, which is
+    // the common case.
     if (!isLocal && this.#routes.broadcastLinks(source).length === 0) return null;
     const kind = classifyMulticastFrame(frame);
     if (kind === MulticastFrameKind.everybody) return null;

@@ -33,23 +33,23 @@ const BUILDER_COUNT = 16;
 /** Total memory required by all datagram builders. */
 export const DATAGRAM_BUILDER_POOL_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
 /**
- * Size of the smallest likely record, an ARP frame plus its header. A datagram with less room left
- * is considered full.
+ * Space needed for the smallest common frame, which is a 42-byte ARP message plus its encapsulation
+ * header. A datagram with less free space than this is considered full.
  */
 const LEAST_RECORD_BYTES = RECORD_HEADER_BYTES + 42;
 /**
- * Maximum payload when packing several frames into a datagram while the path MTU is unknown. It
- * fits any common link.
+ * Maximum UDP payload when several frames are packed into one datagram before the path MTU is
+ * known. This size fits within the MTU of any common network.
  */
 const CAUTIOUS_PAYLOAD_BYTES = 1200;
 /**
- * Records larger than this trigger path MTU verification, because an MTU problem could cause their
- * loss.
+ * Sending more than this many bytes in one datagram triggers a path MTU check, because such a
+ * datagram could be lost to an MTU problem.
  */
 const LARGE_RECORD_BYTES = 512;
 const DF_BIT = 0x8000_0000;
 
-/** Accumulates the records of one outgoing datagram. */
+/** Collects the encapsulated frames (records) that will be sent together in one UDP datagram. */
 interface Builder {
   readonly records: Uint8Array;
   recordBytes: number;
@@ -72,11 +72,17 @@ export class DatagramSealer {
   /** The local peer name that starts every datagram, split into its high 16 and low 32 bits. */
   readonly #localHigh: number;
   readonly #localLow: number;
-  /** The record header for the current GSO frame, with a 32-bit view for fast copying. */
+  /**
+   * The encapsulation header that is copied in front of each segment of the current GSO frame.
+   * `#recordHeaderWords` is a 32-bit view of the same bytes, for faster copying.
+   */
   readonly #recordHeader = new Uint8Array(16);
   readonly #recordHeaderWords = new Int32Array(this.#recordHeader.buffer);
   readonly #copier: BufferCopier;
-  /** Datagram builders. Those in use come first, oldest first. BOUNDED by BUILDER_COUNT. */
+  /**
+   * The pool of buffers in which outgoing datagrams are assembled. The first `#openCount` entries
+   * are in use, ordered from oldest to newest. BOUNDED by BUILDER_COUNT.
+   */
   readonly #builders: Builder[] = [];
   #openCount = 0;
 
@@ -175,9 +181,9 @@ export class DatagramSealer {
   }
 
   /**
-   * Builds consecutive encrypted datagrams for segments [`first`, `last`), starting at offset
-   * `start` in the send buffer. Returns the end offset. `#names` must already hold the record
-   * header.
+   * Builds one datagram for each GSO segment from index `first` up to, but excluding, `last`. The
+   * datagrams are written to the send buffer at offset `start`, and the end offset is returned. The
+   * caller must fill in `#recordHeader` first.
    */
   #buildSegments(
     link: Link,
@@ -236,8 +242,9 @@ export class DatagramSealer {
   ): void {
     const recordBytes = RECORD_HEADER_BYTES + frameBytes;
     const arena = this.#datagrams.arena;
-    // // Flush first so that the probe is not batched with other datagrams. Virtual links forward a
-    // UDP GSO batch even if its datagrams exceed the MTU.
+    // Flush first so that the probe is not merged into a UDP GSO batch with other datagrams.
+    // Virtual interfaces forward such a batch without checking the MTU, which would make an
+    // oversized probe appear to fit.
     this.#datagrams.flush();
     const bytes = link.overheadBytes + recordBytes;
     const start = this.#datagrams.reserve(count * bytes);
@@ -290,8 +297,8 @@ export class DatagramSealer {
   #seal(builder: Builder): void {
     const { df, recordBytes, records } = builder;
     const link = builder.link as Link;
-    // // Release the builder before sending. If sending throws, the records are then dropped
-    // instead of being retried forever.
+    // Release the builder before sending. If sending throws, its frames are then dropped instead of
+    // being retried forever.
     this.#release(this.#builders.indexOf(builder), builder);
     const at = this.#reserve(link, recordBytes);
     this.#copier.copy(records, 0, this.#datagrams.arena, at + link.headerBytes, recordBytes);
@@ -303,8 +310,9 @@ export class DatagramSealer {
     builder.link = null;
     builder.recordBytes = 0;
     this.#openCount -= 1;
-    // Shift manually, because `splice` allocates an array. The released builder is reused next,
-    // while its memory is still in the CPU cache.
+    // Move the released builder to just after the builders that are in use. It is then reused next,
+    // while its memory is still in the CPU cache. A loop is used because `splice` would allocate an
+    // array.
     const builders = this.#builders;
     for (let i = index; i < this.#openCount; i++) builders[i] = builders[i + 1] as Builder;
     builders[this.#openCount] = builder;
@@ -314,7 +322,10 @@ export class DatagramSealer {
     return this.#datagrams.reserve(link.overheadBytes + recordBytes);
   }
 
-  /** Encrypts and queues the datagram at `at`, whose records have already been written. */
+  /**
+   * Encrypts the datagram at offset `at` in the send buffer and queues it for sending. The caller
+   * must already have written its frames.
+   */
   #finish(link: Link, df: boolean, at: number, recordBytes: number): void {
     this.#sealInPlace(link, df, at, recordBytes);
     const datagramBytes = link.overheadBytes + recordBytes;
@@ -351,9 +362,9 @@ export class DatagramSealer {
 }
 
 /**
- * Records that a large workload datagram was sent, to trigger path MTU verification. Probes are not
- * recorded, because they would trigger further probes. Datagrams without DF are recorded, because
- * an MTU black hole also drops them.
+ * Notifies the link if a large datagram was sent, so that the link verifies its path MTU. Call this
+ * for workload traffic only, with or without the DF bit. Calling it for probes would make each
+ * probe trigger another.
  */
 function noteSize(link: Link, recordBytes: number): void {
   if (recordBytes <= LARGE_RECORD_BYTES) return;

@@ -9,14 +9,20 @@ export type IpKey = number | string;
 export interface AddressResolutionMessage {
   /** The address being resolved, or null for a reply or an announcement. */
   readonly target: IpKey | null;
-  /** The IP address that the message binds to `mac`, or null during duplicate address detection. */
+  /**
+   * The IP address that this message associates with the MAC address in `mac`. It is null if the
+   * message has no such mapping, as in duplicate address detection.
+   */
   readonly ip: IpKey | null;
   readonly mac: number;
 }
 
 const ETHERTYPE_ARP = 0x0806;
 const ARP_BYTES = 28;
-/** The fixed start of an ARP packet for Ethernet and IPv4. */
+/**
+ * The first six bytes of every ARP packet for IPv4 over Ethernet: hardware type 1, protocol type
+ * 0x0800, and address lengths 6 and 4.
+ */
 const ARP_HEAD = [0x0001_0800, 0x0604] as const;
 const ARP_REQUEST = 1;
 const ICMPV6 = 58;

@@ -40,8 +40,8 @@ export function sumWords(view: DataView, offset: number, bytes: number): number 
   let high = 0;
   let at = offset;
   const end = offset + bytes;
-  // // Each step adds at most 2^17, so the sums cannot overflow for inputs below 128 KiB. No frame
-  // is larger than 64 KiB.
+  // Each iteration adds at most 2^17 to each sum, so the sums cannot overflow for inputs below 128
+  // KiB. No frame is larger than 64 KiB.
   for (const last = end - 8; at <= last; at += 8) {
     const a = view.getInt32(at, true);
     const b = view.getInt32(at + 4, true);

@@ -11,8 +11,9 @@ export class BufferCopier {
   /** A view of the entire shared ArrayBuffer. */
   readonly #memory: Uint8Array;
   /**
-   * Cached offset of each array in the shared buffer, or −1 if it is outside. Reading `.buffer` on
-   * every copy is slow.
+   * Caches the byte offset of each Uint8Array within the shared ArrayBuffer. The value is −1 if the
+   * array uses a different ArrayBuffer. The cache avoids reading the slow `.buffer` property on
+   * every copy.
    */
   readonly #bases = new WeakMap<Uint8Array, number>();
   #from: Uint8Array | null = null;

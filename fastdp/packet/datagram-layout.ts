@@ -45,12 +45,16 @@ export const DATAGRAM_LAYOUTS = {
 } as const satisfies Record<DataCipher, { headerBytes: number; trailerBytes: number }>;
 /** Combined size of the underlay IP and UDP headers, by address family. */
 export const OUTER_HEADER_BYTES = { 4: 28, 6: 48 } as const;
-/** Maximum frame size, limited by the 16-bit length field of a record. */
+/**
+ * Maximum frame size. The limit comes from the 16-bit length field that precedes each frame in a
+ * datagram.
+ */
 export const MAX_FRAME_BYTES = 65535;
 
 /**
- * Marks a fragmentation probe between v3 peers: the bytes `WNF` and a version. Legacy peers
- * identify the probe by its length instead.
+ * Identifies a probe that tests whether IP fragments get through. The marker consists of the ASCII
+ * letters `WNF` and a version byte. Weave Net 2 does not use the marker, and recognises the probe
+ * by its length (FRAGMENTATION_TEST_FRAME_BYTES).
  */
 export const FRAGMENTATION_PROBE_MARKER = 0x574e_4601;
 export const FRAGMENTATION_TEST_FRAME_BYTES = 60001;
@@ -123,7 +127,10 @@ export function copyBytes(
   to.set(from.subarray(fromOffset, fromOffset + count), toOffset);
 }
 
-/** Writes a record header and returns the offset at which the frame starts. */
+/**
+ * Writes the header that precedes each frame in a datagram: the source peer, the destination peer
+ * and the frame length. Returns the offset at which the frame starts.
+ */
 export function writeRecordHeader(
   buffer: Uint8Array,
   offset: number,
@@ -147,18 +154,18 @@ export function readRecordDestinationPeer(buffer: Uint8Array, frameOffset: numbe
 }
 
 /**
- * Receives the records of a datagram. Each frame is valid only during the call. The source and
- * destination peers are not parsed, because a flow cache hit does not need them. They can be read
- * from the record header before the frame.
+ * Receives each Ethernet frame in a datagram. The frame's bytes are valid only during the call. To
+ * get the frame's source and destination peers, use `readRecordSourcePeer` and
+ * `readRecordDestinationPeer`.
  */
 export interface RecordSink {
   handleRecord(buffer: Uint8Array, frameOffset: number, frameBytes: number): void;
 }
 
 /**
- * Splits a datagram's plaintext into records, which may have any length, including 0. As in Weave
- * Net 2, the records before an error are still delivered. Returns `none`, `recordTruncated` or
- * `trailingBytes`.
+ * Passes each frame in a decrypted datagram to `sink`. Frames may have any length, including 0.
+ * Returns `DropReason.none`, or `recordTruncated` or `trailingBytes` if the datagram is malformed.
+ * Frames before the malformed part are still delivered, as in Weave Net 2.
  */
 export function splitRecords(
   buffer: Uint8Array,

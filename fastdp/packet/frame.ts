@@ -53,8 +53,9 @@ export class Frame {
   /** Whether the IPv4 DF bit is set. */
   df = false;
   /**
-   * Whether the transport checksum may be partial. The caller sets this according to where the
-   * frame came from.
+   * Whether the TCP or UDP checksum may still be incomplete because of checksum offload.
+   * `parseFrame` does not set this field. The caller sets it according to where the frame came
+   * from.
    */
   mayBePartial = false;
 }

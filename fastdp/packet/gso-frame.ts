@@ -40,7 +40,10 @@ export class GsoFrame {
   #sequence = 0;
   #id = 0;
   #flags = 0;
-  /** Precomputed checksum terms that all segments share. */
+  /**
+   * The parts of the IPv4 header checksum and of the pseudo-header checksum that are the same for
+   * every segment.
+   */
   #ipSum = 0;
   #pseudoSum = 0;
 

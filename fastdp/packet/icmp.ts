@@ -33,9 +33,11 @@ export type IcmpErrorSink = (
 ) => void;
 
 /**
- * Writes the ICMP error for an oversized frame to `out`, which must hold MAX_ICMP_ERROR_FRAME_BYTES,
- * and returns its length. Returns 0 if no error may be sent: for non-IP frames, ICMP errors,
- * non-initial fragments and packets without unicast addresses.
+ * Writes the ICMP error for an oversized frame to `out`, and returns the error frame's length.
+ * `out` must hold at least MAX_ICMP_ERROR_FRAME_BYTES.
+ *
+ * Returns 0 if no error may be sent. That applies to non-IP frames, ICMP errors, non-initial
+ * fragments and packets without unicast addresses.
  * @param mtu The path's overlay MTU for untagged frames.
  */
 export function buildIcmpTooBig(out: Uint8Array, frame: Frame, mtu: number): number {

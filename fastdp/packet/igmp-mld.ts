@@ -48,7 +48,7 @@ const ICMPV6 = 58;
 const IPV6_BYTES = 40;
 const IGMP_BYTES = 8;
 const MLD_BYTES = 24;
-/** Size of an MLDv2 report header, excluding its records. */
+/** Size of the fixed header of an MLDv2 report, which precedes the multicast address records. */
 const MLD_REPORT_2_BYTES = 8;
 
 const IGMP_QUERY = 0x11;
@@ -61,13 +61,13 @@ const MLD_DONE = 132;
 const MLD_REPORT_2 = 143;
 
 /**
- * The IGMPv3 and MLDv2 INCLUDE record types. With an empty source list, they mean leaving the
- * group.
+ * The IGMPv3 and MLDv2 record types MODE_IS_INCLUDE and CHANGE_TO_INCLUDE_MODE. A record of either
+ * type with an empty source list means that the listener is leaving the group.
  */
 const INCLUDE = [1, 3];
 /**
- * The record type with which a listener blocks some sources. The listener may still want traffic
- * from other sources.
+ * The IGMPv3 and MLDv2 record type that a listener sends to stop receiving a group from certain
+ * sources. The listener may still want the group from other sources.
  */
 const BLOCK_OLD_SOURCES = 6;
 
@@ -126,9 +126,10 @@ function mldKind(frame: Frame): MulticastFrameKind {
 }
 
 /**
- * Returns the offset of the MLD message in the frame, or 0 if there is none. MLD normally follows a
- * hop-by-hop header. Other extension headers are skipped too, because workloads accept such reports
- * and may then suppress their own reports.
+ * Returns the offset of the MLD message in the frame, or 0 if the frame is not MLD. Normally only a
+ * hop-by-hop header precedes the message, but this function also skips other IPv6 extension
+ * headers. It must recognise every report that a workload would accept, because hearing a report
+ * can make a workload suppress its own.
  */
 function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
   let next = buffer[offset + ipOffset + 6] as number;
@@ -192,13 +193,16 @@ const ALL_IPV4_MAC = 0x0100_5e00_0001 as Mac;
 const ROBUSTNESS = 2;
 
 /**
- * Builds an MLDv2 query, or an IGMPv3 query from 0.0.0.0, which does not take part in querier
- * election.
+ * Builds an IGMPv3 or MLDv2 query frame. IGMP queries use the source address 0.0.0.0, so they do
+ * not take part in querier election.
  *
- * The Linux bridge snoops only queries sent to a multicast MAC address. General IGMP queries use
- * one, because the bridge does not filter without a querier. Other queries go to the broadcast
- * address or to a single workload. Otherwise the bridge would prune a listener whose reply to a
- * group-specific query was lost, and an MLD query would make it filter neighbour discovery.
+ * The Linux bridge snoops a query only if it has a multicast destination MAC address. General IGMP
+ * queries use such an address, because the bridge filters multicast only after it has seen a
+ * querier.
+ *
+ * All other queries are sent to the broadcast address or to one workload, so that the bridge
+ * ignores them. A snooped group-specific query could make the bridge drop a listener whose reply
+ * was lost. A snooped MLD query would make the bridge filter neighbour discovery.
  * @param from The source MAC address, which no other device may use.
  */
 export function buildMembershipQuery(query: MulticastMembershipQuery, from: Mac): Uint8Array {

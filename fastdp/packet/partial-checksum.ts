@@ -21,7 +21,10 @@ const IPV6_BYTES = 40;
 /** Mask for the IPv4 More Fragments flag and the fragment offset. */
 const FRAGMENT_MASK = 0x3fff;
 
-/** Detects partial checksums. The public fields describe the most recent match. */
+/**
+ * Detects and completes TCP and UDP checksums that checksum offload has left incomplete. After
+ * `find` returns true, the `transport` and `field` properties give the position of the checksum.
+ */
 export class PartialChecksum {
   /** Offset of the transport header within the frame. */
   transport = 0;

@@ -1,10 +1,15 @@
 /**
- * The format of an end-to-end encrypted frame. To a relay it looks like an ordinary Ethernet frame,
- * so Weave Net 2 peers can forward it too:
+ * Defines the format of an end-to-end encrypted frame. To a relay it looks like an ordinary
+ * Ethernet frame, so Weave Net 2 peers can forward it too.
  *
- *   0   02 57 4e 00 00 00 ‖ 02 57 4e 00 01 00 ‖ 88 b5     addresses and type
- *   14  epoch u8 ‖ counter u40
- *   20  whole Ethernet frame, sealed ‖ GCM tag (16)
+ *   offset  bytes  field
+ *   0       6      fixed destination address 02:57:4e:00:00:00
+ *   6       6      fixed source address 02:57:4e:00:01:00
+ *   12      2      EtherType 0x88b5
+ *   14      1      key generation (epoch)
+ *   15      5      nonce counter, big-endian
+ *   20      N      the encrypted inner Ethernet frame
+ *   20 + N  16     authentication tag
  */
 import {
   AEAD_TAG_BYTES,
@@ -25,14 +30,14 @@ export const SEALED_FRAME_KEY_EPOCH_OFFSET = 14;
 export const SEALED_HEADER_BYTES = 20;
 export const SEALED_OVERHEAD_BYTES = SEALED_HEADER_BYTES + AEAD_TAG_BYTES;
 /**
- * Offset of the cipher's 8-byte counter during encryption and decryption. It overlaps the EtherType
- * and epoch.
+ * Offset at which the cipher expects its 8-byte nonce counter. The counter's top three bytes are
+ * always zero, so on the wire they are replaced by the EtherType and the key epoch.
  */
 export const SEALED_FRAME_COUNTER_OFFSET = 12;
 
 /**
- * Writes the outer header. The EtherType and epoch overwrite the counter's upper bytes, which are
- * always 0.
+ * Writes the outer Ethernet header and the key epoch of an end-to-end encrypted frame. Call this
+ * after encryption, because it overwrites the unused top three bytes of the nonce counter.
  */
 export function writeSealedHeader(buffer: Uint8Array, offset: number, epoch: number): void {
   writeU48(buffer, offset, DESTINATION);

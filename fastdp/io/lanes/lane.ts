@@ -1,6 +1,7 @@
 /**
- * Presents a lane (an additional data plane thread) to the mesh as an extra transport on each
- * encrypted connection.
+ * A lane is an additional data plane thread with its own UDP port. This file wraps a lane in the
+ * `OverlayTransport` interface, so that each encrypted peer connection can use it as an extra
+ * transport.
  */
 
 import type { PeerName } from '../../../core/peer-name.js';
@@ -27,8 +28,8 @@ interface LaneLink {
    */
   isUpRemotely: boolean;
   /**
-   * Whether the path MTU is known. Using the link before then would make workloads lower their
-   * packet size.
+   * Whether path MTU discovery has finished. Until it has, the link assumes a low MTU, and using it
+   * would make workloads reduce their packet size unnecessarily.
    */
   hasMtu: boolean;
 }
@@ -53,7 +54,10 @@ export class Lane implements OverlayTransport {
   /** The reason the lane stopped, or null while it is running. */
   #stopReason: string | null = null;
 
-  /** Creates a lane. `number` starts at 1 and is also the index of the lane's TAP queue. */
+  /**
+   * Wraps an additional data plane thread. `number` is the index of the thread and of its TAP
+   * queue, starting at 1.
+   */
   constructor(number: number, plane: SleeveOverlay, steering: TapQueueSteering) {
     this.name = `lane${number}`;
     this.#number = number;
@@ -109,7 +113,8 @@ export class Lane implements OverlayTransport {
   }
 
   /**
-   * Installs direct unicast routes only. The primary data plane handles relaying and broadcasts.
+   * Installs routes to direct neighbours only. This additional thread does not handle relayed or
+   * broadcast frames, which go through the primary data plane thread.
    */
   setForwarding({ peers, unicast, sealed }: ForwardingTables): void {
     const direct = [...unicast].filter(([peer, hop]) => hop === peer && sealed?.has(peer) !== true);
@@ -144,8 +149,8 @@ export class Lane implements OverlayTransport {
   }
 
   #handleEvent(event: OverlayEvent): void {
-    // // Ignore the public address observed for this thread's UDP port, because other peers have no
-    // use for it.
+    // A `seen` event reports the public address of this thread's UDP port. Discard the event,
+    // because other peers only need the address of the primary thread's port.
     if (event.type === 'seen') return;
     if (event.type === 'failed') this.#sendLaneState(event.connId, false);
     if (event.type === 'established' || event.type === 'held') {
@@ -173,13 +178,14 @@ export class Lane implements OverlayTransport {
         connId,
         reason: 'the peer stopped using this data plane thread',
       });
-    // Probe the connection's other links now, so that a complete path failure is detected on all of
-    // them together.
+    // Ask the connection's other transports to probe the network path now. If the whole path has
+    // failed, they all detect the failure at about the same time.
     this.onEvent({ type: 'path-in-doubt', connId });
   }
 
   #steer(): void {
-    // As in the data plane, the newest link to a peer replaces any older link.
+    // If there are several links to the same peer, use only the newest link. The data plane applies
+    // the same rule.
     const newest = new Map([...this.#links.values()].map((link) => [link.peer, link]));
     const usable = [...newest.values()].filter(
       (link) => isLinkUsable(link) && this.#direct.has(link.peer),

@@ -24,15 +24,15 @@ export function defaultLaneCount(): number {
 
 export interface LaneStartupDeps {
   /**
-   * The primary data plane, which must have been started with the same options and steering
-   * handles.
+   * Resolves to the primary data plane once it has started. The primary data plane must use the
+   * same options and TAP queue steering as the additional threads.
    */
   readonly starting: Promise<SleeveOverlay>;
   readonly steering: TapQueueSteering;
   readonly log: Logger;
   /**
-   * Called when fewer lanes (additional data plane threads) are running than requested. Receives
-   * the number still running and the cause.
+   * Called when an additional data plane thread fails to start or stops. `running` is the number of
+   * additional threads that are still running.
    */
   readonly onFault: (running: number, reason: string) => void;
 }
@@ -46,8 +46,8 @@ export async function startLanes(
   options: SleeveOptions,
   { starting, steering, log, onFault }: LaneStartupDeps,
 ): Promise<readonly Lane[]> {
-  // // All threads load concurrently. Offloads are per-device settings, so every thread must use
-  // the same offloads as the primary thread.
+  // Do not start additional threads if an offload failed its self-test on the primary thread.
+  // Offloads are settings of the shared TAP device, so all threads must use the same offloads.
   let previous: Promise<unknown> = starting.then(({ failedOffloads: [failed] }) => {
     if (failed !== undefined)
       throw new Error(

@@ -73,8 +73,8 @@ export class SegmentCoalescer {
     pieceBytes: this.#pieceBytes,
     pieceCount: 0,
   };
-  // The buffer that holds the pending segments, and the state of their flow. `#count` is 0 if none
-  // are pending.
+  // The following fields describe the segments that are waiting to be coalesced. `#buffer` contains
+  // the segments, and `#count` is their number.
   #buffer: Uint8Array | null = null;
   #view: DataView = new DataView(new ArrayBuffer(0));
   #count = 0;
@@ -92,9 +92,15 @@ export class SegmentCoalescer {
   #firstVerified = false;
   /** Whether the first segment may have a partial checksum. */
   #mayBePartial = false;
-  /** Pseudo-header sum of the flow's addresses and protocol. */
+  /**
+   * The part of the TCP or UDP pseudo-header checksum that is the same for every segment: the sum
+   * of the IP addresses and the protocol number.
+   */
   #flowSum = 0;
-  /** Sum of the IPv4 header, excluding the length, identification and checksum fields. */
+  /**
+   * The part of the IPv4 header checksum that is the same for every segment. It excludes the
+   * length, identification and checksum fields.
+   */
   #ipSum = 0;
 
   /** Creates a coalescer. `joinsUdp` must be true only if the device accepts UDP GSO frames. */
@@ -202,9 +208,9 @@ export class SegmentCoalescer {
   }
 
   /**
-   * Appends a segment to the pending flow. Returns false if the segment does not continue the flow.
-   * The eligibility checks need not be repeated, because the headers must match those of the first
-   * segment.
+   * Adds a segment to the segments that are waiting to be coalesced. Returns false if it is not the
+   * next segment of the same flow. There is no need to check the header format again, because the
+   * headers must match those of the first segment.
    */
   #append(at: number, frameBytes: number, mayBePartial: boolean): boolean {
     const payload = frameBytes - this.#headerBytes;
@@ -275,7 +281,8 @@ export class SegmentCoalescer {
   }
 
   /**
-   * Compares the byte range [`from`, `to`) of two frames. Its length must be a multiple of four.
+   * Returns true if two frames have identical bytes from offset `from` up to, but excluding, offset
+   * `to`. The length of the range must be a multiple of four.
    */
   #sameWords(at: number, first: number, from: number, to: number): boolean {
     const view = this.#view;
@@ -289,8 +296,8 @@ export class SegmentCoalescer {
   #isChecksumValid(at: number, frameBytes: number, mayBePartial: boolean): boolean {
     const view = this.#view;
     if (!this.#isIpv6) {
-      // // Verify the IPv4 header checksum here, because coalescing recomputes the checksum and
-      // would hide any corruption.
+      // Verify the IPv4 header checksum here, because coalescing recomputes the checksum and would
+      // hide any corruption.
       const perSegmentSum =
         view.getUint16(at + 16) + view.getUint16(at + 18) + view.getUint16(at + 24);
       if (foldChecksum(this.#ipSum + perSegmentSum) !== 0xffff) return false;
@@ -300,8 +307,7 @@ export class SegmentCoalescer {
     const pseudo = this.#flowSum + bytes;
     const checksum = view.getUint16(start + this.#transport.checksumField);
     if (mayBePartial && checksum === foldChecksum(pseudo)) return true;
-    // // Do not coalesce UDP datagrams that have no checksum, because coalescing would add a
-    // checksum.
+    // Do not coalesce UDP datagrams that have no checksum, because coalescing would add a checksum.
     if (checksum === 0 && this.#transport === UDP) return false;
     return foldChecksum(pseudo + sumWords(view, start, bytes)) === 0xffff;
   }

@@ -25,8 +25,9 @@ import {
 export type FrameSink = (buffer: Uint8Array, offset: number, frameBytes: number) => boolean;
 
 /**
- * Receives a GSO frame, which is valid only during the call. Returns the number of frames to charge
- * against the burst limit, or 0 if the caller must segment the frame.
+ * A callback that tries to forward a GSO frame whole. It returns the number of frames to count
+ * towards the read limit, or 0 if the caller must segment the frame. The `frame` object is valid
+ * only during the call.
  */
 export type GsoFrameSink = (frame: GsoFrame) => number;
 
@@ -92,8 +93,9 @@ export class FrameSplitter {
   }
 
   /**
-   * Validates the offsets of a partial checksum, and returns false if they are out of bounds.
-   * Completes the checksum if later stages would not recognise it as partial.
+   * Checks the checksum offsets in the vnet header, and returns false if they are outside the
+   * frame. The rest of the data plane can only complete plain TCP and UDP checksums, so any other
+   * partial checksum is completed here.
    */
   #checkPartialChecksum(buffer: Uint8Array, view: DataView, frameBytes: number): boolean {
     const start = view.getUint16(VnetHeaderOffset.checksumStart, true);
@@ -103,7 +105,8 @@ export class FrameSplitter {
     if (open.find(buffer, VNET_HEADER_BYTES, frameBytes)) {
       if (open.transport === start && open.field === field) return true;
     }
-    // Later stages would not recognise this partial checksum, for example in a tunnelled packet.
+    // Complete the checksum now, because the rest of the data plane would not find it. This happens
+    // with tunnelled packets, for example.
     completeChecksum(view, VNET_HEADER_BYTES + start, frameBytes - start, field);
     return true;
   }

@@ -1,11 +1,16 @@
 /**
- * The virtio-net header that precedes each frame on a TAP device with IFF_VNET_HDR, in host byte
+ * Defines the virtio-net (vnet) header, which describes GSO frames and partial checksums. The
+ * header precedes each frame on a TAP device opened with IFF_VNET_HDR. Its fields are in host byte
  * order:
  *
- *   +0 flags          +1 gso_type         +2 hdr_len (2)
- *   +4 gso_size (2)   +6 csum_start (2)   +8 csum_offset (2)
+ *   offset  bytes  field
+ *   0       1      flags
+ *   1       1      gso_type
+ *   2       2      hdr_len
+ *   4       2      gso_size
+ *   6       2      csum_start
+ *   8       2      csum_offset
  *
- * The header describes GSO frames and partial checksums.
  * Source: VIRTIO 1.2 section 5.1.6, linux/virtio_net.h.
  */
 export const VNET_HEADER_BYTES = 10;

@@ -1,13 +1,12 @@
 /**
- * The eBPF programs of the kernel fast path. The VXLAN device is the bridge port, and the programs
- * redirect frames to and from the router's TAP device:
+ * Assembles the eBPF programs of the kernel fast path. The VXLAN device is a port of the bridge.
+ * The programs redirect frames between that device and the router's TAP device:
  *   bridge ── VXLAN device ── `out`: known address ─────────────▶ UDP
  *                  ▲   ▲        └──── anything else ──▶ TAP ──▶ router
  *                  │   └─ `in`: known sender and address ◀────── UDP
  *                  │            └──── anything else ──▶ TAP ──▶ router
  *                  └─ `inject`: what the router writes to the TAP
  *
- * The maps are described in ../map-layout.ts. Only the addresses of a frame are read in place, and
  * The maps are described in ../map-layout.ts. Only the MAC addresses are read with direct packet
  * access. Everything else is read with a helper, because it may not be in the linear part of the
  * skb.
@@ -64,8 +63,8 @@ const Packet = {
 const BPF_F_INGRESS = 1;
 
 /**
- * Stack offsets. The source address is followed by two zero bytes so that it can be used as a map
- * key.
+ * Offsets of the variables on the eBPF stack. The 6-byte MAC address at `source` is followed by two
+ * zero bytes, so that it can be used directly as an 8-byte map key.
  */
 const Stack = {
   tunnelKey: -48,
@@ -81,15 +80,17 @@ const Stack = {
 const CONTEXT: Register = 6;
 const ETHERTYPE_IPV4 = 0x0008;
 const ETHERTYPE_IPV6 = 0xdd86;
-/** Bytes 8 to 11 of `::ffff:a.b.c.d`. */
+/**
+ * Bytes 8 to 11 of an IPv4-mapped IPv6 address (`::ffff:a.b.c.d`), read as a little-endian integer.
+ */
 const IPV4_MAPPED = 0xffff_0000;
 const IP_AT = 14;
 const TCP = 6;
 const TCP_SYN = 2;
 const UDP = 17;
 /**
- * Worst-case header size assumed for a segment: tagged Ethernet, 40 bytes of IP header and the
- * longest TCP header.
+ * Upper estimate of the header size of a GSO segment, in bytes. It is the sum of a VLAN-tagged
+ * Ethernet header, an IPv6 header and a TCP header with the maximum options.
  */
 const LONGEST_HEADERS = 18 + 40 + 60;
 
@@ -120,8 +121,9 @@ export function buildEgressProgram(maps: FastPathMapFds, tapIfindex: number): Ui
   code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
   count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.sent);
   code.label('pass').set(0, Verdict.pass).exit();
-  // // Drop frames with an all-zero destination MAC address, because the router would mistake them
-  // for punted frames.
+  // Redirect the frame to user space through the TAP device. Drop it if its destination MAC address
+  // is all zeros, because user space would mistake those zeros for the header that marks frames
+  // received over VXLAN.
   code
     .label('router')
     .load(8, 1, 10, Stack.source)
@@ -162,12 +164,13 @@ function getTunnelKey(code: BpfAssembler, bytes: number, flags: number): void {
  */
 function findSender(code: BpfAssembler): void {
   const remote = Stack.tunnelKey + BPF_TUNNEL_KEY_LAYOUT.remote;
-  // // Try the current size of `struct bpf_tunnel_key` first, because the kernel is slower with the
+  // Try the current size of `struct bpf_tunnel_key` first, because the kernel is slower with the
   // older layout.
   getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.bytes, 0);
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EPROTO, 'over IPv6');
   getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.oldBytes, 0);
-  // A frame without tunnel metadata was injected by the router.
+  // EINVAL means that the frame has no tunnel metadata. Such a frame was written by the local
+  // router process, so let it pass.
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EINVAL, 'pass').jump('stranger');
   code.label('over IPv6');
   getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.oldBytes, TunnelFlag.ipv6);
@@ -190,8 +193,8 @@ function findSender(code: BpfAssembler): void {
 }
 
 /**
- * Emits code that punts TCP SYNs to the router for MSS clamping, on routes whose MTU is below the
- * workload MTU.
+ * Emits code that redirects TCP SYN packets to user space for MSS clamping. The code does this only
+ * if the route's MTU is lower than the workload MTU.
  */
 function puntSyn(code: BpfAssembler): void {
   code.load(4, 1, 9, ROUTES_MAP_LAYOUT.clamps).jumpIf(1, '==', 0, 'size');
@@ -231,9 +234,10 @@ function findTransport(code: BpfAssembler, name: string, other: string): void {
 }
 
 /**
- * Emits the MTU check. If the frame, or each of its GSO segments, fits in R8 bytes, the code falls
- * through or jumps to `fits`. Otherwise it jumps to `router`, and user space fragments the packet
- * or sends an ICMP error.
+ * Emits the MTU check, which expects the maximum frame size in register R8. A GSO frame is checked
+ * by the size of its segments. If the frame fits, execution continues at the `fits` label.
+ * Otherwise it jumps to the `router` label, so that user space can fragment the packet or send an
+ * ICMP error.
  */
 function checkSize(code: BpfAssembler): void {
   code
@@ -242,13 +246,13 @@ function checkSize(code: BpfAssembler): void {
     .load(4, 7, CONTEXT, Packet.length)
     .jump('tag')
     .label('large')
-    // Punt tiny GSO segments. No TCP stack sends them, and a crafted 64 KiB frame could expand into
-    // tens of thousands of packets.
+    // Leave GSO frames with very small segments to user space. No TCP stack sends such segments,
+    // and a crafted 64 KiB frame could expand into tens of thousands of packets.
     .jumpIf(7, '<', MIN_SEGMENT_BYTES, 'router')
     .copy(1, 7)
     .addConstant(1, LONGEST_HEADERS)
     .jumpIfRegister(1, '<=', 8, 'fits');
-  // // The segment size is close to the MTU, so compute the exact header length.
+  // The segment size is close to the MTU, so compute the exact header length.
   findTransport(code, 'large', 'router');
   code
     .add(7, 2)
@@ -287,8 +291,8 @@ export function buildIngressProgram(maps: FastPathMapFds, tapIfindex: number): U
     .storeConstant(2, 10, Stack.source + 6, 0)
     .load(8, 1, 10, Stack.source)
     .jumpIf(1, '==', 0, 'heartbeat');
-  // // Check the cached sender for this VNI first. On a miss, search the hash map of allowed
-  // senders.
+  // Check that the sender is allowed. First compare it with the entry cached in the `senders`
+  // array, which is fast. If that entry differs, search the hash map of all allowed senders.
   code
     .load(4, 7, 10, Stack.pair + ALLOWED_SENDERS_MAP_LAYOUT.vni)
     .and(7, SHORT_ID_MAP_ENTRIES - 1)
@@ -308,7 +312,8 @@ export function buildIngressProgram(maps: FastPathMapFds, tapIfindex: number): U
   code
     .load(4, 1, 0, 0)
     .jumpIfRegister(1, '!=', 7, 'router')
-    // Punt broadcast and multicast frames, which may have to be forwarded to other peers.
+    // Redirect broadcast and multicast frames to user space, because they may have to be forwarded
+    // to other peers.
     .load(1, 1, 10, Stack.destination)
     .jumpIf(1, 'bits', 1, 'router')
     .load(4, 1, 0, ADDRESSES_MAP_LAYOUT.seen)
@@ -330,7 +335,10 @@ export function buildIngressProgram(maps: FastPathMapFds, tapIfindex: number): U
   return code.assemble();
 }
 
-/** Emits code that prepends the punt header and redirects the frame to the router. */
+/**
+ * Emits code that redirects a received frame to user space through the TAP device. The code first
+ * prepends a header that contains the frame's VNI.
+ */
 function puntToRouter(code: BpfAssembler, tapIfindex: number): void {
   code
     .label('router')
@@ -359,14 +367,14 @@ function puntToRouter(code: BpfAssembler, tapIfindex: number): void {
 }
 
 /**
- * Emits code that records a heartbeat in a map, which the router polls. Unknown heartbeats are
- * counted and dropped.
+ * Emits code that records a received heartbeat in an eBPF map, which user space polls. A heartbeat
+ * for an unknown connection is counted as an error and dropped.
  */
 function recordHeartbeat(code: BpfAssembler, maps: FastPathMapFds): void {
   code.label('heartbeat');
   loadBytes(code, 14, Stack.uid, 8, 'bad-heartbeat');
   loadBytes(code, 22, Stack.rest, 8, 'bad-heartbeat');
-  // // Reject a heartbeat whose length field does not match its size. Such a frame was truncated in
+  // Reject a heartbeat whose length field does not match its size. Such a frame was truncated in
   // transit.
   code
     .load(2, 1, 10, Stack.rest)
@@ -381,8 +389,7 @@ function recordHeartbeat(code: BpfAssembler, maps: FastPathMapFds): void {
     .store(8, 0, HEARTBEATS_MAP_LAYOUT.remote + 8, 1)
     .load(8, 1, 10, Stack.rest)
     .store(8, 0, HEARTBEATS_MAP_LAYOUT.rest, 1)
-    // // Increment the count last, so that any reader that sees the new count also sees the new
-    // data.
+    // Increment the count last, so that any reader that sees the new count also sees the new data.
     .set(1, 1)
     .atomicAdd(8, 0, 0, 1)
     .set(0, Verdict.drop)

@@ -80,18 +80,27 @@ export interface KernelDeviceOptions {
   /** The VXLAN UDP port, which must be the same on all peers. */
   readonly port: number;
   readonly tapName: string;
-  /** Whether to adopt the previous router's maps, so that forwarding continues during startup. */
+  /**
+   * Whether to reuse the eBPF maps left by the previous router process. Reusing them lets the
+   * kernel keep forwarding during a restart.
+   */
   readonly mayAdopt: boolean;
 }
 
 export class KernelDevice {
   readonly index: number;
   readonly maps: FastPathBpfMaps;
-  /** Whether the maps and their contents were adopted from the previous router. */
+  /**
+   * Whether the eBPF maps were reused from the previous router process instead of being newly
+   * created.
+   */
   readonly adopted: boolean;
   readonly #options: KernelDeviceOptions;
   #tapIndex = 0;
-  /** The expected attachment point of each program. */
+  /**
+   * The device and direction to which each eBPF program should be attached. `repair` compares this
+   * list with the actual state.
+   */
   #attachPoints: readonly AttachPoint[] = [];
 
   private constructor(
@@ -119,8 +128,9 @@ export class KernelDevice {
       const isReusable = present?.kind === 'vxlan' && present.vxlanPort === options.port;
       const inherited = isReusable && options.mayAdopt ? inheritMaps(present.index, log) : null;
       let link = inherited === null ? null : present;
-      // Delete a device whose maps cannot be adopted. Its old programs would run first, and
-      // detaching them needs extra privileges.
+      // If a VXLAN device exists but its eBPF maps cannot be reused, delete the device and create
+      // it again. Its old programs would otherwise run before the new programs, and detaching them
+      // requires extra privileges.
       if (present !== null && link === null) netlink.deleteLink(present.index);
       if (link === null) {
         removeLegacyDevice(netlink, options.port, log);
@@ -161,12 +171,13 @@ export class KernelDevice {
       const program = BpfProgram.load(name, code);
       try {
         if (device === tap) {
-          // // Use a tc filter on the TAP device, so that Weave Net versions without TCX support
-          // can still detach the program.
+          // Use a tc filter on the TAP device, so that Weave Net versions without TCX support can
+          // still detach the program.
           attachFilter(device, direction, program);
         } else if (attachProgram(device, direction, program)) {
-          // // Weave Net versions without TCX support would adopt the device without noticing the
-          // TCX programs. Blocking tc filters forces those versions to delete the device instead.
+          // The program was attached with TCX. After a downgrade, a Weave Net version without TCX
+          // support would reuse the device without noticing the program. Blocking tc filters forces
+          // such a version to recreate the device.
           blockTcFilters(device, direction, program.fd);
         }
       } finally {

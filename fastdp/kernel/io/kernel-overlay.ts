@@ -36,15 +36,16 @@ const NO_TRAFFIC: KernelTrafficCounters = {
 
 export interface KernelOverlayOptions {
   readonly localPeer: PeerName;
-  /** The mesh port. VXLAN uses the next higher port. */
+  /** The TCP port for peer connections. VXLAN uses UDP port `port + 1`. */
   readonly port: number;
   /** MTU of workload interfaces. */
   readonly workloadMtu: number;
   readonly deviceName: string;
   readonly tapName: string;
   /**
-   * Whether to keep using the previous router's paths until new paths are established. Must be
-   * false if any connection needs encryption, because inherited paths do not identify their peer.
+   * Whether to keep using the VXLAN routes that the previous router process left in the kernel,
+   * until new routes replace them. This must be false if any connection needs encryption. The old
+   * routes do not record their peer, so they could send that peer's traffic unencrypted.
    */
   readonly mayInherit: boolean;
 }
@@ -60,8 +61,9 @@ export class KernelOverlay implements OverlayTransport {
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
   /**
-   * The short peer ID that the previous router process used, or null if no paths were inherited.
-   * Frames in flight still carry this ID.
+   * This host's short (12-bit) peer ID before the router restarted. The kernel still uses that ID
+   * in the VXLAN routes that the previous process left behind. It is null if there were no such
+   * routes.
    */
   readonly inheritedShortId: number | null;
   readonly #options: KernelOverlayOptions;
@@ -71,8 +73,9 @@ export class KernelOverlay implements OverlayTransport {
   readonly #paths: KernelPathManager;
   readonly #log: Logger;
   /**
-   * Each neighbour's traffic counters at the time it got its short ID, used as a baseline. BOUNDED
-   * by the number of peers.
+   * For each neighbour, the values of the kernel's traffic counters when the neighbour got its
+   * current short ID. `status` subtracts these values from the current counters. BOUNDED by the
+   * number of peers.
    */
   readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTrafficCounters }>();
   /** Each neighbour's frame count at the last activity check. BOUNDED by the number of peers. */
@@ -193,8 +196,8 @@ export class KernelOverlay implements OverlayTransport {
   }
 
   /**
-   * Drops a peer's counter baseline. Its path is left to expire, because the peer may only be
-   * restarting.
+   * Discards the saved traffic counters of a peer that left the topology. The peer's VXLAN route
+   * stays in the kernel until it expires, because the peer may only be restarting.
    */
   forgetPeer(peer: PeerName): void {
     this.#traffic.delete(peer);
@@ -253,8 +256,8 @@ export class KernelOverlay implements OverlayTransport {
   }
 
   /**
-   * Reports active peers from the kernel's counters, since the data plane never sees fast path
-   * frames.
+   * Emits an `active` event for each neighbour whose kernel traffic counters have changed. The
+   * user-space data plane cannot report this activity, because it never sees fast path frames.
    */
   #reportActive(): void {
     const before = this.#framesSeen;
@@ -270,8 +273,8 @@ export class KernelOverlay implements OverlayTransport {
   }
 
   /**
-   * Runs `work`, then delivers events and reschedules the timer. Map errors are only logged,
-   * because frames without a map entry fall back to sleeve.
+   * Runs `work`, delivers the resulting events and reschedules the timer. A failure to update an
+   * eBPF map is only logged, because frames without a map entry are still forwarded in user space.
    */
   #run(work: (nowMs: number) => void): void {
     if (this.#isClosed) return;

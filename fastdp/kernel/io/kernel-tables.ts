@@ -61,7 +61,10 @@ export class KernelTables implements FastPathMapOperations {
     this.#maps.routes.set(encodeU32s(shortId), value);
   }
 
-  /** Deletes a peer's route, so that its frames are punted to the router. */
+  /**
+   * Deletes the VXLAN route to a peer. The eBPF program then passes frames for that peer to user
+   * space.
+   */
   deleteRoute(shortId: number): void {
     this.#maps.routes.set(encodeU32s(shortId), new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes));
   }
@@ -71,7 +74,10 @@ export class KernelTables implements FastPathMapOperations {
     return value === null ? null : decodeRoute(value);
   }
 
-  /** Returns all routes by short ID. Used to adopt the previous router's routes. */
+  /**
+   * Returns all VXLAN routes, keyed by the peer's short ID. This is used at startup to take over
+   * the routes of the previous router process.
+   */
   routes(): Map<number, KernelRoute> {
     const found = new Map<number, KernelRoute>();
     const values = this.#maps.routes.values();
@@ -84,8 +90,9 @@ export class KernelTables implements FastPathMapOperations {
   }
 
   /**
-   * Allows frames from an IP address and VNI. Unless the VNI is ANY_VNI, `shortId` must equal the
-   * source short ID encoded in it.
+   * Makes the eBPF program accept VXLAN frames with the given source IP address and VNI. `shortId`
+   * is the sender's short peer ID. It must match the source ID encoded in the VNI, unless the VNI
+   * is ANY_VNI.
    */
   allow(pair: VxlanSender, shortId: number): void {
     const key = pairKey(pair);

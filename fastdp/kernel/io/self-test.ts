@@ -69,7 +69,8 @@ function sendAround(tap: Tap, tables: KernelTables): string | null {
   const frame = new Uint8Array(FRAME_BYTES).fill(SHORT_ID);
   new DataView(frame.buffer).setUint16(0, Math.floor(MAC / 2 ** 32));
   new DataView(frame.buffer).setUint32(2, MAC % 2 ** 32);
-  // Use a unicast source address that is not in the map, so that the frame is punted.
+  // Use a source MAC address that is not in the eBPF map, so that the ingress program passes the
+  // frame to the TAP device.
   frame.set([2, 2, 2, 2, 2, 2, 0x08, 0x00], 6);
   sendFrame(VXLAN, frame);
   return hasArrived(tap, frame) ? null : 'the VXLAN self-test frame did not arrive';

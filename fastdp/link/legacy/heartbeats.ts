@@ -27,8 +27,8 @@ const FAST_HEARTBEAT_MS = 500;
 const FIRST_WAITS_MS = [40, 80, 160];
 export const SLOW_HEARTBEAT_INTERVAL_MS = 10_000;
 /**
- * After this many heartbeats in quick succession, assume that the peer missed the acknowledgement
- * and send it again.
+ * A Weave Net 2 peer sends heartbeats rapidly until it receives an acknowledgement. After this many
+ * rapid heartbeats in a row, assume that it missed the acknowledgement and send another.
  */
 const HEARTBEATS_BEFORE_REACK = 8;
 /** Heartbeat timeout. It allows one heartbeat to be lost and the next to arrive late. */
@@ -97,8 +97,8 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     const isQuick = nowMs < this.#lastHeardMs + 4 * FAST_HEARTBEAT_MS;
     this.#quickHeartbeats = isQuick ? this.#quickHeartbeats + 1 : 0;
     this.#lastHeardMs = nowMs;
-    // // Send the acknowledgement again if the peer keeps retrying. The peer sends no frames until
-    // it is acknowledged.
+    // Acknowledge the first heartbeat, and acknowledge again only if the peer keeps retrying. A
+    // Weave Net 2 peer sends no data until it has received an acknowledgement.
     if (this.#isInboundWorking && this.#quickHeartbeats < HEARTBEATS_BEFORE_REACK) return;
     this.#isInboundWorking = true;
     this.#quickHeartbeats = 0;
