@@ -105,7 +105,10 @@ export class HostNetwork {
     portRepairs: 0,
   };
 
-  /** @throws {ConfigError} If the MTU is out of range. */
+  /**
+   * Creates the manager without changing the host.
+   * @throws {ConfigError} If the MTU is out of range.
+   */
   constructor(options: HostNetworkOptions, deps: HostDeps) {
     checkMtu(options.mtu);
     const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
@@ -157,10 +160,10 @@ export class HostNetwork {
 
   /**
    * Creates the bridge, or adopts the existing bridge and its addresses. Call this before the data
-   * plane opens the TAP device, because an open device is taken to mean that another router is
-   * running.
-   * @returns Whether a previous run's rules are still in place. If so, forwarding can resume before
-   *   `setUpRules`, which is slow on hosts with many rules.
+   * plane opens the TAP device. Otherwise this method would conclude from the open device that
+   * another router is running.
+   * @returns Whether the previous router process left its firewall rules in place. If it did,
+   *   forwarding can resume before `setUpRules` has finished.
    * @throws {WeaveError} `router-running`, `bridge-type-differs`, `bridge-name-taken`,
    *   `tool-missing` or `ip-failed`.
    */
@@ -189,9 +192,10 @@ export class HostNetwork {
   }
 
   /**
-   * Attaches the TAP device to the bridge. The data plane must have opened it first. Idempotent.
-   * @param kernelPort The device to attach instead when the kernel forwards frames, or null for
-   *   none. If omitted, the previous choice is kept.
+   * Attaches the TAP device to the bridge. The data plane must have opened the device first.
+   * Idempotent.
+   * @param kernelPort The name of a VXLAN device to attach instead, or null to attach the TAP
+   *   device. If omitted, the value from the previous call is used.
    */
   attachTap(kernelPort?: string | null): Promise<void> {
     return this.#queue.run(() => this.#bridge.attachTap(kernelPort));
@@ -212,10 +216,10 @@ export class HostNetwork {
   }
 
   /**
-   * Assigns an overlay address to the host. If the address is already assigned, only its options
-   * are updated. `automatic` means that the router chose the address rather than the user; an
-   * automatic request never changes an existing assignment.
-   * @throws {RequestError} `network-taken` if the network conflicts with a host route.
+   * Assigns an overlay address to the host's bridge (`weave expose`). `automatic` is true if the
+   * router chose the address, and false if the user did. If the host already has the address, a
+   * user's request updates its options and an automatic request does nothing.
+   * @throws {RequestError} `network-taken` if the address's subnet conflicts with a host route.
    */
   expose(
     cidr: string,
@@ -293,7 +297,7 @@ export class HostNetwork {
   }
 
   async #reconcile(nowMs: number): Promise<boolean> {
-    // There is no desired state before `setUp` or after `tearDown`.
+    // Do not repair anything before `setUp` has finished or after `tearDown`.
     if (!this.#isUp) return false;
     const counters = this.#counters;
     const before = totalRepairs(counters);
@@ -333,8 +337,9 @@ export class HostNetwork {
   }
 
   /**
-   * The reason why this host must receive all multicast traffic regardless of IGMP reports, or null
-   * if IGMP snooping can be relied on. `reconcile` updates the value.
+   * A message that explains why this host must receive all multicast traffic. It is null if the
+   * host only needs the groups that its workloads have joined through IGMP. `reconcile` updates the
+   * value.
    */
   get floodMulticastReason(): string | null {
     return this.#snooping.hasLegacyContainers ? 'it has containers attached by Weave Net 2' : null;

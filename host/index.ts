@@ -66,8 +66,8 @@ export interface HostFeature extends RouterFeature {
   hasBridge(): boolean;
   /**
    * Starts the periodic checks that repair the bridge and the firewall.
-   * @param onChecked Called after each check. Its argument is the reason why this host must receive
-   *   all multicast traffic, or null if IGMP snooping is reliable.
+   * @param onChecked Called after each check. If IGMP snooping is unreliable on this host, the
+   *   argument is a message that explains why. Otherwise the argument is null.
    */
   watch(onChecked: (floodMulticastReason: string | null) => void): void;
 }
@@ -124,12 +124,14 @@ function networkOptions(
       expectNpc,
       allowsRouters: config.allowsIpv6Routers,
     },
-    // kube-proxy must see the replies between pods on the same node.
+    // Pass bridged packets through netfilter if network policies are enabled or Weave Net is the
+    // primary pod network. kube-proxy needs this to translate replies between pods on the same
+    // node.
     filtersBridge: expectNpc || config.kubernetes?.isSecond === false,
     trustedSubnets: config.trustedSubnets,
     exposureStore: {
-      // Read the addresses on demand, because the previous router process can change them until the
-      // handover.
+      // Read the stored addresses on every call instead of caching them. During an upgrade, the old
+      // router process can still change them until it hands over.
       read: () => store.state.exposures,
       write: (exposures) => store.update({ exposures: [...exposures] }),
     },

@@ -54,10 +54,7 @@ import { describeUnderlayRoutes } from './linux/underlay-routes.js';
 export interface RemovableHostResource {
   /** A human-readable name for this kind of resource. */
   readonly description: string;
-  /**
-   * Returns a description of each resource of this kind that exists on the host, including
-   * duplicates.
-   */
+  /** Returns one description for each resource of this kind that exists on the host. */
   find(): readonly string[];
   /** Removes all resources of this kind. */
   remove(): unknown;
@@ -175,8 +172,8 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
 }
 
 /**
- * Returns the kinds of files that the router creates on the host. `root` is the mount point of the
- * host's file system.
+ * Returns the kinds of files that `weave reset` must remove from the host. `root` is the path at
+ * which the host's file system is mounted.
  */
 function fileLeftovers(root: string): readonly RemovableHostResource[] {
   const hosts = (): string => resolveHostPath(root, HOSTS_FILE);
@@ -212,7 +209,7 @@ function fileLeftovers(root: string): readonly RemovableHostResource[] {
   ];
 }
 
-/** Describes Weave Net's CNI configuration files in the runtime's configuration directory. */
+/** Returns an object that finds and removes Weave Net's CNI configuration files in `directory`. */
 export const createCniConfigCleanup = (directory: string): RemovableHostResource =>
   files('CNI configuration', () =>
     filesIn(directory, (name) =>
@@ -220,7 +217,7 @@ export const createCniConfigCleanup = (directory: string): RemovableHostResource
     ),
   );
 
-/** Describes Weave Net's CNI plugin files in the runtime's plugin directory. */
+/** Returns an object that finds and removes Weave Net's CNI plugin binaries in `directory`. */
 export const createCniPluginCleanup = (directory: string): RemovableHostResource =>
   files('CNI plugins', () =>
     filesIn(
@@ -268,8 +265,9 @@ function linkTarget(path: string): string {
 const NO_SUCH_FEATURE = ['EPROTONOSUPPORT', 'EAFNOSUPPORT', 'EOPNOTSUPP', 'EINVAL'];
 
 /**
- * Returns the existing instances of a resource.
- * @throws {WeaveError} `leftovers-unknown` if they cannot be listed.
+ * Lists the resources of one kind that exist on the host. The list is empty if the kernel does not
+ * support that kind of resource.
+ * @throws {WeaveError} `leftovers-unknown` if the resources cannot be listed.
  */
 function found({ description: what, find }: RemovableHostResource): readonly string[] {
   try {

@@ -15,9 +15,9 @@ import {
 } from '../core/option-spec.js';
 
 /**
- * The parser for `--weave-bridge`. It accepts only the default name, which Weave Net 2's script
- * always passes. The bridge name is fixed because network manager configuration, suggested firewall
- * commands and `weave reset` depend on it.
+ * The parser for `--weave-bridge`, which accepts only the default bridge name. The option exists
+ * because Weave Net 2's launch script always passes it. Other names are not supported, because
+ * `weave reset` and the network manager configuration rely on the default.
  */
 const bridgeName = createOptionSchema(
   `"${DEFAULT_BRIDGE_NAME}", the only supported bridge name`,

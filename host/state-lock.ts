@@ -13,8 +13,8 @@ import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { tryLock } from '../sys/file-lock.js';
 
 /**
- * How often to retry the lock. On average, half of this interval is added to the downtime of an
- * upgrade.
+ * The interval between attempts to acquire the lock. It is short because the overlay is down while
+ * a new router waits for the lock during an upgrade.
  */
 const POLL_MS = 10;
 
@@ -68,8 +68,8 @@ export class StateLock {
   }
 
   /**
-   * Opens the lock file. If it cannot be created because the disk is full or read-only, opens the
-   * directory instead.
+   * Opens the file to lock. If the lock file cannot be created because the disk is full or
+   * read-only, this opens the nearest existing directory, which can be locked instead.
    */
   #open(): number {
     const directory = dirname(this.path);

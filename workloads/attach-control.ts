@@ -10,11 +10,15 @@ import type {
 
 export interface AttachOptions {
   readonly multicastRoute: boolean;
-  /** Whether the requested addresses may also be in use elsewhere. */
+  /**
+   * Whether to allow other workloads to use the same addresses. If true, an address that is already
+   * in use is not treated as a conflict.
+   */
   readonly anycast?: boolean;
   /**
-   * The valid, fully qualified DNS names to register. Names outside the overlay's domain are
-   * ignored. If null, no name is registered, including the name derived from the container.
+   * The fully qualified DNS names to register for the workload. Names outside the overlay's DNS
+   * domain are ignored. If this is null, the workload gets no DNS name at all, not even its
+   * container name.
    */
   readonly names?: readonly string[] | null;
   /** The /etc/hosts entries to restore when the container restarts. See `AttachRequest`. */
@@ -23,13 +27,18 @@ export interface AttachOptions {
 
 export interface ExposeOptions {
   readonly masquerade: boolean;
-  /** Whether the requested addresses may also be in use elsewhere. */
+  /**
+   * Whether to allow other hosts or workloads to use the same addresses. If true, an address that
+   * is already in use is not treated as a conflict.
+   */
   readonly anycast?: boolean;
   /** Whether the address is being assigned automatically rather than by the user. */
   readonly automatic?: boolean;
 }
 
-/** Cancels a pending call when the client disconnects. */
+/**
+ * Options for a call that can be cancelled. The API aborts `signal` when its client disconnects.
+ */
 export interface CancellableCallOptions {
   readonly signal?: AbortSignal;
 }

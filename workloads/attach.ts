@@ -49,8 +49,8 @@ import type { WorkloadStore } from './registry/workload-store.js';
 import type { VmService } from './vms/vm-service.js';
 
 /**
- * How long to wait for this host to be allocated an address that a newly attached workload can use
- * as its gateway.
+ * How long an attach waits for this host to be allocated an overlay address. The workload needs
+ * that address as its default gateway.
  */
 const GATEWAY_TIMEOUT_MS = 5_000;
 
@@ -151,8 +151,9 @@ export class AttachService implements AttachControl {
   }
 
   /**
-   * Makes this host the gateway of a network namespace. Containers are skipped, because their
-   * engine manages their default route and resolver.
+   * Makes this host the default gateway and DNS server of a network namespace. Returns a warning if
+   * the setup is incomplete, and null otherwise. Containers are skipped, because their engine
+   * configures their default route and resolver.
    */
   async configureGateway(
     target: string,
@@ -178,8 +179,8 @@ export class AttachService implements AttachControl {
       if (!(error instanceof RequestError)) throw error;
       return `${target} has no default route or DNS server: ${error.message}`;
     } finally {
-      // Record the routes even if this host could not get a gateway address. They are installed
-      // later, once the host has an address in the workload's subnet.
+      // Record that the workload needs default routes, even if this host has no gateway address
+      // yet. The routes are installed as soon as the host has an address in the workload's subnet.
       if (!workloads.registry.usesHostGateway(id)) workloads.setRoutes(id, DEFAULT_ROUTES);
     }
     await this.reconciler.check();
@@ -248,7 +249,8 @@ export class AttachService implements AttachControl {
     return workloads.map((workload) => {
       const id = idOf(workload);
       const container = id === undefined ? null : { id, name: names.get(id) ?? null };
-      // Prefer the registry's ID, because other programs may overwrite interface aliases.
+      // Identify the workload by its ID in the workload registry if possible. The fallback comes
+      // from the interface alias, which other programs may overwrite.
       return { ...workload, target: ports.get(workload.portName) ?? workload.target, container };
     });
   }
@@ -265,8 +267,9 @@ export class AttachService implements AttachControl {
   }
 
   /**
-   * Removes outdated addresses from the bridge at startup. An automatically assigned address is
-   * removed if `--no-expose` is set. An address from the previous allocation range is replaced.
+   * Removes outdated host addresses from the bridge at startup. An address is outdated if it came
+   * from a previous allocation range. An automatically assigned address is also outdated if
+   * `--no-expose` is now set.
    */
   async removeOutdatedExposures(previousRange: Cidr | null): Promise<void> {
     const { exposesItself, ipam } = this.#config;

@@ -2,14 +2,14 @@
  * The entry point of workload support: the registry of workloads, their addresses and DNS names,
  * virtual machines, and the commands that attach workloads and expose the host.
  *
- * The feature starts in phases, because the router runs other steps between them:
+ * The router starts this feature by calling the following functions in order:
  *
- *   resolveAllocationRange      before anything reads the allocation range
- *   preloadWorkloadModules  before the pause of an upgrade begins
- *   startWorkloads    before the mesh connects; restores the addresses and names of workloads
- *   watch             once the packet filter is complete
- *   serve             once the control API is listening
- *   finishStart       once container engines are served too
+ *   resolveAllocationRange  before anything reads the allocation range
+ *   preloadWorkloadModules  before an upgrade interrupts traffic
+ *   startWorkloads          before the mesh connects; restores addresses and DNS names
+ *   watch                   after the firewall rules have been applied
+ *   serve                   after the control API has started listening
+ *   finishStart             after the Docker and CNI services have started
  */
 import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
@@ -89,9 +89,8 @@ export interface WorkloadsDeps {
   /** The sections of `workloads.json` that belong to other features. */
   readonly sections: readonly WorkloadStoreSectionSpec[];
   /**
-   * The router's shutdown sequence. Each component adds a step when it starts. A single `stop`
-   * method would not work, because other features start between this feature's phases, and
-   * everything must stop in reverse order.
+   * The router's shutdown sequence, to which each component adds its stop function when it starts.
+   * This lets the router stop the components of all features in the reverse of their start order.
    */
   readonly shutdown: Pick<ShutdownCoordinator, 'add'>;
 }
@@ -110,17 +109,25 @@ interface WorkloadParts {
   readonly serving: Promise<void>;
 }
 
-/** The features that start after this feature and that `finishStart` depends on. */
+/**
+ * The Docker, CNI and access rule services that `finishStart` needs. They are passed separately
+ * because they start after `startWorkloads` has run.
+ */
 interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
   readonly rules: { admit(id: string): Promise<void> };
 }
 
 export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
-  /** Starts the periodic checks of gateways, bridge loops and warnings. */
+  /**
+   * Starts the periodic checks of the workloads' gateways, of bridge loops, and of IPAM and DNS
+   * health.
+   */
   watch(loops: BridgeLoopListener): void;
   /**
-   * Starts assigning the host's address and reattaching restarted containers.
-   * @param previousRange The previous range returned by `resolveAllocationRange`.
+   * Starts assigning an overlay address to this host, and starts reattaching containers when they
+   * restart.
+   * @param previousRange The allocation range before the router restarted, from
+   *   `resolveAllocationRange`.
    */
   serve(previousRange: Cidr | null): Promise<void>;
   /** Starts the DHCP server and the renumbering of workloads whose addresses conflict. */
@@ -138,8 +145,9 @@ export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
 }
 
 /**
- * Returns the effective IPAM configuration, and the allocation range of the previous run if there
- * was one. The configured range is ignored while workloads still use the previous range.
+ * Returns the IPAM configuration to use, and the allocation range that was in effect before the
+ * router restarted. If workloads still have addresses from that earlier range, it overrides the
+ * configured range.
  */
 export function resolveAllocationRange(
   config: { readonly ipam: IpamConfig | null; readonly kubernetes: object | null },
@@ -207,7 +215,8 @@ export async function startWorkloads(
     },
     stopExposing: () => hostAddress?.stop(),
     discard: async () => {
-      // Stop the registry, or it would mistake the removal of the interfaces for workloads exiting.
+      // Stop the workload registry first. It would otherwise conclude that the workloads have
+      // exited when their interfaces are removed.
       workloads.stop();
       names?.forgetHosts();
       await names?.stop();
@@ -245,11 +254,11 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
       { ...shared, runner: ipam.runner, names: names?.machines ?? null },
     );
   const serving = names?.serve() ?? Promise.resolve();
-  // The caller only awaits this promise later. Prevent an earlier rejection from being reported as
-  // unhandled.
+  // The caller awaits this promise only later. Attach an empty handler now, so that Node.js does
+  // not report an early failure as an unhandled rejection.
   serving.catch(() => {});
-  // Start the registry last, because its listeners must first subscribe and read the host's initial
-  // state.
+  // Start the workload registry last, so that the services above have subscribed before it emits
+  // any events.
   workloads.start();
   shutdown.add('workload registry', () => workloads.stop());
 

@@ -1,4 +1,4 @@
-/** The key of `state.json` that belongs to the address allocator. */
+/** The section of `state.json` that records the IPAM allocation range. */
 import { z } from 'zod';
 import { parseCidr } from '../core/ip.js';
 

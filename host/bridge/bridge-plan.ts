@@ -33,7 +33,10 @@ export interface BridgeSetupPlan {
   /** Link changes to apply. The bridge is brought up separately, after its sysctls are set. */
   readonly changes: readonly NetworkConfigChange[];
   readonly adopted: boolean;
-  /** The MTU to set explicitly, so that the kernel does not derive it from the bridge's ports. */
+  /**
+   * The bridge's MTU. The caller must set it explicitly, because the kernel would otherwise derive
+   * the MTU from the bridge's ports.
+   */
   readonly mtuBytes: number;
   /** Warning messages for the caller to log. */
   readonly warnings: readonly string[];
@@ -92,20 +95,21 @@ export const planBridgeOptionRepairs = ({
   stp || multicastQuerier ? [{ disableStpAndQuerier: name }] : [];
 
 /**
- * Returns the change that sets the bridge's MAC address to the peer name, if it is needed. Without
- * an explicit address, a bridge borrows one from a port and changes it as ports come and go.
+ * Returns the change that sets the bridge's MAC address to the peer name, or an empty list if no
+ * change is needed. A bridge without an explicit MAC address borrows the address of one of its
+ * ports, so its address can change whenever a port is added or removed.
  *
- * Setting the address, even to its current value, flushes the host's neighbour entries. After a
- * restart that delays traffic by a second, because the first ARP request is sent before the mesh
- * has reconnected. The change is therefore skipped if the address is clearly explicit already: the
- * bridge has ports, and none of them has this address.
+ * Setting the MAC address flushes the host's neighbour entries, even if the value stays the same.
+ * After a router restart, that flush would delay traffic by a second. The change is therefore
+ * skipped if the bridge already has the right address and cannot have borrowed it from a port.
  * @param links The host's links before the bridge was set up.
  */
 export function planBridgeMacChange(
   { bridge, peerMac }: Pick<BridgeOptions, 'bridge' | 'peerMac'>,
   links: readonly Pick<LinkState, 'name' | 'mac' | 'master'>[],
 ): NetworkConfigChange[] {
-  // `--name` may be a multicast address, which cannot be assigned to an interface.
+  // The peer name (`--name`) has the form of a MAC address. If it is a multicast MAC address, it
+  // cannot be assigned to an interface.
   const isMulticast = (Number.parseInt(peerMac.slice(0, 2), 16) & 1) === 1;
   const hasPeerMac = links.some(({ name, mac }) => name === bridge && mac === peerMac);
   const ports = links.filter(({ master }) => master === bridge);
@@ -150,9 +154,9 @@ function rejectSecondRouter(
 }
 
 /**
- * Plans the removal of the port that connects the bridge to Weave Net 2's pcap device or kernel
- * datapath. Together with the TAP device, that port could duplicate every frame. Weave Net 2
- * recreates it on startup.
+ * Plans the removal of the veth that connected the bridge to Weave Net 2's data plane. If that veth
+ * and the TAP device were both attached to the bridge, every frame could be delivered twice.
+ * Removal is safe, because Weave Net 2 recreates the veth when it starts.
  */
 function removeLegacyPort(
   bridge: string,

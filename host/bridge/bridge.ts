@@ -107,7 +107,8 @@ export class Bridge {
       netns.host,
       planNeighbourTableLimitIncrease((key) => sysctl.read(netns.host, key)),
     );
-    // Bring the bridge up first, so that a MAC address change is announced to the workloads.
+    // Bring the bridge up before changing its MAC address. The kernel only announces a new MAC
+    // address with a gratuitous ARP if the interface is up.
     const isUp = links.some(({ name, up }) => name === bridge && up);
     const bringUp: NetworkConfigChange[] = isUp ? [] : [{ setLink: bridge, up: true }];
     ip.change(netns.host, [...bringUp, ...planBridgeMacChange(this.#options, links)]);
@@ -119,11 +120,11 @@ export class Bridge {
   }
 
   /**
-   * Attaches the open TAP device to the bridge. The device always gets the maximum MTU, because
-   * oversized packets must reach the data plane, which replies with an ICMP error. The bridge would
-   * drop them silently.
-   * @param kernelPort A device to attach instead of the TAP device. It passes any frames that the
-   *   kernel cannot forward to the TAP device. Attaching both would duplicate frames.
+   * Attaches the open TAP device to the bridge. The TAP device always gets the maximum MTU. With a
+   * lower MTU, the bridge would silently drop oversized packets, and the data plane could not
+   * answer them with an ICMP error.
+   * @param kernelPort The name of a VXLAN device to attach instead of the TAP device, or null to
+   *   attach the TAP device. Attaching both devices would duplicate frames.
    * @throws {WeaveError} `tap-missing` if the TAP device does not exist.
    */
   async attachTap(kernelPort = this.#kernelPort): Promise<void> {
@@ -163,8 +164,9 @@ export class Bridge {
   }
 
   /**
-   * Reattaches the overlay port if it was detached or brought down, or if the TAP device's MTU was
-   * lowered. Returns whether a repair was needed.
+   * Repairs the TAP or VXLAN device that connects the bridge to other hosts. A repair is needed if
+   * the device was detached or brought down, or if the TAP device's MTU was lowered. Returns
+   * whether a repair was made.
    */
   async repairTap(links: readonly LinkState[]): Promise<boolean> {
     const { bridge, tapName } = this.#options;
@@ -238,8 +240,8 @@ export class Bridge {
   }
 
   /**
-   * Raises a health warning if hairpin mode is enabled on the overlay port. The router does not
-   * change the setting itself.
+   * Raises a health warning if hairpin mode is enabled on the TAP or VXLAN device that connects the
+   * bridge to other hosts. Hairpin mode would send frames back to the overlay and cause a loop.
    */
   checkHairpin(links: readonly LinkState[]): void {
     const { tapName } = this.#options;

@@ -13,8 +13,8 @@ import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-s
 import type { Bridge } from './bridge.js';
 
 /**
- * Maximum number of namespace scans. A scan is repeated if a process exits before its network
- * namespace can be opened.
+ * The maximum number of times to scan the host's network namespaces for workloads. The scan is
+ * repeated if a process exits before its namespace can be opened.
  */
 const MAX_ATTEMPTS = 3;
 /** Number of namespaces to scan before yielding to the event loop. */
@@ -56,9 +56,9 @@ export class AttachedWorkloadScanner {
   }
 
   /**
-   * Updates workload interfaces that still use the bridge's previous MTU. Interfaces that Weave Net
-   * 2 left at an MTU of 65,535 are lowered too, because the TAP device would silently drop packets
-   * of that size.
+   * Sets the bridge's current MTU on workload interfaces that still have the bridge's previous MTU.
+   * Also lowers the MTU of 65,535 that Weave Net 2 set on some interfaces, because the TAP device
+   * would silently drop packets of that size.
    * @param previousMtu The bridge's previous MTU, or null if it has not changed.
    */
   async syncMtu(previousMtu: number | null): Promise<void> {
@@ -104,9 +104,10 @@ export class AttachedWorkloadScanner {
   }
 
   /**
-   * Finds the peer interface of each port, and moves the matched ports from `unknown` to `found`.
-   * @returns False if a namespace could not be opened because its process exited. The namespace may
-   *   still contain other processes, so the caller should scan again.
+   * Searches the host's network namespaces for the other end of each veth in `unknown`. Each veth
+   * that is matched is moved from `unknown` to `found`.
+   * @returns False if a namespace could not be opened because its process exited. The caller should
+   *   then scan again.
    */
   async #matchAll(unknown: Set<LinkState>, found: Match[]): Promise<boolean> {
     const { ip, netns } = this.#deps;

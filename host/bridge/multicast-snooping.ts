@@ -1,13 +1,14 @@
 /**
- * Maintains IGMP snooping on the bridge, so that IPv4 multicast is only sent to ports that have
- * joined the group. Each copy of a frame costs about a microsecond, so flooding one video stream to
- * a hundred workloads would occupy several CPUs.
+ * Maintains IGMP snooping on the bridge, so that IPv4 multicast is only sent to bridge ports that
+ * have joined the group. Without snooping, flooding one video stream to a hundred workloads would
+ * occupy several CPUs.
  *
- * - The bridge only filters while it sees IGMP queries, which the router sends every minute. It
- *   floods if no router is running. A membership expires after 260 s without a report.
- * - 224.0.0.0/24 is always flooded. So is IPv6 multicast, which neighbour discovery depends on,
- *   because MLD queries are hidden from the bridge (host/firewall/anti-spoofing-rules.ts).
- * - Some ports receive every group; see `needsAllGroups`.
+ * The bridge only filters multicast while it sees IGMP queries. The Weave router sends a query
+ * every minute. A group membership expires after 260 s without a report.
+ *
+ * Traffic to 224.0.0.0/24 is always flooded. IPv6 multicast is always flooded too, because
+ * host/firewall/anti-spoofing-rules.ts hides MLD queries from the bridge. In addition, some bridge
+ * ports receive every group (see `needsAllGroups`).
  *
  * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
  */
@@ -16,9 +17,9 @@ import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 /**
- * How long to wait before re-enabling snooping, which the kernel disables when its multicast
- * database is full. The stale entries must expire first, or members that joined in the meantime
- * would miss traffic.
+ * How long to wait before re-enabling IGMP snooping. The kernel disables snooping when the bridge's
+ * multicast database is full. The wait lets outdated database entries expire, so that they do not
+ * hide traffic from members that joined while snooping was off.
  */
 const PAUSE_MS = 300_000;
 
@@ -52,9 +53,9 @@ export class MulticastSnooping {
 }
 
 /**
- * Returns whether the port belongs to a container attached by Weave Net 2. Such ports have no
- * alias. The container's iptables rules drop the router's IGMP queries, so it stops reporting its
- * groups.
+ * Returns whether a bridge port belongs to a container that Weave Net 2 attached. Such ports are
+ * recognised by their empty interface alias. IGMP snooping does not work for these containers,
+ * because their iptables rules drop IGMP queries.
  */
 const isLegacyPort = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boolean =>
   name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && alias === '';

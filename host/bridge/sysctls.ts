@@ -5,8 +5,10 @@
 import { type Cidr, isIpv6 } from '../../core/ip.js';
 
 /**
- * Returns the sysctls that make an interface detect reused IP addresses quickly and ignore router
- * advertisements from the overlay. Source: docs/reference/host-network.md 5.
+ * Returns the sysctl settings for an overlay interface. The settings shorten the ARP and NDP
+ * timers, so that the interface quickly notices when an IP address moves to another workload. They
+ * also disable the processing of IPv6 router advertisements.
+ * Source: docs/reference/host-network.md 5.
  * @param addresses The addresses that will be assigned to the interface.
  */
 export function buildNeighbourSysctls(
@@ -41,20 +43,20 @@ const shortNeighbourTimers = (
   );
 
 /**
- * Amounts by which to raise the limits of the neighbour table, which the host shares with all of
- * its workloads. Above `gc_thresh2` (default 512), the kernel evicts entries older than five
- * seconds. Above `gc_thresh3` (default 1,024), it adds no entries, and the host can lose even its
- * gateway.
+ * The amounts by which the router raises the size limits of the kernel's neighbour (ARP) table. The
+ * host shares this table with all of its workloads, so a hundred workloads can exceed the default
+ * limits.
  *
- * The overlay is a single L2 segment, so the defaults are exceeded by a hundred workloads with ten
- * peers each, or by one address scan.
+ * Above `gc_thresh2` (default 512), the kernel evicts entries that are older than five seconds.
+ * Above `gc_thresh3` (default 1,024), the kernel cannot add any entries.
  */
 const NEIGHBOUR_LIMIT_INCREASE = { gc_thresh2: 32_769, gc_thresh3: 65_537 };
 
 /**
- * Computes new values for the neighbour table limits.
- * @param read Returns a sysctl's value, or null outside the initial namespace, where these sysctls
- *   do not exist.
+ * Applies `change` to each size limit of the kernel's neighbour table, and returns the sysctl
+ * values to write. A limit is skipped if `change` returns null.
+ * @param read Returns a sysctl's value, or null if the sysctl does not exist. These sysctls only
+ *   exist in the initial network namespace.
  */
 function neighbourLimits(
   read: (key: string) => string | null,
@@ -80,9 +82,10 @@ export const planNeighbourTableLimitIncrease = (read: (key: string) => string | 
   );
 
 /**
- * Returns the sysctl values that undo `planNeighbourTableLimitIncrease`. The router always raises a limit by
- * an odd amount. Administrators and distributions choose even values, so an odd limit must have
- * been set by the router.
+ * Returns the sysctl values that restore the original size limits of the kernel's neighbour table.
+ * A limit is only restored if its value is odd. Administrators choose even values, and
+ * `planNeighbourTableLimitIncrease` adds an odd amount, so an odd value shows that the router
+ * raised the limit.
  */
 export const planNeighbourTableLimitRestore = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>

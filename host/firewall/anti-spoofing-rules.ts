@@ -47,16 +47,17 @@ import {
  */
 export const BRIDGE_LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
 /**
- * How long a port stays marked as part of a bridge loop. The time covers several probe intervals,
- * because probes can be lost.
+ * How long a bridge port stays marked as part of a forwarding loop. The time spans four loop
+ * detection probes, so that the mark survives the loss of a probe.
  */
 const LOOPED_LIFETIME = `${(4 * BRIDGE_LOOP_PROBE.everyMs) / 1000}s`;
 /** Timeout for learned source MAC addresses, equal to the bridge's default ageing time. */
 const SOURCE_LIFETIME = '5m';
-/** How long the drop counters of a port are kept. */
+/** How long nftables keeps a bridge port's counter of dropped frames after the last drop. */
 const COUNTER_LIFETIME = '1d';
 /**
- * Maximum number of source MAC addresses, equal to the size of the bridge's forwarding database.
+ * The size of the nftables set that records the source MAC addresses of workloads. It equals the
+ * size of the bridge's forwarding database.
  */
 const MAX_SOURCES = 65_536;
 /**
@@ -65,17 +66,18 @@ const MAX_SOURCES = 65_536;
  */
 const MAX_ADDRESSES = 8192;
 /**
- * Maximum number of NICs tracked behind external ports, such as VMs and devices on a bridged LAN.
+ * The maximum number of NICs to track behind bridge ports that Weave Net did not create. These NICs
+ * belong to VMs or to devices on a bridged LAN.
  */
 const MAX_NICS = 8192;
 /**
- * Per-port rate limit for adding entries to the `nics` set, so that a single port cannot fill the
- * set.
+ * The rate at which one bridge port may add entries to the nftables set `nics`. The limit prevents
+ * a single port from filling the set.
  */
 const NIC_UPDATE_RATE = '50/second burst 100 packets';
 /**
- * Size of the dynamic per-port sets that hold rate limits and drop counters. Their entries expire,
- * because every new pod has a new port name.
+ * The size of the nftables sets that hold rate limiters and drop counters for each bridge port.
+ * Their entries must expire, because every new pod adds a new port name.
  */
 const MAX_PORTS = 16_384;
 const dynamicPortSet = (lifetime: string): string =>
@@ -91,8 +93,9 @@ const IPV6_EXTENSION_HEADERS = '{ 0, 43, 44, 50, 51, 60, 135, 139, 140 }';
 const VALID_ARP = 'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 meta length <= 46';
 
 /**
- * Matches the ICMPv6 type, even behind a priority tag (VLAN 0). Without the explicit protocol,
- * `nft` adds an EtherType check that tagged frames would fail.
+ * An nftables expression that matches the ICMPv6 type (protocol 58). The protocol is stated
+ * explicitly, because `nft` would otherwise add an EtherType check. Frames with a VLAN 0 priority
+ * tag would fail that check and bypass the rule.
  */
 const ICMPV6_TYPE = 'meta l4proto 58 icmpv6 type';
 
@@ -100,8 +103,8 @@ const ICMPV6_TYPE = 'meta l4proto 58 icmpv6 type';
 const MIN_MSS = 536;
 
 /**
- * Returns a per-port rate limit rule. Excess frames go to the chain `to`, which counts and drops
- * them.
+ * Returns an nftables rule that limits the frame rate of each bridge port. Frames above the limit
+ * go to the chain named by `to`, which counts and drops them.
  */
 const rateLimitRule = (
   set: 'broadcasts' | 'multicasts',
@@ -112,33 +115,37 @@ const rateLimitRule = (
   `goto ${to}`;
 
 /**
- * Matches multicast that is subject to IGMP snooping (see host/bridge/multicast-snooping.ts).
- * Packet type 1 is broadcast and 2 is multicast.
+ * An nftables expression that matches the IPv4 multicast groups to which IGMP snooping applies.
+ * `pkttype 2` means multicast.
  */
 const IS_SNOOPED = 'meta pkttype 2 ip daddr 224.0.1.0-239.255.255.255';
 
 /**
- * Rules that hide MLD queries and group-specific IGMP queries from the bridge's snooping. An MLD
- * query would make the bridge filter IPv6 multicast, and a group-specific query would make it
- * expire members that do not reply immediately. The destination is rewritten to broadcast, which
- * snooping ignores but receivers still accept.
+ * Rules that hide two kinds of multicast query from the bridge's snooping code. An MLD query would
+ * make the bridge start filtering IPv6 multicast. A group-specific IGMP query would make the bridge
+ * expire members that do not reply immediately.
+ *
+ * The rules rewrite the destination MAC address to broadcast. The snooping code ignores broadcast
+ * frames, but workloads still receive them.
  */
 const HIDDEN_QUERIES = [
   `${ICMPV6_TYPE} 130`,
-  // Protocol 2 is IGMP, and type 17 is a membership query. Protocol names would need
-  // /etc/protocols.
+  // Match IGMP (protocol 2) membership queries (type 17) for a specific group. The rule uses
+  // numbers because protocol names require /etc/protocols, which may be missing.
   'ip protocol 2 @th,0,8 17 @th,32,32 != 0',
 ].map((query) => `${query} ether daddr set ff:ff:ff:ff:ff:ff`);
 const HIDE_QUERIES = 'meta pkttype 2 jump queries';
 
 /**
- * Matches packets that need no further inspection: everything except ICMP and DHCP server replies.
+ * An nftables expression that matches packets other than ICMP (protocol 1) and DHCP server replies
+ * (source port 67). Only those two kinds need checks beyond the source address.
  */
 const IS_PLAIN = 'meta l4proto != 1 th sport != 67';
 const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
 /**
- * Accepts frames from known source MAC addresses on non-pod ports. The rule matches on the
- * interface index, because an index is faster to compare than a name and is never reused.
+ * An nftables rule that accepts a frame if its source MAC address was already seen on the same
+ * bridge port. The rule identifies the port by interface index, which is faster to compare than a
+ * name.
  */
 const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
 
@@ -156,33 +163,36 @@ const buildChains = (
   // would skip the drop.
   unknown: ['update @unknown { iifname counter }', 'drop'],
   'ipv6-router': [
-    // Frames with a non-zero VLAN ID belong to a different network.
+    // Do not drop frames with a non-zero VLAN ID, because they belong to a separate VLAN and cannot
+    // reconfigure untagged workloads.
     'ether type { 0x8100, 0x88a8 } @ll,116,12 != 0 return',
     'update @routers { iifname counter }',
     'drop',
   ],
   'not-ipv4': [
     'meta protocol ip6 goto ipv6',
-    // Stacked VLAN tags hide the payload, and an outer tag with VLAN ID 0 has no legitimate use.
+    // Drop frames that have two VLAN tags if the outer VLAN ID is 0. The second tag could hide an
+    // IPv6 router advertisement from these rules.
     'meta protocol { 0x8100, 0x88a8 } goto ipv6-router',
   ],
   ipv6: [
     `${ICMPV6_TYPE} { nd-router-advert, nd-redirect } goto ipv6-router`,
-    // DHCPv6 replies, from the server port to the client port.
+    // Drop DHCPv6 replies, which go from the server port (547) to the client port (546).
     'udp sport 547 udp dport 546 goto ipv6-router',
-    // Drop first fragments that are too short to contain the transport header. Before Linux 5.11,
-    // receivers would reassemble such fragments, which could hide a router advertisement or DHCPv6
-    // reply.
+    // Drop a first IPv6 fragment that is too short to contain the transport header. Kernels before
+    // Linux 5.11 reassemble such fragments, so an attacker could use them to hide a router
+    // advertisement or a DHCPv6 reply.
     'th sport != 0 return',
     'meta protocol ip6 frag frag-off 0 goto ipv6-router',
   ],
   flood: ['update @flood { iifname counter }', 'drop'],
   'multicast-flood': ['update @multicast-flood { iifname counter }', 'drop'],
-  // A pod may only send ICMP errors about packets addressed to itself. A forged error would bypass
-  // network policies as "related" traffic, and could lower the path MTU of another connection.
-  // Errors that are truncated before the inner destination address are dropped too.
+  // A pod may only send an ICMP error about a packet that was addressed to that pod. A forged error
+  // would bypass network policies, because conntrack treats it as related traffic. It could also
+  // lower the path MTU of another pod's connection.
   'own-ipv4': [
-    // A rogue DHCP server could set the gateway and DNS server of other workloads.
+    // Drop DHCP replies from pods. A rogue DHCP server could change the gateway and DNS server of
+    // other workloads.
     'udp sport 67 udp dport 68 goto unknown',
     'icmp type { destination-unreachable, source-quench, redirect, time-exceeded, ' +
       'parameter-problem } goto error-ipv4',
@@ -199,15 +209,16 @@ const buildChains = (
     `meta pkttype != 1-2 ${rateLimitRule('broadcasts', limits)}`,
     `${VALID_ARP} arp operation { request, reply } iifname . ether saddr . arp saddr ip @ipv4 ` +
       'iifname . arp saddr ether . arp saddr ip @ipv4 accept',
-    // ARP probes (RFC 5227) have a sender address of 0.0.0.0.
+    // Accept ARP probes (RFC 5227), whose sender address is 0.0.0.0 instead of the pod's address.
     `${VALID_ARP} arp operation request arp saddr ip 0.0.0.0 iifname . ether saddr @macs ` +
       'iifname . arp saddr ether @macs accept',
     'goto unknown',
   ],
   'check-ipv6': [
     'icmpv6 type { nd-router-advert, nd-redirect } goto unknown',
-    // Drop NDP behind extension headers. The host reassembles fragments, so the receiver could not
-    // reject fragmented NDP itself.
+    // Drop neighbour discovery messages that follow an IPv6 extension header. Receivers are meant
+    // to reject fragmented neighbour discovery. They cannot do so here, because the host
+    // reassembles the fragments first.
     'ip6 nexthdr != icmpv6 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto unknown',
     `frag nexthdr ${IPV6_EXTENSION_HEADERS} goto unknown`,
     'icmpv6 type nd-neighbor-advert iifname . ether saddr . @th,64,128 != @targets goto unknown',
@@ -219,15 +230,16 @@ const buildChains = (
     'goto unknown',
   ],
   others: [
-    // Record NICs for the ports of every bridge on the host. A VM may send its only ARP or DHCP
-    // request before the router has added its port to the `others` set.
+    // Record the sender of each ARP packet and DHCP request, before checking whether the port
+    // belongs to the Weave bridge. A VM may send its only request before the router has noticed its
+    // port and added it to the `others` set.
     `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . arp saddr ip }`,
     `udp sport 68 udp dport 67 ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . ip saddr }`,
     'iifname != @others accept',
     `ether saddr ${mac} update @looped { iifname } drop`,
     `ether daddr ${BRIDGE_LOOP_PROBE.to} drop`,
-    // On a looped port, rate-limit unicast frames too. Frames addressed to this host are exempt, so
-    // that the host stays reachable.
+    // If the bridge port is part of a forwarding loop, rate-limit its unicast frames as well as its
+    // broadcasts. Frames addressed to this host are exempt, so that the host stays reachable.
     `iifname @looped ether daddr != ${mac} jump looped-port`,
     HIDE_QUERIES,
     `meta pkttype 1-2 ${rateLimitRule('broadcasts', limits)}`,
@@ -251,8 +263,8 @@ const buildChains = (
     `meta iifgroup ${WORKLOAD_INTERFACE_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
     `iifname != "${INTERFACE_PREFIX}*" goto others`,
     `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
-    // Ports created by an earlier router version are not in the workload interface group, so repeat
-    // the match without the group.
+    // Repeat the check for known source MAC addresses, this time without matching on the interface
+    // group. Bridge ports that an earlier router version created have no group.
     `meta pkttype other ${FROM_WORKLOAD}`,
     'meta pkttype 1-2 jump group-traffic',
     `${OWN_IPV4} goto own-ipv4`,
@@ -261,7 +273,8 @@ const buildChains = (
     'ether type ip goto unknown',
     'ether type arp goto check-arp',
     'ether type ip6 goto check-ipv6',
-    // Drop VLAN 0. Raw offsets are used because older versions of `nft` reject the field names.
+    // Drop frames that are tagged with VLAN ID 0, because receivers treat them as untagged. The
+    // rules read the VLAN ID by bit offset, because older versions of `nft` reject the field name.
     'ether type 0x8100 @ll,116,12 0 goto unknown',
     'ether type 0x88a8 @ll,116,12 0 goto unknown',
     'iifname . ether saddr @macs accept',
@@ -279,7 +292,8 @@ const buildChains = (
     `update @new-sources { iifname limit rate over ${limits.newSources}/second ` +
       `burst ${limits.newSources * 10} packets } goto flood`,
     'update @sources { iif . ether saddr } accept',
-    // Accept the frame even if the set is full, so that no workload loses connectivity.
+    // The previous rule does not match if the `sources` set is full. Accept the frame anyway, so
+    // that no workload loses connectivity.
     'accept',
   ],
   'from-closed': [
@@ -299,8 +313,8 @@ const CLOSED_HOOKS: readonly NftBaseChainSpec[] = [
 const HOOK_NAMES: Readonly<Record<number, string>> = { 0: 'prerouting', 4: 'postrouting' };
 
 /**
- * The ingress hook. It runs before br_netfilter (priority 0). Its order relative to bridge NAT
- * (-300) does not matter.
+ * The nftables hook for frames that enter the bridge. Priority -250 makes these rules run before
+ * br_netfilter, which has priority 0.
  */
 const INGRESS_HOOK = 'type filter hook prerouting priority -250; policy accept;';
 
@@ -309,15 +323,16 @@ const SETS: Readonly<Record<string, string>> = {
   macs: 'type ifname . ether_addr;',
   ipv4: `type ifname . ether_addr . ipv4_addr; size ${MAX_ADDRESSES};`,
   ipv6: 'type ifname . ether_addr . ipv6_addr;',
-  // These sets hold the pods' addresses again, typed as raw payload fields. They are matched
-  // against the inner destination of ICMP errors and the target of NDP messages.
+  // `receivers` (IPv4) and `targets` (IPv6) duplicate the pods' addresses with a raw payload type.
+  // nftables requires that type to look up an address inside an ICMP error or a neighbour discovery
+  // message.
   receivers: 'typeof iifname . ether saddr . @th,192,32;',
   targets: 'typeof iifname . ether saddr . @th,64,128;',
   others: 'type ifname;',
   sources:
     `type iface_index . ether_addr; size ${MAX_SOURCES}; flags dynamic,timeout; ` +
     `timeout ${SOURCE_LIFETIME};`,
-  // The MAC and IPv4 addresses recently seen on each external port.
+  // The MAC and IPv4 addresses recently seen on bridge ports that Weave Net did not create.
   nics: `type ifname . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
   'nic-rates': dynamicPortSet(SOURCE_LIFETIME),
   looped: dynamicPortSet(LOOPED_LIFETIME),
@@ -333,7 +348,10 @@ const SETS: Readonly<Record<string, string>> = {
   blocked: dynamicPortSet(COUNTER_LIFETIME),
 };
 
-/** Sets that are keyed on ICMP payload fields. */
+/**
+ * The names of the nftables sets whose keys include raw bytes of an ICMP message. Versions of `nft`
+ * before 1.0.3 do not support these sets.
+ */
 const ICMP_SETS: readonly string[] = ['receivers', 'targets'];
 
 /**
@@ -348,12 +366,15 @@ const OLD_CHAINS: Readonly<Record<string, readonly string[]>> = {
   queries: [],
 };
 
-/** The bridge properties that the rules depend on. */
+/** The properties of the Weave bridge that are needed to generate the port security rules. */
 export interface BridgeSnapshot {
   readonly mtu: number;
   /** Names of the bridge ports that the router did not create. */
   readonly externalPorts: readonly string[];
-  /** Whether any of `externalPorts` is a NIC, VLAN or bond rather than a VM. */
+  /**
+   * Whether any bridge port in `externalPorts` connects to a physical network (through a NIC, VLAN
+   * or bond) rather than to a VM.
+   */
   readonly hasNetworks: boolean;
   readonly mac: string;
 }
@@ -421,9 +442,9 @@ export function renderPortSecurityRuleset(
 }
 
 /**
- * Returns the update from `before` to `after`, or null if nothing changed. Port changes are
- * returned as set elements to be sent over netlink, so that starting a pod does not wait for an
- * `nft` process.
+ * Returns the nftables update that turns `before` into `after`, or null if nothing changed. If only
+ * the bridge ports changed, the update is a list of set elements. Those can be sent over netlink,
+ * which is faster than running `nft`.
  */
 export function diffPortSecurityRules(
   before: PortSecurityRuleState,
@@ -432,7 +453,8 @@ export function diffPortSecurityRules(
   const ruleInputs = ({ bridge, isOldNft }: PortSecurityRuleState) =>
     `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
   if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
-  // Unchanged ports keep their object identity, so they can be skipped cheaply.
+  // A port that has not changed is the same object in both states. Skip those ports, and compare
+  // only the rest.
   const [had, has] = [new Set(before.ports), new Set(after.ports)];
   const old = keyed({ ...before, ports: before.ports.filter((port) => !has.has(port)) });
   const fresh = keyed({ ...after, ports: after.ports.filter((port) => !had.has(port)) });
@@ -443,8 +465,9 @@ export function diffPortSecurityRules(
       ? {}
       : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosed } };
   if (added.length + removed.length === 0 && !('hooks' in hooks)) return null;
-  // Delete any existing `closed` element before adding it. A temporary block has a timeout, which
-  // would reopen the port too early.
+  // Delete each element of the `closed` set before adding it. The set may already hold the element
+  // with a timeout, from a temporary block for flooding. That timeout would unblock the port too
+  // early.
   const penalties = added.filter(({ set }) => set === 'closed');
   return { removed: [...removed, ...penalties], added, ...hooks };
 }

@@ -22,8 +22,8 @@ import type { NftSetElementUpdate } from '../linux/host-deps.js';
 /** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */
 export interface NftRuleCompiler<State> {
   /**
-   * Returns the state to enforce at startup, until the complete state is known. It is not used if
-   * tables from a previous run still exist.
+   * Returns the state to enforce at startup, while the complete desired state is still being
+   * loaded. This state is not used if the previous router process left its tables in the kernel.
    */
   start(): State;
   /** Returns the current desired state. */
@@ -67,12 +67,14 @@ export type NftEnforcerAction =
   | { readonly kind: 'read' };
 
 /**
- * Interval between periodic checks of the tables. A check takes about 50 ms with 1,000 policies.
+ * The interval between periodic checks that the nftables tables are unmodified. A check takes about
+ * 50 ms with 1,000 network policies.
  */
 const CHECK_INTERVAL_MS = 30_000;
 /**
- * Minimum delay between a transaction and a check. The kernel may reorder set elements during this
- * time.
+ * The minimum delay between an nftables transaction and the next periodic check of the tables. The
+ * kernel may reorder set elements shortly after a transaction, which would look like a
+ * modification.
  */
 const QUIET_MS = 1000;
 const FIRST_RETRY_MS = 50;
@@ -88,8 +90,8 @@ interface Run<State> {
   readonly full: boolean;
   readonly sinceMs: number;
   /**
-   * The time at which an external change to the tables was detected, if this transaction repairs
-   * one. Otherwise null.
+   * The time at which the router detected that another program had changed the tables. It is null
+   * unless this transaction repairs such a change.
    */
   readonly damagedMs: number | null;
 }
@@ -104,18 +106,24 @@ export class NftRuleEnforcer<State> {
   readonly #gatherMs: number;
   #phase: 'starting' | 'waiting' | 'enforcing' = 'starting';
   /**
-   * The state last applied to the kernel, or null if it is unknown or was applied by a previous
-   * run.
+   * The state that this process last applied to the kernel, or null if the contents of the kernel's
+   * tables are unknown.
    */
   #kernel: State | null = null;
   /**
-   * The fingerprint of the applied tables, or null if it has not been read since the last
-   * transaction.
+   * A hash of the kernel's tables, used to detect changes by other programs. It is null if the
+   * tables have not been read since the last transaction.
    */
   #fingerprint: string | null = null;
-  /** The time of the oldest change that is not yet part of a transaction. */
+  /**
+   * The time of the oldest change to the desired state that has not been sent to the kernel, or
+   * null if there is no such change.
+   */
   #changedMs: number | null = null;
-  /** The time of the oldest unhandled notification of an external change. */
+  /**
+   * The time of the oldest unhandled notification that another program changed the tables, or null
+   * if there is no such notification.
+   */
   #touchedMs: number | null = null;
   #damagedMs: number | null = null;
   #inFlight: Run<State> | Reading | null = null;
@@ -162,21 +170,27 @@ export class NftRuleEnforcer<State> {
     if (!present) this.#changedMs = nowMs;
   }
 
-  /** Starts enforcing. Call this once the complete state is known. */
+  /**
+   * Starts enforcing the desired state. Call this once all of the data from which the rules are
+   * generated has been loaded.
+   */
   handleSynced(nowMs: number): void {
     if (this.#phase === 'enforcing') return;
     this.#phase = 'enforcing';
     this.#changedMs ??= nowMs;
   }
 
-  /** Marks the desired state as changed. This has no effect until the complete state is known. */
+  /**
+   * Records that the desired state has changed, which schedules an nftables transaction. Calls
+   * before `handleSynced` are ignored.
+   */
   handleChange(nowMs: number): void {
     if (this.#phase === 'enforcing') this.#changedMs ??= nowMs;
   }
 
   /**
-   * Like `handleChange`, but also cancels the retry backoff because a caller is waiting for the
-   * result.
+   * Schedules an nftables transaction and cancels any retry backoff. Use this instead of
+   * `handleChange` when a caller is waiting for the rules to be applied.
    */
   handleAwaited(nowMs: number): void {
     this.handleChange(nowMs);
@@ -212,14 +226,16 @@ export class NftRuleEnforcer<State> {
   }
 
   /**
-   * Compares the tables' fingerprint with the expected value. An empty string means that none of
+   * Handles the result of reading the tables from the kernel. Schedules a repair if the tables are
+   * missing or their fingerprint (hash) has changed. `fingerprint` is an empty string if none of
    * the tables exist.
    */
   handleRead(fingerprint: string, nowMs: number): void {
     const { noticedMs } = this.#takeInFlight() as Reading;
     this.#checkMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
-      // Leave the tables of a previous run in place until the complete state is known.
+      // There is nothing to repair if the fingerprint matches. There is also nothing to compare if
+      // this process has not applied any tables yet.
       if (this.#kernel === null || fingerprint === this.#fingerprint) return;
       if (this.#fingerprint === null) {
         if (this.#touchedMs === null) this.#fingerprint = fingerprint;
@@ -235,13 +251,16 @@ export class NftRuleEnforcer<State> {
     this.#observer.failed?.({ code: errorCode(error), error: errorText(error) });
   }
 
-  /** Returns the next timeout, or null while an action is in flight. */
+  /**
+   * Returns the time at which `pollAction` should next be called. Returns null before `handleFound`
+   * is called, and while an action is in progress.
+   */
   nextTimeout(): TimerDeadline | null {
     if (this.#inFlight !== null || this.#phase === 'starting') return null;
     const wait = (atMs: number | null, reason: string): TimerDeadline | null =>
       atMs === null ? null : { atMs: Math.max(atMs, this.#notBeforeMs), reason };
     const changeMs = this.#changedMs === null ? null : this.#changedMs + this.#gatherMs;
-    // Skip the check if the tables are about to be replaced.
+    // Skip the periodic check of the tables if a pending transaction will replace them anyway.
     const isUnknown = this.#kernel === null && changeMs !== null;
     return earliestTimeout(
       earliestTimeout(wait(this.#touchedMs, 'touched'), wait(changeMs, 'change')),
@@ -250,8 +269,9 @@ export class NftRuleEnforcer<State> {
   }
 
   /**
-   * Returns the action that is due, if any. The caller reports its result to the matching `handle…`
-   * method.
+   * Returns the next action that the caller must perform, or null if no action is due. The caller
+   * reports the result through `handleApplied`, `handleApplyFailed`, `handleRead` or
+   * `handleReadFailed`.
    */
   pollAction(nowMs: number): NftEnforcerAction | null {
     const due = this.nextTimeout();
@@ -260,8 +280,9 @@ export class NftRuleEnforcer<State> {
     this.#touchedMs = null;
     const isFromPreviousRun = this.#phase === 'waiting' && this.#kernel === null;
     if (touchedMs !== null && this.#fingerprint === null && !isFromPreviousRun) {
-      // Without a fingerprint to compare against, assume that the tables were modified. No repair
-      // is needed if they are about to be replaced anyway.
+      // The kernel reported a change, but there is no stored fingerprint to verify the tables
+      // against. Assume that they were modified, and schedule a repair unless a full replacement is
+      // already pending.
       if (this.#kernel !== null) this.#noteDamage(touchedMs, nowMs);
       return this.pollAction(nowMs);
     }

@@ -102,13 +102,15 @@ async function probe(
   // packet.
   if (entry === null) return { refusal: null, source: null };
   const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
-  // Don't let locally generated UDP probes leave this host, because the remote router would receive
-  // them as invalid datagrams.
+  // Drop the probe at the end of the firewall if its destination is local or it will not be routed.
+  // Also drop a locally generated UDP probe there, because the remote Weave router would receive it
+  // as an invalid datagram.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
     const passage = await follow(entry, buildFirewallProbePacket(flow, ProbeIpId.stops), deps);
     return toVerdict(passage, false, deps);
   }
-  // Conntrack only recognises a reply if the first packet of the connection has left the host.
+  // Let this probe leave the host, so that its reply can be tested too. Conntrack only recognises a
+  // reply after the first packet of the connection has left.
   const first = buildFirewallProbePacket(flow, ProbeIpId.leaves);
   // Corrupt the checksum so that the remote host ignores the probe. A real reply would race with
   // the simulated reply.
@@ -159,8 +161,9 @@ class Host {
   }
 
   /**
-   * Returns where to inject a flow's packets. Returns `unfiltered` if they bypass the firewall, or
-   * null if there is no route to their source.
+   * Returns the interface on which to inject a probe for the flow. Returns `unfiltered` if the
+   * flow's packets bypass the firewall. Returns null if this host has no route to the flow's source
+   * address.
    */
   entryOf({ from, to }: FirewallProbeFlow): InjectionPoint | 'unfiltered' | null {
     if (this.has(from)) return { device: null, destination: '' };
@@ -178,7 +181,8 @@ class Host {
       links.find(({ name }) => name === bridge)?.filtersPackets === true ||
       sysctl.read(netns.host, BRIDGE_FILTERS[ipFamily(to)]) === '1';
     if (!isFiltered) return 'unfiltered';
-    // A packet that is not from a local workload arrives through the overlay port.
+    // If the sender is not a local workload, the packet enters the bridge through the TAP or VXLAN
+    // device.
     const uplink = links.find(({ master, kind }) => master === bridge && kind !== 'veth');
     const device = sender?.portName ?? uplink?.name;
     if (device === undefined) return 'unfiltered';
@@ -193,7 +197,9 @@ class Host {
 const hasAddress = (cidr: string, address: Ip): boolean => parseCidr(cidr).address === address;
 
 interface TraceResult {
-  /** The packet after it passed through all firewall chains, or null if it was dropped earlier. */
+  /**
+   * The probe packet as it was after the last firewall chain, or null if the firewall dropped it.
+   */
   readonly end: Buffer | null;
   readonly refusedBy: NftTraceEvent | null;
   readonly isRouted: boolean;

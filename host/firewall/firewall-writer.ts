@@ -31,7 +31,10 @@ export class FirewallWriter {
     this.#deps = deps;
   }
 
-  /** Registers tables to keep in sync. Nothing is applied until `start` is called on the result. */
+  /**
+   * Registers nftables tables that must be kept in sync with a desired state. No rules are applied
+   * until the caller calls `start` on the returned object.
+   */
   keep<State>(tables: ManagedNftTablesSpec<State>): ManagedNftTables<State> {
     const kept = new ManagedNftTables(tables, this.#deps);
     this.#managedTables.add(kept);
@@ -102,8 +105,8 @@ export class ManagedNftTables<State> {
   }
 
   /**
-   * Starts maintaining the tables. Tables from a previous run are kept until `handleSynced` has
-   * been called, which may happen before `start`. Idempotent.
+   * Starts maintaining the tables. If the previous router process left tables in the kernel, they
+   * are not replaced until `handleSynced` has been called. Calling `start` twice has no effect.
    */
   start(): void {
     if (this.#isRunning) return;
@@ -119,7 +122,10 @@ export class ManagedNftTables<State> {
     this.#drive();
   }
 
-  /** Starts enforcing the desired state. Call this once the complete state is known. */
+  /**
+   * Starts enforcing the desired state. Call this once all of the data from which the rules are
+   * generated has been loaded.
+   */
   handleSynced(): void {
     this.#enforcer.handleSynced(this.#clock.nowMs());
     this.#drive();
@@ -156,8 +162,8 @@ export class ManagedNftTables<State> {
     try {
       return this.#read() !== '';
     } catch {
-      // If the tables cannot be read, assume that they exist. This avoids replacing them before the
-      // complete state is known.
+      // If the tables cannot be read, assume that they exist. Otherwise the startup rules could
+      // overwrite complete rules from the previous router process.
       return true;
     }
   }
@@ -182,8 +188,8 @@ export class ManagedNftTables<State> {
     if (isSettled) for (const { resolve } of this.#waiters.splice(0)) resolve();
     const next = this.#enforcer.nextTimeout();
     if (next === null) return;
-    // After an error, reject the pending `settle` calls now instead of making them wait for the
-    // retry.
+    // If the last transaction failed, reject all callers that are waiting for the rules. They
+    // should not have to wait for the retry.
     if (lastError !== null) for (const { reject } of this.#waiters.splice(0)) reject(lastError);
     const waitMs = Math.max(0, next.atMs - this.#clock.nowMs());
     this.#timer = setTimeout(() => this.#drive(), waitMs);
@@ -192,7 +198,9 @@ export class ManagedNftTables<State> {
   }
 
   /**
-   * Performs an action. Scripts are applied asynchronously, and all other actions are synchronous.
+   * Reads or updates the kernel's tables as the enforcer requested, and reports the result back to
+   * the enforcer. Running an `nft` script is asynchronous. The other actions complete before this
+   * method returns.
    */
   #perform(action: NftEnforcerAction): void {
     const { nft, netns } = this.#deps;

@@ -98,9 +98,9 @@ export function selectThirdPartyFilterChains(
 }
 
 /**
- * Returns whether the chain drops unmatched packets, through either its policy or its last rule.
- * For a `prerouting` chain, returns whether it does reverse path filtering, like firewalld's
- * `IPv6_rpfilter`.
+ * Returns whether another program's chain would drop workload traffic that it has no rule for. An
+ * input or forward chain does so if its policy or its last rule drops everything. A prerouting
+ * chain does so if it performs reverse path filtering, as firewalld's `IPv6_rpfilter` does.
  */
 export function chainDropsByDefault(
   chain: ThirdPartyNftChain,
@@ -138,9 +138,9 @@ export const isThirdPartySnatChain = ({ table, hook }: NftChainInfo): boolean =>
   table !== NFT_TABLE && hook?.type === 'nat' && hook.number === POSTROUTING;
 
 /**
- * Returns the name of the chain that holds the router's accept rules for another program's chain.
- * Only a jump rule is added to the other program's chain. The router finds its rules by chain name,
- * because many tools lose rule comments when they save and restore a ruleset.
+ * Returns a reference to the helper chain in which the router keeps its accept rules for another
+ * program's chain. The other program's chain only gets a jump to the helper chain. A named chain is
+ * used because many tools discard rule comments when they save and restore a ruleset.
  */
 export function getAcceptChainRef(
   bridge: string,
@@ -193,8 +193,8 @@ export const fingerprintRules = (rules: readonly NftRuleInfo[]): string =>
   rules.map(({ digest }) => digest).join();
 
 /**
- * Matches jumps to "guard" chains, which drop packets deliberately and must not be bypassed. The
- * guard chains are `DOCKER-USER` and kube-proxy's `KUBE-*` chains.
+ * Matches jumps to Docker's `DOCKER-USER` chain and to kube-proxy's `KUBE-*` chains. These chains
+ * drop packets deliberately, so the router's accept rules must come after them.
  */
 const GUARDS = /^jump (KUBE-.*|DOCKER-USER)$/;
 
@@ -230,10 +230,11 @@ export const renderRuleDeletionScript = (
 ): string => rules.map(({ handle }) => `delete rule ${key} handle ${handle}\n`).join('');
 
 /**
- * Returns a script that replaces the router's accept rules for a foreign chain in one transaction.
- * @param jumps The existing jumps to the router's chain.
- * @param guard The handle from `findLastKubeOrDockerJump`, after which the jump is added. If null, the jump is
- *   inserted at the top.
+ * Returns an `nft` script that replaces the router's accept rules for another program's chain, and
+ * adds a jump to those rules.
+ * @param jumps The existing jumps to the router's accept rules, which the script deletes.
+ * @param guard The handle of the rule after which to add the jump, or null to add the jump at the
+ *   top of the chain.
  */
 export function renderAcceptRulesScript(
   chain: ThirdPartyNftChain,
@@ -259,7 +260,10 @@ function acceptRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): strin
   return [`iifname "${wanted.bridge}" ether daddr != ${wanted.bridgeMac}`];
 }
 
-/** Returns whether a default-drop chain needs accept rules for overlay traffic. */
+/**
+ * Returns whether the router must add accept rules to another program's chain that drops packets by
+ * default. An input chain only needs them if DNS queries from workloads pass through it.
+ */
 export function needsAcceptRules(
   { hook, family }: ThirdPartyNftChain,
   wanted: AcceptRuleConfig,
@@ -281,8 +285,8 @@ function inputRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): string
   const names = clientInterfaces.flatMap((device) =>
     ['udp', 'tcp'].map((protocol) => `iifname "${device}" ${protocol} dport ${dnsPort}`),
   );
-  // Unlike ARP, IPv6 neighbour discovery traverses input chains. iptables-based firewalls already
-  // allow it.
+  // Accept IPv6 neighbour discovery, which passes through input chains (ARP does not). Firewalls
+  // that are based on iptables already accept it, so they need no extra rule.
   const discovery = 'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert }';
   const neighbours = `iifname "${wanted.bridge}" ${discovery}`;
   const hasIpv6 = chain.family !== 'ip' && wanted.networks.some(isIpv6Network);
@@ -302,9 +306,9 @@ function forwardRules(chain: ThirdPartyNftChain, { bridge, networks }: AcceptRul
     ...ipv6.map((network) => `oifname "${bridge}" ip6 daddr ${network}`),
     `iifname "${bridge}"`,
   ];
-  // Omit the conntrack rule in iptables-nft tables, because iptables cannot list a table that
-  // contains a native `ct state` match. The rule only affects workloads outside the host's overlay
-  // subnets, and those workloads cannot reach external networks anyway.
+  // Do not add the conntrack rule to a table that iptables-nft manages. iptables cannot list a
+  // table that contains a native nftables `ct state` match. Omitting the rule only affects
+  // workloads outside this host's overlay subnets.
   if (!isIptablesChain(chain)) rules.push(`oifname "${bridge}" ct state established,related`);
   return rules;
 }

@@ -45,8 +45,8 @@ export class ThirdPartyFirewallManager {
   readonly #expectNpc: boolean;
   readonly #deps: HostDeps;
   /**
-   * The settings last applied to each chain, and the fingerprint of the resulting rules. BOUNDED by
-   * MAX_CHAINS.
+   * The accept rules that were installed for each third-party chain. `text` is the configuration as
+   * JSON, and `fingerprint` is a hash of the resulting rules. BOUNDED by MAX_CHAINS.
    */
   readonly #applied = new Map<string, { readonly text: string; readonly fingerprint: string }>();
   #hasNat = false;
@@ -132,9 +132,9 @@ export class ThirdPartyFirewallManager {
   }
 
   /**
-   * Whether all input chains have accepted packets by default ever since startup. Bypassing
-   * conntrack is only safe in that case, because firewalls often open a port for new tracked
-   * connections only.
+   * Whether no firewall on this host has dropped incoming packets by default since the router
+   * started. Only then may VXLAN traffic bypass conntrack, because restrictive firewalls often
+   * accept tracked connections only.
    */
   get isInputOpen(): boolean {
     return this.#wasInputClosed === false;
@@ -151,8 +151,9 @@ export class ThirdPartyFirewallManager {
     networks: readonly string[],
   ): boolean {
     if (table !== 'firewalld') return false;
-    // firewalld's `IPv6_rpfilter` only drops packets that have no return route. If the host has an
-    // IPv6 overlay address, the route exists.
+    // firewalld's prerouting chain performs IPv6 reverse path filtering. Workload packets pass that
+    // filter if this host has an IPv6 overlay address, because the host then has a route back to
+    // them.
     if (hook === 'prerouting') return networks.some((network) => network.includes(':'));
     const { nft, netns } = this.#deps;
     const zones = nft.readRules(netns.host, { family, table, name: `${name}_ZONES` });
@@ -276,7 +277,8 @@ export class ThirdPartyFirewallManager {
   }
 
   /**
-   * Removes the accept rules for a chain that no longer needs them. Returns whether there were any.
+   * Removes the accept rules that the router added for another program's chain. Returns whether any
+   * such rules existed.
    */
   async #removeAcceptRules(
     chain: ThirdPartyNftChain,

@@ -12,12 +12,12 @@ import { VXLAN_PRIORITY } from '../../fastdp/kernel/map-layout.js';
 const MIN_PATH_MTU = 1280;
 
 /**
- * Returns rules that drop forged ICMP errors about the path to a neighbour. A single forged error
- * would lower the kernel's path MTU for ten minutes.
+ * Returns nftables rules that drop forged ICMP errors about the path to another Weave host. A
+ * single forged error would lower the kernel's path MTU for ten minutes.
  *
- * Errors from workloads are always dropped. Errors that claim an MTU below 1280 are only accepted
- * for TCP, where the kernel validates the sequence number. For IPv6, the kernel enforces this
- * minimum itself. The quoted IP header starts 8 bytes into the ICMP message.
+ * The rules drop all such errors that come from workloads. They also drop ICMPv4 errors that report
+ * an MTU below 1280, unless the error is about a TCP segment. The kernel validates errors about TCP
+ * by their sequence number.
  */
 export function renderForgedIcmpDropRules(
   family: Family,
@@ -42,13 +42,13 @@ export function renderForgedIcmpDropRules(
 }
 
 /**
- * Returns rules that allow only the router, which runs as root, to send to the mesh's UDP ports in
- * trusted subnets. Hosts there identify this host by source address alone. They would otherwise
- * accept datagrams from unprivileged users, or from masqueraded containers, as overlay traffic. The
- * chain runs after source NAT (priority 100).
+ * Returns nftables rules that allow only root to send to the mesh's UDP ports in trusted subnets.
+ * Traffic in a trusted subnet is not encrypted, so the receiving host checks only the source
+ * address. Without these rules, an unprivileged user or a masqueraded container could inject
+ * overlay frames.
  *
- * A packet that the kernel encapsulates in VXLAN keeps the UID of the local process that sent it.
- * Such packets are recognised by a priority value that unprivileged users cannot set.
+ * Packets that the kernel encapsulates in VXLAN keep the UID of their original sender. The rules
+ * recognise those packets by a priority value that unprivileged users cannot set.
  */
 export function renderTrustedSubnetEgressRules(
   ip: string,

@@ -21,7 +21,7 @@ export interface ExposedHostAddress {
   readonly masquerade: boolean;
 }
 
-/** The IPv4 LANs configured with `weave route`. */
+/** The IPv4 LANs that are made reachable from the overlay with `weave route`. */
 export interface RoutedLanSubnets {
   /** LANs for which this host is the gateway. */
   readonly offered: readonly Cidr[];
@@ -31,7 +31,8 @@ export interface RoutedLanSubnets {
 export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offered: [], reached: [] };
 
 /**
- * Describes the redirect from the port that DNS clients use to the port that the server listens on.
+ * Describes the NAT rule that redirects DNS queries from `clientPort` (normally 53) to `port`, on
+ * which the router's DNS server listens.
  */
 export interface DnsRedirect {
   /** The local addresses to which clients send queries. */
@@ -58,9 +59,8 @@ export interface HostRulesetInput {
   /** The underlay addresses of the other hosts in the mesh. */
   readonly neighbours?: readonly Ip[];
   /**
-   * The address ranges (`FIRST-LAST`) of local workloads. Traffic to these ranges is not
-   * masqueraded, because the replies pass through this host anyway. If null, all traffic is
-   * masqueraded.
+   * The address ranges of local workloads, each written as `FIRST-LAST`. Traffic to these ranges
+   * keeps its source address. If this is null, no range is exempt from masquerading.
    */
   readonly keepSourcesTo?: readonly string[] | null;
   readonly nameServer?: DnsRedirect | null;
@@ -119,13 +119,14 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
-  // Docker networks use NAT too. If the host has any NAT rules, conntrack is active anyway.
+  // Assume that the host uses NAT if it has any Docker networks. On a host that uses NAT, conntrack
+  // is already active, so rules that depend on conntrack add no overhead.
   const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
   const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
   const isTracking =
     masqueraded.length + dnsRedirect.length + lans.offered.length > 0 || hasOtherNat;
-  // Match on the port number without checking the protocol. A single comparison is fastest, and few
-  // other packets use these ports.
+  // Match the mesh's two port numbers without checking whether the packet is TCP or UDP. This keeps
+  // the check to one comparison for most packets. The `peers` chain checks the protocol later.
   const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
   const lines = [
     // Add the table first, because `delete` fails if it does not exist.
@@ -134,14 +135,15 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     `table ${ip} ${NFT_TABLE} {`,
     ...(isTracking ? bridgedPairRules(names, input) : []),
     'chain input {',
-    // Priority 110 runs after the NAT hook (priority 100), which restores the source address of
-    // replies.
+    // Use priority 110, so that this chain runs after NAT (priority 100) has restored the source
+    // address of reply packets.
     'type filter hook input priority 110; policy accept;',
-    // External packets can reach 127.0.0.0/8 if `route_localnet` is set, as it is by kube-proxy and
-    // the portmap CNI plugin. IPv6 has no equivalent setting.
+    // Filter external packets that are addressed to 127.0.0.0/8. The kernel accepts such packets if
+    // `route_localnet` is enabled, and kube-proxy enables it. IPv6 has no equivalent setting.
     ...(family === 4 ? ['ip daddr 127.0.0.0/8 iif != lo goto loopback'] : []),
     ...fastVxlan(family, input, bridges),
-    // Block workloads from the mesh ports, where they could join the mesh or impersonate a peer.
+    // Prevent workloads from connecting to the router's TCP and UDP ports. A workload could
+    // otherwise join the mesh or impersonate a peer.
     ...toPeers.map((match) => `${match} ${fromWorkloads} goto peers`),
     ...renderForgedIcmpDropRules(family, neighbours, fromWorkloads),
     '}',
@@ -216,10 +218,10 @@ function fastVxlan(
 }
 
 /**
- * Returns chains that exempt VXLAN traffic with neighbours from conntrack. VXLAN uses a different
- * source port for each flow and direction, so every overlay connection would use three conntrack
- * entries, and a full table drops packets for the whole host. Traffic with other hosts is still
- * tracked, because it may use the same port for another purpose and depend on NAT.
+ * Returns nftables chains that exempt VXLAN traffic between Weave hosts from conntrack. Without the
+ * exemption, each overlay connection would use three conntrack entries: one for itself and one for
+ * each VXLAN direction. Traffic with other machines is still tracked, because it may use the same
+ * UDP port and depend on NAT.
  */
 function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): string[] {
   if (neighbours.length === 0) return [];
@@ -239,11 +241,12 @@ function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): st
 const DOCKER_BRIDGES = ['docker0', 'docker_gwbridge'];
 
 /**
- * Returns the set and chain that record address pairs whose traffic is bridged rather than routed.
- * With br_netfilter, which Docker loads, bridged packets also traverse the NAT chains, where they
- * cannot be distinguished from routed packets. A rule such as `-s 10.0.0.0/8 -j MASQUERADE` would
- * then hide workloads' addresses from each other. So would the router's own rules, if an exposed
- * address has a longer prefix.
+ * Returns an nftables set and chain that record the source and destination addresses of bridged
+ * connections. `preserveSourceChain` uses the set to exempt these connections from NAT.
+ *
+ * The set is needed because br_netfilter passes bridged packets through the NAT chains, where they
+ * look like routed packets. A rule such as `-s 10.0.0.0/8 -j MASQUERADE` would then hide the
+ * workloads' addresses from each other.
  */
 const bridgedPairRules = (
   { ip, type }: FamilySyntax,
@@ -262,9 +265,9 @@ const bridgedPairRules = (
 const BRIDGED_PAIRS_SET = 'bridged-pairs';
 
 /**
- * Returns chains that redirect DNS queries to the DNS server's real port. The server leaves port 53
- * free, because a local resolver or a container's published port may bind it on all addresses.
- * These chains run before the container engine's DNAT rules.
+ * Returns nftables chains that redirect DNS queries to the port on which the router's DNS server
+ * listens. The server avoids port 53, because another resolver or a container may need to bind that
+ * port on all addresses. These chains run before the container engine's DNAT rules.
  */
 function dnsRedirectChains(ip: string, server: DnsRedirect | null): string[] {
   const isOutside = (address: string): boolean => !address.startsWith('127.') && address !== '::1';
@@ -283,8 +286,9 @@ function dnsRedirectChains(ip: string, server: DnsRedirect | null): string[] {
 }
 
 /**
- * Returns a chain that preserves the source address of bridged traffic. It applies a no-op SNAT,
- * after which the kernel skips all later NAT chains.
+ * Returns an nftables chain that stops other programs' rules from masquerading bridged traffic. The
+ * chain translates the source address to itself. Once a connection has been translated, the kernel
+ * skips all later source NAT chains.
  */
 const preserveSourceChain = (ip: string): string[] => [
   'chain preserve-source {',
@@ -297,14 +301,13 @@ const preserveSourceChain = (ip: string): string[] => [
 ];
 
 /**
- * Returns a rule that clears kube-proxy's masquerade mark on traffic from local to remote
- * workloads. kube-proxy masquerades Service traffic if its cluster CIDR differs from the overlay
- * range (`kubeadm init --pod-network-cidr`) or if it masquerades everything. Network policies on
- * other hosts would then see the node's address instead of the pod's.
+ * Returns an nftables rule that stops kube-proxy from masquerading Service traffic from local pods
+ * to pods on other hosts. The rule clears kube-proxy's masquerade mark (0x4000). If the traffic
+ * were masqueraded, network policies on the other host would see the node's address instead of the
+ * pod's.
  *
- * - Local destinations keep the mark, because a pod that reaches itself through a Service needs
- *   SNAT.
- * - Remote destinations reply directly, and br_netfilter on the client's host reverses the DNAT.
+ * Traffic to local pods keeps the mark, because a pod that reaches itself through a Service needs
+ * SNAT.
  *
  * Source: kube-proxy, `--iptables-masquerade-bit`.
  * @param local The address ranges of local workloads.
@@ -324,10 +327,12 @@ function clearMasqueradeMark(
 }
 
 /**
- * Returns the chains for `weave route`. The gateway masquerades traffic to its LAN, because LAN
- * devices have no route to the overlay. Other hosts preserve the source address, because the
- * gateway filters workloads by address. ICMP redirects are suppressed, because workloads would keep
- * using the old gateway after a failover.
+ * Returns the nftables chains for traffic from the overlay to LANs (`weave route`).
+ *
+ * A LAN's gateway host masquerades this traffic, because LAN devices have no route to the overlay.
+ * All other hosts keep the source address, so that the gateway can tell which workload sent a
+ * packet. ICMP redirects are dropped, because they would make workloads keep using a gateway after
+ * it fails.
  */
 function lanChains(
   bridge: string,
@@ -370,8 +375,8 @@ const natChain = (
 ];
 
 /**
- * Returns the masquerade rules for one exposed network. Traffic between two exposed networks is
- * masqueraded too.
+ * Returns the nftables rules that masquerade traffic entering or leaving an overlay subnet in which
+ * this host has an address. Multicast from the subnet is not masqueraded.
  */
 function masqueradeRules({ ip, multicast }: FamilySyntax, network: string): string[] {
   return [
@@ -381,7 +386,10 @@ function masqueradeRules({ ip, multicast }: FamilySyntax, network: string): stri
   ];
 }
 
-/** Returns the multicast source filter for a workload interface, given all of its addresses. */
+/**
+ * Returns the filter that makes a workload's interface accept multicast only from its own IPv4
+ * subnets. `addresses` must list all of the interface's addresses.
+ */
 export const buildMulticastSourceFilter = (
   interfaceName: string,
   addresses: readonly Cidr[],

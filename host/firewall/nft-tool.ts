@@ -33,7 +33,10 @@ const NFPROTO_BRIDGE = 7;
 /** Address family numbers. Source: linux/netfilter.h. */
 const FAMILIES = { inet: 1, ip: NFPROTO_IPV4, bridge: NFPROTO_BRIDGE, ip6: 10 } as const;
 
-/** The cached netlink socket for per-pod set updates, and the inode of its network namespace. */
+/**
+ * The netlink socket for updating nftables sets, and the inode of the network namespace in which it
+ * was opened. The socket stays open because every pod start uses it.
+ */
 let elements: { readonly inode: number; readonly socket: NftablesSetClient } | null = null;
 
 function elementSocket({ path, inode }: NetnsHandle): NftablesSetClient {
@@ -47,11 +50,12 @@ function elementSocket({ path, inode }: NetnsHandle): NftablesSetClient {
 }
 
 /**
- * The netlink port IDs that belong to this process, used to ignore notifications about its own
- * changes. They include the PIDs of its `nft` child processes, which use their PID as the port ID.
+ * The netlink port IDs of this process and of its running `nft` child processes. A change
+ * notification from one of these IDs was caused by the router itself, and is ignored. An `nft`
+ * process uses its PID as its port ID.
  */
 const ownPorts = new Set<number>();
-/** The change watchers, by network namespace inode. */
+/** The nftables change watcher of each network namespace, keyed by the namespace's inode number. */
 const watched = new Map<number, ExternalChangeWatcher>();
 
 interface Listener {
@@ -69,8 +73,8 @@ class ExternalChangeWatcher {
   #waiting: Promise<void> = Promise.resolve();
 
   /**
-   * Adds a listener, and returns a function that removes it. The namespace is passed on every call
-   * because an earlier handle may have been closed.
+   * Adds a listener for nftables changes in the namespace. Returns a function that removes the
+   * listener.
    */
   listen(netns: NetnsHandle, listener: Listener): () => Promise<void> {
     this.#listeners.add(listener);
@@ -137,7 +141,8 @@ export const nftTool: NftTool = {
     const chain = { table, name };
     const batch = new NftablesBatch(NFPROTO_IPV4).addTable(table);
     batch.addChain({ ...chain, ...GUARD_HOOK }).deleteRules(chain);
-    // Accept IGMP, because queries come from 0.0.0.0 and group memberships expire without them.
+    // Accept IGMP from any source. IGMP queries come from 0.0.0.0, and the workload's group
+    // memberships would expire if the queries were dropped.
     batch.addRule(chain, [...matchProtocol(IGMP), accept]);
     const multicast = [
       ...matchNetwork('destination', toIpv4Cidr(MULTICAST)),

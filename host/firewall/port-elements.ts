@@ -65,19 +65,22 @@ function namePart(name: string): KeyPart {
 }
 
 /**
- * Returns whether a name can be safely quoted in an `nft` script. This is true for all valid
- * interface and pod names.
+ * Returns whether a name contains only characters that need no escaping inside a quoted string in
+ * an `nft` script.
  */
 const isPlain = (text: string): boolean => /^[A-Za-z0-9_.:/-]*$/.test(text);
 
 /**
- * Returns the element comment that identifies a pod, or an empty string if its name cannot be
- * stored.
+ * Returns the pod's name for use as the comment of an nftables set element. Returns an empty string
+ * if the name is too long or would need escaping.
  */
 const podText = (pod: string): string =>
   isPlain(pod) && pod.length <= MAX_COMMENT_CHARS ? pod : '';
 
-/** Returns all set elements for a pod's port. */
+/**
+ * Returns the nftables set elements that allow a pod to send from its own MAC and IP addresses. If
+ * the pod's bridge port is blocked, the result includes the element that blocks it.
+ */
 export function buildPodPortSetElements({
   name,
   mac,
@@ -125,14 +128,15 @@ const nameIn = ({ key }: NftSetElementInfo): string => textIn(key.subarray(0, NA
 const textIn = (bytes: Buffer): string => bytes.toString('latin1').replace(/\0+$/, '');
 
 /**
- * Reconstructs the pod ports that a previous run stored in the kernel's sets.
+ * Reads the pods' bridge ports back from the nftables sets in the kernel, for example after a
+ * router restart.
  * @param list Returns the elements of the named set.
  */
 export function decodePodPorts(
   list: (set: string) => readonly NftSetElementInfo[],
 ): PodBridgePort[] {
-  // Skip elements that have a timeout. They are temporary blocks of ports that exceeded a traffic
-  // limit.
+  // Find the bridge ports that are blocked while they wait for network policies. Skip elements that
+  // have a timeout, because those are temporary blocks for exceeding a traffic limit.
   const waiting = list('closed').filter(({ expires }) => !expires);
   const closed = new Set(waiting.map(nameIn));
   const macs = new Map(list('macs').map((one) => [nameIn(one), one.key.readUIntBE(NAME_BYTES, 6)]));
@@ -158,14 +162,17 @@ export function decodePodPorts(
   });
 }
 
-/** A NIC that was seen behind an external bridge port. */
+/** A NIC of a VM or LAN device, seen behind a bridge port that Weave Net did not create. */
 export interface ObservedNic {
   readonly port: string;
   readonly mac: Mac;
   readonly address: Ip;
 }
 
-/** Decodes the set of MAC and IP addresses recently seen on external ports. */
+/**
+ * Decodes the elements of the nftables set `nics`. Each element holds a bridge port's name and the
+ * MAC and IPv4 addresses of a NIC that recently sent on that port.
+ */
 export const decodeObservedNics = (elements: readonly NftSetElementInfo[]): ObservedNic[] =>
   elements.map((one) => ({
     port: nameIn(one),
@@ -173,7 +180,7 @@ export const decodeObservedNics = (elements: readonly NftSetElementInfo[]): Obse
     address: ipFromBytes(one.key.subarray(MAC_END, MAC_END + 4)),
   }));
 
-/** Returns the packet counter of each element, by port name. */
+/** Returns the packet counters of an nftables set, keyed by bridge port name. */
 export const decodePacketCountsByPort = (
   elements: readonly NftSetElementInfo[],
 ): ReadonlyMap<string, number> => new Map(elements.map((one) => [nameIn(one), one.packets]));

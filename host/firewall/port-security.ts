@@ -1,8 +1,8 @@
 /**
- * Port security for local pods. It tracks which source addresses each port may use, and which ports
- * are closed until their network policies are applied. The kernel's table mirrors this state, and
- * restores it after a router restart. A pod's port is added over netlink before its interface comes
- * up, which takes less than a millisecond.
+ * Prevents local pods from spoofing source addresses. This module tracks the addresses that each
+ * pod's bridge port may use. It also tracks which ports are blocked until their network policies
+ * are applied. The state is stored in an nftables table, from which it is read back after a router
+ * restart.
  */
 import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
 import type { PortSecurityReport } from '../../api/report.js';
@@ -59,8 +59,8 @@ export class PortSecurity {
   /** The number of consecutive checks in which each port was found blocked. BOUNDED by `#ports`. */
   #closedFor: ReadonlyMap<string, number> = new Map();
   /**
-   * Ports added since the last `reconcile` call. They may be missing from the interface list passed
-   * to the next call, and must not be treated as deleted.
+   * The names of the bridge ports that were added since the last `reconcile` call. The next call
+   * may receive an interface list that predates these ports, and must not treat them as deleted.
    */
   #recent = new Set<string>();
   readonly #traffic = new PortTrafficLimitMonitor();
@@ -69,7 +69,7 @@ export class PortSecurity {
   #state: 'starting' | 'on' | 'failed' = 'starting';
   #isOldNft = false;
   #bridge = EMPTY_BRIDGE_SNAPSHOT;
-  /** Called whenever the pod ports change. */
+  /** Called whenever a pod's bridge port is added, removed or unblocked. */
   onPorts: () => void = () => {};
 
   constructor(
@@ -108,11 +108,12 @@ export class PortSecurity {
   }
 
   /**
-   * Restores the ports that a previous run left in the kernel, and applies the rules.
-   * @param present The names of all host interfaces, including ports that are temporarily detached
-   *   from the bridge.
-   * @param attached Lists the workloads on the bridge. It is used to find pods attached by versions
-   *   without port security.
+   * Applies the port security rules at startup. The pods' bridge ports are restored from the
+   * nftables table that the previous router process left in the kernel.
+   * @param present The names of all host interfaces, including those that are detached from the
+   *   bridge.
+   * @param attached Lists the workloads on the bridge. It is used to find pods that are missing
+   *   from the table.
    */
   async setUp(
     present: ReadonlySet<string>,
@@ -124,8 +125,8 @@ export class PortSecurity {
     const stored = checksPods ? this.#storedPorts().filter(({ name }) => present.has(name)) : [];
     const isUntracked = (name: string): boolean =>
       name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && !stored.some((port) => port.name === name);
-    // Don't block existing pods that are missing from the table. Network policies identify these
-    // pods by IP address.
+    // Adopt running pods that are missing from the nftables table, for example after an upgrade.
+    // Their bridge ports start unblocked, so that their traffic is not interrupted.
     const untracked =
       checksPods && expectNpc && [...present].some(isUntracked)
         ? (await attached()).flatMap(toPodPorts).filter(({ name }) => isUntracked(name))
@@ -139,7 +140,8 @@ export class PortSecurity {
   }
 
   /**
-   * Adds a pod's port. Call this before the interface is brought up.
+   * Allows a pod to send from its addresses on its bridge port. Call this before bringing the pod's
+   * interface up.
    * @throws {WeaveError} If the kernel rejects the update.
    */
   async add(port: Omit<PodBridgePort, 'isClosed'>): Promise<void> {
@@ -150,8 +152,8 @@ export class PortSecurity {
     const isClosed = isSame ? known.isClosed : this.#options.expectNpc && isOn;
     this.#ports.set(port.name, { ...port, isClosed });
     this.#recent.add(port.name);
-    // If the table could not be installed, `weave status` already shows a warning. The pod starts
-    // anyway, and its rules are applied once the kernel accepts the table.
+    // If the nftables table could not be installed, let the pod start without port security. `weave
+    // status` already shows a warning in that case.
     if (!isOn) return;
     // Wait for the rules, because the pod must not start without them.
     await this.#rules.settle();
@@ -183,8 +185,8 @@ export class PortSecurity {
   }
 
   /**
-   * Forgets deleted ports and closes ports that exceed the traffic limits. Call this every few
-   * seconds.
+   * Removes the rules for bridge ports that no longer exist, and temporarily blocks ports that
+   * exceed the traffic limits. Call this every few seconds.
    * @param present The names of all host interfaces.
    */
   async reconcile(present: ReadonlySet<string>, bridge = this.#bridge): Promise<void> {
@@ -204,9 +206,9 @@ export class PortSecurity {
   }
 
   /**
-   * Returns the ports that exceed the traffic limits. Ports that are already blocked pending
-   * network policies are excluded, because they would be unblocked when the temporary block
-   * expires.
+   * Returns the names of the workload bridge ports that exceed the traffic limits and should be
+   * blocked temporarily. Ports that are waiting for network policies are omitted. Those ports are
+   * already blocked, and must stay blocked after the temporary block would expire.
    */
   #findFlooding(present: ReadonlySet<string>): string[] {
     const { netns } = this.#deps;
@@ -268,7 +270,10 @@ export class PortSecurity {
     this.#updateHealth();
   }
 
-  /** Returns whether the table exists in the kernel, possibly from a previous run. */
+  /**
+   * Returns whether the port security nftables table exists in the kernel. The previous router
+   * process may have created it.
+   */
   hasTable(): boolean {
     return this.#list((list) => list('flood')) !== null;
   }
@@ -278,12 +283,15 @@ export class PortSecurity {
     return new Map(this.#storedPorts().map(({ name, addresses }) => [name, addresses]));
   }
 
-  /** Returns the MAC and IP addresses seen on external ports in the last few seconds. */
+  /**
+   * Returns the MAC and IP addresses that VMs and LAN devices on the bridge have sent from in the
+   * last few seconds.
+   */
   observedNics(): readonly ObservedNic[] {
     return this.#list((list) => decodeObservedNics(list('nics'))) ?? [];
   }
 
-  /** The bridge's state at the last check. */
+  /** The bridge's MTU, MAC address and external ports, as last passed to `setUp` or `reconcile`. */
   get bridge(): BridgeSnapshot {
     return this.#bridge;
   }
@@ -301,7 +309,10 @@ export class PortSecurity {
     return this.#list((list) => decodePodPorts(list)) ?? [];
   }
 
-  /** Reads from the table's sets. Returns null if the table does not exist. */
+  /**
+   * Calls `read` with a function that lists the elements of a set in the port security nftables
+   * table. Returns the result of `read`, or null if the table does not exist.
+   */
   #list<T>(read: (list: (set: string) => readonly NftSetElementInfo[]) => T): T | null {
     const { nft, netns } = this.#deps;
     try {

@@ -10,9 +10,9 @@ import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core
 import { completeChecksum, foldChecksum, sumWords } from '../../fastdp/packet/checksum.js';
 
 /**
- * The values that mark a probe packet, stored in its IPv4 ID or IPv6 flow label. A probe marked
- * `stops` is dropped after the last chain, and a probe marked `leaves` is allowed to leave the
- * host.
+ * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
+ * the IPv6 flow label. A probe with the value `stops` is dropped after the last firewall chain. A
+ * probe with the value `leaves` is allowed to leave the host.
  */
 export const ProbeIpId = { stops: 0xbeef, leaves: 0xbef0 } as const;
 /**
@@ -132,7 +132,8 @@ export function buildFirewallProbePacket(
 const headerLayout = (packet: Uint8Array) => HEADERS[(packet[0] as number) >> 4 === 6 ? 6 : 4];
 
 /**
- * Corrupts a packet's TCP checksum. The local host does not verify checksums on outgoing packets.
+ * Corrupts a packet's TCP checksum, so that the receiver discards the packet. The local firewall
+ * still processes the packet, because outgoing checksums are not verified.
  */
 export function corruptTcpChecksum(packet: Uint8Array): void {
   const at = headerLayout(packet).bytes + 16;

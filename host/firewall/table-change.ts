@@ -7,11 +7,11 @@ import type { NftTableName } from '../linux/host-deps.js';
 
 export interface NftTableSpec extends NftTableName {
   /**
-   * Sets and maps by name. A type that contains a colon denotes a map. A set's type must never
-   * change.
+   * The table's sets and maps, keyed by name. An entry is a map if its `type` contains a colon.
+   * Updates cannot change the type of an existing set.
    */
   readonly sets: Readonly<Record<string, { type: string; elements: readonly string[] }>>;
-  /** Chains by name. A chain's hook must never change. */
+  /** The table's chains, keyed by name. Updates cannot change the hook of an existing chain. */
   readonly chains: Readonly<Record<string, { hook?: string; rules: readonly string[] }>>;
 }
 

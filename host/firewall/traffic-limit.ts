@@ -4,10 +4,10 @@
  */
 import type { PortTrafficCounters } from '../linux/host-deps.js';
 
-/** The maximum frames and bytes per second that a port may send. */
+/** The maximum number of frames and bytes per second that a workload may send into the bridge. */
 export const PORT_TRAFFIC_LIMITS_PER_SECOND = { frames: 1_000_000, bytes: 12_500_000_000 } as const;
 
-/** Per-port rate limits, in frames per second. */
+/** The rate limits for each bridge port, in frames per second. */
 export interface BridgePortRateLimits {
   /**
    * The limit for broadcast, including ARP, and for flooded multicast. The burst size equals the
@@ -34,8 +34,8 @@ export const BRIDGE_PORT_RATE_LIMITS: BridgePortRateLimits = {
 export const LOOPED_PORT_FRAMES_PER_SECOND = 1000;
 
 /**
- * Detects ports that exceed `PORT_TRAFFIC_LIMITS_PER_SECOND`. It polls the kernel's interface counters, because
- * per-packet limit rules would cost more than all other rules combined.
+ * Detects bridge ports that exceed `PORT_TRAFFIC_LIMITS_PER_SECOND`. It polls the kernel's
+ * interface counters, because an nftables rate limit on every packet would use too much CPU.
  */
 export class PortTrafficLimitMonitor {
   #last: PortTrafficCounters = { atMs: 0, ports: new Map() };

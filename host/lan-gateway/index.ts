@@ -26,8 +26,8 @@ export interface LanGateway extends RouterFeature {
 }
 
 /**
- * Creates the LAN gateway feature. Call this before the mesh starts, so that no route record from a
- * peer is missed.
+ * Creates the LAN gateway feature. Call this before the mesh starts, so that the feature receives
+ * every route that other hosts advertise.
  */
 export function createLanGateway(config: LanGatewayConfig, deps: LanRouteServiceDeps): LanGateway {
   const { bridge, dockerBridges, ipam } = config;

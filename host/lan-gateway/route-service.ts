@@ -36,7 +36,10 @@ import type { LanGatewayState } from './state.js';
 /** Maximum number of networks that one gateway may advertise. */
 const MAX_OFFERS = 32;
 const MAX_ROUTES = 256;
-/** If nothing else changes, the host's routing table is read again after this many checks. */
+/**
+ * The number of periodic checks after which the host's routing table is read again, even if the
+ * advertised routes have not changed.
+ */
 const MAX_IDLE_CHECKS = 6;
 /**
  * The shortest prefix length that a gateway may advertise. A larger network would divert much of
@@ -49,8 +52,8 @@ const MIN_PREFIX_BITS = 8;
  */
 const LINK_LOCAL = parseCidr('169.254.0.0/16');
 /**
- * Matches locally initiated connections, which have no source address at the time of the route
- * lookup.
+ * The source prefix with which a routing rule matches connections that this host initiates. Such
+ * connections have no source address yet when their route is looked up.
  */
 const NO_SOURCE = parseCidr('0.0.0.0/32');
 
@@ -59,9 +62,9 @@ const recordSchema = z.object({
   addresses: z.array(z.string().refine((text) => toIp(text) !== null)).max(MAX_OFFERS),
   offers: z.array(z.string().refine(canParse(parseNetwork))).max(MAX_OFFERS),
   /**
-   * Advertised networks that this host does not route over the overlay. `keeps` lists the networks
-   * for which the host already has a local route. `lacks` lists the networks whose gateway is
-   * outside the host's overlay subnets.
+   * `keeps` and `lacks` list advertised networks that this host does not route over the overlay. A
+   * network is in `keeps` if this host already has its own route to it. A network is in `lacks` if
+   * this host has no overlay address in the gateway's subnet.
    */
   keeps: z.array(z.string()).max(MAX_ROUTES),
   lacks: z.array(z.string()).max(MAX_ROUTES),
@@ -83,8 +86,8 @@ export interface LanRouteServiceDeps {
   readonly store: StoredState<LanGatewayState>;
   readonly env: Env;
   /**
-   * Returns whether the initial sync with other hosts is complete. Until it is, the routes from the
-   * previous run are left in place.
+   * Returns whether this router has received the other hosts' route advertisements since it
+   * started. Until then, the existing kernel routes are left unchanged.
    */
   readonly isSynced: () => boolean;
 }
@@ -93,8 +96,8 @@ export class LanRouteService {
   readonly #options: LanRouteServiceOptions;
   readonly #deps: LanRouteServiceDeps;
   /**
-   * The route record of each host, including this one. BOUNDED by the number of hosts in the
-   * topology.
+   * The routing information that each host has published, including this host. BOUNDED by the
+   * number of hosts in the mesh.
    */
   readonly #records = new Map<PeerName, RouteRecord>();
   readonly #queue = new SerialQueue();
@@ -103,8 +106,8 @@ export class LanRouteService {
   readonly #endChecks: () => void;
 
   /**
-   * Creates the service. Call this before the mesh starts, so that no route record from a peer is
-   * missed.
+   * Creates the service. Call this before the mesh starts, so that the service receives every route
+   * that other hosts advertise.
    */
   constructor(options: LanRouteServiceOptions, deps: LanRouteServiceDeps) {
     this.#options = options;
@@ -227,8 +230,8 @@ export class LanRouteService {
   }
 
   /**
-   * Returns the configured networks that this host can currently advertise. Raises a health warning
-   * for each of the other configured networks.
+   * Returns the networks added with `weave route` that this host is currently able to advertise.
+   * Raises a health warning for each network that it cannot advertise.
    */
   #offers(): string[] {
     const { store, env } = this.#deps;
@@ -252,8 +255,8 @@ export class LanRouteService {
   }
 
   /**
-   * Returns the reason why this host cannot be a gateway for the network, or null if there is no
-   * obstacle.
+   * Checks whether this host can act as a gateway for the network. Returns null if it can, or
+   * otherwise a message that explains why not.
    */
   #offerProblem(network: Cidr): string | null {
     const { ip, sysctl, netns } = this.#deps.hostDeps;
@@ -326,8 +329,8 @@ function parseNetwork(text: string): Cidr {
 }
 
 /**
- * Decodes a host's route record.
- * @throws {DecodeError} If the record is malformed.
+ * Decodes the JSON in which a host publishes the LAN routes that it offers.
+ * @throws {DecodeError} If the content is malformed.
  */
 export function decodeRouteRecord(content: Uint8Array): RouteRecord {
   try {

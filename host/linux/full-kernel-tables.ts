@@ -16,8 +16,9 @@ export interface KernelTableUsage {
 }
 
 /**
- * The number of checks for which a warning stays active (five minutes in total). A table under
- * pressure tends to fill and drain repeatedly.
+ * The number of five-second checks for which a warning about a full kernel table stays active (five
+ * minutes in total). A busy table fills and drains repeatedly, so a shorter time would make the
+ * warning flap.
  */
 const WARNING_CHECKS = 60;
 const FULL_RATIO = 0.95;
@@ -49,7 +50,7 @@ export class KernelTableMonitor {
         `the kernel's neighbour table is full, so some workloads cannot reach each other or this host; raise net.ipv4.neigh.default.gc_thresh3${currentLimit(maxNeighbours)} and gc_thresh2`,
       );
     }
-    // A maximum of 0 means unlimited.
+    // Skip the check if `nf_conntrack_max` is 0, which means that the table size is unlimited.
     if (connections !== null && maxConnections && connections >= FULL_RATIO * maxConnections) {
       this.#warn(
         'connections',

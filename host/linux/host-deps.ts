@@ -61,7 +61,9 @@ export interface UnderlayRoutingPlan {
   readonly bridge: string;
   /** The overlay subnets in which this host has an address. */
   readonly overlay: readonly Cidr[];
-  /** The mesh port (`--port`), which is the first of the router's consecutive ports. */
+  /**
+   * The router's base port number (`--port`). The router also uses the port numbers that follow it.
+   */
   readonly meshPort: number;
   /** The destination ports that this router uses to connect to other hosts. */
   readonly peerPorts: readonly number[];
@@ -119,8 +121,9 @@ export interface IpTool {
    */
   pinMtu(netns: NetnsHandle, bridge: string, mtuBytes: number): void;
   /**
-   * Installs routing rules that send replies to external clients over the default route, even if
-   * the client's address is within the overlay range. Idempotent.
+   * Installs routing rules that send replies to external clients over the default route. Without
+   * the rules, a reply would go to the bridge if the client's address happened to be in the overlay
+   * range. Idempotent.
    * @param overlayAddress This host's overlay address, or null to remove the rules.
    * @param routesChanged Whether the default route may have changed since the last call.
    * @throws {SysError} If the netlink request fails.
@@ -133,7 +136,8 @@ export interface IpTool {
    */
   syncUnderlayRoutes(netns: NetnsHandle, plan: UnderlayRoutingPlan | null): void;
   /**
-   * Replaces the routes of `weave route`, and returns whether anything changed.
+   * Replaces the kernel routes to LANs behind other hosts (`weave route`). Returns whether anything
+   * changed.
    * @throws {SysError} If the netlink request fails.
    */
   syncLanRoutes(netns: NetnsHandle, plan: LanRoutingPlan): boolean;
@@ -156,7 +160,10 @@ export interface NftSetElementUpdate {
   /** Elements to delete. Elements that do not exist are ignored. */
   readonly removed: readonly SetElement[];
   readonly added: readonly SetElement[];
-  /** Base chains to add to or remove from their netfilter hooks in the same transaction. */
+  /**
+   * Base chains to change in the same transaction. The chains are attached to their netfilter hooks
+   * if `isHooked` is true, and are removed otherwise.
+   */
   readonly hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean };
 }
 
@@ -305,9 +312,9 @@ export interface IptablesLegacyFilter {
   /** Whether the `INPUT` chain drops unmatched packets. */
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
-  /** Input interfaces for which there is an accept rule. */
+  /** The names of the input interfaces whose packets are accepted by an iptables rule. */
   readonly acceptedFrom: ReadonlySet<string>;
-  /** Output interfaces for which a rule drops all packets. */
+  /** The names of the output interfaces for which an iptables rule drops all packets. */
   readonly droppedTo: ReadonlySet<string>;
   /**
    * The UDP port ranges that the `INPUT` chain accepts. `from` is the input interface, or an empty
@@ -342,8 +349,8 @@ export interface SysctlTool {
    */
   read(netns: NetnsHandle, key: string): string | null;
   /**
-   * Writes the sysctls whose values differ. Failures raise a warning instead of throwing, because
-   * forwarding does not depend on these settings.
+   * Writes each sysctl that does not already have the given value. A failed write raises a health
+   * warning instead of throwing, because forwarding works without these settings.
    */
   writeAll(netns: NetnsHandle, settings: readonly (readonly [key: string, value: string])[]): void;
 }

@@ -26,18 +26,21 @@ export const DOCKER_VETH_NAME_PREFIXES = ['vethwed', 'vethwl'] as const;
  */
 export const OVERLAY_INTERFACE_NAME_PREFIX = `${INTERFACE_PREFIX}-`;
 /**
- * The interface group numbers of the overlay port and of workload ports. The nftables rules match
- * on groups because that is faster than matching on names.
+ * The Linux interface group numbers (`ip link set group`) of the bridge ports. The TAP or VXLAN
+ * device is in the overlay group, and workload veths are in the workload group. nftables compares
+ * group numbers faster than interface names.
  */
 export const OVERLAY_INTERFACE_GROUP = 0x574e;
 export const WORKLOAD_INTERFACE_GROUP = 0x574f;
 /**
- * Returns whether Weave Net created the port. Other ports belong to VMs or were attached manually.
+ * Returns whether Weave Net created the bridge port with this name. Other bridge ports belong to
+ * VMs or were attached manually.
  */
 export const isWeaveBridgePort = (name: string): boolean => name.startsWith(INTERFACE_PREFIX);
 /**
- * Returns whether an external port connects a VM (TAP or veth), as opposed to a network (NIC, VLAN
- * or bond).
+ * Returns whether a bridge port that Weave Net did not create leads to a VM. TAP and veth devices
+ * are assumed to lead to VMs. Other devices, such as NICs, VLANs and bonds, lead to physical
+ * networks.
  */
 export const isVmBridgePort = ({ kind }: { readonly kind: string }): boolean =>
   kind === 'tun' || kind === 'veth';
@@ -51,9 +54,8 @@ const SUFFIX_LENGTH = MAX_INTERFACE_NAME_LENGTH - WORKLOAD_VETH_NAME_PREFIX.leng
 const SUFFIX_LIMIT = 36 ** SUFFIX_LENGTH;
 
 /**
- * Returns the name for the host end of a workload's veth pair. A namespace's 32-bit inode number
- * fits in seven base-36 digits, so names never collide. Weave Net 2 used seven characters of the
- * container ID, which can collide.
+ * Returns the name for the host end of a workload's veth pair. The name encodes the inode number of
+ * the workload's network namespace in base 36, so two workloads never get the same name.
  */
 export const deriveWorkloadVethName = (netnsInode: number): string => portNameOf(netnsInode);
 

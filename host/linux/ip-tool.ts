@@ -108,7 +108,8 @@ function addPair(netlink: RouteNetlink, plan: VethPairSpec): Pick<NetlinkLink, '
     if (alias !== undefined) setAliasOrDelete(netlink, created.index, alias);
     return created;
   } catch (error) {
-    // Pass EEXIST through, because only the caller can tell which of the two names is in use.
+    // Rethrow EEXIST unchanged. The name of either end of the veth pair may be in use, and the
+    // caller works out which one.
     throw hasErrno(error, Errno.EEXIST) ? error : ipError(port, error);
   } finally {
     closeSync(fd);

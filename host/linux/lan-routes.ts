@@ -1,8 +1,7 @@
 /**
- * Maintains a separate routing table for the LANs behind other hosts (`weave route`). The table
- * only applies to certain source addresses. A LAN device that connects to this host's underlay
- * address therefore still gets its reply over the underlay, so an administrator is not locked out.
- * underlay-routes.ts keeps mesh traffic out of this table.
+ * Maintains a separate routing table for the LANs behind other hosts (`weave route`). The table is
+ * not used for replies from this host's underlay address. An administrator who connects to that
+ * address from one of the LANs therefore stays connected.
  */
 import { LAN_ROUTING_TABLE, ROUTING_RULE_PROTOCOL_ID } from '../../api/host-resources.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';

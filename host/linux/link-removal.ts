@@ -13,8 +13,9 @@ import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
 export type LinkRemovalNetlink = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
 
 /**
- * The lowest interface group number used for batch deletion. It is higher than the group numbers
- * assigned to bridge ports.
+ * The lowest interface group number to use for deleting interfaces. A batch of interfaces is
+ * deleted by moving them into one group and then deleting that group. The number must be above the
+ * groups that bridge ports use.
  */
 const FIRST_GROUP = WORKLOAD_INTERFACE_GROUP + 1;
 const GROUPS_END = 2 ** 31;
@@ -42,7 +43,8 @@ export class BatchedLinkRemover {
     this.#waiting.add(index);
     if (this.#next === null) {
       this.#next = this.#running.then(() => this.#removeWaiting());
-      // A failure only affects the callers in this batch.
+      // Ignore the error here, so that the next batch still runs. The callers that are waiting for
+      // this batch receive the error through `#next`.
       this.#running = this.#next.catch(() => {});
     }
     await this.#next;
@@ -52,8 +54,8 @@ export class BatchedLinkRemover {
     const indexes = this.#waiting;
     this.#waiting = new Set();
     this.#next = null;
-    // Use a new group for each batch, so that interfaces left over from a failed batch are not
-    // deleted later.
+    // Put each batch into a random interface group. If a fixed group were reused, deleting it would
+    // also delete interfaces that were left in it by a failed batch.
     const group = randomInt(FIRST_GROUP, GROUPS_END);
     const netlink = this.#open();
     try {

@@ -51,7 +51,7 @@ export interface Attachment {
    * namespace's name or a PID.
    */
   readonly target: string;
-  /** The workload's ID in the address allocator. */
+  /** The ID under which the IP address allocator records this workload's addresses. */
   readonly ident: string;
   readonly netnsPath: string;
   readonly interfaceName: string;

@@ -29,8 +29,8 @@ const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
 const namedDirsOf = (procPath: string): readonly string[] =>
   procPath === '/proc' ? NAMED_DIRS : [...NAMED_DIRS, `${procPath}/1/root/run/netns`];
 /**
- * How long to wait for a port to start forwarding. The kernel may delay a carrier change by up to a
- * second. Source: linux/net/core/link_watch.c.
+ * How long to wait for a new bridge port to start forwarding frames. The kernel may delay a carrier
+ * change by up to a second. Source: linux/net/core/link_watch.c.
  */
 const PORT_WAIT_MS = 1500;
 const PORT_POLL_MS = 2;
@@ -58,7 +58,8 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
     nameOf: (inode) => nameOf(namedDirs, inode),
     containerOf: (pid) => {
       const id = containerOf(`${procPath}/${pid}/cgroup`);
-      // If the router runs in a container, that container is not a workload.
+      // Return null if the process is in the router's own container, because that container is not
+      // a workload.
       return id === containerOf(`${procPath}/self/cgroup`) ? null : id;
     },
     idOf: (netns) => runInsideNetns(host, () => idOf(netns)),
@@ -148,7 +149,8 @@ function openNetns(path: string): NetnsHandle {
   }
   let isOpen = true;
   const handle: NetnsHandle = {
-    // Refer to the namespace by file descriptor, so that it cannot change between steps.
+    // Use a path that goes through the open file descriptor. The original path could later refer to
+    // a different namespace, for example if a PID is reused.
     path: `/proc/${process.pid}/fd/${fd}`,
     inode: fstatSync(fd).ino,
     close: () => {
@@ -210,7 +212,10 @@ function idOf(netns: NetnsHandle): number | null {
   }
 }
 
-/** Compares PIDs numerically. An `Intl.Collator` would add 15 ms to startup. */
+/**
+ * Compares two decimal strings, such as PIDs, in numeric order. `Intl.Collator` is not used because
+ * it would add 15 ms to startup.
+ */
 const byNumber = (a: string, b: string): number => a.length - b.length || (a < b ? -1 : 1);
 
 /** Lists all namespaces, identifying each by its name if it has one, and otherwise by a PID. */

@@ -96,9 +96,9 @@ function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
 }
 
 /**
- * Returns the routing rules that this module installed. Rules restored with `ip rule add` lose
- * their protocol tag, so rules are also recognised by their destination range. A user's rule that
- * sends the whole overlay range to the main table (to bypass a VPN) is not included.
+ * Returns the routing rules that this module installed, out of all of the host's rules. Normally
+ * they are recognised by their protocol number. A tool that saves and restores rules may lose that
+ * number, so they are also recognised by their table and destination.
  */
 export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
   const ranges = rules

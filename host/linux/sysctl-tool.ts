@@ -8,7 +8,10 @@ import type { HealthTracker } from '../../core/health.js';
 import type { SysctlTool } from './host-deps.js';
 import { runInsideNetns } from './inside-netns.js';
 
-/** Returns the last component of a sysctl key, which omits the interface name. */
+/**
+ * Returns the last component of a sysctl path, for example `accept_ra` for
+ * `net/ipv6/conf/eth0/accept_ra`.
+ */
 const settingOf = (key: string): string => key.slice(key.lastIndexOf('/') + 1);
 
 export function createSysctlTool(procPath: string, health: HealthTracker): SysctlTool {

@@ -37,16 +37,16 @@ import { withNetlink } from './with-netlink.js';
  */
 const FIRST_PRIORITY = 32_750;
 /**
- * The number of consecutive rule priorities used: one each for source ports, destination ports and
- * source addresses.
+ * The number of consecutive priorities that the underlay routing rules occupy. The rules that match
+ * on source port, destination port and source address each have their own priority.
  */
 const PRIORITIES = 3;
 const FAMILIES = [4, 6] as const;
 const ANY: Readonly<Record<Family, Cidr>> = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') };
 
 /**
- * The number of consecutive ports that the router uses: one each for the mesh, VXLAN and LAN
- * discovery.
+ * The number of consecutive port numbers that the router uses, starting at `--port`. They carry
+ * mesh connections, VXLAN and LAN discovery.
  */
 const PORTS = 3;
 const LOOPBACK = 1;
@@ -81,8 +81,9 @@ export class UnderlayRouteManager {
     const all = netlink.routes(family).filter((route) => route.device !== 0);
     const others = all.filter((route) => !overlay.has(route.device));
     const over = all.filter((route) => overlay.has(route.device));
-    // Keep the routes to the overlay subnets in the table, because workloads may use the same port
-    // numbers as the router.
+    // Copy the routes to the overlay subnets into the underlay table too. The table is selected by
+    // port number, and a connection to a workload may happen to use one of the router's port
+    // numbers.
     const toOverlay = over.filter((route) => isOverlaySubnet(route.destination, plan));
     const overlayRules = rulesOver(netlink, family, overlay, plan);
     const isDiverted = over.length > toOverlay.length || overlayRules.length > 0;
@@ -125,8 +126,8 @@ const listUnderlayRules = (netlink: RouteNetlink, family: Family): readonly Rout
   netlink.rules(family).filter(({ table }) => table === UNDERLAY_ROUTING_TABLE);
 
 /**
- * Returns the indexes of the bridge, of interfaces stacked on it such as VLANs, and of tunnels to
- * overlay addresses.
+ * Returns the indexes of all interfaces whose traffic goes over the overlay. These are the bridge,
+ * interfaces on top of the bridge (such as VLANs), and tunnels to overlay addresses.
  */
 function overlayDevices(
   links: readonly NetlinkLink[],
@@ -165,12 +166,13 @@ const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan | null): b
   );
 
 /**
- * The next hop of the catch-all `unreachable` route. Without that route, a host that has no
- * underlay route would dial its peers over the overlay.
+ * The next hop of an `unreachable` route, which has no device or gateway. The underlay table ends
+ * with such a route. Without it, a failed lookup would continue in the main table and could send
+ * mesh traffic over the overlay.
  */
 const UNREACHABLE = { device: 0, gateway: null };
 
-/** Returns only the first route to each destination. */
+/** Removes routes whose destination already appeared earlier in the list. */
 function unique(routes: readonly KernelRouteEntry[]): KernelRouteEntry[] {
   const found = new Map<string, KernelRouteEntry>();
   for (const route of routes) {
@@ -222,7 +224,8 @@ function rulesFor(
     first: getLaneUdpPort(meshPort, 1),
     last: getLaneUdpPort(meshPort, MAX_DATA_PLANE_LANES),
   };
-  // The kernel rejects port ranges that include port 65535.
+  // Omit the UDP ports of the additional data plane threads if their range reaches 65535. The
+  // kernel rejects a routing rule whose port range includes that port.
   const sources = lanes.last < 65_535 ? [ports, lanes] : [ports];
   const others = peerPorts.filter((port) => port < ports.first || port > ports.last);
   const dialled = [ports, ...others.map((port) => ({ first: port, last: port }))];
@@ -238,15 +241,16 @@ function rulesFor(
   return [
     ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
     ...dialled.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
-    // Strict reverse path filtering looks up the return route without port numbers, so also match
-    // by source address.
+    // Also select the underlay table by this host's source addresses. Strict reverse path filtering
+    // looks up routes without port numbers, so the port-based rules do not apply to it.
     ...localAddresses.map((source) => ({ ...rule, priority: first + 2, source })),
   ];
 }
 
 function setRules(netlink: RouteNetlink, family: Family, wanted: readonly RoutingRule[]): void {
   const present = listUnderlayRules(netlink, family);
-  // Compare the full rules, because the router's port may have changed since the last run.
+  // Compare the rules including their port numbers, because `--port` may have changed since the
+  // rules were installed.
   if (rulesKey(present) === rulesKey(wanted)) return;
   for (const rule of present) netlink.deleteRule(rule);
   for (const rule of wanted) netlink.addRule(rule);

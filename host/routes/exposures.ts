@@ -68,12 +68,15 @@ export interface ExposedAddressStore {
 }
 
 /**
- * A function that returns the reason why an address cannot be assigned to the bridge, or null if
- * the address is usable.
+ * A function that checks whether an address can be assigned to the bridge. It returns null if the
+ * address can be assigned, or otherwise a message that explains the conflict.
  */
 export type AddressConflictChecker = (cidr: Cidr) => string | null;
 
-/** Global unicast IPv6 addresses are routable, so they are not masqueraded. */
+/**
+ * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their
+ * traffic is not masqueraded.
+ */
 const GLOBAL_IPV6 = parseCidr('2000::/3');
 
 export interface ExposedAddressManagerOptions {
@@ -98,8 +101,8 @@ export class ExposedAddressManager {
   /** The exposed addresses, keyed by CIDR. BOUNDED by MAX_EXPOSURES. */
   readonly #exposures = new Map<string, ExposedHostAddress & { readonly automatic: boolean }>();
   /**
-   * The exposed addresses that currently cannot be assigned, with the reason for each. BOUNDED by
-   * MAX_EXPOSURES.
+   * The host's overlay addresses that could not be restored on the bridge because of a routing
+   * conflict. Each value describes the conflict. BOUNDED by MAX_EXPOSURES.
    */
   #withheld: ReadonlyMap<string, string> = new Map();
   /**
@@ -166,11 +169,11 @@ export class ExposedAddressManager {
   }
 
   /**
-   * Restores the stored addresses on the bridge. Other addresses, such as those set by keepalived,
-   * are left alone. If nothing is stored yet, the bridge's current addresses are adopted as
-   * exposed.
-   * @param isLegacyBridge Whether Weave Net 2 last used the bridge, in which case its current
-   *   addresses replace the stored ones.
+   * Restores the host's stored overlay addresses on the bridge at startup. Addresses that other
+   * programs added, such as keepalived, are left alone. If no list is stored yet, the bridge's
+   * current addresses become the stored list.
+   * @param isLegacyBridge Whether Weave Net 2 last used the bridge. If so, the bridge's current
+   *   addresses replace the stored list.
    */
   adopt(isLegacyBridge: boolean, check: AddressConflictChecker): void {
     const { log } = this.#deps.env;
@@ -297,7 +300,10 @@ export class ExposedAddressManager {
     return restored.length;
   }
 
-  /** Adds the missing exposed addresses that pass `check`, and returns the ones that were added. */
+  /**
+   * Adds the host's overlay addresses that are missing from the bridge, unless `check` reports a
+   * conflict. Returns the addresses that were added.
+   */
   #restoreMissing(bridge: LinkState, check: AddressConflictChecker): string[] {
     const lost = [...this.#exposures].flatMap(([text, { cidr }]) => {
       const missing = this.#missing(bridge, cidr);
@@ -314,9 +320,9 @@ export class ExposedAddressManager {
   }
 
   /**
-   * Returns the addresses that are missing from the bridge, out of the given address and its
-   * derived IPv6 address. IPv6 addresses are compared without their prefix length, because Linux
-   * does not allow the same IPv6 address twice on an interface.
+   * Checks whether the bridge has the address `exposed` and the IPv6 address derived from it.
+   * Returns whichever of the two are missing. IPv6 addresses are compared without their prefix
+   * length, because Linux does not allow the same IPv6 address twice on an interface.
    */
   #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
     return this.#deps.ipv6Mapping
@@ -384,20 +390,22 @@ export class ExposedAddressManager {
   }
 
   async #applyRules(): Promise<void> {
-    // During startup, the previous run's rules stay in place until `installRules` is called.
+    // Do nothing until `installRules` has been called. Until then, the rules of the previous router
+    // process stay in place.
     if (!this.#rules.isRunning) return;
     await this.#rules.settle();
     const knewNat = this.#foreign.hasNat;
     await this.#foreign.apply(this.#networks(), this.#bridge.require().links);
-    // Apply the router's rules again if the scan found that other programs' NAT rules have appeared
-    // or disappeared.
+    // The router's own rules depend on whether other programs use NAT. If that has just changed,
+    // apply the router's rules again.
     if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();
     this.#updateHealth();
   }
 
   /**
-   * Disables the DNS redirect after the kernel rejects the ruleset, and returns whether to retry.
-   * Some kernels lack NAT support, and the remaining rules must still be applied.
+   * Handles the kernel's rejection of the nftables rules by removing the DNS redirect from them.
+   * The redirect needs NAT, which some kernels lack. Returns true if the redirect was removed, in
+   * which case the caller should retry.
    */
   #disableDnsRedirect(error: unknown): boolean {
     const hadRedirect = this.#hasDnsRedirect;

@@ -128,10 +128,11 @@ export class HostRouteManager {
   }
 
   /**
-   * Keeps this host reachable by external clients whose addresses are within the overlay range. The
-   * rules are only installed if the router chose all of the host's overlay addresses. After an
-   * explicit `weave expose`, the host may route traffic for workloads, and that traffic is
-   * indistinguishable from such clients.
+   * Updates the routing rules that keep this host reachable by external clients whose addresses are
+   * in the overlay range.
+   *
+   * The rules are not installed if the user has run `weave expose`. The host may then be routing
+   * traffic for workloads, and the rules would mistake those workloads for external clients.
    */
   syncReplyRoutes(routesChanged = false): void {
     const { ip, netns, exposures } = this.#deps;
@@ -151,7 +152,8 @@ export class HostRouteManager {
     } catch (error) {
       warning = `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`;
     }
-    // Without an overlay address no rules are needed, so a failure is harmless.
+    // Only warn if the rules are needed. If they are not needed, a failure to update them is
+    // harmless.
     health.set('reply routes', local === undefined ? null : warning);
   }
 
@@ -168,7 +170,10 @@ export class HostRouteManager {
     return ip.egressDevice(netns.host, address) === this.#bridge ? network : null;
   }
 
-  /** Describes the host that uses the address on the underlay, or returns null if none is known. */
+  /**
+   * Checks whether the address is the underlay address of this host or of a peer. Returns a phrase
+   * such as "another host in the mesh" for use in an error message, or null if it is neither.
+   */
   describeUnderlayOwner(address: Ip): string | null {
     const { ip, netns, neighbours } = this.#deps;
     const local = ip
@@ -191,8 +196,8 @@ export class HostRouteManager {
   }
 
   /**
-   * Returns an error message if assigning the address would shadow part of a wider host route, or
-   * null otherwise.
+   * Checks whether the address's subnet lies inside a larger network that this host already has a
+   * route to. Returns an error message if it does, or null otherwise.
    */
   widerRouteConflict(cidr: Cidr): string | null {
     return findWiderRouteConflict(cidr, this.#foreign());

@@ -19,9 +19,11 @@ export class Ipv6ForwardingChecker {
   }
 
   /**
-   * A warning that IPv6 forwarding is disabled, or null if it is enabled or there is no IPv6
-   * default route. The suggested command sets `accept_ra` to 2 first, because enabling forwarding
-   * would otherwise discard default routes learned from router advertisements.
+   * A warning that tells the user how to enable IPv6 forwarding. It is null if forwarding is
+   * already enabled or the host has no IPv6 default route.
+   *
+   * The suggested command also sets `accept_ra` to 2. Without that setting, enabling forwarding
+   * would remove default routes that were learned from router advertisements.
    */
   get warning(): string | null {
     const { ip, netns } = this.#deps;

@@ -51,10 +51,11 @@ export function describeAddressConflicts(cidr: Cidr, otherRoutes: readonly Route
 }
 
 /**
- * Returns the reason why the address cannot be added to the bridge, or null if there is no
- * conflict. Adding an address routes its whole subnet to the bridge. The host would lose its
- * connections if that subnet belongs to another interface, or contains the default gateway or a
- * peer.
+ * Checks whether an address can safely be added to the bridge. Returns null if it can, or otherwise
+ * a message that explains the conflict.
+ *
+ * Adding an address routes its whole subnet to the bridge. That breaks the host's connections if
+ * the subnet belongs to another interface, or contains the default gateway or a peer.
  * @param otherRoutes The routes through interfaces other than the bridge.
  * @param localAddresses This host's addresses on those interfaces.
  * @param peerAddresses The underlay addresses of the connected peers.
@@ -75,9 +76,10 @@ export function findSubnetConflict(
   if (same !== undefined) return refuse(`this host reaches ${shown} over "${same.device}"`);
   for (const { gateway, device } of otherRoutes.filter(isDefaultRoute)) {
     if (gateway === null || !cidrContains(network, gateway)) continue;
-    // The gateway stays reachable if it has a more specific route. A /32 route, as used in some
-    // clouds, protects only the gateway itself. It is not enough if this host's underlay address is
-    // also in the subnet.
+    // The default gateway is inside the new subnet, which is safe only if a more specific route
+    // keeps the gateway reachable. A /32 route to the gateway is not enough if this host's underlay
+    // address is also in the subnet. The other machines on the underlay would then become
+    // unreachable.
     const hasNeighbours = localAddresses.some(({ address }) => cidrContains(network, address));
     const isSafe = otherRoutes.some(
       ({ destination, gateway: next }) =>
@@ -158,8 +160,8 @@ export function describeIpRulesShadowingOverlay(
   deviceTo: (address: Ip) => string,
 ): string[] {
   return exposed.flatMap((cidr) => {
-    // Skip subnets smaller than /29, where the address used for the route lookup could belong to
-    // this host.
+    // The test below looks up the route to a nearby IPv4 address in the subnet. Skip subnets
+    // smaller than /29, because they may not contain a suitable address.
     if (isIpv6(cidr.address) || cidr.prefixLength > 29) return [];
     const neighbour = formatIpv4(((toIpv4(cidr.address) ^ 2) >>> 0) as Ipv4);
     const device = deviceTo(neighbour);

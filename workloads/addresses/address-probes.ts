@@ -14,7 +14,8 @@ import type { HostRouteManager } from '../../host/routes/host-routes.js';
 import { ArpProbeSocket, type ArpReply } from '../../sys/ethernet/arp-probe.js';
 
 /**
- * The default probe timeout. A reply from a host at the same site takes one or two milliseconds.
+ * The default time to wait for a reply to an ARP probe. A host at the same site replies within one
+ * or two milliseconds.
  */
 const WAIT_MS = 20;
 /**
@@ -37,8 +38,9 @@ const VALID_MS = 2_000;
 const PING_WAIT_MS = 1_000;
 const PING_SPIN_MS = 3;
 /**
- * Bounds on the number of addresses probed in advance. Each probe is a broadcast, so the number
- * only grows during bursts of allocations.
+ * The minimum and maximum number of free addresses to check with ARP probes before they are
+ * requested. The number starts at the minimum, because each probe is a broadcast. It grows during
+ * bursts of allocations.
  */
 const MIN_AHEAD = 4;
 const MAX_AHEAD = 128;
@@ -78,7 +80,7 @@ export class ArpAddressProber {
    */
   readonly #awaited = new Set<Ip>();
   #ahead = MIN_AHEAD;
-  /** The number of cached results used since the last probe was sent. */
+  /** The number of lookups that were answered from the cache since the last ARP probe was sent. */
   #used = 0;
   /**
    * Called when an ARP reply arrives after the probe has timed out. The address may already have
@@ -154,7 +156,7 @@ export class ArpAddressProber {
 
   /**
    * Verifies that a user-specified address is not in use. This works even if IPAM is disabled.
-   * @throws {RequestError} `address-in-use` if it is.
+   * @throws {RequestError} `address-in-use` if a host or workload already has the address.
    */
   async expectUnused(cidr: Cidr): Promise<void> {
     const owner = this.#deps.host.routes.describeUnderlayOwner(cidr.address);

@@ -60,7 +60,7 @@ export interface AddressServiceOptions {
 export interface AddressServiceDeps {
   readonly env: Env;
   readonly mesh: Mesh;
-  /** The members' keys, or null if the network has no password. */
+  /** The public keys of the hosts in the mesh, or null if the network has no password. */
   readonly members: MemberKeyring | null;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
@@ -84,7 +84,10 @@ export class AddressService implements IpamControl {
   readonly #config: IpamConfig;
   #endChecks: () => void = () => {};
   #lastUnmanagedCheckMs = 0;
-  /** Local addresses that lie in another peer's range and are waiting to be renumbered. */
+  /**
+   * The addresses of local workloads that turned out to be in a range owned by another peer. These
+   * workloads are waiting to be given new addresses.
+   */
   #stranded: readonly StrandedAddressStatus[] = [];
   #renumbering: WorkloadRenumberer | null = null;
   #isRenumbering = false;
@@ -196,8 +199,9 @@ export class AddressService implements IpamControl {
   }
 
   /**
-   * Enables the renumbering of workloads whose addresses belong to another peer, and processes any
-   * pending addresses. Call this once workloads can be reconfigured.
+   * Provides the object that gives workloads new addresses when their current addresses belong to
+   * another peer. Workloads that are already waiting are renumbered immediately. Call this once the
+   * router is ready to reconfigure workloads.
    */
   async renumberWith(renumbering: WorkloadRenumberer): Promise<void> {
     this.#renumbering = renumbering;
@@ -224,8 +228,8 @@ export class AddressService implements IpamControl {
   }
 
   #dataHold(): string | null {
-    // Check the flag as well as the list, because another conflict check can clear the list while a
-    // workload is still being renumbered.
+    // Pause overlay traffic while any workload needs a new address. `#stranded` alone is not
+    // enough, because a new conflict check can empty it while renumbering is still in progress.
     const isBusy = this.#isRenumbering || this.#stranded.length > 0;
     if (isBusy) return 'local workloads are being renumbered';
     return this.runner.isArriving ? 'the address conflict check is in progress' : null;
@@ -234,7 +238,8 @@ export class AddressService implements IpamControl {
   async #renumber(): Promise<void> {
     if (this.#renumbering === null || this.#isRenumbering) return;
     this.#isRenumbering = true;
-    // Loop, because this host may merge with another network while renumbering is in progress.
+    // Repeat until no conflicting addresses remain. New conflicts can appear during renumbering if
+    // this host connects to another Weave network.
     while (this.#stranded.length > 0) {
       const stranded = this.#stranded;
       const { duplicates } = this.runner.status();
@@ -247,9 +252,9 @@ export class AddressService implements IpamControl {
   }
 
   /**
-   * Releases duplicate addresses that are no longer configured on this host. The router claims all
-   * addresses that it finds at startup. A manually configured address, such as a VRRP address, may
-   * have moved to another host since then.
+   * Releases addresses that another host also claims and that are no longer configured on this
+   * host. This happens when the router claims a floating address at startup, such as a VRRP
+   * address, and the address later moves.
    */
   async #releaseMoved(): Promise<void> {
     const { duplicates } = this.runner.status();
@@ -290,8 +295,8 @@ export class AddressService implements IpamControl {
     await this.#checkUnmanaged();
     if (!this.keepsSources) return;
     const localRanges = this.runner.status().entries.filter(({ peer }) => peer === this.#localPeer);
-    // The ranges in the status never wrap around, because a ring entry that wraps is listed as two
-    // ranges.
+    // Convert each locally owned IPAM range to its first and last address. The last address cannot
+    // wrap around, because the status report splits a wrapping range in two.
     const { host, hostDeps } = this.#deps;
     const ranges = localRanges.flatMap(({ token, size }) => {
       const ends = [token, token + size - 1].map((end) => {

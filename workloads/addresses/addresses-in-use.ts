@@ -20,10 +20,10 @@ export type HostAddressInspector = Pick<HostNetwork, 'bridgeState' | 'attachment
 type StoredOwners = ReadonlyMap<Ip, { readonly ident: string; readonly watched: boolean }>;
 
 /**
- * Returns the stored owner of each address.
+ * Returns the owner of each allocated address, according to the state that was saved on disk.
  * @param snapshot The allocator's stored state, or null if there is none.
- * @param leased The CIDRs leased to container engines. Engines keep the addresses of stopped
- *   containers, so these are not released when a container exits.
+ * @param leased The CIDRs that were allocated to container engines. These stay allocated when a
+ *   container exits, because the engine may reuse them.
  */
 export const getStoredAddressOwners = (
   snapshot: IpamSnapshot | null,
@@ -43,11 +43,12 @@ export const getStoredAddressOwners = (
   ]);
 
 /**
- * Finds the addresses in use on the bridge and its workloads at startup, so that they can be
- * claimed. A workload that can configure its own addresses must not be able to take another
- * workload's address or exhaust the range. A pod can therefore only claim the addresses that port
- * security allows. Any other workload can claim at most `MAX_WORKLOAD_ADDRESSES` addresses that
- * have no stored owner.
+ * Finds the addresses that the bridge and its workloads are using at startup, so that the allocator
+ * can mark them as allocated.
+ *
+ * A workload could configure extra addresses to steal another workload's address or to exhaust the
+ * range. For a pod, only the addresses that port security allows are therefore returned. For any
+ * workload, at most `MAX_WORKLOAD_ADDRESSES` previously unknown addresses are returned.
  * @param storedOwners The stored owner of each address. It takes precedence over the owner found on
  *   the host.
  */

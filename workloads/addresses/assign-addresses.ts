@@ -50,7 +50,10 @@ export interface WorkloadAddressChange {
   readonly id: string;
   /** The affected addresses, in CIDR notation. */
   readonly cidrs: readonly string[];
-  /** Whether the workload has no addresses left, in which case its interface was removed too. */
+  /**
+   * Whether the operation removed the workload's last address. If so, its interface was removed
+   * too.
+   */
   readonly isLast: boolean;
 }
 
@@ -102,8 +105,8 @@ export class AddressAssigner {
     const wanted = this.#parse(args);
     const { id } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
-      // Read the addresses only once the queue runs this task, because a concurrent attach may have
-      // just changed them.
+      // Read the workload's addresses again now that this task has reached the front of the queue.
+      // An attach that was queued earlier may have changed them.
       const { addresses, isHalfAttached } = await workloads.identify(target);
       const chosen = this.#choose(wanted, addresses);
       const left = this.#leftOver(wanted, id, chosen);
@@ -143,8 +146,8 @@ export class AddressAssigner {
   }
 
   /**
-   * Removes addresses from the bridge and releases them. Returns the selected addresses, including
-   * any that were not on the bridge.
+   * Removes overlay addresses from the host's bridge and returns them to the allocator. The result
+   * lists every address that `args` selects, even if it was not on the bridge.
    */
   async hide(args: readonly string[]): Promise<readonly string[]> {
     const { host } = this.#deps;
@@ -178,8 +181,9 @@ export class AddressAssigner {
   }
 
   /**
-   * Obtains addresses and passes them to `use`. Newly allocated addresses are released on failure.
-   * Only `use` is serialised, so that a detach never waits for a slow allocation.
+   * Allocates the requested addresses and calls `use` to configure them. If any step fails, the
+   * newly allocated addresses are released. The allocation happens outside the workload's queue, so
+   * that a slow allocation never delays a detach.
    */
   async #withAddresses(
     wanted: readonly AddressArgument[],
@@ -206,8 +210,8 @@ export class AddressAssigner {
   }
 
   /**
-   * Verifies that a concurrent detach has not released the addresses.
-   * @throws {RequestError} `address-released` if it has.
+   * Verifies that the addresses are still allocated to `ident`.
+   * @throws {RequestError} `address-released` if a concurrent detach has released one of them.
    */
   #assertHeld(ident: string, cidrs: readonly Cidr[]): void {
     const { ipam } = this.#deps;
@@ -234,28 +238,33 @@ export class AddressAssigner {
       if (isUnused) await probes.expectUnused(cidr);
       return { cidr, fresh: false };
     }
-    // Don't wait for an unknown or unreachable range owner to grant an address that the user
-    // specified.
+    // The user chose this address, so claim it optimistically. The claim does not wait for approval
+    // if the peer that owns the address's range is unknown or unreachable.
     const request = { ident, cidr, watched, optimistic: true, anycast };
     return { cidr, fresh: await ipam.runner.claim(request, { ...options, isUnused }) };
   }
 
-  /** Returns whether two addresses map to the same IPv4 address in the allocator. */
+  /**
+   * Returns whether two addresses refer to the same allocation. An IPv4 address and the IPv6
+   * address derived from it count as the same.
+   */
   #isSame(a: Ip, b: Ip): boolean {
     const { ipv6Mapping } = this.#deps;
     return ipv6Mapping.toIpv4(a) === ipv6Mapping.toIpv4(b);
   }
 
   /**
-   * Returns the addresses that the arguments select. Specific addresses are included even if they
-   * are not configured.
+   * Returns the addresses that a detach or hide request refers to. A subnet argument selects the
+   * allocated addresses in `present` that lie in that subnet. An explicit address is always
+   * selected, even if it is not in `present`.
    */
   #choose(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
     const { ipam, ipv6Mapping } = this.#deps;
     const chosen = new Map<string, Cidr>();
     for (const argument of wanted) {
       if (argument.kind === 'exact') {
-        // An IPv4 address and its derived IPv6 address are both identified by the IPv4 form.
+        // Compare addresses in their IPv4 form, so that a derived IPv6 address matches the IPv4
+        // address that it was derived from.
         const name = formatCidr(ipv6Mapping.requireIpv4Cidr(argument.cidr));
         const cidr = present.find((one) => formatCidr(ipv6Mapping.requireIpv4Cidr(one)) === name);
         chosen.set(name, cidr ?? argument.cidr);
@@ -273,7 +282,10 @@ export class AddressAssigner {
     return [...chosen.values()];
   }
 
-  /** Returns the addresses that are allocated to `ident` but not configured on any interface. */
+  /**
+   * Returns the addresses in the requested subnets that are allocated to `ident` but are not in
+   * `chosen`. The caller must release these too, although they are not on the interface.
+   */
   #leftOver(wanted: readonly AddressArgument[], ident: string, chosen: readonly Cidr[]): Cidr[] {
     const { ipam, ipv6Mapping } = this.#deps;
     if (ipam === null) return [];
@@ -289,8 +301,8 @@ export class AddressAssigner {
   }
 
   /**
-   * Releases the removed addresses. An address stays allocated while the interface still has it
-   * with another prefix length, as can happen after the subnet is resized.
+   * Returns the removed addresses to the allocator. An address stays allocated if the interface
+   * still has the same address with a different prefix length.
    * @param before The interface's addresses before the removal.
    */
   async #release(removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {

@@ -1,7 +1,8 @@
 /**
- * Automatically assigns an overlay address to this host. This happens only once. Later runs restore
- * the stored bridge addresses (host/routes/exposures.ts), so `weave hide` is permanent. The
- * assignment runs in the background, because allocation may have to wait for other hosts.
+ * Automatically assigns an overlay address to this host when the router starts for the first time.
+ * Later starts only restore the stored addresses (host/routes/exposures.ts), so an address removed
+ * with `weave hide` does not come back. The assignment runs in the background, because allocation
+ * may have to wait for other hosts.
  */
 
 import type { Env } from '../../core/env.js';
@@ -20,8 +21,8 @@ import type { ExposeOptions } from '../attach-control.js';
 const MAX_HOST_FRACTION = 1 / 16;
 const WARNING_KEY = 'host address';
 /**
- * While no address needs to be assigned, only every tenth poll runs the check (once every five
- * seconds).
+ * Slows down polling while the host does not need an address. In that state, the check runs on only
+ * one in this many timer ticks, which is once every five seconds.
  */
 const IDLE_CHECK_RATIO = 10;
 
@@ -30,13 +31,19 @@ export interface MeshSummary {
   readonly targets: number;
   /** The number of hosts in the mesh, including this one. */
   readonly hosts: number;
-  /** Whether any neighbour runs Weave Net 2, which only assigns a host an address on request. */
+  /**
+   * Whether any directly connected peer runs Weave Net 2. If so, this host does not get an address
+   * automatically, which matches the behaviour of Weave Net 2.
+   */
   readonly hasLegacyPeers: boolean;
 }
 
 export type HostAddressAssignmentStep =
   | { readonly kind: 'rest' }
-  /** Wait for other hosts to connect, because one of them may own the whole range. */
+  /**
+   * Do not allocate an address until another host has connected. That host may already own the
+   * whole allocation range.
+   */
   | { readonly kind: 'wait' }
   | { readonly kind: 'take' };
 
@@ -77,7 +84,10 @@ export class HostAddressAssigner {
     deps.env.health.set(WARNING_KEY, null);
   }
 
-  /** The reason why no address was assigned in this run, or null. */
+  /**
+   * A message that explains why this host was not given an overlay address, or null if no problem
+   * has occurred since the router started.
+   */
   get warning(): string | null {
     return this.#deps.env.health.get(WARNING_KEY)[0] ?? null;
   }
@@ -114,9 +124,9 @@ export class HostAddressAssigner {
   }
 
   /**
-   * Returns whether the host is communicating with an underlay address inside the default subnet,
-   * and disables automatic assignment if so. An overlay address would divert that traffic to the
-   * bridge, which could disconnect the administrator.
+   * Checks whether this host is talking to an underlay address that lies inside the default overlay
+   * subnet. If it is, disables automatic address assignment and returns true. Adding an overlay
+   * address would divert that traffic to the bridge, which could disconnect an administrator.
    */
   #findsConflict(status: IpamStatus): boolean {
     const defaultSubnet = toCidr(status.defaultSubnet);

@@ -1,10 +1,13 @@
 /**
- * A journal of changes to the allocator's state since the last snapshot. Each change is one line,
- * appended with a single synchronous write. Checksums are chained, so truncated, modified, missing
- * and reordered lines are all detected.
+ * A journal of the changes to the allocator's state since the last snapshot. Each line holds a
+ * checksum and a JSON object, and is appended with one synchronous write. Each checksum also covers
+ * the previous checksum, so that damaged, missing and reordered lines are detected.
  *
- *    sum {"schema":2,"base":SNAPSHOT_ID,"after":PREVIOUS_SNAPSHOT_ID}
- *    sum {"head":{ring, …},"set":[owners],"gone":[IDs]}     omitted keys are unchanged
+ * The first line names the snapshot. Each later line is one change, and omits the keys that did not
+ * change:
+ *
+ *    CHECKSUM {"schema":2,"base":SNAPSHOT_ID,"after":PREVIOUS_SNAPSHOT_ID}
+ *    CHECKSUM {"head":{ring, …},"set":[owners],"gone":[IDs]}
  */
 import { createHash } from 'node:crypto';
 import { constants } from 'node:fs';
@@ -34,8 +37,8 @@ const headerSchema = z.object({
   schema: z.number(),
   base: z.string(),
   /**
-   * The ID of the previous snapshot. The current snapshot, `base`, is the previous snapshot with
-   * the previous journal applied.
+   * The ID of the snapshot that preceded `base`, or null if there was none. If `base` is corrupt,
+   * this ID allows the journal to be applied to the older snapshot.
    */
   after: z.string().nullable(),
 });
@@ -55,20 +58,20 @@ export interface JournalReplayResult {
   readonly snapshot: IpamSnapshot;
   readonly changes: number;
   /**
-   * The reason why reading stopped early, or null. `torn` means that the last write was
-   * interrupted.
+   * The reason why the journal could not be read to its end, or null if there was no error. `torn`
+   * means that the last write was interrupted, and `damaged` means any other corruption.
    */
   readonly fault: 'torn' | 'damaged' | null;
   readonly why: string;
 }
 
 /**
- * Replays a journal on top of a snapshot. A journal that belongs to a different snapshot is
+ * Applies the changes in a journal to a snapshot. A journal that belongs to a different snapshot is
  * ignored.
  * @param text The contents of the journal.
  * @param base The ID of `snapshot`.
- * @param link The header field that must equal `base`. Use `after` to recover from the previous
- *   snapshot when the journal's own snapshot is lost.
+ * @param link The field of the journal's header that must contain that ID. Pass `after` if the
+ *   journal's own snapshot is lost and `snapshot` is the one before it.
  */
 export function replayIpamJournal(
   text: string,

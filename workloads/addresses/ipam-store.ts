@@ -32,8 +32,8 @@ export class IpamFileStore implements IpamStore {
   /** The open journal, or null if the next change must be written as a snapshot. */
   #journal: IpamJournal | null = null;
   /**
-   * The state loaded at startup, kept only if it differs from the snapshot file because journal
-   * entries were applied.
+   * The state that was loaded at startup by applying the journal to the snapshot. It is null if the
+   * journal contained no changes.
    */
   #merged: IpamSnapshot | null = null;
   #limitBytes = MIN_LIMIT_BYTES;
@@ -64,7 +64,8 @@ export class IpamFileStore implements IpamStore {
     const stored = this.#file.load();
     if (stored === null) {
       const recovered = exists ? this.#loadPrevious() : null;
-      // Keep the journal for manual recovery, although it cannot be used without its snapshot.
+      // The journal cannot be applied without its snapshot. Rename it instead of deleting it, so
+      // that an administrator can still inspect it.
       this.#moveJournalAside('without-snapshot');
       this.#merged = recovered;
       return recovered;
@@ -104,14 +105,16 @@ export class IpamFileStore implements IpamStore {
     try {
       await journal.append(change);
     } catch (error) {
-      // A partial line may remain, so close the journal to force a new snapshot.
+      // The failed write may have left a partial line in the journal. Close the journal, so that
+      // the next change is written as a complete snapshot.
       await this.close();
       throw new WeaveError('state-unwritable', `${this.#journalPath}: ${errorText(error)}`);
     }
   }
 
   setAside(reason: 'other-peer' | 'other-range' | 'damaged'): void {
-    // Merge the journal into the snapshot first, because a single file is easier to restore.
+    // Before moving the state aside as a backup, merge the journal into the snapshot. A single file
+    // is easier for an administrator to restore.
     if (this.#merged !== null) this.#file.replaceSync({ ...this.#merged, id: randomUUID() });
     rmSync(this.#journalPath, { force: true });
     this.#removePrevious();
@@ -145,8 +148,9 @@ export class IpamFileStore implements IpamStore {
       const isFile = statSync(this.#journalPath, { throwIfNoEntry: false })?.isFile() === true;
       if (isFile) renameSync(this.#journalPath, previous(this.#journalPath));
       const journal = await IpamJournal.create(this.#journalPath, id, after);
-      // The new snapshot already includes this change. Append it to the journal as well, so that
-      // the state can be rebuilt from the previous snapshot and the two journals.
+      // The new snapshot already includes this change, but append it to the journal too. If the new
+      // snapshot is later corrupted, the state can then be rebuilt from the previous snapshot and
+      // the journals.
       await journal.append(change);
       this.#journal = journal;
     } catch (error) {

@@ -82,7 +82,7 @@ function parseIpamInit(text: string): IpamInitMode {
     }
     case 'seed':
       if (parameter === null) throw fail('seed mode requires peer name list');
-      // As in Weave Net 2, an empty seed list falls back to consensus.
+      // Treat `seed=` with no peer names as `consensus` mode, as Weave Net 2 does.
       if (parameter === '') return { mode: 'consensus', peers: null };
       return { mode: 'seed', peers: parameter.split(',').map((name) => parseSeed(name, fail)) };
     case 'observer':
@@ -103,8 +103,8 @@ function parseSeed(text: string, fail: (why: string) => Error): PeerName {
 }
 
 /**
- * Parses a duration such as `30m` or `36h` into milliseconds. Returns null, meaning never, for 0 or
- * an empty string. Throws if the duration is out of range.
+ * Parses `--ipalloc-reclaim-after`, such as `30m` or `36h`, into milliseconds. Returns null for `0`
+ * or an empty string, which disables automatic reclaiming. Throws if the duration is out of range.
  */
 function parseReclaimAfter(text: string): number | null {
   if (text === '' || text === '0') return null;
@@ -193,7 +193,10 @@ export function buildIpamConfig(
   });
 }
 
-/** Returns a warning if this peer is missing from its own seed list. */
+/**
+ * Returns a warning if `--ipalloc-init seed=…` is used and does not list this peer. Such a peer
+ * starts without any addresses to allocate.
+ */
 export function getIpamConfigWarnings(config: IpamConfig | null, name: PeerName | null): string[] {
   if (config?.init.mode !== 'seed' || name === null || config.init.peers.includes(name)) return [];
   const localName = formatPeerName(name);

@@ -6,7 +6,10 @@ import { parseNameServers } from '../../dns/resolv-conf.js';
 
 const TABLES = ['/proc/self/net/tcp', '/proc/self/net/tcp6'];
 const ESTABLISHED = '01';
-/** The prefix of an IPv4-mapped address in /proc/net/tcp6, in little-endian word order. */
+/**
+ * The prefix of an IPv4-mapped IPv6 address (`::ffff:0:0/96`), as it appears in /proc/net/tcp6.
+ * That file prints each 32-bit word in little-endian order.
+ */
 const MAPPED = '0000000000000000FFFF0000';
 
 /** Resolver configuration files. systemd-resolved lists its upstream servers in the second file. */

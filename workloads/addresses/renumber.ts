@@ -1,11 +1,12 @@
 /**
- * Renumbers local workloads whose addresses belong to other peers in the network that this host is
- * joining. No traffic is forwarded until renumbering is complete.
+ * Gives new addresses to local workloads when this host joins a network in which their addresses
+ * belong to other peers. No overlay traffic is forwarded until this is complete. The procedure
+ * depends on what uses the address:
  *
- *    this host           A new address is exposed, and then the old one is hidden.
+ *    this host           A new address is added to the bridge, and the old one is removed.
  *    Docker endpoint     The engine disconnects and reconnects the container.
  *    pod                 Pods cannot change address, so the interface is deleted on a conflict.
- *    attached workload   A new address gets the DNS names, and then the old one is detached.
+ *    attached workload   A new address takes over the DNS names, and the old one is removed.
  *    no known interface  The address is left alone, and both hosts report any conflict.
  */
 
@@ -28,8 +29,9 @@ import type { WorkloadRegistry } from '../registry/workload-registry.js';
  */
 const LIMIT_MS = 30_000;
 /**
- * The timeout for the remaining allocations once one allocation has timed out. It is short because
- * traffic is blocked until all workloads have been renumbered.
+ * A shorter timeout for allocating replacement addresses, used after the first allocation has timed
+ * out. Overlay traffic is blocked during renumbering, so the router must not wait 30 s for every
+ * workload.
  */
 const NEXT_LIMIT_MS = 1_000;
 /** How long `weave status` reports that a workload was renumbered. */
@@ -59,14 +61,15 @@ export interface WorkloadRenumbererDeps {
   };
   readonly docker: {
     /**
-     * Reconnects the container that has this address. Returns the container's new address, or null
-     * if the old address was not assigned through a container engine.
+     * Disconnects and reconnects the container that has this address, so that it gets a new
+     * address. Returns the new address, or null if the old address does not belong to a Docker
+     * network.
      */
     renumber(address: Ip): Promise<string | null>;
   } | null;
   readonly registry: Pick<WorkloadRegistry, 'getSpec'>;
   readonly names: {
-    /** Adds the new address to every DNS name that resolves to the old address. */
+    /** Registers the address `after` under every DNS name that resolves to the address `before`. */
     follow(before: string, after: string): void;
   } | null;
   readonly cni: { discard(ident: string): Promise<void> };

@@ -64,8 +64,8 @@ function allocationRoutes(ipam: IpamControl): Route[] {
     return { ident: identOf(request), watched: isParameterTrue(request, 'check-alive') };
   };
   /**
-   * Runs an allocator request. If the client set `check-alive`, this first verifies that the
-   * workload is running.
+   * Calls `ask` to perform an allocation or a claim. If the client set the `check-alive` parameter,
+   * this first verifies that the workload is running.
    */
   const run = async <T>(
     { ident, watched }: ReturnType<typeof parseOwner>,

@@ -26,8 +26,9 @@ export const toStoredAllocationRange = (
 });
 
 /**
- * Returns the effective IPAM configuration, with a warning if the configured range had to be
- * ignored.
+ * Returns the IPAM configuration that the router must use. If workloads still have addresses from
+ * the stored allocation range, that range overrides the configured one. In that case, `fault` holds
+ * a warning for the user.
  */
 export function resolveEffectiveIpamConfig(
   configured: IpamConfig | null,

@@ -10,17 +10,18 @@ import type { ContainerNamingRules } from './options.js';
 /** The maximum hostname length on Linux (HOST_NAME_MAX). */
 const MAX_CHARS = 64;
 /**
- * Matches the default hostname that a container engine assigns, which is a short container ID. If
- * the container shares another container's network namespace, the ID may be that of the other
- * container.
+ * Matches the default hostname that a container engine assigns, which is a 12-digit container ID.
+ * It is not necessarily the container's own ID, because containers that share a network namespace
+ * also share a hostname.
  */
 const SHORT_ID = /^[0-9a-f]{12}$/;
 
 /**
  * Returns a container's fully qualified DNS name, or null if the name would be invalid or too long.
- * A fully qualified hostname is used unchanged. Otherwise, the name is based on the configured
- * label, the custom hostname or the container name, in that order. `--hostname-match` is applied to
- * it, and the domain is appended.
+ *
+ * The name comes from the configured label, a custom hostname or the container name, whichever
+ * exists first. A fully qualified hostname is used unchanged. Any other name is rewritten with
+ * `--hostname-match` and gets the overlay's domain appended.
  */
 export function deriveContainerFqdn(
   container: ContainerInfo,

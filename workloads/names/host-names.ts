@@ -21,8 +21,8 @@ export interface HostDnsNameRegistrarDeps {
   /** Returns this host's overlay addresses, at most one per address family. */
   readonly addresses: () => readonly string[];
   /**
-   * Returns whether it is safe to choose a DNS name for this host, because other hosts' names have
-   * been received or no other hosts are expected.
+   * Returns whether this router has received the DNS names of the other hosts, or expects no other
+   * hosts. Until then, it cannot tell whether its own name is already taken.
    */
   readonly isSynced: () => boolean;
   readonly log: Logger;
@@ -31,9 +31,12 @@ export interface HostDnsNameRegistrarDeps {
 export class HostDnsNameRegistrar {
   readonly #localPeer: PeerName;
   readonly #deps: HostDnsNameRegistrarDeps;
-  /** The host's DNS name in the previous run. */
+  /** The DNS name that this host had before the router restarted, or null if it had none. */
   #previousName: string | null = null;
-  /** The cached result of `list()` and the table revision that it is valid for. */
+  /**
+   * The cached result of `list()`. The cache is valid while the DNS table's revision number equals
+   * `revision`.
+   */
   #listed: { readonly revision: number; readonly hosts: readonly NamedHost[] } | null = null;
 
   constructor(localPeer: PeerName, deps: HostDnsNameRegistrarDeps) {
@@ -41,7 +44,7 @@ export class HostDnsNameRegistrar {
     this.#deps = deps;
   }
 
-  /** Records the name that the host had in the previous run. */
+  /** Records the DNS name that this host had before the router restarted. */
   restore(hostname: string): void {
     this.#previousName = hostname;
   }
@@ -67,7 +70,9 @@ export class HostDnsNameRegistrar {
     log.info('registered DNS name for this host', { hostname, addresses: missing.join(' ') });
   }
 
-  /** Returns the named hosts, at most one per peer, sorted by hostname. */
+  /**
+   * Returns the hosts in the mesh that have registered a DNS name for themselves, sorted by name.
+   */
   list(): readonly NamedHost[] {
     const { names } = this.#deps;
     const { revision } = names.table;
@@ -87,8 +92,8 @@ export class HostDnsNameRegistrar {
   }
 
   /**
-   * Chooses this host's DNS name. If another host already has the name, this host adds a suffix,
-   * and keeps the suffix across restarts.
+   * Chooses this host's DNS name. If another host already has the name, a suffix from this host's
+   * peer name is appended. The host then keeps that suffix, even after a restart.
    * @param present This host's current DNS name, or null if it has none.
    */
   #choose(present: string | null): string | null {
@@ -97,8 +102,8 @@ export class HostDnsNameRegistrar {
     const label = toDnsLabel(nickname());
     if (label === null) return null;
     const end = formatPeerName(localPeer).replaceAll(':', '').slice(-4);
-    // If the previous name had no suffix, treat it as a new registration, because another host may
-    // have taken the name in the meantime.
+    // Only reuse the name from before the restart if it had a suffix. The plain name must be
+    // checked again, because another host may have taken it in the meantime.
     const former = this.#previousName === `${label}.${names.domain}` ? null : this.#previousName;
     return chooseUniqueDnsName(names, {
       label,
@@ -113,16 +118,16 @@ export class HostDnsNameRegistrar {
 }
 
 export interface UniqueNameRequest {
-  /** The desired first label of the name. */
+  /** The desired name without the domain, for example `web` for `web.weave.local`. */
   readonly label: string;
-  /** The currently registered name, or null. */
+  /** The DNS name that the requesting host or VM already has, or null if it has none. */
   readonly present: string | null;
   /** The suffix to append if the name is already taken. */
   readonly suffix: string;
   readonly isOther: (entry: DnsNameEntry) => boolean;
   /**
-   * Returns whether the given entry wins when both owners have already registered the same name,
-   * for example after two networks merge.
+   * Breaks the tie when the requester and another owner have both registered the same name, for
+   * example after two networks merge. Returns true if the other owner's `entry` keeps the name.
    */
   readonly hasPriority: (entry: DnsNameEntry) => boolean;
 }

@@ -53,8 +53,8 @@ import {
 import { HostsFile } from './write-etc-hosts.js';
 
 /**
- * How long to wait for other hosts to connect before registering this host's DNS name. Their
- * entries show whether the name is already taken.
+ * How long to wait for other hosts to connect before registering this host's DNS name. The router
+ * needs their DNS entries to check whether the name is already taken.
  */
 const PEER_SYNC_TIMEOUT_MS = 30_000;
 
@@ -70,8 +70,8 @@ export interface NameServiceOptions {
   /** Whether to register this host's nickname as a DNS name. */
   readonly namesHost: boolean;
   /**
-   * The root of the file system whose `etc/hosts` is updated with overlay host names, or null to
-   * leave /etc/hosts unchanged.
+   * The root directory under which `etc/hosts` is located. The router writes the names of the
+   * overlay's hosts to that file. If this is null, no file is written.
    */
   readonly hostsRoot: string | null;
 }
@@ -218,7 +218,8 @@ export class NameService implements DnsNameControl {
       const nowMs = clock.nowMs();
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
     });
-    // With `--no-expose`, remove any /etc/hosts entries that an earlier run added.
+    // This host has no DNS name if `--no-expose` is set. In that case, remove any /etc/hosts
+    // entries that the router added before it restarted.
     if (this.#hosts === null) this.forgetHosts();
     else {
       this.#endHosts = scheduler.every(500, 'host name registration', () => this.#checkHosts());
@@ -244,8 +245,9 @@ export class NameService implements DnsNameControl {
   }
 
   /**
-   * Returns the addresses to register under this host's DNS name. An address in the allocation
-   * range is preferred, because other hosts can reach it.
+   * Returns the addresses that this host's DNS name should resolve to: one overlay address and its
+   * derived IPv6 address. An address in the allocation range is preferred, because other hosts can
+   * reach it.
    */
   #ownAddresses(): readonly string[] {
     const { range } = this.#options;
@@ -268,8 +270,8 @@ export class NameService implements DnsNameControl {
     const exposed = this.#deps.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
     const hosts = this.hosts;
     const isNamed = hosts.some(({ peer }) => peer === this.#options.localPeer);
-    // Leave the previous run's /etc/hosts entries in place until this host has registered its DNS
-    // name.
+    // Do not rewrite /etc/hosts until this host has registered its own DNS name. Shortly after a
+    // restart, the list of hosts is still incomplete.
     if (exposed.length > 0 && !isNamed) return;
     const reached = hosts.filter(({ address }) =>
       exposed.some((network) => cidrContains(network, parseIp(address))),
@@ -315,8 +317,8 @@ export class NameService implements DnsNameControl {
   }
 
   /**
-   * Returns the listening address that workloads are most likely to reach, or null if there is
-   * none.
+   * Returns the DNS server address that workloads should use, preferring an address on a Docker
+   * bridge or the Weave bridge. Returns null if the server has no suitable address.
    */
   servedAddress(): string | null {
     const { host } = this.#options.config.listen;
@@ -351,8 +353,8 @@ export class NameService implements DnsNameControl {
    */
   addressAndPort(): string {
     const { port, clientPort } = this.#options.config.listen;
-    // If queries to port 53 are redirected, use the real port on loopback, where neither a firewall
-    // nor another DNS server can interfere.
+    // If port 53 is only a NAT redirect to the server, return the server's real port on 127.0.0.1.
+    // That address works even if a firewall blocks port 53 or another DNS server uses it.
     return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${port}`;
   }
 
@@ -420,7 +422,7 @@ export class NameService implements DnsNameControl {
     return this.#deps.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
   }
 
-  /** Registers the DNS names of a newly attached workload. See `WorkloadDnsNameRegistrar.attached`. */
+  /** Registers the DNS names of a newly attached workload. */
   async workloadAttached(
     id: string,
     cidrs: readonly string[],
@@ -428,8 +430,8 @@ export class NameService implements DnsNameControl {
     former: PreviousContainerNames | null = null,
   ): Promise<void> {
     await this.#workloads.attached(id, cidrs, names, former);
-    // Add the new subnets incrementally, because listing all workloads on every attach would be
-    // slow.
+    // Add this workload's subnets to the list of overlay subnets. Rebuilding the whole list on
+    // every attach would be too slow.
     const fresh = networksOf(cidrs).filter((network) => !hasCidr(this.#networks, network));
     this.#networks = [...this.#networks, ...fresh];
     await this.onNamed(id);
@@ -440,7 +442,10 @@ export class NameService implements DnsNameControl {
     this.#workloads.detached(id, cidrs);
   }
 
-  /** Adds the new address to every local name that resolves to the old address. */
+  /**
+   * Registers the address `after` under every local DNS name that resolves to the address `before`.
+   * This is used when a workload is given a new address.
+   */
   follow(before: string, after: string): void {
     const former = this.#withDerivedIpv6([before]).map(stripPrefixLength);
     const next = this.#withDerivedIpv6([after]).map(stripPrefixLength);
@@ -470,7 +475,10 @@ export class NameService implements DnsNameControl {
     return container !== null && !container.isRunning;
   }
 
-  /** Resolves a target to its ID in the workload registry. */
+  /**
+   * Returns the workload ID for a container name, container ID, namespace or PID. Returns `target`
+   * unchanged if no such workload is found.
+   */
   async #identify(target: string): Promise<string> {
     const { workloads } = this.#deps;
     const known = await workloads.identify(target).catch(() => null);
@@ -536,18 +544,18 @@ export class NameService implements DnsNameControl {
   }
 
   /**
-   * Registers DNS names for workloads that are already attached. Names may be missing if a workload
-   * was attached while DNS was disabled, while a different domain was configured, or while its
-   * container engine was unreachable.
-   * @param areContainers If true, only containers are processed, which requires a reachable engine.
-   *   If false, only other workloads are processed.
+   * Registers any missing DNS names for workloads that are already attached. A name can be missing
+   * if DNS was disabled or the container engine was unreachable when the workload was attached.
+   * @param areContainers True to process only containers, or false to process only other workloads.
+   *   Containers can only be processed while their engine is reachable.
    */
   async #nameWorkloads(areContainers: boolean): Promise<void> {
     const { host, workloads } = this.#deps;
     const ports = workloads.registry.ports();
     for (const { ident, portName, cidrs } of await host.attachments()) {
       const id = [ports.get(portName) ?? '', ident].find(isContainerId) ?? ident;
-      // Containers on Docker networks are named by the Docker plugin instead.
+      // Skip workloads of the kind that was not requested. Also skip containers on Docker networks,
+      // because the Docker plugin registers their names.
       if (isContainerId(id) !== areContainers || !portName.startsWith(WORKLOAD_VETH_NAME_PREFIX))
         continue;
       const spec = workloads.registry.getSpec(id);
@@ -569,7 +577,8 @@ export class NameService implements DnsNameControl {
     const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
     const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
     const { range } = this.#options;
-    // Keep the subnets of workloads that were attached while the list was being read.
+    // Keep any subnets that were added during the `await` above. They belong to newly attached
+    // workloads, which may be missing from `workloads`.
     const recent = this.#networks.filter((network) => !before.includes(network));
     const shared = this.#deps.hostDeps.ipv6Mapping.withDerived(range === null ? [] : [range]);
     this.#networks = [...shared, ...networksOf(cidrs), ...recent];

@@ -33,8 +33,8 @@ export interface DnsReportInput {
   readonly tombstones: number;
   readonly counters: Readonly<Record<string, number>>;
   /**
-   * The clock skew, in seconds, relative to a peer whose DNS entries are being rejected because of
-   * the skew. Null if no entries are being rejected.
+   * The difference in seconds between a peer's clock and this host's clock. It is only set while
+   * the difference is so large that the peer's DNS entries are rejected, and is null otherwise.
    */
   readonly clockSkewS: number | null;
   readonly server: DnsServerStatus;

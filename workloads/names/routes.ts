@@ -55,8 +55,8 @@ export function nameRoutes(names: DnsNameControl): Route[] {
         handle: add,
       }),
     ),
-    // Unknown parameters are rejected, because ignoring a misspelt filter would delete too many
-    // records.
+    // The DELETE routes list their parameters, so that any other parameter is rejected. If a
+    // misspelt filter were ignored, the request would delete too many DNS records.
     ...[ApiPath.nameOf, ApiPath.namesOf, ApiPath.names].map(
       (path): Route => ({
         method: 'DELETE',
@@ -106,7 +106,8 @@ async function listNames(names: DnsNameControl, request: HttpRequest, reply: Htt
 const viewOf = (entry: DnsNameEntry) => ({
   ContainerID: entry.containerId,
   Origin: entry.origin,
-  // Weave Net 2 only has A records, so other record types use additional fields.
+  // Use Weave Net 2's `Addr` field for A records. Weave Net 2 had no other record types, so those
+  // are described by `Type` and `Data`.
   ...(entry.type === 'A' ? { Addr: entry.data } : { Type: entry.type, Data: entry.data }),
   Hostname: entry.hostname,
   Version: entry.version,
@@ -114,8 +115,8 @@ const viewOf = (entry: DnsNameEntry) => ({
 });
 
 /**
- * Builds the filter for a DELETE request. Both the query string and the form body are read, because
- * overlooking a parameter would delete too many records.
+ * Returns the filter that selects the DNS records to remove for a DELETE request. Parameters are
+ * read from both the query string and the form body.
  */
 function filterOf(request: HttpRequest): DnsEntryFilter {
   const { container } = request.params as Path;

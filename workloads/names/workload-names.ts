@@ -18,7 +18,7 @@ import type { ContainerNamingRules } from './options.js';
 /** A container's names before it was renamed. */
 export interface PreviousContainerNames {
   readonly container: string;
-  /** The DNS names that were requested because of the old container name. */
+  /** The extra DNS names that were registered for the container under its old name. */
   readonly given: readonly string[];
 }
 
@@ -43,11 +43,14 @@ export class WorkloadDnsNameRegistrar {
   }
 
   /**
-   * Registers a workload's names for its addresses.
+   * Registers a workload's DNS names.
    * @param id The workload's ID in the registry.
-   * @param cidrs Its IPv4 and IPv6 addresses. Those that were attached without a name are skipped.
-   * @param given The names given to the attach. A container also gets its derived name.
-   * @param former The names from before a rename, which are removed unless they still apply.
+   * @param cidrs The workload's IPv4 and IPv6 addresses. Addresses that were attached with DNS
+   *   registration disabled are skipped.
+   * @param given The names that the user requested. A container also gets a name derived from its
+   *   container name or hostname.
+   * @param former The container's names before it was renamed. Those that no longer apply are
+   *   removed.
    */
   async attached(
     id: string,
@@ -60,8 +63,8 @@ export class WorkloadDnsNameRegistrar {
     const nameless = ipv6Mapping.withDerivedStrings(registry.getSpec(id)?.nameless ?? []);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
-      // Remove the name from addresses that should no longer have a DNS name, in case an earlier
-      // attach registered it for them.
+      // Some addresses were attached with DNS registration disabled. Remove any records that an
+      // earlier attach created for those addresses.
       this.#remove({ hostname, containerId: id }, nameless);
     }
     const { domain } = this.#deps.names;
@@ -89,7 +92,8 @@ export class WorkloadDnsNameRegistrar {
 
   #ownNames(container: ContainerInfo | null): readonly string[] {
     const { names, log } = this.#deps;
-    // A container that has exited may still have a port on the bridge.
+    // Do not name a container that has exited. Its interface can remain on the bridge for a few
+    // seconds after the exit.
     if (container === null || !container.isRunning) return [];
     const name = deriveContainerFqdn(container, this.#naming, names.domain);
     if (name === null)

@@ -12,8 +12,9 @@ import { editFile } from '../../core/io/edit-file.js';
 import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
 
 /**
- * Returns the root directory that contains the host's /etc. Returns null if the router runs in a
- * separate network namespace, because /etc/hosts applies to the host's initial network namespace.
+ * Returns the root directory under which the host's /etc/hosts is located. Returns null if the
+ * router runs in a separate network namespace, because the host's programs could not reach the
+ * overlay addresses there.
  * @param hostRoot The value of `--host-root`.
  */
 export const findEtcHostsRoot = (hostRoot: string): string | null =>
@@ -29,8 +30,8 @@ export class HostsFile {
   readonly #root: string;
   readonly #health: HealthTracker;
   /**
-   * A fingerprint of the file's metadata and of the lines last written. It is used to skip
-   * redundant writes.
+   * The file's metadata and the overlay's entries at the time of the last write. The next write is
+   * skipped if neither has changed.
    */
   #written = '';
 

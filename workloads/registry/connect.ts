@@ -58,14 +58,15 @@ export interface WorkloadInterfaceSpec {
    */
   readonly portName?: string;
   /**
-   * The port's alias: `cni:…` for a pod, and otherwise the name shown by `weave ps`. May be empty.
+   * The interface alias of the host end of the veth pair. It is `cni:…` for a pod. For other
+   * workloads, it is the name that `weave ps` shows, or an empty string.
    */
   readonly alias: string;
   /** The IPv4 and IPv6 addresses to add. Existing addresses are kept. */
   readonly addresses: readonly Cidr[];
   /**
-   * The routes to add, in order. Applications may wait for the last route as a sign that the
-   * network is ready.
+   * The routes to add inside the workload, in order. The order matters, because an application may
+   * start using the network as soon as the last route appears.
    */
   readonly routes: readonly PlannedRoute[];
   /** The MAC address for a new interface, or null for a random one. */
@@ -111,8 +112,8 @@ export class WorkloadConnector {
   readonly #bridge: string;
   readonly #deps: WorkloadConnectorDeps;
   /**
-   * Lets only one attach start per event loop iteration. BOUNDED by the number of calls in
-   * progress.
+   * A queue that starts at most one attach per event loop iteration, so that a burst of attaches
+   * does not block the router. BOUNDED by the number of calls in progress.
    */
   readonly #attachQueue = new SerialQueue();
 
@@ -122,9 +123,10 @@ export class WorkloadConnector {
   }
 
   /**
-   * Creates the veth pair, or finishes configuring an existing one.
-   * @returns Both ends of the pair, and the destinations that the workload already routes through
-   *   another interface.
+   * Creates a workload's veth pair and configures it. If the pair already exists, any missing
+   * configuration is added.
+   * @returns Both ends of the pair. `routedElsewhere` lists the requested routes that were skipped
+   *   because they already exist on another interface.
    * @throws {RequestError} `interface-foreign` if an interface name is taken.
    * @throws {WeaveError} `bridge-missing` or `ip-failed`.
    */
@@ -158,10 +160,9 @@ export class WorkloadConnector {
   }
 
   /**
-   * Returns the workload's veth pair, or null if the interface does not exist or does not connect
-   * this attachment to the bridge.
-   * @param alias The bridge port's alias. For a pod, only the port of the same CNI attachment
-   *   matches.
+   * Looks up the veth pair whose workload end is `interfaceName`. Returns null if the interface
+   * does not exist, is not connected to the Weave bridge, or belongs to a different attachment.
+   * @param alias The alias of the host end. For a pod, this identifies the CNI attachment.
    */
   find(netns: NetnsHandle, interfaceName: string, alias: string): WorkloadVeth | null {
     const { ip, netns: namespaces } = this.#deps;
@@ -199,8 +200,9 @@ export class WorkloadConnector {
   }
 
   /**
-   * Updates the workload's routes through this host to use the current gateway addresses. Routes
-   * added by other software are left alone.
+   * Changes the gateway of a workload's routes after this host's overlay address has changed.
+   * `former` lists the routes that were installed before, and `wanted` lists their replacements.
+   * Routes that other software added are left alone.
    */
   moveRoutes(
     netns: NetnsHandle,
@@ -227,7 +229,11 @@ export class WorkloadConnector {
     }
   }
 
-  /** Updates an existing interface's derived IPv6 addresses to match the current prefix. */
+  /**
+   * Adds and removes IPv6 addresses on a workload's interface, so that they match the overlay's
+   * current IPv6 prefix. Each IPv6 address is derived from that prefix and one of the workload's
+   * IPv4 addresses.
+   */
   async syncDerivedIpv6(
     netns: NetnsHandle,
     { port, link }: WorkloadVeth,
@@ -262,15 +268,16 @@ export class WorkloadConnector {
     removed: readonly Cidr[],
   ): Promise<void> {
     const { ip, nft, sysctl, ipv6Mapping } = this.#deps;
-    // Delete the interface once no assigned address remains. IPv6 addresses that were configured
-    // automatically do not count.
+    // Delete the interface if it has no addresses left. IPv6 addresses that were derived from an
+    // IPv4 address are not counted.
     if (ipv6Mapping.withoutDerived(rest).length === 0) {
       await this.detach(port);
       if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, getMulticastFilterChainName(dev));
       return;
     }
-    // Enable promote_secondaries first, because Weave Net 2 did not set it. Without it, deleting a
-    // primary address also deletes the other addresses in its subnet.
+    // Enable the `promote_secondaries` sysctl, which is not set on interfaces that Weave Net 2
+    // created. Without it, deleting a primary address also deletes the other addresses in its
+    // subnet.
     sysctl.writeAll(netns, buildNeighbourSysctls(dev));
     ip.change(
       netns,
@@ -360,7 +367,8 @@ export class WorkloadConnector {
     const { pod, alias, hairpin } = plan;
     const { name } = port;
     if (pod !== null) {
-      // Apply port security before the port comes up.
+      // Install the anti-spoofing rules before the bridge port comes up, so that the pod can never
+      // send unfiltered traffic.
       const addresses = plan.addresses.map(({ address }) => address);
       await portSecurity.add({ name, mac: parseMac(link.mac), addresses, pod });
     }
@@ -407,8 +415,9 @@ const portNameFor = (alias: string, netns: NetnsHandle): string =>
   isPodAlias(alias) ? derivePodVethName(alias) : deriveWorkloadVethName(netns.inode);
 
 /**
- * Returns whether the bridge port belongs to the attachment with this alias. Each CNI attachment
- * has a dedicated port, whereas all other attachments of a workload share one port.
+ * Returns whether a bridge port belongs to the attachment that `alias` identifies. A pod's alias
+ * matches only the port whose name is derived from that alias. Any other alias matches every port
+ * that does not belong to a pod.
  */
 const ownsPort = (alias: string, port: LinkState): boolean =>
   isPodAlias(alias) ? port.name === derivePodVethName(alias) : !isPodAlias(port.alias);

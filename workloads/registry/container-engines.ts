@@ -37,8 +37,8 @@ export function createContainerEngines(
 }
 
 /**
- * Extracts the ID and name of each container from a container list. Names with a slash after the
- * first character are Docker link aliases, and are skipped.
+ * Returns the ID and name of each container in a Docker API container list. Docker also lists link
+ * aliases such as `/web/db` among a container's names, and those are ignored.
  */
 function namesOf(list: unknown): [string, string][] {
   if (!Array.isArray(list)) return [];

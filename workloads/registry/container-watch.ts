@@ -16,8 +16,8 @@ const FIRST_DELAY_MS = 1000;
 const DELAY_GROWTH = 1.5;
 const MAX_DELAY_MS = 20_000;
 /**
- * The maximum reconnection backoff while a container engine is stopped. It is short because
- * containers that start together with the engine have no addresses until the router reconnects.
+ * The maximum delay between checks for whether a stopped container engine has started. It is short
+ * because the engine's containers have no overlay addresses until the router has reconnected.
  */
 const MAX_STOPPED_MS = 5_000;
 
@@ -89,7 +89,10 @@ class Engine {
   readonly #handlers: ContainerWatchHandlers;
   readonly #log: Logger;
   readonly #isUp: (socketPath: string) => Promise<boolean>;
-  /** A generation counter that invalidates pending work after each start or stop. */
+  /**
+   * A counter that is incremented whenever the watcher starts or stops. An asynchronous connection
+   * attempt is abandoned if the counter has changed since the attempt began.
+   */
   #run = 0;
   /**
    * Events received while the container list was being read. BOUNDED by the 5 s timeout of that
@@ -114,8 +117,9 @@ class Engine {
   }
 
   /**
-   * Returns whether the engine is installed on this host. An engine that was reachable earlier
-   * still counts, because a stopped engine may remove its socket while its containers still exist.
+   * Returns whether the container engine is installed on this host. This is true if its socket
+   * exists or if the router has connected to it before. A stopped engine may remove its socket
+   * although its containers still exist.
    */
   isPresent(): boolean {
     return this.#wasConnected || existsSync(this.socketPath);
@@ -134,7 +138,8 @@ class Engine {
     const isUp = await this.#isUp(this.socketPath).catch(() => false);
     if (run !== this.#run) return;
     if (!isUp) {
-      // Back off, because searching for the engine's process is slow on hosts with many processes.
+      // Retry with increasing delays. Each check scans /proc for the engine's process, which is
+      // slow on a busy host.
       this.#tryLater(MAX_STOPPED_MS);
       return;
     }

@@ -15,7 +15,8 @@ export interface HostGatewayState {
   readonly addresses: readonly Cidr[];
   readonly forwardsIpv6: boolean;
   /**
-   * Returns the resolver settings for a workload with the given gateway, or null if there are none.
+   * Returns the resolv.conf settings for a workload that uses the given gateway, or null if the
+   * workload cannot use this host's DNS server.
    */
   readonly resolverForGateway: (gateway: Ip) => ResolverConfig | null;
 }
@@ -39,11 +40,11 @@ export function computeDesiredNetworkConfig(
 ): WorkloadNetworkConfig {
   const hasIpv4 = cidrs.some(({ address }) => ipFamily(address) === 4);
   const gatewayOf = (family: 4 | 6): Ip | null => {
-    // Without IPv6 forwarding, an IPv6 route would only make applications wait before falling back
-    // to IPv4.
+    // Do not give a dual-stack workload an IPv6 gateway if this host does not forward IPv6.
+    // Applications would try IPv6 first and have to wait for a timeout.
     if (family === 6 && hasIpv4 && !forwardsIpv6) return null;
-    // The host and the workload may have different prefix lengths, so check that each address is in
-    // the other's subnet.
+    // A host address can only be the workload's gateway if each address is in the other's subnet.
+    // Both directions are checked because the prefix lengths may differ.
     const isOnLink = (hostCidr: Cidr): boolean =>
       ipFamily(hostCidr.address) === family &&
       cidrs.some(

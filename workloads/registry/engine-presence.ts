@@ -16,8 +16,8 @@ const SYSTEMCTL_TIMEOUT_MS = 2_000;
 /** The PID of dockerd when it was last found. */
 let lastPid = '';
 /**
- * The newest PID on the host at the time of the last /proc scan that found no dockerd. No further
- * scan is needed until a new process starts.
+ * The most recently allocated PID at the time when a scan of /proc last failed to find dockerd. If
+ * that PID is still the most recent one, no process has started since, and the scan can be skipped.
  */
 let newestWithout = '';
 
@@ -32,8 +32,9 @@ export function isContainerEngineAvailable(socketPath: string, root = ''): boole
 }
 
 /**
- * Like `isContainerEngineAvailable`, but also returns false while Docker is shutting down. A connection attempt
- * at that point would make systemd restart Docker.
+ * Returns whether it is safe to connect to the container engine. In addition to the checks of
+ * `isContainerEngineAvailable`, this verifies that Docker is not shutting down. A connection during
+ * shutdown would make systemd restart Docker.
  */
 export async function isContainerEngineReady(socketPath: string): Promise<boolean> {
   if (!isContainerEngineAvailable(socketPath)) return false;
@@ -61,8 +62,8 @@ function hasDockerProcess(root: string): boolean {
 }
 
 /**
- * Returns the most recently allocated PID. The value changes whenever a process or thread is
- * created, so it always changes when an engine starts. Source: proc(5).
+ * Returns the PID that the kernel allocated most recently, from /proc/loadavg. Returns an empty
+ * string if the file cannot be read. Source: proc(5).
  */
 function newestPid(root: string): string {
   try {

@@ -37,12 +37,13 @@ export interface ReconcilerDeps {
   readonly connector: Pick<WorkloadConnector, 'find' | 'moveRoutes' | 'syncDerivedIpv6'>;
   readonly ipv6Mapping: Ipv6Mapping;
   /**
-   * The allocation range, or null if IPAM is disabled. For any workload in this range, the host can
-   * allocate itself a gateway address.
+   * The IPAM allocation range, or null if IPAM is disabled. The warning about a missing gateway is
+   * only raised for workloads in this range.
    */
   readonly range: Cidr | null;
   /**
-   * Returns the resolver settings for a workload with the given gateway, or null if there are none.
+   * Returns the resolv.conf settings for a workload that uses the given gateway, or null if the
+   * workload cannot use this host's DNS server.
    */
   readonly resolverForGateway: HostGatewayState['resolverForGateway'];
   /**
@@ -55,7 +56,10 @@ export interface ReconcilerDeps {
 interface DesiredState {
   readonly entry: StoredWorkload;
   readonly wanted: WorkloadNetworkConfig;
-  /** A fingerprint of the desired configuration, used to skip workloads that are up to date. */
+  /**
+   * The desired configuration serialised as JSON. A workload is skipped if this string has not
+   * changed since the workload was last configured.
+   */
   readonly key: string;
 }
 
@@ -63,8 +67,8 @@ export class WorkloadReconciler {
   readonly #deps: ReconcilerDeps;
   readonly #queue = new SerialQueue();
   /**
-   * The fingerprint of the configuration last applied to each workload during this run. BOUNDED by
-   * the number of workloads.
+   * The configuration that was last applied to each workload, serialised as JSON and keyed by
+   * workload ID. BOUNDED by the number of workloads.
    */
   #done = new Map<string, string>();
 
@@ -78,7 +82,10 @@ export class WorkloadReconciler {
     this.#deps = deps;
   }
 
-  /** Reconciles all workloads. Call this after any relevant change, and every few seconds. */
+  /**
+   * Updates the routes, DNS settings and IPv6 addresses of all workloads. Call this every few
+   * seconds, and after a workload's or the host's addresses change.
+   */
   async check(): Promise<void> {
     await this.#queue.run('', () => this.#check());
   }
@@ -140,8 +147,8 @@ export class WorkloadReconciler {
 
   #desiredState(entry: StoredWorkload, state: HostGatewayState): DesiredState {
     const cidrs = this.#deps.ipv6Mapping.withDerived((entry.spec?.cidrs ?? []).map(parseCidr));
-    // A pod keeps the routes that were reported to its runtime, even if IPv6 forwarding is disabled
-    // later.
+    // For pods, always assume that IPv6 forwarding is enabled. A pod's routes were reported to the
+    // container runtime, so they must not be removed if forwarding is disabled later.
     const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
     const wanted = computeDesiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
     return { entry, wanted, key: JSON.stringify([entry.port, wanted]) };
@@ -158,8 +165,9 @@ export class WorkloadReconciler {
   }
 
   /**
-   * Enables masquerading for automatically assigned host addresses that workloads use as a gateway.
-   * Those addresses are then treated as if the user had exposed them.
+   * Enables masquerading on each automatically assigned host address that a workload uses as its
+   * gateway. Workloads need masquerading to reach external networks. The address is then no longer
+   * marked as automatic.
    */
   async #promoteGateways(all: readonly Pick<DesiredState, 'wanted'>[]): Promise<void> {
     const { host, ipv6Mapping } = this.#deps;
@@ -183,8 +191,8 @@ export class WorkloadReconciler {
       const isPod = id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
       const found = connector.find(netns, dev, isPod ? id : '');
       if (found?.port.name !== port) return;
-      // Skip pods, whose addresses cannot change, and containers on Docker networks, whose
-      // addresses Docker assigns.
+      // Update the workload's IPv6 addresses, unless it is a pod or a container on a Docker
+      // network. A pod's addresses cannot change, and Docker manages the addresses on its networks.
       if (!isPod && spec !== null) {
         await connector.syncDerivedIpv6(netns, found, spec.cidrs.map(parseCidr));
       }

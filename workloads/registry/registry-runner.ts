@@ -28,8 +28,8 @@ import {
 import type { WorkloadStore } from './workload-store.js';
 
 /**
- * The interval between checks of all workloads. These checks also detect the exit of a workload
- * without a bridge port, which generates no event.
+ * The interval between checks of whether each workload is still running. Polling is needed because
+ * no event reports the exit of a namespace or process that has no bridge port.
  */
 const FULL_CHECK_INTERVAL_MS = 5000;
 
@@ -50,8 +50,8 @@ export interface WorkloadListener {
 }
 
 /**
- * The services that perform the registry's actions. A service is absent while it is disabled or not
- * yet started.
+ * The services that release addresses, remove DNS names and reattach containers on behalf of the
+ * workload registry. Each service is registered through `use` when it starts.
  */
 export interface RegistryActionHandlers {
   readonly addresses: Pick<IpamRunner, 'cancelRequestsFor' | 'holderOf' | 'workloadGone'>;
@@ -102,8 +102,8 @@ export class WorkloadRegistryRunner {
   #lastCheckMs = 0;
 
   /**
-   * Creates the runner. Do this before other services list the workloads, so that no change is
-   * missed.
+   * Creates the runner and records the bridge's current ports. Create it before other services list
+   * the workloads, so that those services are notified of every later change.
    */
   constructor(
     { bridge, engineSockets }: WorkloadRegistryRunnerOptions,
@@ -148,9 +148,10 @@ export class WorkloadRegistryRunner {
   }
 
   /**
-   * Reconciles the stored workloads with the host's interfaces at startup. The bridge must already
-   * exist.
-   * @param holders The IDs of the workloads that own addresses, mapped to their ports.
+   * Compares the stored workloads with the host's interfaces at startup, and releases the addresses
+   * of workloads that have exited. The bridge must already exist.
+   * @param addressOwners The bridge port name of each workload that has allocated addresses, keyed
+   *   by workload ID.
    */
   async begin(addressOwners: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
     const interfaces = await this.#deps.host.interfaceNames();
@@ -179,8 +180,9 @@ export class WorkloadRegistryRunner {
   }
 
   /**
-   * Resolves a target to a workload. Different targets can refer to the same workload. If the
-   * workload already has addresses, the ID that they are allocated to is returned.
+   * Looks up the workload for a container, network namespace or PID. If the workload already has
+   * addresses, the returned `id` is the ID under which they were allocated. A workload therefore
+   * keeps one ID, however the user refers to it.
    * @throws {RequestError} If the target is not a workload.
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
@@ -193,7 +195,10 @@ export class WorkloadRegistryRunner {
     return { ...found, id: first ?? found.ident };
   }
 
-  /** Marks a workload as running, and optionally records its port. */
+  /**
+   * Marks a workload as running, so that its addresses are released when it exits. `port` is the
+   * name of its bridge port, if known.
+   */
   expect(id: string, port?: string | null): void {
     this.#drive(() => this.#registry.expect(id, port));
   }
@@ -203,7 +208,7 @@ export class WorkloadRegistryRunner {
     this.#drive(() => this.#registry.addSpec(id, spec));
   }
 
-  /** Records the workload's routes through this host. */
+  /** Records the routes for which the workload uses this host as its gateway. */
   setRoutes(id: string, routes: readonly GatewayRoute[]): void {
     this.#drive(() => this.#registry.setRoutes(id, routes));
   }
@@ -219,7 +224,8 @@ export class WorkloadRegistryRunner {
    */
   async restarted(id: string): Promise<void> {
     this.#drive((nowMs) => this.#registry.handleContainer({ kind: 'started', id }, nowMs));
-    // Loop, because a failed attach may be retried with different addresses.
+    // Wait until no attach is in progress for this container. A failed attach can immediately start
+    // a second attempt with different addresses.
     for (let one = this.#attaching.get(id); one !== undefined; one = this.#attaching.get(id)) {
       await one;
     }
@@ -246,12 +252,17 @@ export class WorkloadRegistryRunner {
   }
 
   #handleContainer(event: ContainerEvent): void {
-    // Notify the listeners first, so that they can still see the registry's previous state.
+    // Notify the listeners before updating the workload registry, so that they can still look up
+    // the container's previous state.
     for (const listener of this.#listeners) listener.handleContainer?.(event);
     this.#drive((nowMs) => this.#registry.handleContainer(event, nowMs));
   }
 
-  /** Resynchronises with an engine's container list, to compensate for missed events. */
+  /**
+   * Updates the registry and the listeners after a container engine's full container list has been
+   * read. This catches up on events that were missed while the router was disconnected from the
+   * engine.
+   */
   async handleListed(): Promise<void> {
     const listeners = this.#listeners.map((listener) => () => listener.handleContainersListed?.());
     for (const match of [() => this.#matchListed(), ...listeners]) {
@@ -289,8 +300,9 @@ export class WorkloadRegistryRunner {
     switch (action.type) {
       case 'ended':
         names?.remove({ containerId: action.id });
-        // Don't cancel a pod's pending address requests, because the runtime may already be
-        // recreating the pod. The runtime cancels its requests itself.
+        // Cancel the exited workload's pending address requests, unless it is a pod. The container
+        // runtime may already be recreating the pod under the same ID, and cancels its own requests
+        // when necessary.
         if (!action.id.startsWith(CNI_ATTACHMENT_ID_PREFIX))
           addresses?.cancelRequestsFor(action.id);
         return;

@@ -21,7 +21,8 @@ export interface WorkloadIdentity {
   /** The name of the host end of the workload's veth pair. The pair may not exist yet. */
   readonly portName: string;
   /**
-   * The interface's current addresses, excluding IPv6 addresses derived from a listed IPv4 address.
+   * The current addresses of the workload's interface. IPv6 addresses that were derived from one of
+   * its IPv4 addresses are omitted.
    */
   readonly addresses: readonly Cidr[];
   /** Whether the interface exists without an address, because an attach was interrupted. */
@@ -61,10 +62,12 @@ export class WorkloadInterfaceManager {
   }
 
   /**
-   * Adds addresses to a workload, creating its interface if necessary. Idempotent, and rolled back
-   * on failure.
-   * @param cidrs At least one address. An IPv4 address implies its derived IPv6 address.
-   * @returns The addresses as configured. One that was already present keeps its prefix length.
+   * Adds addresses to a workload, and creates its interface if necessary. The call is idempotent,
+   * and its changes are rolled back if it fails.
+   * @param cidrs The addresses to add, at least one. For each IPv4 address, the derived IPv6
+   *   address is added too.
+   * @returns The requested addresses. If the interface already had an address, it is returned with
+   *   its existing prefix length.
    */
   async attach(
     target: string,
@@ -146,7 +149,7 @@ export class WorkloadInterfaceManager {
 }
 
 /**
- * Returns the port alias for a target, or an empty string if the target contains unsafe characters.
- * Ports without an alias are treated as created by Weave Net 2.
+ * Returns the interface alias to set on a workload's bridge port. The alias is the target itself,
+ * or an empty string if the target is too long or contains unusual characters.
  */
 const aliasOf = (target: string): string => (/^[\w.:@/+-]{1,200}$/.test(target) ? target : '');

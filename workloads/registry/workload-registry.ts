@@ -1,14 +1,13 @@
 /**
- * The registry of this host's workloads. It is the only component that decides whether a workload
- * is running, and the lifetime of the workload's names, addresses and interface follows from that.
+ * The registry of this host's workloads. It decides whether each workload is running, and therefore
+ * when the workload's DNS names and addresses are released. A workload is in one of three states:
  *
- *    attached ─> running ── port gone, or engine reports exit ──> resting: names removed
- *                   ▲                                              │
- *                   │ restarted: reattached                        │ 30 s, or container removed
- *                   └───────── stopped: addresses released <───────┘
+ *    running  The workload has its addresses and DNS names.
+ *    resting  The workload has exited. Its names are removed, but its addresses are kept for 30 s.
+ *    stopped  The addresses are released. The entry remains until the container is removed.
  *
- * A stopped container keeps its entry until its engine removes it. This is a sans-IO state machine
- * (docs/state-machines.md), driven by `WorkloadRegistryRunner`.
+ * A container that restarts is reattached and becomes `running` again. This is a sans-IO state
+ * machine (docs/state-machines.md), driven by `WorkloadRegistryRunner`.
  * Source: docs/reference/ipam.md 13.
  */
 import type { EtcHostsSpec } from '../../api/workloads.js';
@@ -16,7 +15,10 @@ import { type ContainerState, isContainerId } from '../../core/containers.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import type { ContainerEvent } from './engine-api.js';
 
-/** How a workload was attached. A container is reattached in the same way each time it starts. */
+/**
+ * The addresses and options with which a workload was attached. They are stored so that a container
+ * can be reattached in the same way when it restarts.
+ */
 export interface AttachSpec {
   /**
    * The workload's addresses in CIDR notation. An address that has not been allocated yet is given
@@ -34,8 +36,8 @@ export interface AttachSpec {
   /** The DNS names given with `--name`. */
   readonly names: readonly string[];
   /**
-   * The addresses in `cidrs` for which no DNS name is registered, including the name derived from
-   * the container.
+   * The addresses in `cidrs` that were attached with DNS registration disabled. No DNS name
+   * resolves to them.
    */
   readonly nameless: readonly string[];
   /** The entries to restore in /etc/hosts, which the engine regenerates on every start. */
@@ -52,7 +54,7 @@ export const EMPTY_ATTACH_SPEC: AttachSpec = {
   hosts: null,
 };
 
-/** A workload's route through this host. The reconciler chooses the gateway. */
+/** A route inside a workload that uses this host as its gateway. */
 export interface GatewayRoute {
   readonly destination: string;
   /** This host's address in the workload's subnet, or null if the host has no address there. */
@@ -69,8 +71,8 @@ export interface StoredWorkload {
   /** The name of the host end of the workload's veth pair, or null if unknown. */
   readonly port: string | null;
   /**
-   * The socket of the container's engine, or null if unknown. Only that engine can confirm the
-   * container's removal.
+   * The socket path of the engine that runs the container, or null if it is unknown. The container
+   * only counts as removed if this engine no longer lists it.
    */
   readonly engine: string | null;
   readonly spec: AttachSpec | null;
@@ -78,7 +80,10 @@ export interface StoredWorkload {
 }
 
 export type WorkloadRegistryAction =
-  /** Remove the workload's names and cancel its pending address requests. */
+  /**
+   * Tells the caller that the workload has exited. The caller removes its DNS names and cancels its
+   * pending address requests.
+   */
   | { readonly type: 'ended'; readonly id: string }
   | { readonly type: 'release-addresses'; readonly id: string }
   /** Reattach the workload, and report the result with `handleAttached` or `handleRefused`. */
@@ -88,7 +93,7 @@ export type WorkloadRegistryAction =
       readonly addresses: readonly string[];
       readonly spec: AttachSpec;
     }
-  /** Save the registry, because the result of `list()` has changed. */
+  /** Tells the caller to write the registry to disk, because its persistent state has changed. */
   | { readonly type: 'save' };
 
 /** The host state that the registry can query at any time. */
@@ -116,8 +121,9 @@ interface Entry {
   /** The time at which the workload exited. */
   endedAtMs: number;
   /**
-   * The time until which the workload's bridge port is ignored when deciding whether the workload
-   * is running. A port can briefly outlive its container.
+   * The time until which checks of whether the workload is running are suspended. A container's
+   * bridge port remains for a few seconds after the container exits, which would make it appear to
+   * be running.
    */
   portCountsAtMs: number;
   /** Whether the workload appeared to have exited at the last check. */
@@ -132,7 +138,10 @@ interface Entry {
   requested: readonly string[];
   /** Whether the container restarted again during the current attach. */
   needsReattach: boolean;
-  /** The reason why reattaching failed, or null if the workload has its addresses. */
+  /**
+   * The error message from the last attempt to reattach the restarted container, or null if there
+   * was no error.
+   */
   fault: string | null;
   retryAtMs: number;
 }
@@ -140,21 +149,22 @@ interface Entry {
 /** How long an exited workload keeps its addresses, in case it restarts. */
 const GRACE_PERIOD_MS = 30_000;
 /**
- * How long a bridge port may outlive its container. The kernel removes a network namespace a few
- * seconds after its last process exits. If the port remains for longer, other containers share the
- * namespace, so the addresses stay allocated.
+ * How long to wait for an exited container's bridge port to disappear. The kernel normally removes
+ * the port within a few seconds. If the port still exists after this time, another container must
+ * be sharing the network namespace, so the addresses stay allocated.
  */
 const SHARED_AFTER_MS = 10_000;
 const RETRY_MS = 15_000;
 
 /**
- * Codes of attach errors that do not raise a warning. They mean that the container has exited
- * again, or that the router is still starting and will retry.
+ * The error codes of failed reattach attempts that do not raise a warning. These errors mean that
+ * the container has exited again or that the router is still starting.
  */
 const SILENT_ERRORS = new Set(['container-not-running', 'target-not-found', 'router-starting']);
 const ADDRESS_TAKEN_ERRORS = new Set([
   ...['ipam-not-free', 'ipam-address-in-use', 'ipam-owned-by-peer'],
-  // This error comes from an ARP probe rather than from the allocator.
+  // This code means that an ARP probe found the address in use. The codes above come from the
+  // allocator.
   'address-in-use',
 ]);
 
@@ -198,7 +208,7 @@ export class WorkloadRegistry {
     return entry?.state === 'running' && entry.port !== null;
   }
 
-  /** Returns the workload IDs by port name. */
+  /** Returns a map from each bridge port name to the ID of its workload. */
   ports(): ReadonlyMap<string, string> {
     return new Map(
       [...this.#entries.values()].flatMap(({ id, port }) => (port ? [[port, id]] : [])),
@@ -214,7 +224,10 @@ export class WorkloadRegistry {
     return this.#entries.get(id)?.isDetached === true;
   }
 
-  /** Returns false only if the workload is definitely not running. */
+  /**
+   * Returns whether the workload may be running. The result is true for a container whose engine is
+   * unreachable, because its state is unknown.
+   */
   mayRun(id: string): boolean {
     if (!isContainerId(id)) return this.#view.namespaceExists(id);
     return ['running', null].includes(this.#containerState(id));
@@ -245,8 +258,8 @@ export class WorkloadRegistry {
     for (const [id, port] of addressOwners) this.expect(id, port ?? undefined);
     for (const entry of [...this.#entries.values()]) {
       const hasPort = entry.port !== null && interfaces.has(entry.port);
-      // If the port no longer exists, clear it instead of assuming that the workload has exited.
-      // The container may have restarted while its engine is not reachable yet.
+      // Forget a bridge port that no longer exists. A missing port does not prove that the workload
+      // has exited, because a container may have restarted while the router was down.
       if (!hasPort) entry.port = null;
       if (hasPort || (addressOwners.has(entry.id) && this.mayRun(entry.id)))
         entry.state = 'running';
@@ -256,14 +269,15 @@ export class WorkloadRegistry {
   }
 
   /**
-   * Marks a workload as running, so that its addresses and names are released when it exits.
-   * @param port The workload's port, or null if it has none. If omitted, the port is unchanged.
+   * Marks a workload as running, so that its addresses and DNS names are released when it exits.
+   * @param port The name of the workload's bridge port, or null if it has none. If omitted, the
+   *   recorded name is unchanged.
    */
   expect(id: string, port?: string | null | undefined): void {
     const entry = this.#getOrCreate(id);
     if (port !== undefined && port !== entry.port) {
-      // Remove the port from any other workload's entry. Port names are derived from namespace
-      // inode numbers, and the kernel reuses those immediately.
+      // Another workload's entry may still have the same bridge port name, so clear it there. Port
+      // names are derived from namespace inode numbers, which the kernel reuses immediately.
       for (const other of this.#entries.values()) if (other.port === port) other.port = null;
       entry.port = port;
       this.#actions.push({ type: 'save' });
@@ -291,7 +305,7 @@ export class WorkloadRegistry {
     this.#actions.push({ type: 'save' });
   }
 
-  /** Records the workload's current routes through this host. */
+  /** Records the routes for which the workload uses this host as its gateway. */
   setRoutes(id: string, routes: readonly GatewayRoute[]): void {
     const entry = this.#entries.get(id);
     if (entry === undefined) return;
@@ -357,9 +371,9 @@ export class WorkloadRegistry {
   }
 
   /**
-   * Resynchronises the registry after an engine's container list has been read, because events may
-   * have been missed.
-   * @param present The workloads' current CIDRs, by port name.
+   * Compares the registry with the container engines' current container lists, and handles any
+   * starts, exits and removals that were missed.
+   * @param present The current addresses of each attached workload, keyed by bridge port name.
    */
   handleListed(present: ReadonlyMap<string, readonly string[]>, nowMs: number): void {
     for (const entry of [...this.#entries.values()]) {
@@ -369,16 +383,16 @@ export class WorkloadRegistry {
       entry.engine ??= this.#view.engineOf(id);
       const state = this.#containerState(id);
       const presentCidrs = present.get(entry.port ?? '');
-      // No reachable engine knows the container, but its port still exists. It must therefore
-      // belong to an engine that is currently unreachable.
+      // No reachable engine lists this container, but its bridge port still exists. Keep the entry,
+      // because the container probably belongs to an engine that is unreachable.
       if (state === 'gone' && entry.engine === null && presentCidrs !== undefined) continue;
       if (state === 'gone') this.handleContainer({ kind: 'destroyed', id }, nowMs);
       if (state === 'stopped' && entry.state === 'running') {
         this.handleContainer({ kind: 'died', id }, nowMs);
       }
       if (state !== 'running' || spec === null || entry.attaching !== 'no') continue;
-      // Reattach the container if any of its addresses is missing, before another workload takes
-      // that address.
+      // The container is running. If it lacks any of its stored addresses, it must have restarted
+      // unnoticed, so reattach it.
       if (spec.cidrs.every((cidr) => presentCidrs?.includes(cidr))) continue;
       entry.state = 'running';
       this.#attach(entry);
@@ -400,7 +414,8 @@ export class WorkloadRegistry {
       const args = toArguments(requested);
       const named = new Set(toArguments(requested.filter((cidr) => !unnamed.includes(cidr))));
       const nameless = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
-      // Keep any addresses that the user attached in the meantime.
+      // Keep any addresses that the user added with `weave attach` while the container was being
+      // reattached.
       const added = entry.spec.cidrs.filter((cidr) => !requested.includes(cidr));
       entry.spec = {
         ...entry.spec,
@@ -431,7 +446,8 @@ export class WorkloadRegistry {
       this.#requestAttach(entry);
       return;
     }
-    // The workload may have been detached or have exited while it was waiting for an address.
+    // Only record the error if the workload still needs its addresses. It may have exited or been
+    // detached while the attach was in progress.
     const isWanted = entry.spec !== null && entry.state === 'running';
     entry.fault = isWanted && !SILENT_ERRORS.has(code) ? text : null;
     this.#endAttach(entry, nowMs);
@@ -447,8 +463,8 @@ export class WorkloadRegistry {
   }
 
   /**
-   * Returns whether the container's engine is known. If it is not, no event will report the
-   * container's restart or removal.
+   * Returns whether the router knows which container engine runs this container. Without a known
+   * engine, the router receives no events when the container restarts or is removed.
    */
   #hasEngine(entry: Entry): boolean {
     entry.engine ??= this.#view.engineOf(entry.id);
@@ -489,8 +505,8 @@ export class WorkloadRegistry {
     // The bridge port is gone, so the workload only counts as running if its container engine says
     // that it is.
     if (!isContainerId(id) || this.#containerState(id) !== 'running') return false;
-    // Clear the stale port name. Otherwise the container would count as exited if its engine
-    // stopped responding.
+    // The container is running without its bridge port, so forget the port's name. If the name were
+    // kept, the missing port would be taken as an exit whenever the engine is unreachable.
     entry.port = null;
     return true;
   }
@@ -510,8 +526,8 @@ export class WorkloadRegistry {
 
   #release(entry: Entry): void {
     const { id, isDetached } = entry;
-    // Only containers keep their attachment settings after exiting. A new network namespace with
-    // the same name is a different workload.
+    // Keep the attach settings only for containers, which can be restarted. If a network namespace
+    // is later created with the same name, it is a different workload.
     const spec = isContainerId(id) ? entry.spec : null;
     entry.state = 'stopped';
     entry.port = null;

@@ -40,8 +40,8 @@ const name = z.object({
   type: z.enum(DNS_RECORD_TYPES),
   data: z.string(),
   /**
-   * Whether the DNS name belongs to an interface on the bridge. If so, the name is dropped at
-   * startup if the interface no longer exists.
+   * Whether the DNS name belongs to a workload or host address on the bridge. Such a name is only
+   * restored after a router restart if its owner is still attached.
    */
   attached: z.boolean(),
   /** Whether the data is an IPv6 address derived from an IPv4 address. */
@@ -62,13 +62,12 @@ type ReadonlyParts<State> = { readonly [Part in keyof State]: Readonly<State[Par
 export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peer'>>;
 
 /**
- * Describes the top-level keys of `workloads.json` that belong to another feature. The keys are
- * validated and preserved even while that feature is disabled, so its data is still there when it
- * is enabled again.
+ * Describes the top-level keys that another feature, such as the Docker plugin, stores in
+ * `workloads.json`. The store preserves these keys even while that feature is disabled.
  */
 export interface WorkloadStoreSectionSpec<State extends object = object> {
   readonly schema: z.ZodType<State> & Pick<z.ZodObject, 'shape'>;
-  /** The values to use if there is no file. */
+  /** The initial values of the feature's keys, used if `workloads.json` does not exist yet. */
   readonly empty: State;
   /** Returns the addresses, in CIDR notation, that the feature has leased to a container engine. */
   leasedAddresses?(state: State): readonly string[];
@@ -80,7 +79,8 @@ export interface WorkloadStoreSectionAccessor<State>
   /** The content of the section when the router started. */
   readonly loaded: ReadonlyParts<State>;
   /**
-   * Registers a callback that supplies the current value of a key each time the file is written.
+   * Registers the callback `current` for the top-level key `part` of `workloads.json`. The store
+   * calls it to get the key's value whenever it writes the file.
    */
   keep<Part extends keyof State>(part: Part, current: () => Readonly<State[Part]>): void;
 }
@@ -89,7 +89,10 @@ export interface WorkloadStoreOptions {
   /** The value of `--db-prefix`. The file name `workloads.json` is appended to this prefix. */
   readonly dbPrefix: string;
   readonly localPeer: PeerName;
-  /** The sections of all other features, including disabled ones. */
+  /**
+   * The parts of `workloads.json` that other features own. Disabled features must be included, so
+   * that their data is preserved.
+   */
   readonly sections: readonly WorkloadStoreSectionSpec[];
 }
 
@@ -136,7 +139,8 @@ export class WorkloadStore {
   }
 
   /**
-   * Registers a callback that supplies the current value of a key each time the file is written.
+   * Registers the callback `current` for the top-level key `part` of `workloads.json`. The store
+   * calls it to get the key's value whenever it writes the file.
    */
   keep<Part extends keyof StoredWorkloads>(part: Part, current: () => StoredWorkloads[Part]): void {
     this.#providers.set(part, current);
@@ -163,12 +167,15 @@ export class WorkloadStore {
     };
   }
 
-  /** Returns the addresses that container engines held when the router started. */
+  /**
+   * Returns the addresses that were allocated to container engines, according to the file that was
+   * loaded at startup.
+   */
   leasedAddresses(): readonly string[] {
     return this.#sections.flatMap((section) => section.leasedAddresses?.(this.loaded) ?? []);
   }
 
-  /** Schedules a write. Call this after every change. */
+  /** Schedules a write of `workloads.json`. Call this whenever any of the stored data changes. */
   touch(): void {
     this.#save.markChanged();
   }
@@ -186,7 +193,7 @@ export class WorkloadStore {
     await this.#save.flush();
   }
 
-  /** Writes pending changes, and ignores any later ones. */
+  /** Writes any pending changes to disk and closes the store. Later changes are not saved. */
   async close(): Promise<void> {
     await this.#save.flush();
     await this.#save.end();

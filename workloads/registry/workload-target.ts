@@ -1,7 +1,7 @@
 /**
- * Resolves a target such as `c1`, `/run/netns/c1`, `4711` or a container ID to a network namespace.
- * It tries a path, a named namespace, a PID and a container, in that order. As with `ip`, a numeric
- * name is therefore looked up as a named namespace first.
+ * Resolves the target of a command such as `weave attach` to a network namespace. The target is
+ * tried as a path, as a namespace name, as a PID and as a container, in that order. A namespace
+ * whose name is a number therefore takes precedence over a PID.
  * Source: docs/reference/cli.md 9.
  */
 import type { ContainerEngines } from '../../core/containers.js';
@@ -52,7 +52,10 @@ export async function identifyTargetWorkload(
   return { netns, ident };
 }
 
-/** Returns the container ID or name of a namespace, or null if it has neither. */
+/**
+ * Returns the workload ID for a network namespace. The ID is that of the container that owns the
+ * namespace, or otherwise the namespace's name. Returns null if neither exists.
+ */
 function identOfNetns(
   { path, inode }: { readonly path: string; readonly inode: number },
   netns: NetnsTool,

@@ -2,8 +2,8 @@
  * Detects bridge loops, which occur when two hosts attach the same LAN to their bridges. Ethernet
  * frames have no TTL, so they would circulate forever.
  *
- *    probe ──> bridge ──> overlay ──> other host ──> LAN ──> local port: nftables drops the probe,
- *                                                            and rate-limits the port
+ * This host periodically sends a multicast probe frame into the overlay. If the probe returns
+ * through one of the host's own bridge ports, nftables drops the probe and rate-limits that port.
  */
 
 import { ByteWriter } from '../../core/bytes.js';
@@ -29,8 +29,8 @@ export interface BridgeLoopWatchDeps {
 
 const TICK_MS = 1000;
 /**
- * The interval between loop probes if all external bridge ports connect to VMs. It is long because
- * each probe is flooded to every host, and VMs rarely cause loops.
+ * The interval between loop detection probes when the bridge has VMs but no physical network
+ * attached. It is long because each probe is flooded to every host, and VMs rarely cause loops.
  */
 const VM_PROBE_INTERVAL_MS = 60_000;
 /** The IEEE 802 "local experimental 2" EtherType. */
@@ -46,8 +46,8 @@ export function watchForBridgeLoops(name: string, { host, facts, env }: BridgeLo
     const looped = externalPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
     facts.publish(looped);
     const state = `${externalPorts} ${looped}`;
-    // When the ports change, delay the probe until the next tick, because the nftables rules for a
-    // new port may not be installed yet.
+    // If the bridge ports have changed, send a loop detection probe on the next tick. It is not
+    // sent immediately, because the nftables rules for a new port may not be installed yet.
     if (state !== known) nextMs = 0;
     const isDue = state === known && externalPorts.length > 0 && clock.nowMs() >= nextMs;
     known = state;

@@ -45,7 +45,10 @@ const ETHERNET_IPV4 = 0x0800;
 const [UDP, TTL] = [17, 64];
 const [IP_BYTES, UDP_BYTES] = [20, 8];
 const COOKIE = 0x6382_5363;
-/** The size of the `sname` and `file` fields, which are unused. */
+/**
+ * The combined size in bytes of the BOOTP fields `sname` (64) and `file` (128). This server does
+ * not use either field.
+ */
 const UNUSED_BYTES = 64 + 128;
 /** The minimum BOOTP message size. Older clients reject shorter messages. */
 const MIN_BOOTP_BYTES = 300;
@@ -57,12 +60,14 @@ const LEASE_S = 24 * 3600;
 /** The lease renewal time (T1). */
 const RENEWAL_S = 600;
 /**
- * The locally administered client MAC address that all routers use to probe for other DHCP servers.
- * Because the address is shared, another server reserves only one lease for all probes, and every
- * router recognises its offer.
+ * The client MAC address that all Weave routers put in their probes for other DHCP servers. Using
+ * one address for all routers means that another server reserves only one lease for the probes.
  */
 export const DHCP_PROBE_MAC = 0x02_57_4e_44_00_00 as Mac;
-/** The vendor class of the probes, which identifies them in the other server's log. */
+/**
+ * The vendor class identifier (option 60) in probes for other DHCP servers. It lets an
+ * administrator recognise the probes in that server's log.
+ */
 const SEARCH_VENDOR = 'weave-net-search';
 
 export interface DhcpMessage {
@@ -149,9 +154,9 @@ function readOptions(reader: ByteReader): Map<number, Uint8Array> {
 }
 
 /**
- * Builds a DHCPOFFER or DHCPACK for `address`, or a DHCPNAK if `address` is null. The frame is
- * always sent to the client's MAC address, even if the destination IP is the broadcast address. No
- * ARP lookup is needed, which the client might not answer yet.
+ * Builds an Ethernet frame with a DHCPOFFER or DHCPACK for `address`, or with a DHCPNAK if
+ * `address` is null. The frame is addressed directly to the client's MAC address, because the
+ * client may not answer ARP requests yet.
  */
 export function buildDhcpReply(
   { type, transaction, clientMac, current, client }: DhcpMessage,

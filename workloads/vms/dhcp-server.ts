@@ -1,13 +1,13 @@
 /**
- * Decides which address a VM gets over DHCP. Every host receives every broadcast request. There is
- * no lease table, because the allocator records each VM's addresses.
+ * Decides how to answer the DHCP requests of VMs. Requests are broadcast, so the server on every
+ * host receives them. There is no lease table, because the IP address allocator records each VM's
+ * addresses.
  *
- *    request ──┬── address allocated on this host ───────────────> reply immediately
- *              └── VM is on this host ── wait 500 ms ── allocate ──> reply
+ * If this host has already allocated an address to the VM, the server replies immediately.
+ * Otherwise, if the VM runs on this host, the server waits 500 ms and then allocates an address.
+ * The delay lets the previous host of a migrated VM reply first.
  *
- * The delay lets another host that already holds the VM's address reply first. The VM's next
- * request then names that server. This is a sans-IO state machine (docs/state-machines.md), driven
- * by dhcp-service.ts.
+ * This is a sans-IO state machine (docs/state-machines.md), driven by dhcp-service.ts.
  * Source: RFC 2131 section 4.3.
  */
 import type { TimerDeadline } from '../../core/clock.js';
@@ -22,8 +22,8 @@ export interface DhcpLeaseView {
   /** Returns the addresses allocated to the MAC address on this host. */
   readonly held: (clientMac: Mac) => readonly Ip[];
   /**
-   * Returns whether a locally allocated address must be given up, because another host owns it and
-   * has also allocated it.
+   * Returns whether a VM on this host must give up its address. This is the case if the address is
+   * in another host's IPAM range and that host has also allocated it.
    */
   readonly isLost: (address: Ip) => boolean;
 }
@@ -76,8 +76,8 @@ export class DhcpServer {
     } else if (type === DhcpMessageType.request && requested !== null) {
       if (held.includes(requested))
         this.#reply(message, this.#view.isLost(requested) ? null : requested);
-      // Only the host on which the VM runs can be sure that the requested address is wrong, so
-      // other hosts do not send a NAK.
+      // This host has not allocated the requested address to the VM. Stay silent if the VM runs on
+      // another host, because only that host can decide whether to send a NAK.
       else if (!isLocal) return;
       else if (held.length > 0 || server !== null) this.#reply(message, null);
       else this.#wait(message, nowMs);

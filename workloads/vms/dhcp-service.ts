@@ -54,8 +54,8 @@ export interface DhcpServiceDeps {
 const READ_MS = 200;
 const SEARCH_MS = 10 * 60_000;
 /**
- * How long after startup to keep probing for other DHCP servers, in case another server's host is
- * also restarting.
+ * How long after startup to keep probing for other DHCP servers. After a power failure, another
+ * server may need this long to start.
  */
 const SETTLING_MS = 30_000;
 /**
@@ -77,8 +77,9 @@ export class DhcpService {
   #socket: DhcpSocket | null = null;
   #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '', reach: 0 };
   /**
-   * The time at which the search for other DHCP servers will have covered all currently reachable
-   * hosts.
+   * The time at which the wait for other DHCP servers ends. No new addresses are allocated before
+   * then. The time is extended when more hosts become reachable, because one of them may lead to a
+   * DHCP server.
    */
   #certainMs = Number.POSITIVE_INFINITY;
   /**
@@ -86,7 +87,7 @@ export class DhcpService {
    * ID of the last probe that it answered.
    */
   #other: { readonly address: Ip; readonly search: number } | null = null;
-  /** The number of consecutive unanswered probes. */
+  /** The number of consecutive probes that no other DHCP server has answered. */
   #unanswered = 0;
   /**
    * The time at which the first probe for other DHCP servers completes. No client is served before
@@ -113,7 +114,7 @@ export class DhcpService {
     deps.env.scheduler.every(READ_MS, 'DHCP server', () => this.#poll());
   }
 
-  /** The server's state for `weave status`, or null if no local VM needs DHCP. */
+  /** The DHCP server's state as shown by `weave status`, or null if no local VM needs DHCP. */
   get state(): string | null {
     const isServed = this.#other !== null && this.#deps.machines.isNeeded;
     if (!this.#isUsed && !isServed) return null;
@@ -169,9 +170,9 @@ export class DhcpService {
   }
 
   /**
-   * Returns whether the probe for other DHCP servers has covered the whole mesh. New allocations
-   * wait until it has, because after a reboot VMs may send requests before this host has connected
-   * to its peers.
+   * Returns whether the search for other DHCP servers has covered every reachable host. If more
+   * hosts have become reachable, this starts a new search. New addresses are only allocated once
+   * the result is true.
    */
   #isCertain(nowMs: number): boolean {
     const { reach, isPending } = this.#reach();
@@ -180,8 +181,9 @@ export class DhcpService {
   }
 
   /**
-   * Returns a connectivity score (`reach`) and whether any connection is still pending. The score
-   * is the number of peers plus the number of established connections.
+   * Measures how much of the mesh this host is connected to. `reach` is the number of known peers
+   * plus the number of established connections. `isPending` is true if any connection is still
+   * being set up.
    */
   #reach(): { readonly reach: number; readonly isPending: boolean } {
     const { peers, connections } = this.#deps.mesh.status();
@@ -205,8 +207,8 @@ export class DhcpService {
   }
 
   /**
-   * Reads the pending frames. On error the socket is closed and later reopened, because the bridge
-   * may have been recreated.
+   * Reads the pending DHCP frames from the bridge. After an error, the socket is closed so that the
+   * next call reopens it. This is needed if the bridge has been recreated.
    */
   #receive(): readonly Uint8Array[] {
     try {

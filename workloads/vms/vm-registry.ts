@@ -1,13 +1,11 @@
 /**
- * The registry of this host's VMs, which are identified by MAC address. nftables records which IP
- * addresses each NIC uses on the external ports. The allocator reserves those addresses under the
- * NIC's ID, even while the VM is shut down.
+ * The registry of this host's VMs, which are identified by MAC address. nftables records the IP
+ * addresses that each VM sends from. The allocator then reserves those addresses, and keeps them
+ * reserved while the VM is shut down.
  *
- *    on ── port goes down ──> off ──┬── 30 days pass
- *    ▲                         │    ├── seen on another host      addresses are released
- *    └────── seen again ───────┘    └── weave detach
- *
- * The addresses themselves are stored only in the allocator. `VmService` drives this class.
+ * A stopped VM's addresses are released after 30 days, when the VM appears on another host, or when
+ * the user runs `weave detach`. The addresses themselves are stored only in the allocator.
+ * `VmService` drives this class.
  */
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
@@ -18,7 +16,10 @@ import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 export interface StoredVm {
   /** The ID under which the VM's addresses are allocated. */
   readonly id: string;
-  /** The first label of the VM's DNS name, taken from its hostname. Null if unknown. */
+  /**
+   * The VM's DNS name without the domain, taken from the hostname in its DHCP request. It is null
+   * if the hostname is unknown.
+   */
   readonly label: string | null;
   /** The wall-clock time at which the VM was last seen running. */
   readonly seenMs: number;
@@ -28,8 +29,8 @@ interface Entry {
   label: string | null;
   seenMs: number;
   /**
-   * The index of the port on which the VM was last seen, or null if it has not been seen since
-   * startup.
+   * The interface index of the bridge port on which the VM was last seen, or null if the VM has not
+   * been seen since the router started.
    */
   port: number | null;
   /** Whether the VM is running on this host. */
@@ -41,7 +42,10 @@ export interface ExternalBridgePort {
   readonly index: number;
   /** Whether the port has carrier. */
   readonly isOn: boolean;
-  /** Whether the port connects a VM, as opposed to a network (NIC, VLAN or bond). */
+  /**
+   * Whether the bridge port leads to a VM. If false, it leads to a physical network through a NIC,
+   * VLAN or bond.
+   */
   readonly isVm: boolean;
 }
 
@@ -51,8 +55,8 @@ export type VmAction =
   /** Report that the NIC is using an address allocated to another local workload. */
   | { readonly type: 'contest'; readonly address: Ip; readonly mac: Mac }
   /**
-   * Report that an address was not reserved, because the limit on addresses per port or on VMs per
-   * host has been reached.
+   * Reports that a VM's address was not reserved because a limit was reached. Either the bridge
+   * port has too many addresses, or the host has too many VMs.
    */
   | { readonly type: 'refuse'; readonly port: number }
   /** Release all of the VM's addresses. */
@@ -63,7 +67,7 @@ export type VmAction =
  * month.
  */
 const RETENTION_MS = 30 * 24 * 3600 * 1000;
-/** Maximum number of VMs per host. Each holds at least one address. */
+/** The maximum number of VMs that one host tracks and reserves addresses for. */
 export const MAX_VMS = 1000;
 /**
  * Maximum number of addresses per bridge port. The limit applies per port because a VM can spoof
@@ -116,7 +120,10 @@ export class VmRegistry {
     return this.#entries.get(id)?.isOn === true;
   }
 
-  /** Returns the index of the port on which the VM was last seen, or null. */
+  /**
+   * Returns the interface index of the bridge port on which the VM was last seen, or null if it has
+   * not been seen.
+   */
   portOf(id: string): number | null {
     return this.#entries.get(id)?.port ?? null;
   }
@@ -133,15 +140,15 @@ export class VmRegistry {
   }
 
   #hasRoom(id: string, used = 0): boolean {
-    // Also apply the limit per MAC address, because a VM can spoof the MAC address of a VM on
-    // another port.
+    // Apply the address limit to the VM's MAC address as well as to its bridge port. VMs on several
+    // ports could otherwise pile up addresses under one spoofed MAC address.
     if (Math.max(used, this.#allocations.countOf(id)) >= MAX_ADDRESSES_PER_PORT) return false;
     return this.#entries.has(id) || this.#entries.size < MAX_VMS;
   }
 
   /**
-   * Returns the number of addresses on each port. A NIC that is still waiting for an address counts
-   * as one.
+   * Returns the number of allocated addresses behind each bridge port, keyed by interface index. A
+   * VM that has no address yet is counted as having one.
    */
   #usage(): Map<number | null, number> {
     const usage = new Map<number | null, number>();
@@ -156,7 +163,10 @@ export class VmRegistry {
     this.#entries.set(id, { label, seenMs: wallMs, port, isOn: true });
   }
 
-  /** Records that a VM was seen, and updates its label unless `label` is null. */
+  /**
+   * Records that a VM was seen at `wallMs`. If `label` is not null, it becomes the VM's DNS name
+   * (without the domain).
+   */
   note(id: string, label: string | null, wallMs: number): void {
     const entry = this.#entries.get(id);
     this.#entries.set(id, {
@@ -169,10 +179,10 @@ export class VmRegistry {
   }
 
   /**
-   * Updates the VMs from the observed NICs, and returns the resulting actions. Call this every
-   * second.
-   * @param ports The external ports, by name.
-   * @param nics The NICs seen in the last few seconds.
+   * Updates the registry from the NICs that were recently seen on the bridge, and returns the
+   * actions that the caller must perform. Call this every second.
+   * @param ports The bridge ports that Weave Net did not create, keyed by name.
+   * @param nics The NICs seen on those ports in the last few seconds.
    */
   update(
     ports: ReadonlyMap<string, ExternalBridgePort>,

@@ -54,8 +54,8 @@ export interface VmServiceDeps {
  */
 const MIGRATION_WINDOW_MS = 30_000;
 /**
- * The interval between checks for conflicting VM addresses. It is longer than a typical VM
- * migration.
+ * The interval between checks for VM addresses that are also in use on another host. It is longer
+ * than a typical live migration, during which a VM briefly appears on two hosts.
  */
 const REVIEW_MS = 10_000;
 /**
@@ -71,7 +71,10 @@ export class VmService {
   #isFirst = true;
   /** The MAC addresses that were also active on another host at the last check. */
   #duplicateMacs: readonly Mac[] = [];
-  /** The names of the external ports at the last poll, separated by spaces. */
+  /**
+   * The space-separated names of the bridge ports that Weave Net did not create, as of the last
+   * poll.
+   */
   externalPortNames = '';
   /** The interface indexes of the bridge ports that have exceeded an address limit. */
   #refused = new Set<number>();
@@ -148,14 +151,17 @@ export class VmService {
     return this.externalPortNames !== '' || this.#registry.list().length > 0;
   }
 
-  /** Returns the index of the port on which a MAC address was last seen, or null. */
+  /**
+   * Returns the interface index of the bridge port on which a MAC address was last seen, or null if
+   * it has not been seen.
+   */
   portOf(nicMac: Mac): number | null {
     return this.#registry.portOf(vmIdForMac(nicMac));
   }
 
   /**
-   * Returns the MAC addresses of local VMs seen in the last few seconds, mapped to their port
-   * indexes.
+   * Returns the local VMs that have sent traffic in the last few seconds, as a map from MAC address
+   * to the interface index of the VM's bridge port.
    */
   localVmPorts(): ReadonlyMap<Mac, number> {
     const ports = this.#ports();
@@ -173,7 +179,8 @@ export class VmService {
     const { clock } = this.#deps.env;
     const ports = this.#ports();
     const present = [...ports.keys()].join(' ');
-    // Update the firewall first, because it can only rate-limit ports that it knows about.
+    // If a VM's bridge port was added or removed, update the firewall immediately. The rate limits
+    // only apply to ports that are listed in the nftables rules.
     if (present !== this.externalPortNames) await host.reconcile();
     this.externalPortNames = present;
     const nics = present === '' ? [] : host.portSecurity.observedNics();
@@ -191,8 +198,8 @@ export class VmService {
   }
 
   /**
-   * Raises a warning for bridge ports that have exceeded an address limit. The warning remains
-   * until the port goes down, because the VM keeps using the address that was not reserved.
+   * Raises a health warning for VM bridge ports that have exceeded an address limit. The warning
+   * remains until the port goes down, because the VM may still be using an unreserved address.
    */
   #reportRefused(ports: ReadonlyMap<string, ExternalBridgePort>): void {
     const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
@@ -204,8 +211,8 @@ export class VmService {
   #ports(): ReadonlyMap<string, ExternalBridgePort> {
     const { bridge } = this.#options;
     const { ip, netns } = this.#deps.hostDeps;
-    // Check sysfs first, because most hosts have no external ports and listing all interfaces is
-    // slow.
+    // Return early if the bridge only has ports that Weave Net created, which is true on most
+    // hosts. Checking this in sysfs is much faster than listing all interfaces.
     if (listBridgePortNames(bridge)?.every(isWeaveBridgePort) !== false) return new Map();
     const links = ip.links(netns.host).filter((link) => link.master === bridge);
     return new Map(
@@ -244,9 +251,9 @@ export class VmService {
   }
 
   /**
-   * Sends ARP probes for VMs that recently disappeared, in case they have migrated. When the VM
-   * replies, its new host sees the reply and claims the address. This host then releases the
-   * address.
+   * Detects VMs that have migrated to another host, by sending ARP probes for VMs that recently
+   * disappeared. A migrated VM's ARP reply makes its new host claim the address. Once that has
+   * happened, this host releases the address.
    */
   async #detectMigrations(): Promise<void> {
     const { runner, probes } = this.#deps;
@@ -267,7 +274,10 @@ export class VmService {
     await Promise.all(gone.map(follow));
   }
 
-  /** Resolves or reports VM addresses that are also allocated on other hosts. */
+  /**
+   * Checks for VM addresses that are also allocated on another host. An address is released if the
+   * local VM no longer uses it. A health warning is raised if two running VMs share a MAC address.
+   */
   async #review(): Promise<void> {
     const { runner, probes } = this.#deps;
     const { health } = this.#deps.env;
