@@ -44,14 +44,15 @@ export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 /**
- * `compactBytes` copies a view if the unused part of its buffer exceeds the view's length by more
- * than this number of bytes.
+ * The threshold for `compactBytes`. A byte array is copied if the unused part of its underlying
+ * buffer is larger than the array's own length plus this constant.
  */
 const MAX_WASTED_BYTES = 4096;
 
 /**
- * Copies a view if it would keep a much larger buffer alive, and otherwise returns it unchanged.
- * Use this for bytes that are stored long term.
+ * Returns a copy of `bytes` if it is a small view of a much larger buffer, and otherwise returns
+ * `bytes` itself. Call this before storing received bytes for a long time, because a view prevents
+ * its whole buffer from being garbage-collected.
  */
 export function compactBytes(bytes: Uint8Array): Uint8Array {
   const wasted = bytes.buffer.byteLength - bytes.length;
@@ -145,8 +146,8 @@ const MAX_SPARE_BYTES = 65_536;
 const NO_VIEW = new DataView(new ArrayBuffer(0));
 
 /**
- * The largest buffer that a finished `ByteWriter` has released. The next writer reuses it, because
- * allocating a buffer takes longer than writing a typical message.
+ * A buffer left over from a finished `ByteWriter`, which the next `ByteWriter` reuses. Reuse pays
+ * off because allocating a buffer takes longer than writing a typical message.
  */
 let spare: DataView = NO_VIEW;
 

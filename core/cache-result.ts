@@ -2,9 +2,9 @@
 import type { Clock } from './clock.js';
 
 /**
- * Wraps `work` so that concurrent callers share one run, and later callers get the cached result
- * until it expires. Failures are not cached.
- * @param validMs How long a result stays valid, measured from the end of the run.
+ * Wraps the asynchronous function `work` with a cache. Callers that arrive while `work` is running
+ * share its result. Later callers get the same result until it expires. Failures are not cached.
+ * @param validMs How long a result stays valid, measured from when `work` finished.
  */
 export function cacheResult<T>(
   work: () => Promise<T>,

@@ -19,7 +19,7 @@ export const systemClock: Clock = {
 /** The time at which a state machine's `handleTimeout` must next be called. */
 export interface TimerDeadline {
   readonly atMs: number;
-  /** A constant label for traces, such as `heartbeat`. */
+  /** A constant label that names the timer in debugging traces, such as `heartbeat`. */
   readonly reason: string;
 }
 

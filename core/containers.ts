@@ -34,7 +34,10 @@ export interface ContainerEngines {
    * skipped.
    */
   names(): Promise<ReadonlyMap<string, string>>;
-  /** Description of the engines that are queried, for use in "container not found" errors. */
+  /**
+   * A human-readable description of the container engines that are queried. It is included in
+   * "container not found" errors.
+   */
   readonly description: string;
 }
 

@@ -60,8 +60,9 @@ export function parseHostName(text: string): string {
 }
 
 /**
- * Returns whether a string is a valid host name label. Names received through gossip are not
- * validated on arrival and may contain any characters.
+ * Returns whether a string is a valid label (one dot-separated part) of a host name. Use this to
+ * check names learned from other peers, which are not validated on arrival and may contain any
+ * characters.
  */
 export const isHostLabel = (text: string): boolean =>
   text.length <= MAX_LABEL_CHARS && LABEL.test(text);

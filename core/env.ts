@@ -1,4 +1,7 @@
-/** The facilities that every service of the daemon shares. Tests pass fakes for them. */
+/**
+ * Defines the dependencies that all of the daemon's services share, such as the clock and the
+ * logger. Tests replace them with fakes.
+ */
 import type { Clock } from './clock.js';
 import type { HealthTracker } from './health.js';
 import type { Scheduler } from './io/scheduler.js';

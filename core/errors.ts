@@ -15,8 +15,8 @@ export class WeaveError extends Error {
 }
 
 /**
- * Thrown when external input is malformed. The decoder that threw the error cannot be used
- * afterwards.
+ * Thrown when external input is malformed. If a stateful decoder throws this error, the caller must
+ * discard that decoder.
  */
 export class DecodeError extends WeaveError {}
 

@@ -1,7 +1,8 @@
 /**
  * Edits a container's /etc/hosts for `weave attach --rewrite-hosts` and `--add-host`. Added lines
- * go between two marker comments. The engine's entries for the container's own name would conflict
- * with the added ones, so they are commented out until the container's last address is detached.
+ * go between two marker comments. The container engine has already written entries for the
+ * container's own name, which would conflict with the added entries. The engine's entries are
+ * therefore commented out, and are restored when the container's last overlay address is detached.
  * Source: docs/reference/cli.md 4 "attach options", docs/reference/docker.md 3; hosts(5).
  */
 import { WeaveError } from './errors.js';
@@ -99,8 +100,9 @@ function join({ foreign, own, waiting }: HostsSections): string {
 }
 
 /**
- * Returns whether a line defines one of the names. Loopback entries never match, because programs
- * may rely on them.
+ * Returns whether a hosts file line maps one of the given names to an address. Returns false for
+ * loopback addresses, so that those lines are never commented out. Programs in the container may
+ * rely on them.
  */
 function definesName(line: string, names: readonly string[]): boolean {
   const [address = '', ...words] = line.replace(/#.*/, '').trim().split(/\s+/);

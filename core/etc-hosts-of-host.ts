@@ -7,13 +7,14 @@
 export const HOSTS_FILE = '/etc/hosts';
 
 /**
- * An extra alias that marks each line managed by Weave Net. Unlike a comment, an alias survives
- * tools that sort or regenerate the file, so stale lines can always be found and removed.
+ * A dummy host name that is appended to each /etc/hosts line that Weave Net writes, so that those
+ * lines can be found again. A comment would not work as a marker, because tools that sort or
+ * regenerate the file may drop comments.
  */
 const MARKER = 'kept-by.weave-net';
 /**
- * Returns whether Weave Net manages a line. The substring check comes first because the file may
- * have a million lines.
+ * Returns whether Weave Net wrote a line of /etc/hosts. A cheap substring test runs before the line
+ * is split, because the file may have a million lines.
  */
 const isManagedLine = (line: string): boolean =>
   line.includes(MARKER) && line.split(/\s+/).includes(MARKER);
@@ -31,10 +32,11 @@ export const listManagedHostsLines = (text: string): string[] =>
   text.split('\n').filter(isManagedLine);
 
 /**
- * Adds short aliases to the managed lines, such as `p2` for `p2.weave.local`. An alias is skipped
- * if an unmanaged line already defines it.
- * @param others The unmanaged lines of the file.
- * @param hostName This host's name. It gets no alias, because that would change the host's FQDN.
+ * Adds a short alias to each /etc/hosts line that Weave Net manages, such as `p2` for
+ * `p2.weave.local`. An alias is skipped if another line of the file already defines that name.
+ * @param others The lines of the file that Weave Net does not manage.
+ * @param hostName This host's name. It is never added as an alias, because that would change the
+ *   result of `hostname --fqdn`.
  */
 function withShortNames(
   managedLines: readonly string[],

@@ -8,7 +8,8 @@
 const listsKeptWhenEmpty = new WeakSet<object>();
 
 /**
- * Marks every list within a value so that it is serialised as `[]` rather than `null` when empty.
+ * Marks all arrays within `value` so that `stringifyReportJson` writes them as `[]` when they are
+ * empty. By default, it writes an empty array as `null`, as Go does for a nil slice.
  */
 export function preserveEmptyJsonArrays<T>(value: T): T {
   if (typeof value !== 'object' || value === null) return value;
@@ -55,8 +56,9 @@ export function stringifyReportJson(value: unknown, indent = 0): string {
 const MAX_FRAGMENTS = 1024;
 
 /**
- * Builds JSON from a flat list of fragments. This avoids concatenating nested strings, which is
- * slow for the multi-megabyte reports of large meshes.
+ * Builds a JSON string by collecting small fragments in an array and joining them. Building a
+ * separate string for each nested value would be too slow, because the status report of a large
+ * network is several megabytes long.
  */
 class ReportWriter {
   readonly #indent: number;

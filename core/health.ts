@@ -1,6 +1,7 @@
 /**
- * Tracks the current warnings, which `weave status`, the metrics and `weave doctor` report. A
- * warning is logged only when it first appears, so a periodic check can set it again on every run.
+ * Tracks the current health warnings, which appear in `weave status`, the metrics and `weave
+ * doctor`. A warning is logged only when it first appears, so a periodic check can set the same
+ * warning repeatedly without flooding the log.
  */
 import type { Clock } from './clock.js';
 import type { Logger } from './log.js';

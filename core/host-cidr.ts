@@ -46,8 +46,8 @@ export function toUnicastIp(text: string): Ip | null {
 }
 
 /**
- * Describes the reserved range that a network overlaps, or returns null if workloads can use the
- * whole network.
+ * Checks whether a network overlaps a reserved range, such as loopback or multicast. Returns null
+ * if it does not, or otherwise a message that names the reserved range.
  */
 export function describeReservedOverlap(network: Cidr): string | null {
   const [part, what] = RESERVED.find(([reserved]) => cidrsOverlap(reserved, network)) ?? [];

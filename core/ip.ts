@@ -14,7 +14,8 @@ declare const ipBrand: unique symbol;
 export type Ip = string & { readonly [ipBrand]: true };
 
 /**
- * An address and prefix length, such as `10.2.1.5/24` or `fd00::5/64`. The host bits are preserved.
+ * An IP address with a prefix length, such as `10.2.1.5/24` or `fd00::5/64`. The address may be a
+ * host address within the network; its host bits are not cleared.
  */
 export interface Cidr {
   readonly address: Ip;
@@ -212,7 +213,10 @@ function groupsOf(half: string, mayEndInIpv4: boolean): number[] | null {
   return groups;
 }
 
-/** Formats IPv6 groups, replacing the first longest run of two or more zero groups with `::`. */
+/**
+ * Formats eight 16-bit groups as an IPv6 address. The longest sequence of two or more zero groups
+ * is replaced by `::`. If there is a tie, the first such sequence is replaced.
+ */
 function formatGroups(groups: readonly number[]): string {
   let best = { start: -1, length: 1 };
   for (let start = 0; start < groups.length; start++) {

@@ -19,7 +19,10 @@ declare const ipv4Brand: unique symbol;
 /** An IPv4 address as an unsigned 32-bit integer, with the first octet most significant. */
 export type Ipv4 = number & { readonly [ipv4Brand]: true };
 
-/** An address and prefix length. The host bits are preserved. */
+/**
+ * A numeric IPv4 address with a prefix length. The address may be a host address within the
+ * network; its host bits are not cleared.
+ */
 export interface NumericIpv4Cidr {
   readonly address: Ipv4;
   readonly prefixLength: number;

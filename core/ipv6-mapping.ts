@@ -26,10 +26,11 @@ export const DERIVED_IPV6_PREFIX_BITS = 96;
 const PREFIX_BYTES = DERIVED_IPV6_PREFIX_BITS / 8;
 
 /**
- * Derives the default IPv6 unique local prefix (RFC 4193) from the IPv4 allocation range. The
- * prefix must not depend on a secret, because workloads could use the prefix to guess that secret.
- * It must not depend on which hosts created the network either, because pods and Docker networks
- * cannot be renumbered when two networks merge.
+ * Derives the default IPv6 unique local prefix (RFC 4193) by hashing the IPv4 allocation range.
+ * Nothing else is hashed, for two reasons. If the hash included a secret, workloads could use the
+ * prefix to test guesses of that secret. If it included the identity of a host, two networks with
+ * the same IPv4 range would have different prefixes, and could not merge without renumbering their
+ * workloads.
  */
 export function deriveDefaultIpv6Range(ipv4Range: Cidr): Cidr {
   const digest = digest64(`weave-net ${formatCidr(networkOf(ipv4Range))}`);
@@ -71,8 +72,8 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Returns the IPv4 CIDR that corresponds to a CIDR, or null for an IPv6 network that is not
-   * within the prefix.
+   * Converts an overlay IPv6 CIDR to the IPv4 CIDR from which it was derived. An IPv4 CIDR is
+   * returned unchanged. Returns null for an IPv6 CIDR that is not within the overlay's IPv6 prefix.
    */
   toIpv4Cidr({ address, prefixLength }: Cidr): Cidr | null {
     if (!isIpv6(address)) return { address, prefixLength };
@@ -95,10 +96,11 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Returns the derived addresses to add to and remove from an interface. IPv6 may have been
-   * enabled, disabled or renumbered since the interface was created.
-   * @param present The interface's current addresses.
-   * @param given The addresses that were assigned to the interface.
+   * Compares an interface's IPv6 addresses with those that should be derived from its IPv4
+   * addresses. They can differ if IPv6 has been enabled, disabled or given a new prefix since the
+   * interface was created. Returns the addresses to add (`missing`) and to remove (`stale`).
+   * @param present The addresses that the interface has now.
+   * @param given The addresses that Weave Net assigned to the interface.
    */
   diff(present: readonly Cidr[], given: readonly Cidr[]) {
     const has = (list: readonly Cidr[], { address }: Cidr): boolean =>
@@ -131,8 +133,9 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Adds derived IPv6 addresses to a list of CIDR strings. Allocation requests (`net:…`) are passed
-   * through unchanged.
+   * Takes a list of CIDR strings, and returns it with the derived IPv6 address of each IPv4 address
+   * added. Entries that start with `net:` ask IPAM for an address, and are passed through
+   * unchanged.
    */
   withDerivedStrings(cidrs: readonly string[]): readonly string[] {
     const all = cidrs.flatMap((text) =>
@@ -154,8 +157,9 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Returns the distinct IPv4 addresses that the allocator tracks for an interface with these
-   * addresses.
+   * Returns the IPv4 addresses under which IPAM tracks the given interface addresses. A derived
+   * IPv6 address is tracked under the IPv4 address that it embeds, so an IPv4 address and its
+   * derived address yield a single entry.
    */
   allocated(cidrs: readonly Cidr[]): readonly Cidr[] {
     return this.withoutDerived(cidrs).flatMap((cidr) => this.toIpv4Cidr(cidr) ?? []);

@@ -1,7 +1,7 @@
 /**
- * Declares a JSON endpoint of the control API. The declarations are in `api/`, and are shared by
- * the server and the client. `createGetRoute` and `createPostRoute` serve an endpoint, and `RouterClient.call`
- * calls it.
+ * Types for declaring the JSON endpoints of the control API. The declarations are in `api/`, and
+ * are shared by the server and the client. The server implements an endpoint with `createGetRoute`
+ * or `createPostRoute`, and the client calls it with `RouterClient.call`.
  */
 
 export interface EndpointOptions {
@@ -11,8 +11,8 @@ export interface EndpointOptions {
    */
   readonly timeoutMs?: number | null;
   /**
-   * The error message that the client shows for a 404 response. That status means that the
-   * endpoint's feature is disabled.
+   * The error message that the client shows if the router responds with status 404. The router does
+   * so when the feature that provides the endpoint is disabled.
    */
   readonly disabledMessage?: string;
 }

@@ -1,12 +1,17 @@
 /**
- * Limits that are shared between components. Every structure that peers can cause to grow has a
- * limit, defined either here or next to its only user.
+ * Size limits that several components share. Every data structure that remote peers can cause to
+ * grow must have a limit. A limit that only one file needs is defined in that file instead.
  */
 
-/** Maximum number of lanes, which are additional data-plane threads. See fastdp/README.md. */
+/**
+ * Maximum number of data-plane threads in addition to the main data-plane thread. These extra
+ * threads are called lanes; see fastdp/README.md.
+ */
 export const MAX_DATA_PLANE_LANES = 3;
 export const DEFAULT_CONNECTION_LIMIT = 200;
-/** The default maximum number of hosts for which every host connects to every other host. */
+/**
+ * The default network size, in hosts, up to which every host connects directly to every other host.
+ */
 export const DEFAULT_FULL_MESH_LIMIT = 50;
 /** Maximum size of a control frame, encrypted or not, excluding its length field. */
 export const MAX_CONTROL_FRAME_BYTES = 10 * 1024 * 1024;

@@ -1,7 +1,10 @@
 /** Helpers for declaring Prometheus metrics as tables and rendering them in the text format. */
 import { Gauge, type MetricType, Registry } from 'prom-client';
 
-/** One metric sample. Histograms use the suffix for `_bucket`, `_sum` and `_count`. */
+/**
+ * One Prometheus sample: its labels, its value, and an optional suffix for the metric name.
+ * Histograms use the suffixes `_bucket`, `_sum` and `_count`.
+ */
 export type MetricSample = readonly [
   labels: Readonly<Record<string, string>>,
   value: number,
@@ -32,8 +35,9 @@ export const gauge = <Input>(
 ): MetricFamily<Input> => ['gauge', ...([name, help, read] as const)];
 
 /**
- * A Prometheus metric whose samples are supplied at construction. The client library's metric
- * classes accumulate values, but these samples are read from the status report on each scrape.
+ * A Prometheus metric that reports a fixed list of samples. The client library's own metric classes
+ * keep running totals, which is unsuitable here because all values are read from the status report
+ * on each scrape.
  */
 class ReadMetric extends Gauge {
   readonly #text: Awaited<ReturnType<Gauge['get']>>;

@@ -22,11 +22,14 @@ export type MulticastSnoopingEvent =
       readonly mac: Mac;
       readonly reports: readonly MulticastMembershipReport[];
     }
-  /** The sender issued a membership query or advertised itself as a multicast router. */
+  /**
+   * The device with this MAC address is a multicast router. It sent an IGMP or MLD query, or a
+   * multicast router advertisement.
+   */
   | { readonly type: 'router'; readonly mac: Mac }
   /**
-   * A new MAC address appeared on the bridge. Its workload may have joined multicast groups before
-   * migrating from another host.
+   * A new MAC address appeared on the bridge. It may belong to a workload that has migrated from
+   * another host and is already a member of multicast groups.
    */
   | { readonly type: 'arrived'; readonly mac: Mac }
   /** The data plane dropped some multicast events because they arrived too quickly. */
@@ -35,8 +38,9 @@ export type MulticastSnoopingEvent =
 export interface MulticastMembershipReport {
   readonly group: MulticastGroup;
   /**
-   * Whether this is a leave report. The sender may still be a member of the group, because it sends
-   * the same kind of report when it unsubscribes from a single multicast source.
+   * Whether the report indicates that the sender may have left the group. This is not certain,
+   * because a host sends the same kind of report when it unsubscribes from just one of the group's
+   * sources.
    */
   readonly isLeaving: boolean;
 }
@@ -87,9 +91,10 @@ export function multicastGroupToMac(group: MulticastGroup): Mac {
 }
 
 /**
- * Returns whether a group's traffic is delivered only to its members. Link-local groups are always
- * flooded, because neighbour discovery, mDNS, routing protocols and VRRP often use them without
- * sending a report.
+ * Returns whether multicast snooping applies to a group, so that its traffic is delivered only to
+ * members. Snooping does not apply to link-local groups, which are always flooded. Protocols such
+ * as neighbour discovery, mDNS and VRRP often listen on those groups without sending a membership
+ * report.
  * @param at Offset of the group address in the buffer.
  */
 export function isSnoopedGroup(buffer: Uint8Array, at: number, family: IpFamily): boolean {

@@ -11,7 +11,10 @@ export interface NftChainInfo {
   readonly name: string;
   /** The hook of a base chain, or null for a regular chain. */
   readonly hook: {
-    /** The hook number within the family, as defined in linux/netfilter.h. */
+    /**
+     * The number of the netfilter hook to which the chain is attached. Hook numbers depend on the
+     * address family; see linux/netfilter.h.
+     */
     readonly number: number;
     /** The chain type: `filter`, `nat` or `route`. */
     readonly type: string;
@@ -27,8 +30,9 @@ export interface NftRuleInfo {
   /** A digest of the rule's comment and expressions, ignoring counter values. */
   readonly digest: string;
   /**
-   * The rule's expressions by kernel name, such as `payload`. Verdicts appear as `jump NAME`,
-   * string comparisons as `== TEXT`, and iptables extensions under their own names.
+   * A short description of each of the rule's expressions. Most are described by their kernel name,
+   * such as `payload`. A verdict is written like `accept` or `jump NAME`, and an equality test like
+   * `== TEXT`. An iptables match or target is described by its own name.
    */
   readonly steps: readonly string[];
 }
@@ -37,10 +41,13 @@ export interface NftRuleInfo {
 export interface NftBaseChainSpec {
   readonly table: string;
   readonly name: string;
-  /** The hook number within the family, as defined in linux/netfilter_bridge.h. */
+  /**
+   * The number of the netfilter hook to which the chain is attached, as defined in
+   * linux/netfilter_bridge.h.
+   */
   readonly hook: number;
   readonly priority: number;
-  /** Name of the target chain. */
+  /** The name of the chain to which the base chain sends all packets with `goto`. */
   readonly chain: string;
 }
 
@@ -83,6 +90,9 @@ export interface NftTraceEvent {
    * event of each netfilter hook.
    */
   readonly isRouted: boolean;
-  /** The packet from its IP header onwards. It is empty except in the first event of each hook. */
+  /**
+   * The packet's network and transport headers. The kernel includes them only in the first trace
+   * event of each netfilter hook, so the buffer is empty in other events.
+   */
   readonly packet: Buffer;
 }

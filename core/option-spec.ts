@@ -57,8 +57,8 @@ export function formatOptionHelp(name: string, spec: OptionSpec): readonly [stri
 }
 
 /**
- * Creates an option schema from a parser. If `parse` throws or returns undefined, the error message
- * quotes `expected`.
+ * Creates the zod schema of a command-line option from a parser function. If `parse` throws or
+ * returns undefined, validation fails with the message `expected EXPECTED, got "VALUE"`.
  */
 export function createOptionSchema<T>(expected: string, parse: (value: string) => T | undefined) {
   return z.string().transform((value, context): T => {

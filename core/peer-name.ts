@@ -1,6 +1,6 @@
 /**
- * Peer names are 48-bit identifiers written like MAC addresses. They are stored as plain numbers,
- * which makes them cheap map keys and provides the ordering that routing relies on.
+ * Peer names are the 48-bit identifiers of routers, written like MAC addresses. They are stored as
+ * plain numbers, so they are cheap to use as map keys and easy to sort.
  */
 import { DecodeError } from './errors.js';
 import { truncateForErrorMessage } from './text.js';

@@ -6,9 +6,9 @@ export interface TokenBucketOptions {
 }
 
 /**
- * The token count that is treated as one whole token. It is slightly below 1 to tolerate
- * floating-point error. Otherwise, a caller that waits until `nextTokenMs` could still find no
- * token.
+ * The bucket level that counts as one whole token. It is slightly below 1 to tolerate
+ * floating-point rounding. Otherwise, the bucket could hold 0.999… tokens at the time returned by
+ * `nextTokenMs`, and `tryTake` would fail.
  */
 const WHOLE_TOKEN = 1 - 1e-9;
 
@@ -34,7 +34,7 @@ export class TokenBucket {
     return true;
   }
 
-  /** Returns one token to the bucket. */
+  /** Puts one token back into the bucket, without exceeding its capacity. */
   refund(): void {
     this.#tokens = Math.min(this.#options.capacity, this.#tokens + 1);
   }

@@ -42,7 +42,9 @@ export class RateLimitedLog {
   }
 
   /**
-   * Takes a token and returns extra log fields, or returns null if the message must be suppressed.
+   * Applies the rate limit to one message. Returns null if the message must be suppressed.
+   * Otherwise, returns extra log fields that report how many earlier messages were suppressed, if
+   * any.
    */
   #take(kind: string, nowMs: number): LogFields | null {
     const name = this.#kinds.has(kind) || this.#kinds.size < MAX_KINDS ? kind : OVERFLOW_KIND;

@@ -1,4 +1,7 @@
-/** A feature's view of `state.json`. The feature declares the schema of its keys in `state.ts`. */
+/**
+ * Gives one feature of the router access to its own keys in the persistent file `state.json`. Each
+ * feature declares the schema of its keys in its own `state.ts`.
+ */
 export interface StoredState<State> {
   readonly state: Readonly<State>;
   /**

@@ -27,8 +27,8 @@ const HOST_NAME = /^[\p{L}\p{N}\p{M}_][\p{L}\p{N}\p{M}._-]*$/u;
 const MAX_TARGET_TEXT = 512;
 const UNSPECIFIED = ['0.0.0.0', '::'];
 /**
- * Matches an IPv6 address such as `2001:db8::7:6783`, where the user probably meant the last group
- * as a port.
+ * Matches an ambiguous IPv6 address such as `2001:db8::7:6783`. The last group has four decimal
+ * digits, so the user probably meant it as a port and forgot the brackets.
  */
 const WITH_PORT = /^(.*::.*[^:]):(\d{4})$/;
 /** Matches a link-local address with a zone, which is meaningful only on this host. */
@@ -87,7 +87,10 @@ export function normalizeTargetAddress(text: string): string {
  */
 const isName = (text: string): boolean => !/^[\d.]+$/.test(text) && HOST_NAME.test(text);
 
-/** Returns the host name or IP address of a target, without its port and brackets. */
+/**
+ * Returns the host name or IP address from a peer address of the form `host[:port]`, without
+ * brackets. Invalid input is returned unchanged.
+ */
 export function parseTargetHost(text: string): string {
   try {
     return parseTargetAddress(text).host;
@@ -96,7 +99,10 @@ export function parseTargetHost(text: string): string {
   }
 }
 
-/** Returns a target's port, or null if the port is missing or not numeric. */
+/**
+ * Returns the port from a peer address of the form `host[:port]`, or null if the port is missing or
+ * not numeric.
+ */
 export function parseTargetPort(text: string): number | null {
   const [, port] = /:(\d+)$/.exec(toIp(text) === null ? text : '') ?? [];
   return port === undefined ? null : Number(port);

@@ -84,8 +84,9 @@ async function installTestTools(args) {
     ...requiredPackages(names, 'large'),
     ...(needsAegis && PACKAGE_TOOLS),
     ...(names.includes('cross-compiler') && CROSS_TOOLS),
-    // Skip packages that contain services if systemd is running. systemd would start those
-    // services, and some of them change the firewall.
+    // Some tools come in packages that also contain a system service. Install those only if systemd
+    // is not running, because systemd would start the services and some of them change the
+    // firewall.
     ...(!existsSync('/run/systemd/system') && requiredPackages(names, 'service')),
   };
   const hasConsent = options.yes || !['', '0', 'false'].includes(process.env.CI ?? '');
@@ -194,15 +195,17 @@ if (rest.some((arg) => /^weave-[\w-]{32,}$/.test(arg))) {
 }
 await requireCurrentNode();
 if (asksHelp) {
-  // The remaining commands print their own help. That requires a build, but no system tools.
+  // The help text of the other commands comes from their compiled programs. Build the project in
+  // order to print it, but do not install any system tools.
   await installAndBuild();
   runBuilt(
     { bench: 'bench/run.js', soak: 'bench/soak.js' }[verb] ?? 'deploy/package/build.js',
     rest,
   );
 } else if (verb === 'start') {
-  // Without `--`, npm turns the option in `npm start --demo` into an environment variable. Check
-  // that variable too, so that a real router is not launched by mistake.
+  // If the user types `npm start --demo` instead of `npm start -- --demo`, npm passes the option as
+  // the environment variable `npm_config_demo`. Honour that variable too, so that a real router is
+  // not launched by mistake.
   const flags = ['demo', 'keep'].filter((flag) => process.env[`npm_config_${flag}`] === 'true');
   const args = [...rest, ...flags.map((flag) => `--${flag}`)];
   const host = inspectHost();

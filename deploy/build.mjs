@@ -77,9 +77,9 @@ function runStep(program, args) {
 }
 
 /**
- * Links the executables into node_modules/.bin, where `npx weave` looks first. They are not
- * declared as `bin` in package.json, because npx would then check its cache for the whole project
- * on every call.
+ * Creates symlinks to the project's executables in node_modules/.bin, where `npx weave` looks
+ * first. Declaring them under `bin` in package.json would be slower, because npx would then check
+ * its cached copy of the whole project on every call.
  */
 function linkPrograms() {
   const directory = join(projectRoot, 'node_modules/.bin');

@@ -3,8 +3,8 @@
  * saves 20 MB of memory and a third of the startup CPU time. It also bundles the dashboard for
  * browsers. The CLI is not bundled, because it would not benefit.
  *
- * The bundles are built from the TypeScript sources. The compiler only rewrites files that have
- * changed, so a compiled entry point may still be the bundle from a previous build.
+ * The bundler reads the TypeScript sources rather than the compiled files. Each bundle overwrites
+ * its compiled entry point, so a file in `dist/` may still be the bundle from a previous build.
  */
 import { copyFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -40,7 +40,8 @@ for (const [outfile, entry] of Object.entries(PROGRAMS)) {
     format: 'esm',
     target: 'node20',
     banner: { js: REQUIRE },
-    // These packages load native code, WebAssembly or other files from their own directories.
+    // Leave these packages out of the bundle, because they load native code, WebAssembly or other
+    // files from their own directories.
     external: ['koffi', 'sodium-native', 'libsodium-wrappers', 'pino', 'yaml'],
     logLevel: 'warning',
   });

@@ -24,7 +24,8 @@ const NODE_VERSION = '22';
  */
 export async function installNode(root) {
   const name = `node-linux-${process.arch}`;
-  // Use a hidden directory, because `npm install` does not prune those.
+  // Install Node in a directory whose name starts with a dot. A later `npm install` would delete
+  // any other unknown directory from node_modules.
   const directory = join(root, 'node_modules/.node');
   const node = join(directory, 'node_modules', name, 'bin/node');
   if (!existsSync(node)) {
@@ -41,7 +42,8 @@ export async function installNode(root) {
     await new Promise((resolve) => child.once('error', resolve).once('close', resolve));
     if (!existsSync(node)) return null;
   }
-  // Scripts started by npm and npx look for `node` in node_modules/.bin first.
+  // Link the downloaded Node into node_modules/.bin. npm and npx put that directory first on PATH,
+  // so their scripts will use this Node.
   const link = join(root, 'node_modules/.bin/node');
   mkdirSync(dirname(link), { recursive: true });
   rmSync(link, { force: true });
@@ -69,8 +71,8 @@ function readPackages(path) {
 }
 
 function npm(root, args) {
-  // Run npm with the system's Node, because Debian's npm cannot find its modules under any other
-  // Node.
+  // Remove node_modules/.bin from PATH, so that npm runs with the system's Node rather than a
+  // downloaded one. Debian's npm cannot find its own modules under any other Node.
   const directories = (process.env.PATH ?? '').split(':');
   const path = directories
     .filter((directory) => directory !== join(root, 'node_modules/.bin'))
@@ -103,8 +105,9 @@ export async function installPackages(root, silenceMs = SILENCE_MS, answerMs = A
   if (packagesAreCurrent(root)) return null;
   const total = Object.keys(readPackages(join(root, 'package-lock.json'))).length - 1;
   console.error(`Installing ${total} npm packages …`);
-  // `npm ci` fails if the registry lacks packages for other platforms. `npm install --no-save` also
-  // installs the locked versions and leaves the lock file unchanged.
+  // Use `npm install --no-save` rather than `npm ci`, which fails if the registry lacks the
+  // optional packages for other platforms. This command also installs the locked versions and
+  // leaves the lock file unchanged.
   const quiet = ['--no-save', '--no-audit', '--no-fund', '--prefer-offline', '--loglevel=http'];
   // Include dev dependencies explicitly, because NODE_ENV=production would omit the compiler.
   const child = npm(root, ['install', '--include=dev', ...quiet]);

@@ -28,7 +28,10 @@ import { buildRepository } from './package/repository.js';
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);
 const out = join(root, 'dist-release');
-/** Commands that must succeed, mapped to the packages that provide them. */
+/**
+ * The tools that a release requires. Each key is a command that tests whether a tool is installed,
+ * and each value names the package to install if the command fails.
+ */
 const TOOLS = {
   'dpkg-deb --version': 'dpkg',
   'rpmbuild --version': 'rpm',

@@ -34,8 +34,8 @@ export function createSourceCheckoutContext(socket: string | null): CommandConte
  * way as the `weave` command.
  */
 export async function runMain(main: () => Promise<number>): Promise<void> {
-  // As in cli/main.ts, make new files world-readable regardless of root's umask. Secret files set
-  // their own mode.
+  // Use the standard umask, as the `weave` command does, so that new files are world-readable even
+  // if root has a stricter umask. Code that writes secrets sets a stricter mode explicitly.
   process.umask(0o022);
   try {
     process.exitCode = await main();

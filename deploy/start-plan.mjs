@@ -103,7 +103,11 @@ function tunProblem({ tunError, isRoot }, args) {
   );
 }
 
-/** Returns `{ inUserNamespace }` if the demo can create its namespaces, or else `{ problem }`. */
+/**
+ * Decides how the demo can create its namespaces. Returns `{ inUserNamespace }`, which says whether
+ * a user namespace is needed. If the namespaces cannot be created at all, returns `{ problem }`
+ * with a message for the user.
+ */
 function planNamespaces(host) {
   const missing = ['unshare', 'mount'].filter((name) => !host.hasProgram(name));
   if (missing.length > 0) return { problem: installAdvice(missing, host) };
@@ -126,12 +130,12 @@ function planNamespaces(host) {
 }
 
 /**
- * Returns a message if this process lacks the privileges to launch a router, or null if it has
- * them.
+ * Checks whether this process has the privileges to launch a router. Returns null if it does, or
+ * otherwise a message that explains how to get them.
  */
 function privilegeProblem({ isRoot, hasNetAdmin }, args) {
   if (!isRoot) {
-    // The join token is piped to standard input, so only the command after the pipe needs sudo.
+    // For `join`, suggest a command that reads the join token from a pipe.
     const pipe = args[0] === 'join' ? 'echo TOKEN | ' : '';
     return (
       'A router on this host needs root, because it creates a bridge and a TAP device. To launch one:\n' +

@@ -85,8 +85,9 @@ function downloadPackages(packages, directory) {
     'Acquire::Languages "none";',
     // Disable hooks that update system files, such as the command-not-found database.
     ...['Pre-Invoke', 'Post-Invoke', 'Post-Invoke-Success'].map((n) => `#clear APT::Update::${n};`),
-    // Run downloads as root rather than as apt's sandbox user. That user cannot write to this
-    // directory, and root may lack the capabilities to switch users.
+    // By default, apt downloads as the unprivileged user `_apt`, which cannot write to this
+    // directory. When running as root, tell apt to stay root. In a container, root may also lack
+    // the capabilities to switch users.
     ...(process.getuid() === 0 ? ['APT::Sandbox::User "root";'] : []),
   ];
   writeFileSync(config, `${settings.join('\n')}\n`);
@@ -133,7 +134,8 @@ function unpackPrograms(programs, directory) {
 
 /**
  * Makes `ip` and `nft` available to the demo without installing them, and adds them to PATH.
- * Returns installation advice if they are still missing, or null on success.
+ * Returns null on success. If either program is still missing, returns a message that explains how
+ * to install it.
  */
 export function provideDemoTools(root, host) {
   const directory = join(root, '.tmp/demo-tools');

@@ -26,8 +26,9 @@ const given = process.argv.slice(2);
 const args = removeOptionFromArgs('socket', given);
 const checkout = createSourceCheckoutContext(findOptionValue('socket', given));
 /**
- * A context that formats the join command for a source checkout, even if the Weave Net package is
- * also installed on this host.
+ * The CLI context for `npm start`. It sets `isInstalled` to false so that the printed join command
+ * is always the one for a source checkout, even if the Weave Net package is also installed on this
+ * host.
  */
 const context = { ...checkout, host: { ...checkout.host, isInstalled: false } };
 /**
@@ -44,7 +45,8 @@ function preparePasswordFile([peer]: readonly string[]): () => void {
   const isGiven = args.some((arg) => /^--password(-file)?(=|$)/.test(arg));
   if (isGiven || process.env['WEAVE_PASSWORD'] || existsSync(DEFAULT_PASSWORD_PATH))
     return () => {};
-  // A newly generated password would not match the peer's network.
+  // The user asked to connect to an existing network but gave no password. Fail here, because a
+  // newly generated password would not match that network's password.
   if (peer !== undefined) {
     throw new CommandFailure(
       EXIT_CODES.failed,

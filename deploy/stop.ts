@@ -36,8 +36,8 @@ function removeRemainingFiles(): void {
 }
 
 async function purge(): Promise<number> {
-  // Keep the password file if the Weave Net package is installed, because its router would
-  // otherwise start unencrypted.
+  // An installed Weave Net package uses the same password file as this checkout. Keep the file in
+  // that case, because the package's router would start unencrypted without it.
   if (context.host.isInstalled) {
     console.log(
       'The password and log are kept, because another copy of Weave Net is installed on this host.',

@@ -6,7 +6,8 @@ const EFD_NONBLOCK = 0x800;
 const EFD_CLOEXEC = 0x80000;
 
 /**
- * A handle to an eventfd. Each thread needs its own instance, but instances may share a descriptor.
+ * A handle to an eventfd. To use one eventfd from several threads, create an `EventFd` object with
+ * the same descriptor in each thread.
  */
 export class EventFd {
   readonly fd: number;

@@ -13,12 +13,13 @@ const ETH_P_ALL = 0x0003;
 const ETH_P_IPV4 = 0x0800;
 const ETH_P_IPV6 = 0x86dd;
 /**
- * Bytes captured per frame: the Ethernet header, the largest IPv4 header (60 bytes), and the ports.
+ * Number of bytes captured from each sampled frame. This covers the Ethernet header (14 bytes), the
+ * largest IPv4 header (60 bytes), and the TCP or UDP port numbers (4 bytes).
  */
 const HEAD_BYTES = 78;
 /**
- * Size of the socket receive buffer. The kernel counts each queued sample at the size of the whole
- * frame.
+ * Size of the socket receive buffer. It has to be large because the kernel charges each queued
+ * sample at the size of the whole frame, even though only the headers are read.
  */
 const BUFFER_BYTES = 4 * 1024 * 1024;
 /**
@@ -27,7 +28,10 @@ const BUFFER_BYTES = 4 * 1024 * 1024;
  */
 const MAX_SAMPLES = 8_192;
 
-/** Offsets of the ancillary data fields SKF_AD_PKTTYPE and SKF_AD_RANDOM. */
+/**
+ * Special offsets from which a classic BPF program loads the packet type (SKF_AD_PKTTYPE) and a
+ * random number (SKF_AD_RANDOM).
+ */
 const PACKET_TYPE = 0xffff_f004 | 0;
 const RANDOM = 0xffff_f038 | 0;
 const PACKET_OUTGOING = 4;

@@ -1,8 +1,10 @@
 /**
- * Reads new messages from the kernel log (/dev/kmsg). Source: Documentation/ABI/testing/dev-kmsg.
+ * Reads new messages from the kernel log (/dev/kmsg). Each read returns one record in this text
+ * format, possibly followed by continuation lines:
  *
- *   record    priority and facility, sequence number, microseconds, flags ‖
- *             ";" text "\n" continuation lines
+ *   PRIORITY,SEQUENCE,MICROSECONDS,FLAGS;MESSAGE
+ *
+ * Source: Documentation/ABI/testing/dev-kmsg.
  */
 import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
@@ -20,8 +22,9 @@ const SEEK_END = 2;
  */
 const RECORD_BYTES = 8192;
 /**
- * Records with a priority field below this value come from the kernel. Records from user space have
- * higher values.
+ * The first field of a log record is the syslog facility times 8, plus the level. The kernel's
+ * facility is 0, so a value below 8 identifies a message from the kernel rather than from user
+ * space.
  */
 const KERNEL_PRIORITIES = 8;
 
@@ -31,8 +34,8 @@ export class KernelLog {
 
   /** Opens the kernel log and seeks to its end. Throws if the log is missing or not readable. */
   constructor(path = PATH) {
-    // In containers that run a kubelet, such as kind nodes, /dev/kmsg is a link to the console or
-    // /dev/null.
+    // Check that the path really is the kernel log device. In containers that run a kubelet, such
+    // as kind nodes, /dev/kmsg can be a link to the console or to /dev/null.
     if (statSync(path).rdev !== DEVICE) throw new Error(`${path} is not the kernel log device`);
     this.#fd = checkSyscall(libc.open(path, O_NONBLOCK | O_CLOEXEC), 'open', path);
     libc.lseek(this.#fd, 0, SEEK_END);

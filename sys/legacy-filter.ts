@@ -126,7 +126,8 @@ function parse(info: Memory, entries: Memory): IptablesLegacyFilterSummary {
   let at = ENTRIES_AT;
   while (at + ENTRY.bytes <= entries.bytes.length) {
     const verdict = verdictAt(at);
-    // Treat user-defined chains as part of INPUT, because any chain may jump to them.
+    // Treat every rule outside the FORWARD and OUTPUT chains as an input rule. This includes
+    // user-defined chains, because the INPUT chain may jump to them.
     const isInput = !isIn(HOOKS.forward, at) && !isIn(HOOKS.output, at);
     if (verdict === ACCEPT && !isIn(HOOKS.input, at)) {
       acceptedFrom.add(nameAt(at + ENTRY.interfaceIn));

@@ -7,7 +7,10 @@ import { closeSync, writeSync } from 'node:fs';
 import { checkSyscall, declareCFunction, Errno, errno } from './libc.js';
 
 const MFD_CLOEXEC = 1;
-/** Linux 6.3 and later may require this flag, while older kernels reject it. */
+/**
+ * A memfd_create flag that makes the file non-executable. Linux 6.3 and later can be configured to
+ * require this flag, while older kernels reject it.
+ */
 const MFD_NOEXEC_SEAL = 8;
 
 const create = declareCFunction<(name: string, flags: number) => number>(

@@ -16,8 +16,9 @@ export const munmap = declareCFunction<(address: number, bytes: number) => numbe
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**
- * Address range for buffers that must lie below 2^31. V8 allocates larger integers on the heap. The
- * C heap usually lies below LOW_START.
+ * The address range in which `Memory.low` maps buffers. It ends below 2^31, because V8 can pass
+ * smaller addresses around without allocating a heap number. It starts above the usual location of
+ * the C heap.
  */
 const LOW_END = 0x7fff_0000;
 const LOW_START = 0x4000_0000;
@@ -36,8 +37,9 @@ const SOCKADDR_IN6_BYTES = 28;
 export const SOCKADDR_BYTES = SOCKADDR_IN6_BYTES;
 
 /**
- * Returns the native address of an array, which stays valid while the array is referenced. An array
- * stored on the JavaScript heap is moved off it permanently.
+ * Returns the native address of a byte array. The address stays valid while the array is
+ * referenced. If V8 stores the array on the JavaScript heap, this call moves it off the heap, so
+ * that the garbage collector cannot relocate it.
  */
 export function getNativeAddress(bytes: Uint8Array): number {
   return Number(koffi.address(bytes));
@@ -65,8 +67,8 @@ function mapLow(byteLength: number): ArrayBuffer | null {
       unmap.register(buffer, { address, bytes });
       return buffer;
     }
-    // The requested address is in use by another thread or the randomised C heap, so try the next
-    // candidate.
+    // The kernel mapped the memory at a high address, because the requested address was already in
+    // use. Undo the mapping and try the next candidate address.
     munmap(address, bytes);
     nextLow += PROBE_STEP_BYTES;
   }
@@ -140,12 +142,12 @@ export class Memory {
   }
 
   /**
-   * Writes a `struct sockaddr_in` or `sockaddr_in6` and returns its length:
+   * Writes a `struct sockaddr_in` or `struct sockaddr_in6` at `offset`, and returns its length in
+   * bytes. The IPv6 scope ID is always 0, because peers are never dialled at link-local addresses.
+   * The layouts are as follows, with byte offsets:
    *
-   *   0 family | 2 port u16be | 4 IPv4 address (4)                                | 16
-   *   0 family | 2 port u16be | 4 flow label | 8 IPv6 address (16) | 24 interface | 28
-   *
-   * The interface (scope ID) is always 0, because peers are never dialled at link-local addresses.
+   *   IPv4 (16 bytes): 0 family, 2 port, 4 address
+   *   IPv6 (28 bytes): 0 family, 2 port, 4 flow label, 8 address, 24 scope ID
    */
   setSocketAddress(offset: number, address: SocketAddress): number {
     const { view } = this;

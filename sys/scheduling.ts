@@ -57,9 +57,10 @@ export function setThreadNice(nice: number): string | null {
 }
 
 /**
- * Sets the nice value of this session's autogroup. With autogrouping, a thread's nice value matters
- * only within its own session. Nothing is changed unless this process is the session leader, to
- * avoid boosting a user's shell. Returns an error code, or null on success.
+ * Sets the nice value of the scheduler autogroup of this process's session. With autogrouping
+ * enabled, a thread's own nice value has no effect relative to other sessions. The function does
+ * nothing unless this process is the session leader, because it would otherwise also change the
+ * priority of the user's shell. Returns null on success, or an error code on failure.
  * Source: sched(7), "The autogroup feature".
  */
 export function setAutogroupNice(nice: number): string | null {

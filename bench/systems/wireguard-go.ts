@@ -15,8 +15,9 @@ const PORT = 51820;
 const CONTROL_DEADLINE_MS = 5_000;
 
 /**
- * Returns a device name that includes the PID, because all network namespaces share the control
- * socket directory.
+ * Returns the WireGuard device name for a benchmark host. wireguard-go names its control socket
+ * after the device, in a directory that all network namespaces share. The name therefore includes
+ * the PID and the host index to be unique.
  */
 const deviceName = (host: BenchHost): string => `wgb${process.pid % 1_000_000}-${host.index}`;
 

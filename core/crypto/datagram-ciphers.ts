@@ -13,8 +13,8 @@ export interface Secretbox {
   /** Name of the crypto library in use, shown in the status report. */
   readonly library: string;
   /**
-   * Encrypts the plaintext at `offset + 16` in place. The resulting box starts at `offset` and is
-   * 16 bytes longer than the plaintext.
+   * Encrypts the plaintext at `offset + 16` in place, and writes the 16-byte authentication tag in
+   * front of it, at `offset`.
    */
   seal(
     buffer: Uint8Array,
@@ -37,13 +37,14 @@ export interface Secretbox {
 }
 
 /**
- * Encrypts datagrams with a single AEAD key. Each traffic direction and key epoch has its own
- * sealer, which maintains its own nonce counter.
+ * Encrypts datagrams with a single AEAD key, and keeps that key's nonce counter. Each traffic
+ * direction has its own sealer, and rekeying creates a new sealer.
  */
 export interface AeadSealer {
   /**
-   * Encrypts the plaintext at `offset + 8` in place. The result starts at `offset` and consists of
-   * the counter (u64be), ciphertext and tag, adding 24 bytes. Counter values are never reused.
+   * Encrypts the plaintext at `offset + 8` in place. The method writes an 8-byte big-endian nonce
+   * counter before the ciphertext and a 16-byte tag after it, so the caller must leave room for
+   * both. Counter values are never reused.
    */
   seal(buffer: Uint8Array, offset: number, plaintextBytes: number): void;
   /**
@@ -65,9 +66,9 @@ export interface AeadSealer {
 
 export interface AeadOpener {
   /**
-   * Decrypts the counter, ciphertext and tag at `offset` in place, leaving the plaintext at `offset
-   * + 8`. Returns false if authentication fails, in which case the ciphertext is either wiped or
-   * unchanged.
+   * Decrypts one datagram in place. The datagram starts at `offset` and consists of an 8-byte
+   * counter, the ciphertext and the tag. On success, the plaintext replaces the ciphertext. Returns
+   * false if authentication fails, in which case the ciphertext may have been wiped.
    * @param bytes The total length of the counter, ciphertext and tag.
    */
   open(buffer: Uint8Array, offset: number, bytes: number): boolean;
@@ -91,8 +92,10 @@ export interface AeadOpener {
 }
 
 /**
- * Creates AEAD sealers and openers, copying all arguments. The nonce is salt (4) ‖ counter (u64be).
- * The associated data is context (11) ‖ plaintext length (u16be).
+ * Creates the objects that encrypt (seal) and decrypt (open) datagrams with an AEAD cipher. The
+ * key, salt and context arguments are copied. Each datagram's nonce is the 4-byte salt followed by
+ * its 8-byte counter. Its associated data is the 11-byte context followed by the 2-byte plaintext
+ * length. Integers are big-endian.
  */
 export interface AeadFactory {
   /** Name of the crypto library in use, shown in the status report. */

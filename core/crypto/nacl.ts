@@ -23,8 +23,8 @@ export function keyPairFromPrivate(privateKey: Uint8Array): KeyPair {
 }
 
 /**
- * Derives the 32-byte session key as SHA-256(box_beforenm(remote public key, local private key) ‖
- * password).
+ * Derives the 32-byte session key of the Weave Net 2 protocol. The key is the SHA-256 hash of the
+ * NaCl shared key (crypto_box_beforenm) followed by the password.
  * @throws {DecodeError} `public-key-invalid` if the remote key has the wrong length or low order.
  */
 export function deriveSessionKey(

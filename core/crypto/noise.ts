@@ -27,9 +27,10 @@ export interface NoisePattern {
   /** Whether both sides know each other's static keys in advance. */
   readonly knowsKeys: boolean;
   /**
-   * The Noise tokens of each handshake message. `e` and `s` send the ephemeral and static keys, and
-   * `e1` and `ekem1` send the ML-KEM key and ciphertext. `psk` and the Diffie-Hellman tokens such
-   * as `es` mix a secret into the chaining key.
+   * The steps of each handshake message, written as space-separated Noise tokens. The tokens `e`
+   * and `s` send the ephemeral and the static public key. The tokens `e1` and `ekem1` send the
+   * ML-KEM public key and ciphertext. The token `psk` and Diffie-Hellman tokens such as `es` mix a
+   * secret into the chaining key.
    */
   readonly messages: readonly string[];
 }
@@ -48,8 +49,9 @@ export const KK_PATTERN: NoisePattern = {
 /** Labels for key derivation. Keys with different labels are independent. */
 export const KeyPurpose = {
   /**
-   * Labels for deriving handshake PSKs. `door` is used with the network's pre-shared key, and
-   * `join` is used with a join token.
+   * The following two labels are used to derive the PSK for a Noise handshake. The label `door`
+   * applies when hosts authenticate with the network's pre-shared key. The label `join` applies
+   * when a new host authenticates with a join token.
    */
   door: 'weave-net 3 door',
   join: 'weave-net 3 join',
@@ -86,8 +88,9 @@ export interface NoiseOptions {
 }
 
 /**
- * The handshake state. Its arrays are replaced rather than modified, so a shallow copy serves as a
- * snapshot.
+ * The state of a Noise handshake. The byte arrays in it are never modified while a message is
+ * processed, only replaced. A shallow copy is therefore enough to restore the state after an
+ * invalid message.
  */
 interface State {
   /** The chaining key, from which all other keys are derived. */
@@ -96,7 +99,10 @@ interface State {
   hash: Uint8Array;
   /** The current encryption key, or null if no key has been derived yet. */
   key: Uint8Array | null;
-  /** The number of messages encrypted or decrypted with the current key. It is the next nonce. */
+  /**
+   * The number of handshake fields encrypted or decrypted with the current key. This count is used
+   * as the next nonce.
+   */
   sealed: number;
   /** The index of the next handshake message in the Noise pattern. */
   turn: number;
@@ -165,7 +171,10 @@ export class NoiseHandshake {
     return this.#state.turn === this.#pattern.messages.length;
   }
 
-  /** The peer's 32-byte static public key. It is valid only after the handshake has provided it. */
+  /**
+   * The peer's 32-byte static public key. Unless the key was supplied in the options, it is
+   * available only after the handshake message that carries it has been read.
+   */
   get remoteStaticKey(): Uint8Array {
     return this.#state.theirStatic as Uint8Array;
   }
@@ -205,7 +214,10 @@ export class NoiseHandshake {
     return { sealer: new MessageCipher(outgoing), opener: new MessageCipher(theirs) };
   }
 
-  /** Derives a 32-byte secret key that both sides share. */
+  /**
+   * Derives a 32-byte key for the given purpose from the completed handshake. Both sides get the
+   * same key.
+   */
   export(purpose: KeyPurpose): Uint8Array {
     return this.#expand(encodeUtf8(purpose), 1)[0] as Uint8Array;
   }
@@ -269,8 +281,9 @@ export class NoiseHandshake {
   }
 
   /**
-   * Writes or reads one message field, encrypted if a key is available. Returns the plaintext,
-   * which is a copy when reading.
+   * Processes one field of a handshake message. When writing, it appends `outgoing` to the message.
+   * When reading, it consumes a field with `bytes` bytes of plaintext. The field is encrypted if
+   * the handshake has already derived a key. Returns the field's plaintext.
    */
   #processField(outgoing: Uint8Array | undefined, bytes: number): Uint8Array {
     const { key, hash } = this.#state;

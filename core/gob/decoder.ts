@@ -21,14 +21,15 @@ import { MAX_GOB_ELEMENTS_PER_MESSAGE, readStruct, WireTypeRegistry } from './wi
 type Read = (reader: GobReader) => unknown;
 
 /**
- * Decodes the messages of a stream one at a time, without their length prefixes. Type definitions
- * are kept for the life of the stream. The decoder cannot be used after an error.
+ * Decodes the messages of a gob stream one at a time. The caller must remove each message's length
+ * prefix first. The decoder remembers the stream's type definitions, and cannot be used after an
+ * error.
  */
 export class GobMessageDecoder {
   readonly #types = new WireTypeRegistry();
   /**
-   * Compiled readers, keyed by schema and wire type ID. BOUNDED by the number of schemas times the
-   * number of types.
+   * A cache of the functions that decode a given wire type into a given schema, keyed by schema and
+   * then by wire type ID. BOUNDED by the number of schemas times the number of types in the stream.
    */
   readonly #readers = new Map<SchemaNode, Map<number, Read>>();
 
@@ -45,7 +46,7 @@ export class GobMessageDecoder {
       return undefined;
     }
     const read = this.#readerFor(schema.node, id);
-    // A top-level value that is not a struct is preceded by a zero field delta.
+    // In gob, a top-level value that is not a struct is preceded by a zero byte.
     if (schema.node.kind !== 'struct' && reader.uint() !== 0) {
       throw new DecodeError('gob-top-level', 'missing zero byte before a non-struct gob value');
     }

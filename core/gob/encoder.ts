@@ -59,8 +59,9 @@ export class GobEncoder {
   }
 
   /**
-   * Returns the bytes encoded since the previous call. Types remain defined, so the stream can
-   * continue, as protocol version 1 sessions require.
+   * Returns the bytes encoded since the previous call. The encoder remembers which types it has
+   * defined, so later values continue the same gob stream. Sessions that use version 1 of the Weave
+   * protocol depend on this.
    */
   finish(): Uint8Array {
     const bytes = this.#out.finish();
@@ -69,8 +70,9 @@ export class GobEncoder {
   }
 
   /**
-   * Writes the type definitions for a schema. Call this before writing any value, because it caches
-   * the entire output so far.
+   * Starts the stream by writing the type definitions for the first value's schema. The definitions
+   * are cached per schema. This must run while the output is still empty, because any earlier
+   * output would end up in the cache.
    */
   #begin(node: SchemaNode): void {
     this.#hasBegun = true;
@@ -95,8 +97,9 @@ export class GobEncoder {
   }
 
   /**
-   * Returns a schema's type ID, assigning one if needed. Like Go, it numbers a struct before its
-   * fields, but lists and maps after their element types.
+   * Returns the gob type ID of a schema, and assigns an ID on first use. IDs are assigned in the
+   * same order as in Go. A struct gets its ID before the types of its fields, whereas a list or map
+   * gets its ID after its element types.
    */
   #idOf(node: SchemaNode): number {
     if (node.kind === 'optional') return this.#idOf(node.inner);
@@ -138,11 +141,14 @@ export class GobEncoder {
   }
 
   /**
-   * Writes a type definition in the format of Go's wireType struct, with hard-coded field deltas.
+   * Writes the definition of one type. In gob, a definition is encoded as a value of Go's
+   * `wireType` struct. The literal bytes below are field deltas (differences between consecutive
+   * field numbers) and struct terminators.
    */
   #writeDefinition(body: ByteWriter, node: DefinedNode, id: number): void {
-    // The wireType fields are 0 (array), 1 (slice), 2 (struct) and 3 (map). The first delta is
-    // relative to -1.
+    // Go's `wireType` struct has one field for each kind of type: 0 for an array, 1 for a slice, 2
+    // for a struct and 3 for a map. The first field of a struct is encoded as its field number plus
+    // one.
     const kind = { array: 0, slice: 1, struct: 2, map: 3 }[node.kind];
     body.u8(kind + 1).u8(1);
     if (node.name === '') {
@@ -267,8 +273,8 @@ function writeStruct(
 }
 
 /**
- * Returns whether a struct field is omitted. Zero values are omitted, except for structs, arrays
- * and non-nil maps.
+ * Returns whether a struct field is left out of the gob encoding. Gob leaves out fields that have
+ * their zero value, but always encodes structs, arrays and non-nil maps.
  */
 function isOmitted(node: SchemaNode, value: unknown): boolean {
   switch (node.kind) {

@@ -21,13 +21,14 @@ export const MIN_DEFINABLE_TYPE_ID = 64;
 export const FIRST_USER_TYPE_ID = 65;
 
 /**
- * The smallest average element size, in bytes, that is accepted in a long list. For comparison, an
- * encoded peer name takes six or seven bytes.
+ * Limits how many list and map elements a gob message may contain. The limit is FREE_ELEMENTS plus
+ * the message size in bytes divided by this constant. The value is based on an encoded peer name,
+ * which takes six or seven bytes.
  */
 const BYTES_PER_ELEMENT = 6;
 /**
- * The number of elements that a message may contain in addition to the limit derived from its size.
- * This allowance permits short lists of very small elements.
+ * The number of list and map elements that any gob message may contain, regardless of its size.
+ * Larger messages may contain more; see BYTES_PER_ELEMENT.
  */
 const FREE_ELEMENTS = 2 ** 14;
 
@@ -66,7 +67,8 @@ export function writeSmallInt(writer: ByteWriter, value: number): void {
 }
 
 /**
- * Writes a double with its bytes reversed, so that values with short mantissas encode compactly.
+ * Writes a 64-bit float in gob's format: the bytes are reversed and then written as an unsigned
+ * integer. Reversing the bytes makes common values such as 17.0 short.
  */
 export function writeFloat(writer: ByteWriter, value: number): void {
   floatView.setFloat64(0, value);
@@ -83,7 +85,10 @@ export class GobReader {
    */
   #high = 0;
   #low = 0;
-  /** Total number of list and map elements read so far; see `count`. */
+  /**
+   * Total number of list and map elements in the message so far. The `count` method uses it to
+   * enforce the limit per message.
+   */
   #elements = 0;
 
   constructor(message: Uint8Array) {
@@ -151,9 +156,10 @@ export class GobReader {
   }
 
   /**
-   * Reads the element count of a list or map. Every element takes at least one byte, so the count
-   * must not exceed the remaining bytes. The total count per message is also limited in proportion
-   * to the message size, because a one-byte element can decode to an object a hundred times larger.
+   * Reads the element count of a list or map, and checks that it is plausible. The count must not
+   * exceed the remaining bytes, because every element takes at least one byte. The total for the
+   * message is also limited in proportion to the message size. Without that limit, an attacker
+   * could exhaust memory with one-byte elements that each decode to a large object.
    * @param limit Maximum number of elements in the whole message.
    * @param most Maximum number of elements in this list or map.
    * @throws {DecodeError} `gob-count` if a limit is exceeded.

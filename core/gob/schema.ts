@@ -1,7 +1,8 @@
 /**
- * Schemas describe the values that a caller encodes or expects to decode. The type definitions on
- * the wire are matched against them. Create each schema once, at module level, because the encoder
- * and decoder identify types by object identity.
+ * Defines schemas, which describe the Go types that a caller encodes or decodes with gob. The
+ * decoder matches the type definitions that it receives against the caller's schema. Create each
+ * schema once, at module level, because the encoder and decoder recognise a schema by its object
+ * identity.
  * Source: docs/reference/wire-protocol.md 2.
  */
 
@@ -131,8 +132,8 @@ export function array<T>(element: Schema<T>, length: number, name = ''): Schema<
 }
 
 /**
- * Creates a map schema. A map is never omitted from a struct, so use `optional(map(…))` where a nil
- * map is significant in Go.
+ * Creates the schema of a Go map. A struct field with this schema is always encoded, even if the
+ * map is empty. Use `optional(map(…))` if the Go side distinguishes a nil map from an empty map.
  */
 export function map<K extends string | number | bigint | boolean, V>(
   key: Schema<K>,
@@ -157,8 +158,8 @@ export function pairs<K, V>(
 }
 
 /**
- * Creates a schema for a struct field that is a nillable pointer or map. A `null` value is omitted
- * from the struct.
+ * Creates the schema of a struct field that can be nil in Go, such as a pointer or a map. Nil is
+ * represented as `null`, and a `null` field is left out of the encoded struct.
  */
 export function optional<T>(inner: Schema<T>): Schema<T | null> {
   return { node: { kind: 'optional', inner: inner.node } };

@@ -16,8 +16,9 @@ interface Message {
 }
 
 /**
- * Splits a stream at value boundaries. Each part repeats the type definitions.
- * @param partBytes The target part size, which may be exceeded by up to one group of values.
+ * Splits a gob stream that contains many values into shorter streams. Each resulting part starts
+ * with the type definitions, so it can be decoded on its own.
+ * @param partBytes The size at which a part is ended. A part may exceed it by one group of values.
  * @param group Number of consecutive values that must stay in the same part.
  * @throws {DecodeError} If the stream is truncated or contains an invalid integer.
  */
@@ -45,8 +46,8 @@ export function* splitGobValues(
 }
 
 /**
- * Splits a struct that ends with a list into several structs. Each part has all the preceding
- * fields and a section of the list.
+ * Splits a gob stream that contains one struct whose last field is a long list. Each resulting
+ * stream contains the same struct, but with only about `partBytes` bytes of the list.
  * @throws {DecodeError} If the stream is malformed.
  */
 export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<Uint8Array> {
@@ -75,8 +76,8 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
         types.skip(fieldType, reader);
         continue;
       }
-      // Each part repeats these bytes: the struct's preceding fields and the field delta of the
-      // list.
+      // `head` holds the encoded struct up to the start of the list. These bytes are copied into
+      // every part.
       const head = content.subarray(headStart, reader.offset);
       for (let left = reader.count(content.length); left > 0; ) {
         const start = reader.offset;

@@ -28,12 +28,16 @@ const MAX_TYPES = 1024;
 /** Maximum nesting depth of a skipped value. Real payloads have at most three levels. */
 const MAX_SKIP_DEPTH = 64;
 
-/** Maximum number of elements per message. This exceeds what a legitimate 10 MiB frame contains. */
+/**
+ * Maximum total number of list and map elements in one gob message. Legitimate messages stay below
+ * this limit even at the maximum control frame size of 10 MiB.
+ */
 export const MAX_GOB_ELEMENTS_PER_MESSAGE = 2 ** 20;
 
 /**
- * Calls `onField` with the number of each field that is present. Like Go's decoder, it accepts a
- * struct that ends at the end of the message without a terminator.
+ * Reads a gob struct by calling `onField` with the number of each field that is present. The
+ * callback must read the field's value. As in Go's decoder, the struct's terminating zero byte may
+ * be missing at the end of a message.
  */
 export function readStruct(
   reader: GobReader,
@@ -59,8 +63,8 @@ export class WireTypeRegistry {
   /** Type definitions by ID. BOUNDED by MAX_TYPES. */
   readonly #types = new Map<number, WireType>();
   /**
-   * IDs of types whose referenced types are all known to be defined. This cache avoids checking a
-   * large type again for every field that uses it. BOUNDED by MAX_TYPES.
+   * The IDs of types that have passed `requireDefined`. This cache avoids checking a large type
+   * again for every field that uses it. BOUNDED by MAX_TYPES.
    */
   readonly #complete = new Set<number>();
 
@@ -155,8 +159,9 @@ function skipBuiltin(id: number, reader: GobReader): void {
 }
 
 /**
- * Reads a Go wireType struct. Exactly one field must be present, and it determines the kind of
- * type.
+ * Reads a gob type definition, which is encoded as Go's `wireType` struct. That struct has one
+ * field for each kind of type (array, slice, struct and so on), and exactly one field must be
+ * present.
  */
 function readWireType(reader: GobReader): WireType {
   const found: WireType[] = [];

@@ -8,8 +8,10 @@ import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health.js';
 
 /**
- * Minimum delay between a change and the write that saves it. The actual delay grows with the
- * duration of the previous write, so that at most 10% of the time is spent writing.
+ * Minimum delay before a change is written. The actual delay is SAVE_DELAY_FACTOR times the
+ * duration of the previous write, but at least this minimum and at most MAX_SAVE_DELAY_MS.
+ * Scheduled writes therefore take at most about 10% of the time, unless they are so slow (over 111
+ * ms) that the delay reaches its maximum.
  */
 const MIN_SAVE_DELAY_MS = 5;
 const SAVE_DELAY_FACTOR = 9;
@@ -61,8 +63,8 @@ export class DebouncedSaver {
   }
 
   /**
-   * Waits for any pending write. Returns its error message, or null if the current state is on
-   * disk.
+   * Waits until all changes made so far have been written. Returns null if the write succeeded, or
+   * otherwise its error message.
    */
   async saved(): Promise<string | null> {
     if (this.#isChanged) return await new Promise((resolve) => this.#waiting.push(resolve));

@@ -110,8 +110,8 @@ export class DurableFile<T> {
   }
 
   /**
-   * Renames the file so that it is preserved when the router starts with empty state. Returns the
-   * new path, or null on a read-only file system.
+   * Renames the state file to a backup name, so that it is not overwritten when the router starts
+   * with empty state. Returns the new path, or null if the file system is read-only.
    */
   moveAside(suffix: string): string | null {
     return renameToBackup(this.path, suffix);
@@ -129,7 +129,8 @@ export class DurableFile<T> {
   #parse(text: string): T {
     const file = fileSchema.parse(JSON.parse(text));
     checkStateVersion(this.path, file.schema);
-    // Hash the raw text, because parsing and serialising it again would reorder numeric keys.
+    // Verify the checksum against the text as it appears in the file. Serialising the parsed value
+    // again could give different text, because JavaScript reorders numeric keys.
     const state = text.slice(text.indexOf(STATE_KEY) + STATE_KEY.length, text.lastIndexOf('}'));
     if (checksum(state) !== file.sha256) throw new Error('checksum mismatch');
     return this.#options.content.parse(file.state);

@@ -1,7 +1,8 @@
 /**
- * Locates and edits a container's /etc/hosts. The engine bind-mounts this file from the host, so it
- * must be edited in place. The path comes from the engine, because a path through the container's
- * root directory could be redirected by symlinks that the container creates.
+ * Locates and edits a container's /etc/hosts. The container engine bind-mounts this file from the
+ * host, so it must be edited in place. The file's path on the host is requested from the engine.
+ * Opening it through the container's root directory would be unsafe, because the container could
+ * redirect the path with a symlink.
  * Source: Docker Engine API, "Inspect a container"; open(2).
  */
 import { existsSync, statSync } from 'node:fs';
@@ -33,7 +34,8 @@ export async function findContainerHostsFile(
 ): Promise<ContainerHostsFile | null> {
   const path = `/containers/${encodeURIComponent(container)}/json`;
   for (const socket of sockets) {
-    // Trust only engines that run as root. Another user's engine could return the path of any file.
+    // Use only engine sockets that are owned by root. An engine run by another user could return an
+    // arbitrary path, and so trick this process into editing any file.
     if (!existsSync(socket) || statSync(socket).uid !== 0) continue;
     const { status, body } = await get(socket, path);
     if (status !== 200) continue;

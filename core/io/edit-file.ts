@@ -31,8 +31,8 @@ export interface EditOptions {
   /** Whether to create a world-readable file if none exists. */
   readonly create?: boolean;
   /**
-   * The file encoding. `latin1` preserves arbitrary existing bytes, but allows only ASCII to be
-   * added.
+   * The encoding used to read and write the file. Use `latin1` to preserve existing bytes that are
+   * not valid UTF-8. In that case, any added text must be ASCII.
    */
   readonly encoding?: 'utf8' | 'latin1';
 }
@@ -59,7 +59,8 @@ export function editFile(
     if (after === before) return;
     if (create && size === 0) fchmodSync(file, 0o644);
     const bytes = Buffer.from(after, encoding);
-    // On a nearly full disk, a write can be partial. The error is reported only by the next write.
+    // Loop until all bytes are written. On a nearly full disk, a write can be partial without
+    // failing, and only the next write reports the error.
     for (let done = 0; done < bytes.length; ) {
       done += writeSync(file, bytes, done, bytes.length - done, done);
     }

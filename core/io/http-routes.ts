@@ -1,6 +1,6 @@
 /**
- * A minimal HTTP router on top of `node:http`. A web framework would add 5 MB of memory and 10% to
- * the daemon's startup CPU time.
+ * Minimal HTTP request routing on top of `node:http`. A web framework is not used, because it would
+ * add 5 MB to the daemon's memory and 10% to its startup CPU time.
  */
 import type {
   IncomingHttpHeaders,
@@ -45,7 +45,10 @@ export interface HttpApplication {
    * Parses a request body. `type` is the Content-Type header, or an empty string if it is absent.
    */
   readonly parseBody: (text: string, type: string) => unknown;
-  /** Runs before routing. Returns false if it has rejected the request and sent a response. */
+  /**
+   * An optional check that runs before a request is routed. To reject the request, it must send a
+   * response and return false.
+   */
   readonly admit?: (message: HttpMessage, response: HttpResponse) => boolean;
   /**
    * Handles a request that matches no route. `isKnown` is true if the path exists for another
@@ -134,9 +137,9 @@ export function createRequestListener(application: HttpApplication): RequestList
 }
 
 /**
- * Reads the request body, or returns null if it is empty.
- * @throws {RequestError} `body-too-large`. The body is drained first, because a client that is
- *   still sending will not read the response.
+ * Reads the request body, or returns null if it is empty. An oversized body is still read to the
+ * end and discarded, because a client that is blocked on sending would not see the error response.
+ * @throws {RequestError} `body-too-large` if the body exceeds `maxBodyBytes`.
  */
 async function readBody(
   message: HttpMessage,

@@ -35,7 +35,10 @@ export interface HttpListener {
    * the address contains the port that was assigned.
    */
   readonly address: string;
-  /** Returns false while a Unix socket's file is missing and has not been recreated yet. */
+  /**
+   * Returns whether clients can reach the listener. The result is false only if the file of a Unix
+   * socket has been deleted and not yet recreated.
+   */
   isOpen(): boolean;
   close(): Promise<void>;
 }
@@ -69,8 +72,9 @@ export async function listen(
   };
   server.on('clientError', ({ code = 'unknown' }: Error & { code?: string }, socket) => {
     if (code !== 'ERR_HTTP_REQUEST_TIMEOUT') return refuse(socket, code, '400 Bad Request');
-    // After the process has stalled, Node checks request timeouts before it reads pending data.
-    // Defer the timeout by one event loop iteration, in case the request did arrive in time.
+    // The timeout may be spurious. If this process was stalled, Node checks timeouts before it
+    // reads the data that arrived in the meantime. Wait for one event loop iteration, and send the
+    // 408 response only if no new request has been completed by then.
     const before = lastReceived(socket);
     setImmediate(() => {
       if (lastReceived(socket) === before) refuse(socket, code, '408 Request Timeout');
@@ -91,9 +95,9 @@ export async function listen(
 
 /**
  * Limits the number of connections to a server. At the limit, the least recently used idle
- * connection is closed, so that silent or slow clients cannot lock out health probes. Returns a
- * function that looks up a connection's latest request, or returns null if that request is
- * incomplete.
+ * connection is closed, so that silent or slow clients cannot lock out health probes.
+ * @returns A function that returns a connection's latest request, or null if that request has not
+ *   been received completely.
  */
 function limitConnections(server: Server): (socket: Duplex) => IncomingMessage | null {
   type Exchange = { readonly request: IncomingMessage; readonly response: ServerResponse };

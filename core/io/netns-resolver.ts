@@ -26,8 +26,9 @@ export interface ResolverConfig {
 const NETNS_DIRECTORIES = ['/run/netns', '/var/run/netns'];
 const SETTINGS = '/etc/netns';
 /**
- * Marks the file as managed by Weave Net. Resolvers ignore unknown options, and unlike a comment,
- * an option survives tools that rewrite the file.
+ * A dummy resolver option that marks a resolv.conf file as written by Weave Net. Resolvers ignore
+ * unknown options. A comment would not work as a marker, because tools that rewrite the file may
+ * drop comments.
  */
 const MARKER = 'options kept-by-weave-net';
 const isManagedFile = (file: string): boolean =>
@@ -35,7 +36,7 @@ const isManagedFile = (file: string): boolean =>
 /** Maximum number of symlinks to follow, the same limit as in Linux. */
 const MAX_LINKS = 40;
 
-/** Returns the paths of all resolv.conf files written by `setResolver`. */
+/** Returns the paths of all resolv.conf files that `writeNetnsResolvConf` has written. */
 export function listManagedResolvConfs(root: string): string[] {
   const directory = `${root}${SETTINGS}`;
   const names = existsSync(directory) ? readdirSync(directory) : [];
@@ -43,15 +44,17 @@ export function listManagedResolvConfs(root: string): string[] {
 }
 
 /**
- * Returns a path prefix under which /etc is writable. The systemd unit mounts /etc read-only, so
- * writes go through the root directory of PID 1.
+ * Returns the prefix to put before a path in /etc in order to write to it. The router's systemd
+ * unit mounts /etc read-only, so the prefix is /proc/1/root, which is the file system as PID 1 sees
+ * it. The prefix is empty if that directory is not accessible.
  */
 export const findWritableHostRoot = (): string =>
   existsSync('/proc/1/root/etc') ? '/proc/1/root' : '';
 
 /**
- * Returns the path prefix for writing the host's files if `netnsInode` is the inode of PID 1's
- * network namespace. Returns null for any other namespace.
+ * Checks whether `netnsInode` identifies the host's own network namespace, which is the namespace
+ * of PID 1. If so, returns the path prefix through which the host's /etc can be written. Otherwise,
+ * returns null.
  */
 export function findHostRootForNetns(netnsInode: number): string | null {
   try {
@@ -62,8 +65,9 @@ export function findHostRootForNetns(netnsInode: number): string | null {
 }
 
 /**
- * Returns the path of a host file under `root`. Symlinks are resolved manually, because absolute
- * links would otherwise escape `root`.
+ * Returns the path through which this process can open the host's file `path`, given that the
+ * host's file system is visible at `root`. The function follows symlinks itself, because the kernel
+ * would resolve an absolute symlink outside `root`.
  */
 export function resolveHostPath(root: string, path: string): string {
   let at = path;

@@ -1,7 +1,7 @@
 /**
- * Opens the router's optional listeners. Failing to bind one does not prevent startup: the router
- * raises a health warning and retries until the address is free. Only the mesh ports (--port) are
- * required.
+ * Opens the router's optional listeners, such as the dashboard and the metrics endpoint. If such a
+ * listener cannot bind its address, the router still starts, raises a health warning, and retries
+ * periodically. Only the ports for peer connections (--port) are required at startup.
  */
 
 import { errorText } from '../errors.js';

@@ -35,8 +35,8 @@ export function syncToDisk(file: number): void {
 }
 
 /**
- * Returns the temporary path for a file. The `.new` suffix stops container runtimes from reading it
- * as a CNI configuration.
+ * Returns the path of the temporary file that is written and then renamed to `path`. The name ends
+ * in `.new` so that container runtimes do not load a half-written CNI configuration file.
  */
 const temporaryFor = (path: string): string => `${path}.new`;
 
@@ -54,7 +54,8 @@ export async function replaceFile(
   await mkdir(directory, { recursive: true, mode: 0o700 });
   const file = await open(temporary, 'w', mode);
   try {
-    // A leftover temporary file may have more permissive access rights.
+    // Set the mode explicitly. If the temporary file already existed, `open` has kept its old mode,
+    // which may be too permissive.
     await file.chmod(mode);
     await file.writeFile(content);
     await file.sync().catch(allowUnsynced);

@@ -10,7 +10,10 @@ import {
   sendResponse,
 } from './http-routes.js';
 
-/** Returns whether a parameter is exactly `true`. Weave Net 2 accepts no other spelling. */
+/**
+ * Returns whether a request parameter has the exact value `true`. For compatibility with Weave Net
+ * 2, values such as `1` or `TRUE` count as false.
+ */
 export const isParameterTrue = (request: HttpRequest, name: string): boolean =>
   getParameterValues(request, name)[0] === 'true';
 
@@ -89,7 +92,10 @@ export function createPostRoute<Body, Reply, Schema extends z.ZodType>(
   };
 }
 
-/** Makes it a compile error to serve an endpoint with a schema that describes a different body. */
+/**
+ * A compile-time check that a zod schema matches an endpoint's request body. The type is `never` if
+ * they do not match, which makes the call to `createPostRoute` fail to compile.
+ */
 type AcceptsBody<Schema extends z.ZodType, Body> = z.input<Schema> extends Body ? unknown : never;
 
 const TEXT = 'text/plain; charset=utf-8';

@@ -10,12 +10,15 @@ const CONTAINER_ADVICE = "start it with '--cap-add NET_ADMIN --device /dev/net/t
 
 function hasNetAdmin(): boolean {
   const [, set] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8')) ?? [];
-  // If the kernel does not report capabilities, assume that the process has CAP_NET_ADMIN.
-  // If it does not, the first netlink request fails.
+  // If /proc/self/status lists no capabilities, assume that the process has CAP_NET_ADMIN. A wrong
+  // assumption only means that the first netlink request fails instead.
   return set === undefined || ((BigInt(`0x${set}`) >> CAP_NET_ADMIN) & 1n) === 1n;
 }
 
-/** Returns why a router cannot run in this process and how to fix that, or null if it can. */
+/**
+ * Checks that this process has CAP_NET_ADMIN and can open /dev/net/tun, both of which the router
+ * needs. Returns null if so, or otherwise a message that explains the problem and how to fix it.
+ */
 export function findUnmetRouterRequirement(): string | null {
   if (!hasNetAdmin()) {
     const fix =

@@ -13,12 +13,12 @@ export class Scheduler {
   }
 
   /**
-   * Runs a check periodically. A run is skipped while the previous one is still in progress.
-   * @param intervalMs See `PeriodicTask` for the allowed values.
-   * @param name The subject of the check, for example `the bridge`. It appears in the warning that
-   *   is raised when the check fails twice in a row.
-   * @param runNow Whether to start the first run immediately.
-   * @returns A function that cancels the check.
+   * Calls `run` periodically. A call is skipped if the previous call has not finished yet.
+   * @param intervalMs The interval between calls. It is rounded up to a multiple of 500 ms.
+   * @param name What is being checked, for example `the bridge`. The name appears in the health
+   *   warning that is raised when `run` fails twice in a row.
+   * @param runNow Whether to make the first call immediately.
+   * @returns A function that stops the periodic calls.
    */
   every(intervalMs: number, name: string, run: () => unknown, runNow = false): () => void {
     let isRunning = false;

@@ -1,6 +1,7 @@
 /**
- * Runs all periodic tasks of a thread from a single timer. This reduces idle wakeups from about ten
- * per second to two, and a wakeup costs more than most of the tasks.
+ * Runs all periodic tasks of a thread from a single timer. Sharing the timer reduces the wakeups of
+ * an idle router from about ten per second to two. This matters because waking up costs more CPU
+ * time than most of the tasks do.
  */
 const TICK_MS = 500;
 
@@ -47,8 +48,8 @@ function tick(): void {
     try {
       if (tasks.has(task)) task.tick();
     } catch (error) {
-      // Rethrow asynchronously, so that the error still crashes the process but the remaining tasks
-      // run first.
+      // Rethrow the error on the next event loop iteration. It still crashes the process as an
+      // uncaught exception, but the remaining tasks get to run first.
       setImmediate(() => {
         throw error;
       });

@@ -2,15 +2,17 @@
 import { setTimeout as delay } from 'node:timers/promises';
 
 /**
- * Maximum pause between two runs of the operation. The pause normally equals the duration of the
- * last run, but a very long run was probably waiting for another thread rather than using CPU time.
+ * Upper limit on the pause between two executions of the wrapped function. The pause normally lasts
+ * as long as the previous execution, in order to limit CPU usage. It is capped because a very slow
+ * execution was probably waiting for another thread rather than using the CPU.
  */
 const MAX_PAUSE_MS = 100;
 
 /**
- * Wraps `work` so that each caller gets a result computed after its call. Callers that arrive
- * during a run share the next run. Each run is followed by a pause of the same length, so a flood
- * of requests uses at most about half of the thread's time.
+ * Wraps an expensive function so that concurrent callers share one execution. A caller never gets a
+ * result that was started before its call: callers that arrive while `work` is running all share
+ * the next execution. After each execution, the wrapper pauses for the same duration (up to
+ * MAX_PAUSE_MS), so that a flood of calls leaves time for other work.
  */
 export function singleFlight<T>(work: () => Promise<T>): () => Promise<T> {
   let running: Promise<unknown> = Promise.resolve();

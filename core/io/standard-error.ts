@@ -26,10 +26,11 @@ export function writeToStandardError(text: string, level: LogThreshold): void {
 }
 
 /**
- * Returns whether standard error is connected to the journal. Child processes inherit
- * JOURNAL_STREAM even if their output is redirected, so the value must be checked.
- * @param stream The value of JOURNAL_STREAM: the device and inode of the journal socket. See
- *   systemd.exec(5).
+ * Returns whether standard error is connected to the systemd journal. It is not enough that
+ * JOURNAL_STREAM is set, because a child process inherits the variable even if its output is
+ * redirected.
+ * @param stream The value of JOURNAL_STREAM, which is the device and inode number of the journal
+ *   socket. See systemd.exec(5).
  */
 function isJournalStream(stream: string): boolean {
   if (stream === '') return false;

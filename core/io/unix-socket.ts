@@ -34,7 +34,8 @@ export async function bindUnix(server: Server, path: string): Promise<void> {
   }
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject);
-    // bind(2) runs synchronously inside listen(), so no other code runs with this umask.
+    // Change the umask temporarily, so that the socket file is created with mode 0600. This does
+    // not affect other JavaScript code, because `listen` calls bind(2) synchronously.
     const before = process.umask(0o177);
     try {
       server.listen({ path }, () => {
@@ -68,10 +69,12 @@ function isListening(path: string): Promise<boolean> {
 const statOf = (path: string): Stats | undefined => statSync(path, { throwIfNoEntry: false });
 
 /**
- * Recreates the socket file whenever it is deleted, with its previous owner and mode. New
- * connections go to the same server.
- * @throws {WeaveError} `folder-deleted`, from a timer, to terminate the process. This happens if
- *   the socket's directory is a bind mount whose source was deleted, which only a restart can fix.
+ * Checks a Unix socket's file periodically, and recreates the file with its previous owner and mode
+ * if it has been deleted. Connections to the new file are passed to the same server.
+ *
+ * If the socket's directory is a bind mount whose source has been deleted, only a restart can
+ * repair it. In that case, the timer throws the WeaveError `folder-deleted`, which terminates the
+ * process.
  */
 export function keepUnixSocketBound(server: Server, path: string): void {
   const directory = dirname(path);

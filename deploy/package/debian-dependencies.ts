@@ -12,7 +12,10 @@ const PACKAGES: readonly (readonly [soname: RegExp, name: string])[] = [
   [/^libgcc_s\.so\.1$/, 'libgcc-s1'],
 ];
 
-/** The newest symbol versions that each release of libstdc++ provides, oldest release first. */
+/**
+ * For each libstdc++ release, the highest GLIBCXX and CXXABI symbol versions that it provides. The
+ * releases are listed from oldest to newest.
+ */
 const LIBSTDCXX_RELEASES = [
   { release: '7', GLIBCXX: '3.4.23', CXXABI: '1.3.11' },
   { release: '9', GLIBCXX: '3.4.26', CXXABI: '1.3.12' },

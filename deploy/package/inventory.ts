@@ -49,7 +49,8 @@ export function writeSbomAndLicences(
   node: string,
 ): void {
   const parts = [...runtimePackages(root), ...aegisComponent(root, architecture)];
-  // koffi's native package is the only component whose name depends on the architecture.
+  // The component list describes the packages installed on this machine. For a cross build, replace
+  // the architecture in the name of koffi's native package, which is the only name that differs.
   const forTarget = (text: string): string =>
     text.replaceAll(`koffi-linux-${arch()}`, `koffi-linux-${architecture}`);
   const sbom = JSON.stringify(buildSbom(root, parts, architecture !== arch()), null, 1);

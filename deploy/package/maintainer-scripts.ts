@@ -1,8 +1,9 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
 
 /**
- * Returns shell code that looks for a leftover Weave Net 2 command or unit file, and stores their
- * paths in the shell variable `original`. Such files would take precedence over the packaged files.
+ * Returns shell code that looks for a `weave` script or systemd unit left over from Weave Net 2.
+ * Such files would take precedence over the files in this package. The code stores the paths that
+ * it finds in the shell variable `original`.
  * @param root A file system prefix, for tests.
  */
 export function findLegacyFilesScript(root = ''): string {

@@ -16,9 +16,9 @@ const TARGETS: Readonly<Record<Architecture, { machine: number; triplet: string 
 };
 
 /**
- * Matches the sodium-native addon, which is excluded from the package's dependencies. The addon
- * needs a newer glibc than Node does, and the router falls back to WebAssembly if the addon fails
- * to load.
+ * Matches the path of the sodium-native addon. The libraries that this addon needs are not listed
+ * as package dependencies, because it needs a newer glibc than Node does. If the addon fails to
+ * load, the router falls back to WebAssembly.
  */
 const OPTIONAL_ADDON = /\/sodium-native\.node$/;
 

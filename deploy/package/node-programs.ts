@@ -80,9 +80,9 @@ function copyPackage(from: string, to: string, architecture: Architecture): void
 }
 
 /**
- * Clears the executable bit and removes the `#!` line from all scripts in `lib`, leaving the
- * bundled Node as the only executable. A `#!` line would depend on Node being installed on the
- * host.
+ * Clears the executable bit and removes the `#!` line from all scripts in `lib`, so that the
+ * bundled Node is the only executable there. The scripts must not be run directly, because their
+ * `#!` lines refer to a Node that may not be installed on the host.
  */
 function disableScripts(lib: string): void {
   for (const entry of readdirSync(lib, { recursive: true, withFileTypes: true })) {

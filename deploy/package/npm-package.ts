@@ -21,7 +21,8 @@ export function fetchPackage(name: string, cache: string): string {
     rmSync(join(tempDir, file));
     renameSync(tempDir, directory);
   } catch (error) {
-    // A concurrent build may have fetched the same package and may already be using it.
+    // Ignore the error if the package is in the cache after all. This happens when a concurrent
+    // build has fetched the same package first.
     if (!existsSync(content)) throw error;
   } finally {
     rmSync(tempDir, { recursive: true, force: true });

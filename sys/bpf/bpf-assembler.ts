@@ -13,8 +13,8 @@ export type Register = 0 | 1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10;
 /** Size of a load or store in bytes. */
 export type BpfAccessWidth = 1 | 2 | 4 | 8;
 /**
- * Unsigned 64-bit comparisons. `bits` is true if the operands have any set bit in common
- * (BPF_JSET).
+ * The condition of an eBPF conditional jump. Comparisons are unsigned and use 64 bits. The
+ * condition `bits` (BPF_JSET) is true if the bitwise AND of the operands is not zero.
  */
 export type BpfJumpCondition = '==' | '!=' | '>' | '>=' | '<' | '<=' | 'bits';
 
@@ -31,7 +31,10 @@ const CONDITIONS: Readonly<Record<BpfJumpCondition, number>> = {
   '<=': 0xb0,
 };
 const WIDTHS: Readonly<Record<BpfAccessWidth, number>> = { 4: 0x00, 2: 0x08, 1: 0x10, 8: 0x18 };
-/** Opcode components: instruction classes and memory access modes. */
+/**
+ * The following constants are parts of eBPF opcodes. They are combined with bitwise OR to form an
+ * opcode.
+ */
 const LOAD = 0x61;
 const STORE_CONSTANT = 0x62;
 const STORE = 0x63;
@@ -47,7 +50,7 @@ interface Instruction {
   readonly registers: number;
   readonly offset: number;
   readonly constant: number;
-  /** The label of a jump target, from which the offset is computed. */
+  /** For a jump instruction, the label to jump to. `assemble` converts the label to an offset. */
   readonly target?: string;
 }
 
@@ -55,7 +58,9 @@ export class BpfAssembler {
   readonly #instructions: Instruction[] = [];
   readonly #labels = new Map<string, number>();
 
-  /** Defines a jump target at the next instruction. The verifier accepts only forward jumps. */
+  /**
+   * Defines a label at the next instruction, so that jumps can refer to that instruction by name.
+   */
   label(name: string): this {
     if (this.#labels.has(name)) throw assemblyError(`duplicate label "${name}"`);
     this.#labels.set(name, this.#instructions.length);
@@ -140,7 +145,10 @@ export class BpfAssembler {
     return this.copy(to, STACK_POINTER).addConstant(to, offset);
   }
 
-  /** Loads a reference to a map. The descriptor may be closed once the program is loaded. */
+  /**
+   * Emits an instruction that loads a reference to the eBPF map `fd` into a register. The map's
+   * descriptor must stay open until the program has been loaded into the kernel.
+   */
   loadMap(to: Register, fd: number): this {
     this.#put(0x18, to, PSEUDO_MAP, 0, fd);
     return this.#put(0, 0, 0, 0, 0);

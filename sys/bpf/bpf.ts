@@ -43,8 +43,8 @@ const MAX_MAPS = 16;
 const TEST_GROWTH_BYTES = 256;
 const RLIMIT_MEMLOCK = 8;
 /**
- * Maximum number of attempts per call. The verifier aborts whenever a signal such as SIGCHLD
- * arrives.
+ * Maximum number of attempts for one bpf(2) call. Retries are needed because the kernel's eBPF
+ * verifier aborts whenever the process receives a signal, such as SIGCHLD.
  */
 const MAX_TRIES = 50;
 
@@ -140,8 +140,8 @@ export class BpfMap {
   }
 
   /**
-   * Returns the concatenated values of an array map. This takes a single system call on Linux 5.6
-   * and later.
+   * Returns all values of an array map, concatenated in index order. On Linux 5.6 and later, a
+   * single system call reads all values. Older kernels need one call per entry.
    */
   values(): Uint8Array {
     const { keyBytes, valueBytes, maxEntries } = this.shape;
@@ -233,8 +233,8 @@ export class BpfProgram {
       .name(48, name);
     let fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
-    // // Retry with the verifier log enabled. The first attempt omits the log, because logging is
-    // slow and a log overflow makes the load fail.
+    // Loading failed, so retry with the verifier log enabled to find out why. The first attempt
+    // runs without the log, because logging is slow and a log overflow makes the load fail.
     const log = new Memory(LOG_BYTES);
     attribute.set(24, 1, LOG_BYTES).point(32, log);
     fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
@@ -362,14 +362,14 @@ export function tryBpfSyscall(command: number, attribute: BpfAttr): number {
 }
 
 /**
- * Removes the RLIMIT_MEMLOCK limit. Kernels before 5.11 charge maps against it, and its default is
- * low.
+ * Sets this process's RLIMIT_MEMLOCK to unlimited. Kernels before 5.11 count the memory of eBPF
+ * maps against this limit, and the default limit is low.
  */
 function raiseMemoryLimit(): void {
   limitRaised = true;
   const limits = new Memory(16);
   limits.bytes.fill(0xff);
-  // // Ignore failure. An unprivileged process cannot raise the limit, and Linux 5.11 and later do
-  // not apply it to maps.
+  // The result is ignored. An unprivileged process cannot raise RLIMIT_MEMLOCK, and Linux 5.11 and
+  // later do not apply the limit to eBPF maps.
   setrlimit(RLIMIT_MEMLOCK, limits.address);
 }

@@ -92,8 +92,9 @@ export function listTcxPrograms(
 }
 
 /**
- * Tests for CAP_SYS_ADMIN by opening program ID 0. A privileged caller gets ENOENT rather than
- * EPERM.
+ * Returns whether this process has CAP_SYS_ADMIN. The check tries to open the eBPF program with ID
+ * 0, which never exists. The call fails with ENOENT if the process has the capability, and with
+ * EPERM if it does not.
  */
 function isPermitted(): boolean {
   tryBpfSyscall(BpfCommand.programById, new BpfAttr());

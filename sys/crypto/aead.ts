@@ -1,8 +1,10 @@
 /**
- * Shared code for the in-place AEAD backends in this directory. A backend only has to process
- * batches, because a single datagram is a batch of one.
+ * Shared code for the AEAD (authenticated encryption) backends in this directory, which encrypt and
+ * decrypt datagrams in place. A backend only has to implement batches, because a single datagram is
+ * processed as a batch of one.
  *
- *   datagram: 0 counter u64be · 8 ciphertext · tag (16)
+ * An encrypted datagram consists of an 8-byte big-endian nonce counter, the ciphertext, and a
+ * 16-byte authentication tag.
  */
 import {
   type AeadFactory,
@@ -17,24 +19,31 @@ export const AEAD_NONCE_SALT_BYTES = 4;
 export const AEAD_NONCE_COUNTER_BYTES = 8;
 export const AEAD_AAD_PREFIX_BYTES = 11;
 export const TAG_BYTES = 16;
-/** Size of the associated data: the context plus a 16-bit length. */
+/**
+ * Size of the AEAD associated data, which is a fixed per-key prefix followed by the 16-bit
+ * plaintext length.
+ */
 export const AAD_BYTES = AEAD_AAD_PREFIX_BYTES + 2;
 export const AEAD_OVERHEAD_BYTES = AEAD_NONCE_COUNTER_BYTES + TAG_BYTES;
 /** Maximum datagram size including overhead, which must fit in a 16-bit length field. */
 const MAX_BYTES = 0xffff;
 /**
- * Maximum number of datagrams per key, because only 32 bits of the counter are used. Rekeying
- * happens long before this limit.
+ * Maximum number of datagrams that one key may encrypt. The limit exists because only the low 32
+ * bits of the nonce counter are used. Keys are normally replaced long before they reach it.
  */
 const MAX_COUNT = 0x1_0000_0000;
 const FAILED = 'failed to encrypt datagram';
 
-/** A key held by a crypto backend, for either sealing or opening. */
+/**
+ * A key that has been loaded into a crypto backend. Each instance either encrypts (seals) or
+ * decrypts (opens), never both.
+ */
 export interface AeadBackendKey {
   /**
-   * Seals or opens a batch in place, using the counter at the start of each datagram.
+   * Encrypts or decrypts a batch of datagrams in place. Each datagram's nonce is derived from the
+   * counter in its first 8 bytes.
    * @param bytes The length of every datagram except the last.
-   * @param results Receives 1 for each success and 0 for each failure.
+   * @param results Receives one entry per datagram: 1 for success or 0 for failure.
    */
   run(
     buffer: Uint8Array,
@@ -174,7 +183,10 @@ class Opener implements AeadOpener {
   }
 }
 
-/** Writes the plaintext length (u16be) into the associated data, after the context. */
+/**
+ * Writes the plaintext length into the AEAD associated data, as a big-endian 16-bit integer after
+ * the fixed prefix.
+ */
 export function setAadLength(aad: Uint8Array, offset: number, textBytes: number): void {
   aad[offset + AEAD_AAD_PREFIX_BYTES] = textBytes >>> 8;
   aad[offset + AEAD_AAD_PREFIX_BYTES + 1] = textBytes;

@@ -27,7 +27,10 @@ import {
 import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
 
 const NONCE_BYTES = 32;
-/** Distance in bytes between the two copies of the associated data. */
+/**
+ * Size in bytes of the slot for one copy of the associated data. Each key stores two copies in
+ * adjacent slots.
+ */
 const AAD_SPACE = 16;
 
 /**
@@ -59,8 +62,9 @@ export function loadAegisBackend(
 }
 
 /**
- * State shared by all of a thread's keys for one direction. Encryption and decryption use separate
- * call batches, so that alternating between them does not overwrite the constant arguments.
+ * State that is shared by all of a thread's encryption keys, or by all of its decryption keys. The
+ * two directions have separate `NativeCallBatch` objects. With a single object, every switch of
+ * direction would have to rewrite the arguments that otherwise stay constant.
  */
 interface Shared {
   readonly calls: NativeCallBatch;
@@ -75,8 +79,9 @@ class AegisKey implements AeadBackendKey {
   readonly #key = new Memory(AEAD_KEY_BYTES);
   readonly #salt: Uint8Array;
   /**
-   * Two copies of the associated data: one for a batch's full-size datagrams and one for its last
-   * datagram.
+   * Two copies of the associated data, which includes the plaintext length. The first copy is used
+   * for every datagram of a batch except the last. The second copy is used for the last datagram,
+   * which may be shorter.
    */
   readonly #aads = new Memory(2 * AAD_SPACE);
   readonly #ownerId: number;

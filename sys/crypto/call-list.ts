@@ -1,11 +1,12 @@
 /**
- * Batches many C function calls into one FFI call. Each koffi call costs about 100 ns, which
- * matters when every datagram needs two. JavaScript writes function addresses and arguments to a
- * list, and a 90-byte machine code trampoline executes the list. If the process may not create
- * executable memory, each function is called through koffi instead.
- * Source: System V ABI 3.2.3 for x86-64, AAPCS64 6.8 for arm64.
+ * Batches many C function calls into one FFI call. Each call through koffi (the FFI library) costs
+ * about 100 ns, which matters when every datagram needs two calls. JavaScript writes function
+ * addresses and arguments to a list, and a small machine code trampoline executes the list. If the
+ * process may not create executable memory, each function is called through koffi instead.
  *
- *   entry, 12 words of 8 bytes: 0 function · 1 to 10 arguments · 11 result
+ * Each list entry consists of twelve 8-byte words. Word 0 is the function address, words 1 to 10
+ * are the arguments, and word 11 receives the result.
+ * Source: System V ABI 3.2.3 for x86-64, AAPCS64 6.8 for arm64.
  */
 import koffi from 'koffi';
 import { declareCFunction } from '../libc.js';
@@ -22,8 +23,9 @@ const RTLD_NOW = 2;
 const TWO_32 = 0x1_0000_0000;
 
 /**
- * The x86-64 trampoline, `void run(entry *list, long count)`. Each function takes up to ten integer
- * or pointer arguments.
+ * The x86-64 machine code of the trampoline, whose C signature is `void run(entry *list, long
+ * count)`. It calls the function in each list entry with ten integer or pointer arguments, and
+ * stores the result in the entry.
  */
 const RUN_X64 = Uint8Array.of(
   ...[0x53, 0x55, 0x41, 0x54], // push rbx, rbp, r12
@@ -100,7 +102,8 @@ export class NativeCallBatch {
   /** The trampoline, or null if each function is called through koffi. */
   readonly #run: Run | null;
   /**
-   * koffi wrappers by function address. BOUNDED by the number of functions that the program looks
+   * The koffi wrapper for each C function, keyed by the function's address. The wrappers are used
+   * when the trampoline is unavailable. BOUNDED by the number of C functions that the program looks
    * up.
    */
   readonly #functions = new Map<number, AnyFunction>();
@@ -111,7 +114,10 @@ export class NativeCallBatch {
     MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 2,
   );
   readonly #address = this.#memory.address;
-  /** For each call slot, the ID of the caller whose constant arguments the slot holds. */
+  /**
+   * For each entry in the call list, the ID of the caller that last used the entry. That caller's
+   * arguments are still in the entry, so it only has to rewrite the arguments that change.
+   */
   readonly #owners = new Float64Array(MAX_NATIVE_CALLS_PER_BATCH);
   #ownerCount = 0;
 
@@ -122,8 +128,8 @@ export class NativeCallBatch {
   }
 
   /**
-   * Allocates an ID that identifies a caller to `claim`. Callers use it to avoid rewriting
-   * arguments that do not change between calls.
+   * Returns a new caller ID to pass to `claim`. The ID lets a caller find out whether its arguments
+   * from an earlier batch are still in the call list.
    */
   newOwner(): number {
     this.#ownerCount += 1;
@@ -131,8 +137,8 @@ export class NativeCallBatch {
   }
 
   /**
-   * Assigns a call slot to a caller. Returns true if another caller used the slot last, in which
-   * case the constant arguments must be written again.
+   * Marks entry `call` of the call list as used by `owner`. Returns true if a different caller used
+   * the entry last. In that case, the new owner must write all of its arguments again.
    */
   claim(call: number, owner: number): boolean {
     if (this.#owners[call] === owner) return false;

@@ -41,7 +41,10 @@ interface Evp {
     direction: number,
   ) => number;
   readonly control: (context: Address, type: number, bytes: number, data: Address) => number;
-  /** Addresses of the two functions that `calls` invokes for each datagram. */
+  /**
+   * Addresses of the C functions EVP_CIPHER_CTX_set_params and EVP_Cipher, which are both called
+   * once per datagram.
+   */
   readonly setParameters: Address;
   readonly cipher: Address;
   readonly calls: NativeCallBatch;
@@ -72,8 +75,8 @@ export function loadOpensslGcmBackend(
   createCallBatch = () => new NativeCallBatch(),
 ): AeadFactory | null {
   try {
-    // // Use separate call batches for encryption and decryption, so that alternating between them
-    // does not overwrite the constant arguments.
+    // Give encryption and decryption separate call batches. With a single batch, every switch of
+    // direction would have to rewrite the arguments that otherwise stay constant.
     const sealing = declareEvp(createCallBatch());
     const opening = { ...sealing, calls: createCallBatch(), buffers: new BufferAddressCache() };
     return createAeadFactory(
@@ -87,7 +90,8 @@ export function loadOpensslGcmBackend(
 }
 
 /**
- * Layout of the parameter block: the AAD, the parameter name, and an `OSSL_PARAM` array with one
+ * The following constants describe the memory block that passes the associated data (AAD) to
+ * OpenSSL. The block contains the AAD, then the parameter name, then an `OSSL_PARAM` array with one
  * entry and a terminator.
  */
 const AAD_NAME = 'tlsaad';
@@ -97,8 +101,8 @@ const OSSL_PARAM_BYTES = 40;
 const OSSL_PARAM_OCTET_STRING = 5;
 
 /**
- * Builds the OSSL_PARAM block for the associated data. Each datagram then needs only the block's
- * address.
+ * Builds the memory block that passes the associated data to OpenSSL as an OSSL_PARAM array. The
+ * block is built when a key is created, and is reused for every datagram.
  */
 function aadParameters(context: Uint8Array): Memory {
   const memory = new Memory(PARAMETERS_OFFSET + 2 * OSSL_PARAM_BYTES);
@@ -115,7 +119,10 @@ class EvpKey implements AeadBackendKey {
   readonly #evp: Evp;
   /** OpenSSL's EVP_CIPHER_CTX. */
   readonly #context: Address;
-  /** Parameter blocks for a batch's full-size datagrams and for its last datagram. */
+  /**
+   * The OSSL_PARAM blocks that hold the associated data. The last datagram of a batch has its own
+   * block, because the associated data includes the length and that datagram may be shorter.
+   */
   readonly #aad: Memory;
   readonly #lastAad: Memory;
   readonly #ownerId: number;
@@ -188,8 +195,9 @@ class EvpKey implements AeadBackendKey {
   }
 
   /**
-   * Sets the length in the AAD. OpenSSL subtracts the counter size from it, and also the tag size
-   * when decrypting.
+   * Writes the length field of the associated data. OpenSSL's TLS mode expects this length to
+   * include the 8-byte counter, and also the tag when decrypting. OpenSSL subtracts those sizes
+   * itself.
    */
   #setLength(aad: Memory, bytes: number): void {
     setAadLength(

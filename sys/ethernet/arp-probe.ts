@@ -33,8 +33,8 @@ export interface ArpReply {
 }
 
 /**
- * A packet socket for ARP probes. It stays open between probes, because closing a packet socket
- * waits for an RCU grace period.
+ * A packet socket for ARP probes. The socket is kept open between probes, because closing a packet
+ * socket is slow: the kernel waits for an RCU grace period.
  */
 export class ArpProbeSocket {
   readonly #fd: number;
@@ -63,8 +63,8 @@ export class ArpProbeSocket {
   }
 
   /**
-   * Returns the replies received since the last call.
-   * @throws {SysError} `ENETDOWN`, once, after the interface goes down.
+   * Returns the ARP replies received since the last call.
+   * @throws {SysError} `ENETDOWN` on the first call after the interface has gone down.
    */
   receive(): ArpReply[] {
     const answers: ArpReply[] = [];

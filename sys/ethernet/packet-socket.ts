@@ -48,7 +48,8 @@ export function openPacketSocket(
 ): number {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
-  // With protocol 0, the socket receives nothing until it is bound.
+  // Create the socket with protocol 0, so that it receives no frames until `bind` sets the real
+  // protocol. This gives `prepare` time to attach a filter first.
   const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
   const fd = checkSyscall(libc.socket(AF_PACKET, type, 0), 'socket', 'AF_PACKET');
   try {

@@ -69,8 +69,8 @@ export interface TapOptions {
    */
   readonly isMultiQueue?: boolean;
   /**
-   * The eBPF program that selects a queue for each frame. Set this when adding a queue to an
-   * existing persistent device.
+   * The descriptor of the eBPF program that chooses a TAP queue for each frame. Set this option
+   * only when adding a queue to an existing persistent device.
    */
   readonly steeringFd?: number;
 }
@@ -103,8 +103,8 @@ export class Tap {
     try {
       const tap = new Tap(fd, attach(fd, options));
       tap.#setSteering(options.steeringFd);
-      // Clear any MAC filter that a previous process left on the device, because all frames are
-      // needed.
+      // Clear any MAC address filter that a previous process left on the device. The router must
+      // receive frames for all destination addresses.
       libc.ioctl(fd, TUNSETTXFILTER, new Memory(8).address);
       setQueue(tap.name);
       tap.#setOffloads(options);
@@ -117,8 +117,8 @@ export class Tap {
   }
 
   /**
-   * Sets the queue steering program. Passing undefined removes a program left by a previous
-   * process.
+   * Sets the eBPF program that chooses a TAP queue for each frame. If `programFd` is undefined, any
+   * program left by a previous process is removed.
    */
   #setSteering(programFd: number | undefined): void {
     const request = new Memory(IFREQ_BYTES);
@@ -127,8 +127,9 @@ export class Tap {
     if (programFd === undefined) return;
     checkSyscall(result, 'ioctl', `set steering program of ${this.name}`);
     libc.ioctl(this.fd, TUNGETIFF, request.address);
-    // // A non-persistent device means that the existing device was deleted and this open call
-    // created a new device.
+    // The caller meant to add a queue to an existing persistent device. If the device is not
+    // persistent, the original device has been deleted and `open` has just created a new one by
+    // accident.
     if ((request.getShort(FLAGS_OFFSET) & IFF_PERSIST) !== 0) return;
     throw new WeaveError('tap-missing', `interface ${this.name} has disappeared`);
   }
@@ -205,8 +206,9 @@ function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions
     return libc.ioctl(fd, TUNSETIFF, request.address) >= 0;
   };
   if (!tryAs(isMultiQueue ? IFF_MULTI_QUEUE : 0)) {
-    // A device's multi-queue mode is fixed at creation. Replace a single-queue device if
-    // multi-queue is needed. A multi-queue device also works with one queue.
+    // The kernel returns EINVAL if an existing device has a different multi-queue mode, which
+    // cannot be changed. If the caller needs multiple queues, replace the single-queue device. If
+    // the caller needs only one queue, attach to the multi-queue device as it is.
     if (errno() !== Errno.EINVAL) throw createError(name);
     if (isMultiQueue) Tap.open({ name, persist: false }).close();
     if (!tryAs(IFF_MULTI_QUEUE)) throw createError(name);

@@ -25,7 +25,11 @@ const TUPLE_IP = 1;
 /** Attribute types of a tuple's source address, by address family. */
 const SOURCE = { 4: 1, 6: 3 } as const;
 const FILTER_BY_SOURCE = 1;
-/** The original and reply tuples of a connection. An address may be the source in either tuple. */
+/**
+ * Each conntrack entry has two tuples, one for the original direction and one for the reply
+ * direction. To find all connections of an address, both tuples must be searched for that source
+ * address.
+ */
 const DIRECTIONS = [ATTRIBUTE.original, ATTRIBUTE.reply] as const;
 
 type Entry = ReadonlyMap<number, Buffer>;
@@ -49,8 +53,9 @@ export class Conntrack {
         // Parse entries one at a time, because there may be hundreds of thousands.
         for (const { body } of this.#list(address, direction)) {
           const entry = parseAttributes(body.subarray(GENERIC_BYTES));
-          // // An unrelated entry means that the kernel ignored the filter, as it always does
-          // before Linux 5.8. This dump then covers the whole address family.
+          // An entry that involves none of the addresses shows that the kernel is not filtering the
+          // dump, as is the case before Linux 5.8. The dump then lists the whole address family, so
+          // no further dump is needed for that family.
           if (!DIRECTIONS.some((one) => isIn(addresses, entry, one))) done.add(family);
           else if (this.#delete(body.readUInt8(0), entry)) count += 1;
         }
@@ -70,8 +75,8 @@ export class Conntrack {
       .nest(direction, (tuple) => {
         tuple.nest(TUPLE_IP, (ip) => ip.attribute(SOURCE[family], ipBytes(address)));
       });
-    // // Use the kernel's filter only for IPv4. For IPv6, kernels before late 2026 invert the
-    // filter and return the connections that do not match.
+    // Ask the kernel to filter the dump only for IPv4. Kernels before late 2026 have a bug in the
+    // IPv6 filter, which makes them return the connections that do not match.
     if (family === 4) {
       request.nest(ATTRIBUTE.filter, (filter) => filter.attributeU32(direction, FILTER_BY_SOURCE));
     }

@@ -29,8 +29,8 @@ const SOCKADDR_NL_BYTES = 12;
  */
 const RECEIVE_BYTES = 256 * 1024;
 /**
- * Size of the socket receive buffer. It holds the events from replacing a table with thousands of
- * rules.
+ * Size of the socket receive buffer. It is large enough for the burst of events that the kernel
+ * sends when an nftables table with thousands of rules is replaced.
  */
 const RECEIVE_BUFFER_BYTES = 8 * 1024 * 1024;
 const POLLIN = 1;

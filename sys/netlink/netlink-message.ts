@@ -1,9 +1,13 @@
 /**
- * Builds and parses netlink messages and attributes in host byte order (little-endian).
- * Source: netlink(7), linux/netlink.h.
+ * Builds and parses netlink messages and attributes in host byte order (little-endian). The layouts
+ * are as follows, with byte offsets:
  *
- *   0 length u32 · 4 type u16 · 6 flags u16 · 8 sequence u32 · 12 port u32 · 16 body, attributes
- *   attribute: 0 length u16 (with this header) · 2 type u16 · 4 value, padded to 4 bytes
+ *   message:   0 length (u32), 4 type (u16), 6 flags (u16), 8 sequence number (u32),
+ *              12 port ID (u32), 16 body and attributes
+ *   attribute: 0 length (u16), 2 type (u16), 4 value
+ *
+ * Both length fields include the header. Attribute values are padded to a multiple of 4 bytes.
+ * Source: netlink(7), linux/netlink.h.
  */
 import { DecodeError } from '../../core/errors.js';
 
@@ -123,7 +127,7 @@ export class NetlinkWriter {
     if (needed <= this.#bytes.length) return;
     const larger = Buffer.alloc(2 * needed);
     larger.set(this.#bytes);
-    // Wipe the old buffer, because it may contain a key.
+    // Zero the old buffer, because the request may contain a secret key.
     this.#bytes.fill(0);
     this.#bytes = larger;
   }

@@ -48,8 +48,8 @@ const MAX_ATTEMPTS = 5;
  */
 const received = new Memory(RECEIVE_BYTES);
 /**
- * Send buffer shared by all sockets of this thread. The kernel has consumed a request when the
- * write returns.
+ * Send buffer shared by all netlink sockets of this thread. Sharing is safe because the kernel has
+ * finished reading a request by the time `write` returns.
  */
 const sent = new Memory(8192);
 
@@ -105,7 +105,7 @@ export class Netlink {
     const message = bytes.length <= sent.bytes.length ? sent : new Memory(bytes.length);
     message.bytes.set(bytes);
     const written = libc.write(this.#fd, message.address, bytes.length);
-    // Wipe both copies, because some requests contain keys.
+    // Zero both copies of the request, because some requests contain secret keys.
     message.bytes.fill(0, 0, bytes.length);
     bytes.fill(0);
     checkSyscall(written, 'netlink', operation);
@@ -113,8 +113,9 @@ export class Netlink {
   }
 
   /**
-   * Like `request`, but runs on the thread pool, for slow operations. The socket must stay open and
-   * unused until the promise settles.
+   * Sends a request like `request`, but performs the write on the thread pool so that a slow
+   * operation does not block the event loop. The caller must not use or close the socket until the
+   * promise resolves or rejects.
    */
   async requestAsync(writer: NetlinkWriter, operation: string): Promise<NetlinkMessage[]> {
     this.#sequence += 1;
@@ -127,8 +128,8 @@ export class Netlink {
         resolve(count === message.bytes.length);
       });
     });
-    // // errno is thread-local and the call ran on the thread pool, so report EIO instead of the
-    // real error.
+    // Report a failed write as EIO. The real errno is not available here, because errno is
+    // thread-local and the write ran on another thread.
     if (written !== true) throw sysError('netlink', operation, Errno.EIO);
     return checkResponses(this.#readResponses(operation), operation);
   }
@@ -162,9 +163,9 @@ export class Netlink {
 }
 
 /**
- * Calls `read` until it returns a consistent dump, up to MAX_ATTEMPTS times. If objects are added
- * or removed during a multipart dump, the kernel may skip unrelated entries, and sets
- * NLM_F_DUMP_INTR.
+ * Calls `read` until it returns a consistent netlink dump, up to MAX_ATTEMPTS times. A dump can
+ * miss entries if objects are added or removed while it is being read. The kernel marks such a dump
+ * with NLM_F_DUMP_INTR.
  */
 export function readConsistentDump(read: () => NetlinkMessage[]): NetlinkMessage[] {
   for (let attempt = 1; ; attempt++) {

@@ -1,10 +1,11 @@
 /**
  * Builds nftables transactions for tables, chains and rules, and sends them over netlink without
  * running `nft`.
- * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  *
- *   batch begin | messages | batch end        applied atomically
- *   message: header 16 | family 1, version 1, resource 2 | attributes
+ * A transaction is a sequence of messages between a "batch begin" and a "batch end" message, and
+ * the kernel applies it atomically. Each message consists of a 16-byte netlink header, a 4-byte
+ * `struct nfgenmsg` (family, version and resource ID), and attributes.
+ * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
 import { Errno, sysError } from '../libc.js';
 import type { NetfilterSocket } from './netfilter-socket.js';
@@ -57,7 +58,10 @@ export interface ChainRef {
 }
 
 export interface BaseChain extends ChainRef {
-  /** The hook number within the family, as defined in linux/netfilter_bridge.h for example. */
+  /**
+   * The number of the netfilter hook to which the chain is attached. Hook numbers depend on the
+   * address family; for the bridge family, see linux/netfilter_bridge.h.
+   */
   readonly hook: number;
   readonly priority: number;
 }
@@ -151,8 +155,8 @@ export class NftablesBatch {
       new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFNL_SUBSYS_NFTABLES);
     const all = [end(MESSAGE_BATCH_BEGIN), ...this.#messages, end(MESSAGE_BATCH_END)];
     socket.send(Buffer.concat(all.map((writer, index) => writer.finish(index + 1))));
-    // // The kernel has already processed the batch when `send` returns. It sends a response only
-    // if there was an error.
+    // The kernel has already processed the batch when `send` returns. It sends a response only if
+    // there was an error, so an empty socket means success.
     let error = 0;
     for (let received = socket.receive(); received !== 'nothing'; received = socket.receive()) {
       if (received === 'lost') {

@@ -1,10 +1,11 @@
 /**
  * Reads and modifies nftables set elements over netlink. This avoids the cost of running `nft` in
  * latency-sensitive operations.
- * Source: linux/netfilter/nfnetlink.h, nf_tables.h. Comments use the same encoding as nft(8).
  *
- *   message: header 16 | family 1, version 1, resource 2 | table, set, elements
- *   key of a concatenation: its parts, each padded to 4 bytes
+ * Each message consists of a 16-byte netlink header, a 4-byte `struct nfgenmsg`, and attributes for
+ * the table, the set and the elements. In a concatenated key, each field is padded to a multiple of
+ * 4 bytes. Element comments use the same encoding as nft(8).
+ * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
 import type { NftBaseChainSpec, NftSetElementInfo, SetElement } from '../../core/nftables.js';
 import { sysError } from '../libc.js';
@@ -59,9 +60,10 @@ export class NftablesSetClient {
 
   /**
    * Removes and adds set elements in one transaction. Removing an absent element is not an error.
-   * @param hooks Base chains to create or delete in the same transaction. Each passes packets to
-   *   its target chain.
-   * @throws {SysError} `ENOENT` if a table, set or chain is missing, in which case nothing has
+   * @param hooks Base chains to create (if `isHooked` is true) or delete in the same transaction.
+   *   Each base chain has a single `goto` rule that sends all packets to the chain named in its
+   *   spec.
+   * @throws {SysError} `ENOENT` if a table, set or chain is missing. In that case, nothing has
    *   changed.
    */
   change(
@@ -71,8 +73,8 @@ export class NftablesSetClient {
   ): void {
     const batch = new NftablesBatch(this.#family);
     for (const element of removed) {
-      // Add the element first, because deleting an absent element fails whereas adding an existing
-      // one does not.
+      // Deleting an absent element would fail the whole transaction, but adding an existing element
+      // is harmless. So add each element just before deleting it.
       this.#write(batch.add(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
       this.#write(batch.add(MESSAGE_DELETE_ELEMENTS), element, false);
     }
@@ -81,8 +83,8 @@ export class NftablesSetClient {
     }
     for (const { table, name, hook, priority, chain } of hooks?.chains ?? []) {
       const place = { table, name };
-      // Create and flush the chain first. Otherwise deleting an absent chain would fail, and an
-      // existing rule would be duplicated.
+      // First make sure that the chain exists and is empty. The next step can then add the rule
+      // without duplicating it, or delete the chain without failing.
       batch.addChain({ ...place, hook, priority }).deleteRules(place);
       if (hooks?.isHooked === true) batch.addRule(place, [goto(chain)]);
       else batch.deleteChain(place);
@@ -107,8 +109,8 @@ export class NftablesSetClient {
   }
 
   /**
-   * Reads a dump of set elements. The kernel generates each part when the previous one is read, so
-   * no waiting is needed.
+   * Reads a netlink dump of set elements. The non-blocking socket needs no polling here, because
+   * the kernel queues the next part of a dump while the previous part is being read.
    */
   #receiveDump(what: string): { elements: NftSetElementInfo[]; isInterrupted: boolean } {
     const elements: NftSetElementInfo[] = [];

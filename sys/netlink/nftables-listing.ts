@@ -58,9 +58,10 @@ export function listChains(): NftChainInfo[] {
 }
 
 /**
- * Returns a hash of a table's flags, chains, rules, sets and elements, or an empty string if the
- * table does not exist. Counter values, expiring elements and dynamic set contents are ignored.
- * Recreating identical rules changes the hash.
+ * Returns a hash of an nftables table's flags, chains, rules, sets and elements, or an empty string
+ * if the table does not exist. The hash ignores counter values, elements that have a timeout, and
+ * the contents of dynamic sets. Deleting a rule and adding it again can change the hash, because
+ * the rule gets a new handle.
  */
 export function fingerprintTable(family: number, table: string): string {
   const netlink = new Netlink(NETLINK_NETFILTER);
@@ -75,8 +76,8 @@ export function fingerprintTable(family: number, table: string): string {
       netlink
         .dump(request, `list table ${table}`)
         .map(({ body }) => body.subarray(NFGENMSG_BYTES))
-        // // Older kernels ignore the table filter and dump all tables, so compare the table name
-        // here. The name is the first attribute.
+        // Older kernels ignore the table name in the request and dump all tables, so filter by name
+        // here. The table name is the first attribute of each message.
         .filter((body) => name.equals(body.subarray(4, 4 + name.length)))
     );
   };

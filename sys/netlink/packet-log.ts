@@ -19,7 +19,10 @@ const MESSAGE_CONFIG = MESSAGE_PACKET | 1;
 const CONFIG = { command: 1, mode: 2, timeout: 4 } as const;
 const COMMAND_BIND = 1;
 const MODE_COPY_PACKET = 2;
-/** How long the kernel may batch packets, in hundredths of a second. */
+/**
+ * How long the kernel may delay a logged packet in order to deliver several packets together, in
+ * hundredths of a second.
+ */
 const TIMEOUT_HUNDREDTHS = 10;
 const PACKET = { payload: 9, prefix: 10 } as const;
 const GENERIC_BYTES = 4;
@@ -74,7 +77,8 @@ export class NflogReader {
     const request = new NetlinkWriter(MESSAGE_CONFIG, NLM_F_REQUEST | NLM_F_ACK);
     request.u8(0, 0, group >> 8, group & 0xff).attribute(type, value);
     this.#socket.send(request.finish(type));
-    // Logged packets may arrive before the ACK.
+    // Read until the ACK for this request arrives, and discard any logged packets that arrive
+    // before it.
     for (
       let response = this.#socket.receive();
       response !== 'nothing';

@@ -70,9 +70,10 @@ export class RouteChangeMonitor {
 }
 
 /**
- * Returns whether an event could affect how this host reaches its peers. Events for bridge ports
- * are ignored, because ports come and go with containers. Events for veth devices that are down are
- * ignored too, because these are usually ports being created or deleted.
+ * Returns whether a netlink event could affect how this host reaches its peers. Link events for
+ * bridge ports are ignored, because they occur whenever a container starts or stops. Link events
+ * for veth devices that are down are also ignored, because such devices usually belong to a
+ * container that is being created or deleted.
  */
 function isRelevant({ type, body }: { readonly type: number; readonly body: Buffer }): boolean {
   if (RTM_RULES.includes(type)) return true;
@@ -84,7 +85,8 @@ function isRelevant({ type, body }: { readonly type: number; readonly body: Buff
   if (type !== RTM_NEWLINK && type !== RTM_DELLINK) return true;
   const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES));
   if (attributes.has(IFLA_MASTER)) return false;
-  // Newer kernels report a feature change on a bridge whenever a port is added or removed.
+  // Ignore feature change events. Newer kernels send one for a bridge whenever a port is added or
+  // removed.
   if (attributes.get(IFLA_EVENT)?.readUInt32LE() === IFLA_EVENT_FEATURES) return false;
   const info = attributes.get(IFLA_LINKINFO);
   const kind =
@@ -100,8 +102,9 @@ function isGlobalAddressChange(type: number, body: Buffer): boolean {
   if (body.readUInt8(3) !== RT_SCOPE_UNIVERSE) return false;
   const times = parseAttributes(body.subarray(ADDRESS_BODY_BYTES)).get(IFA_CACHEINFO);
   if (type === RTM_DELADDR || times === undefined) return true;
-  // Ignore lifetime refreshes, which router advertisements can trigger every few seconds. The
-  // timestamps are in hundredths of a second.
+  // The kernel also sends RTM_NEWADDR when an IPv6 router advertisement renews an address's
+  // lifetime, which can happen every few seconds. Treat the address as new only if its update time
+  // is within one second of its creation time. Both times are in hundredths of a second.
   const [madeAt, changedAt] = [times.readUInt32LE(8), times.readUInt32LE(12)];
   return changedAt - madeAt < 100;
 }

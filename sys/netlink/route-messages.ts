@@ -23,7 +23,10 @@ const RTA_TABLE = 15;
 export const RT_TABLE_MAIN = 254;
 /** The kernel's built-in routing tables: default, main and local. */
 export const BUILTIN_ROUTING_TABLE_IDS: readonly number[] = [253, RT_TABLE_MAIN, 255];
-/** Placeholder in the message header for table IDs above 255. */
+/**
+ * The value in the header's 8-bit table field when the real routing table ID is above 255. The real
+ * ID is then in the RTA_TABLE attribute.
+ */
 const RT_TABLE_COMPAT = 252;
 /** Treats the gateway as directly reachable, even if no route covers it. */
 const RTNH_F_ONLINK = 4;
@@ -77,22 +80,24 @@ export interface RoutingRule {
   readonly isLocalOrigin: boolean;
   readonly table: number;
   /**
-   * Ignores routes with this prefix length or less (`suppress_prefixlength`). Null means that all
-   * routes apply.
+   * The rule's `suppress_prefixlength` option. The rule ignores routes whose prefix length is less
+   * than or equal to this value. If the value is null, no routes are ignored.
    */
   readonly suppressPrefixLength: number | null;
   /** The source ports to match. If omitted, any port matches. */
   readonly sourcePorts?: PortRange;
   readonly destinationPorts?: PortRange;
   /**
-   * The rule's originator: 0 if unknown, 3 for `ip rule`, or a program-specific value of 5 or more.
+   * A number that identifies who created the rule, as in `ip rule add … protocol N`. It is 0 if
+   * unspecified. Values of 5 and above can be chosen freely by programs.
    */
   readonly protocol: number;
 }
 
 /**
- * Returns whether a message has the given address family, or is IPv4 or IPv6 if `family` is
- * undefined. A kernel without IPv6 responds to IPv6 dumps with the entries of all families.
+ * Returns whether a netlink message has the given address family. If `family` is undefined, both
+ * IPv4 and IPv6 match. The check is needed because a kernel without IPv6 answers an IPv6 dump
+ * request with the entries of all families.
  */
 export const hasAddressFamily = (body: Buffer, family: Family | undefined): boolean =>
   family === undefined
@@ -111,7 +116,8 @@ const cidrOf = (family: Family, bytes: Buffer | undefined, prefixLength: number)
  */
 export function parseRoutes(body: Buffer, family: Family, table: number): KernelRouteEntry[] {
   if (!hasAddressFamily(body, family)) return [];
-  // Check the table in the header first, to cheaply skip the local table, which is often large.
+  // Check the table ID in the header before parsing any attributes. This is a cheap way to skip the
+  // routes of the `local` table, which is often large.
   if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return [];
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
   if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
@@ -188,8 +194,8 @@ export function buildRouteRequest(
   const kind = device === 0 ? RTN_UNREACHABLE : RTN_UNICAST;
   const writer = new NetlinkWriter(type, flags)
     .u8(ADDRESS_FAMILIES[ipFamily(address)], prefixLength, 0, 0, 0, RTPROT_BOOT, scope, kind)
-    // Set onlink outside the main table, because other tables have no connected route to the
-    // gateway.
+    // Set the `onlink` flag for a gateway route in any table other than `main`. Such tables have no
+    // connected route that covers the gateway, so the kernel could otherwise reject the route.
     .u32(gateway !== null && table !== RT_TABLE_MAIN ? RTNH_F_ONLINK : 0)
     .attributeU32(RTA_TABLE, table);
   if (prefixLength > 0) writer.attribute(RTA_DST, ipBytes(address));

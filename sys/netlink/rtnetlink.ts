@@ -78,7 +78,10 @@ const IFLA_INFO_DATA = 2;
 const IFLA_INFO_SLAVE_DATA = 5;
 const VETH_INFO_PEER = 1;
 const IFLA_BRIDGE_PORT = { mode: 4, multicastRouter: 25 } as const;
-/** Marks a bridge port as a permanent multicast router port, which receives all groups. */
+/**
+ * The value of the bridge port option `multicast_router` that makes a port receive the traffic of
+ * all multicast groups permanently.
+ */
 const PERMANENT_ROUTER = 2;
 const IFLA_BRIDGE = {
   spanningTree: 5,
@@ -137,11 +140,14 @@ export interface NetlinkLink {
   /** The link kind, such as `veth` or `bridge`. It is empty for physical interfaces. */
   readonly kind: string;
   /**
-   * Index of the veth peer (in the peer's namespace) or of the parent interface, or 0 if there is
-   * neither.
+   * For a veth device, the interface index of the other end, which may be in another namespace. For
+   * a stacked device such as a VLAN, the index of the parent interface. Otherwise 0.
    */
   readonly peerIndex: number;
-  /** The nsid of the peer's namespace, or null if the peer is in this namespace. */
+  /**
+   * The ID (nsid) of the network namespace that contains the other end of the veth pair, or null if
+   * the other end is in this namespace.
+   */
   readonly peerNetnsId: number | null;
   /**
    * Whether this bridge port is in hairpin mode, which lets frames leave through the port on which
@@ -181,9 +187,11 @@ export interface InterfaceAddress extends Cidr {
 export interface VethSpec {
   readonly name: string;
   readonly peerName: string;
-  /** Descriptor of the network namespace in which to create the peer. */
+  /**
+   * The file descriptor of the network namespace in which to create the other end of the veth pair.
+   */
   readonly peerNetnsFd: number;
-  /** The peer's MAC address, or null to let the kernel choose one. */
+  /** The MAC address for the other end of the veth pair, or null to let the kernel choose one. */
   readonly peerMac: number | null;
   readonly mtu: number;
   /** Index of the bridge to which the local end is attached. */
@@ -424,9 +432,10 @@ export class RouteNetlink {
   }
 
   /**
-   * Makes the kernel send a gratuitous ARP for each of an interface's IPv4 addresses, by setting
-   * its MAC address to the current value. The interface must have `arp_notify` enabled. This method
-   * avoids opening a packet socket, because closing such a socket takes milliseconds.
+   * Makes the kernel send a gratuitous ARP for each of an interface's IPv4 addresses. It does so by
+   * setting the interface's MAC address to its current value, which triggers the announcement if
+   * the `arp_notify` sysctl is enabled. Sending the frames directly would be slower, because
+   * closing a packet socket takes milliseconds.
    */
   announce({ index, mac }: NetlinkLink): void {
     this.setMac(index, mac);
@@ -448,9 +457,9 @@ export class RouteNetlink {
   }
 
   /**
-   * Deletes all interfaces in a group. This is almost as fast as deleting a single interface,
-   * because the kernel waits for only one RCU grace period. The client must not be used until the
-   * promise settles.
+   * Deletes all interfaces in an interface group. This is almost as fast as deleting a single
+   * interface, because the kernel waits for only one RCU grace period. The caller must not use this
+   * `RouteNetlink` until the promise resolves or rejects.
    * @throws {SysError} `ENODEV` if the group is empty.
    */
   async deleteGroup(group: number): Promise<void> {

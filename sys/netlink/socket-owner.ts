@@ -1,12 +1,13 @@
 /**
  * Looks up the user that owns a local TCP socket. A server can use this to identify the client of a
- * loopback connection.
- * Source: sock_diag(7), linux/inet_diag.h.
+ * loopback connection. The sock_diag messages contain these fields, with byte offsets:
  *
- *   request   0 family u8 · 1 protocol u8 · 2 extensions u8 · 4 states u32 · 8 socket ID
- *   response  0 family u8 · 1 state u8 · 4 socket ID · 64 user u32 · 68 inode u32
- *   ID        0 local port · 2 remote port · 4 local address · 20 remote address ·
- *             36 device · 40 cookie
+ *   request:   0 family (u8), 1 protocol (u8), 2 extensions (u8), 4 states (u32), 8 socket ID
+ *   response:  0 family (u8), 1 state (u8), 4 socket ID, 64 UID (u32), 68 inode (u32)
+ *   socket ID: 0 local port, 2 remote port, 4 local address, 20 remote address,
+ *              36 interface index, 40 cookie
+ *
+ * Source: sock_diag(7), linux/inet_diag.h.
  */
 import { isIPv4 } from 'node:net';
 import { Errno } from '../libc.js';

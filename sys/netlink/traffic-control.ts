@@ -32,7 +32,10 @@ const TCA_BPF = { fd: 6, name: 7, flags: 8, id: 11 } as const;
 const DIRECT_ACTION = 1;
 /** The `tcm_info` value for priority 1 and all protocols (ETH_P_ALL in network byte order). */
 const ALL_PROTOCOLS_INFO = (1 << 16) | 0x0300;
-/** The `tcm_info` value for priority 1 and an EtherType that no frame uses. */
+/**
+ * The `tcm_info` value for a tc filter that never matches: it has priority 1 and the reserved
+ * EtherType 0xffff.
+ */
 const NO_PROTOCOL_INFO = (1 << 16) | 0xffff;
 const HANDLE = 1;
 const BODY_BYTES = 20;
@@ -66,24 +69,26 @@ export function attachProgram(
   program: LoadedProgram,
 ): boolean {
   const usesTcx = attachTcx(device, direction, program);
-  // // If TCX is used, remove any tc filter left by a previous router process.
+  // If the program was attached with TCX, remove any tc filter of the same name that a previous
+  // router process left behind. Otherwise, fall back to a tc filter.
   if (usesTcx) detachFilter(device, direction, program.name);
   else attachFilter(device, direction, program);
   return usesTcx;
 }
 
 /**
- * Attaches a program as a tc filter, never with TCX, so that any router version on any kernel can
- * remove it.
+ * Attaches an eBPF program as a classic tc filter, even if the kernel supports TCX. Use this
+ * function for programs that any version of the router must be able to remove.
  */
 export function attachFilter(device: number, direction: TcDirection, program: LoadedProgram): void {
   putFilter(device, direction, program, ALL_PROTOCOLS_INFO);
 }
 
 /**
- * Installs a placeholder filter that makes later `attachFilter` calls fail with `EINVAL`. This
- * works because the kernel allows only one EtherType per priority.
- * @param fd The descriptor of any loaded program.
+ * Installs a placeholder tc filter that makes later `attachFilter` calls on this interface and
+ * direction fail with `EINVAL`. The placeholder has the same priority as those filters but a
+ * different EtherType, and the kernel allows only one EtherType per priority.
+ * @param fd The descriptor of any loaded eBPF program.
  */
 export function blockTcFilters(device: number, direction: TcDirection, fd: number): void {
   putFilter(device, direction, { fd, name: 'none' }, NO_PROTOCOL_INFO);

@@ -1,11 +1,12 @@
 /**
- * Receives many datagrams per system call into preallocated slots. With UDP_GRO, one slot may hold
- * several datagrams from the same sender. They have the size given in the control message, except
- * that the last may be shorter. Source: recvmmsg(2), udp(7).
+ * Receives many UDP datagrams per system call into preallocated slots. With UDP_GRO, one slot may
+ * hold several datagrams from the same sender. A control message gives their common size, and only
+ * the last datagram may be shorter.
  *
- * Memory layout: the mmsghdr array (64 bytes per entry), followed by one metadata block per slot:
- *
- *   +0 iovec (16)   +16 sockaddr (28)   +48 control messages, space to 112
+ * The headers for recvmmsg are stored in one buffer. It starts with the mmsghdr array (64 bytes per
+ * entry), followed by a 112-byte metadata block for each slot. A block holds the iovec at byte 0,
+ * the sender's sockaddr at byte 16, and the control messages at byte 48.
+ * Source: recvmmsg(2), udp(7).
  */
 import type { SocketAddress } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
@@ -26,7 +27,8 @@ const UDP_GRO = 104;
 const MSG_TRUNC = 0x20;
 
 /**
- * Handles a received datagram. The handler may modify `buffer`, and the next receive overwrites it.
+ * A callback that handles one received datagram. It may modify the datagram in place. It must copy
+ * any data that it wants to keep, because the next `receive` call overwrites `buffer`.
  */
 export type DatagramHandler = (
   buffer: Uint8Array,
@@ -34,15 +36,16 @@ export type DatagramHandler = (
   bytes: number,
   from: SocketAddress,
   /**
-   * The value that the `GroBatchHandler` returned for this datagram, or 0 if it was not part of a
-   * handled batch.
+   * The result that the `GroBatchHandler` returned for this datagram. It is 0 if the datagram did
+   * not pass through a `GroBatchHandler`.
    */
   mark: number,
 ) => void;
 
 /**
- * Processes a GRO batch before its datagrams are dispatched individually. Returns one value per
- * datagram, which is passed to the `DatagramHandler` as `mark`.
+ * A callback that processes a group of datagrams coalesced by UDP GRO, before each datagram is
+ * passed to the `DatagramHandler`. It returns one result per datagram, which the `DatagramHandler`
+ * receives as its `mark` argument.
  */
 export type GroBatchHandler = (
   buffer: Uint8Array,
@@ -59,7 +62,10 @@ export class ReceiveBatch {
   readonly #data: Memory;
   readonly #senders = new SenderAddressCache();
 
-  /** Creates a receiver. `data` is the receive buffer, of `slots` × SLOT_BYTES bytes. */
+  /**
+   * Creates a receiver for the socket `fd`. `data` is the receive buffer, and must hold `slots` ×
+   * RECEIVE_SLOT_BYTES bytes.
+   */
   constructor(fd: number, slots: number, data = new Memory(slots * RECEIVE_SLOT_BYTES)) {
     this.#fd = fd;
     this.#slots = slots;
@@ -75,9 +81,9 @@ export class ReceiveBatch {
   }
 
   /**
-   * Receives up to one message per slot and dispatches each datagram. Returns the number of
-   * messages. Fewer messages than slots means that the socket is drained. Returns a negative errno
-   * on failure, but treats EAGAIN and EINTR as zero messages.
+   * Calls recvmmsg once and passes each received datagram to `onDatagram`. Returns the number of
+   * slots that were filled. If that is less than the number of slots, the socket has no more data.
+   * On failure, returns a negative errno, except that EAGAIN and EINTR return 0.
    */
   receive(onDatagram: DatagramHandler, onGroup: GroBatchHandler | null = null): number {
     const count = libc.recvmmsg(this.#fd, this.#memory.address, this.#slots, MSG_DONTWAIT, 0);

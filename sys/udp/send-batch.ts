@@ -1,15 +1,16 @@
 /**
- * Sends many datagrams with few system calls. Equal-sized datagrams for one destination are
+ * Sends many UDP datagrams with few system calls. Equal-sized datagrams for one destination are
  * combined into a single UDP GSO message (UDP_SEGMENT), even if they are interleaved with datagrams
  * for other hosts. The packets on the wire are unchanged.
+ *
+ * The headers for sendmmsg are stored in one buffer. It starts with the mmsghdr array (64 bytes per
+ * entry), followed by one metadata block per message. A block has these fields, with byte offsets:
+ *
+ *    0  the destination sockaddr
+ *   32  control messages: PKTINFO if a source address is given, then UDP_SEGMENT for GSO
+ *   96  one 16-byte iovec for each payload fragment
+ *
  * Source: sendmmsg(2), udp(7), ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO.
- *
- * Memory layout: the mmsghdr array (64 bytes per entry), followed by one metadata block per
- * message:
- *
- *   +0 sockaddr (28)   +32 control messages (64)                       +96 iovecs, 16 each, one
- *                          PKTINFO (32 or 40) if a source is given,        for each piece of memory
- *                          then UDP_SEGMENT (24) for several datagrams
  */
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
@@ -29,15 +30,18 @@ const CMSG_HEADER_BYTES = 16;
 const SEGMENT_SPACE = 24;
 const SOL_UDP = 17;
 const UDP_SEGMENT = 103;
-/** UDP_MAX_SEGMENTS in older kernels. Newer kernels allow 128. */
+/**
+ * Maximum number of datagrams in one UDP GSO message. This is the limit of older kernels
+ * (UDP_MAX_SEGMENTS); newer kernels allow 128.
+ */
 const MAX_SEGMENTS = 64;
 /** Field offsets in a message's metadata block. */
 const CONTROL = 32;
 const PIECES = 96;
 const METADATA_BYTES = PIECES + 16 * MAX_SEGMENTS;
 /**
- * Number of recently queued messages to search when appending a datagram to an existing GSO
- * message.
+ * How many of the most recently queued messages are searched for one with the same destination, so
+ * that a new datagram can be appended to it.
  */
 const LOOK_BACK = 16;
 const MAX_MESSAGE_BYTES = 65507;
@@ -72,12 +76,16 @@ export class SendBatch {
   readonly #pieces: Int32Array;
   readonly #segmentBytes: Int32Array;
   readonly #totalBytes: Int32Array;
-  // The buffer fragments of the queued messages, with MAX_SEGMENTS entries per message.
+  // The address and length of each payload fragment of the queued messages. Both arrays have
+  // MAX_SEGMENTS entries per message.
   readonly #address: Float64Array;
   readonly #bytes: Int32Array;
   #count = 0;
   #isGsoEnabled: boolean;
-  /** Tags (connection IDs) for which GSO is disabled. BOUNDED by the number of connections. */
+  /**
+   * The connections for which UDP GSO is disabled, identified by the `tag` argument of `add`.
+   * BOUNDED by the number of connections.
+   */
   readonly #gsoDisabledTags = new Set<number>();
   readonly #gsoFailures = new GsoFailureTracker();
   readonly #nowMs: () => number;
@@ -92,8 +100,9 @@ export class SendBatch {
     this.#fd = fd;
     this.#limit = limit;
     this.#isGsoEnabled = grouping;
-    // // Reserve extra slots: MAX_SEGMENTS for a batch that must be queued without GSO, and one for
-    // resending the datagrams of a failed GSO message.
+    // Allocate more slots than `limit`. When GSO is disabled, one `add` call can queue up to
+    // MAX_SEGMENTS messages. One further slot is used to resend the datagrams of a failed GSO
+    // message individually.
     const slots = limit + MAX_SEGMENTS + 1;
     this.#memory = new Memory(slots * (HEADER_BYTES + METADATA_BYTES));
     this.#metadataOffset = slots * HEADER_BYTES;
@@ -156,8 +165,9 @@ export class SendBatch {
   }
 
   /**
-   * Returns the slot of the most recent message for a destination, or −1 if none is within
-   * LOOK_BACK. Appending only to that message preserves datagram order.
+   * Returns the slot of the newest queued message with the same path and tag, or −1 if the last
+   * LOOK_BACK messages contain no match. A datagram may be appended only to the newest such
+   * message, because datagrams would otherwise be reordered.
    */
   #findLastMessage(path: UnderlayPath, tag: number): number {
     const end = Math.max(0, this.#count - LOOK_BACK);
@@ -213,7 +223,8 @@ export class SendBatch {
         done += sent;
         continue;
       }
-      // The first remaining message failed. Handle it, then continue with the rest.
+      // sendmmsg could not send the message at index `done`. Resend its datagrams individually if
+      // it is a GSO message, or otherwise report the failure. Then continue with the next message.
       if (this.#isGsoMessage(done)) this.#resendIndividually(done, onFailure);
       else this.#fail(done, -sent, onFailure);
       done++;
@@ -284,7 +295,8 @@ export class SendBatch {
       memory.setWord(control, CMSG_HEADER_BYTES + 12);
       memory.setInt(control + 8, IPPROTO_IP);
       memory.setInt(control + 12, IP_PKTINFO);
-      // struct in_pktinfo: interface index, source address, header address (unused on send).
+      // Fill in the three fields of `struct in_pktinfo`: the interface index (0 for any), the
+      // source address, and a destination address that is unused when sending.
       memory.setInt(info, 0);
       memory.view.setInt32(info + 4, source.w0);
       memory.setInt(info + 8, 0);
@@ -293,15 +305,16 @@ export class SendBatch {
     memory.setWord(control, CMSG_HEADER_BYTES + 20);
     memory.setInt(control + 8, IPPROTO_IPV6);
     memory.setInt(control + 12, IPV6_PKTINFO);
-    // struct in6_pktinfo: source address, interface index.
+    // Fill in the two fields of `struct in6_pktinfo`: the source address and the interface index (0
+    // for any).
     memory.setIpv6(info, source);
     memory.setInt(info + 16, 0);
     return 40;
   }
 
   /**
-   * Calls sendmmsg. Returns the number of messages sent, or the negative errno of the first
-   * message.
+   * Sends `count` queued messages with sendmmsg, starting at `slot`. Returns the number of messages
+   * sent. If not even the first message could be sent, returns a negative errno.
    */
   #send(slot: number, count: number): number {
     const address = this.#memory.address + slot * HEADER_BYTES;

@@ -42,8 +42,8 @@ const OPTIONS = {
 const PMTUDISC_DONT = 0;
 const PMTUDISC_DO = 2;
 /**
- * IPv6 routers do not fragment packets, so the sender fragments to the minimum MTU that every link
- * supports.
+ * The MTU to which the sending host fragments IPv6 datagrams. IPv6 routers never fragment packets,
+ * so the sender uses 1280 bytes, which every IPv6 link supports.
  */
 const IPV6_FRAGMENT_BYTES = 1280;
 /**
@@ -52,8 +52,9 @@ const IPV6_FRAGMENT_BYTES = 1280;
  */
 const SEND_BUFFER_BYTES = 4 << 20;
 /**
- * The requested receive buffer size. If this router is the bottleneck, all in-flight TCP data
- * queues here. Hosts with less than 4 GiB of RAM use a smaller buffer.
+ * The requested size of the UDP receive buffer. The buffer is large because the in-flight data of
+ * all tunnelled TCP connections queues here whenever the Weave router is the bottleneck. Hosts with
+ * less than 4 GiB of RAM use a smaller buffer.
  */
 const RECEIVE_BUFFER_BYTES = Math.max(4 << 20, Math.min(16 << 20, Math.floor(totalmem() / 256)));
 /**
@@ -73,7 +74,10 @@ export interface UdpSocketPairOptions {
   readonly gro?: boolean;
 }
 
-/** A reuseport program that steers all datagrams to the `plain` socket, which is bound first. */
+/**
+ * A classic BPF program for the SO_REUSEPORT group. It delivers every incoming datagram to socket 0
+ * of the group, which is the socket that allows fragmentation (`plainFd`).
+ */
 const TO_PLAIN: readonly ClassicBpfInstruction[] = [[Bpf.returnConstant, 0, 0, 0]];
 
 export class UdpSocketPair {
@@ -107,8 +111,9 @@ export class UdpSocketPair {
       if (family === 6) {
         setIntOption(plain, IPPROTO_IPV6, OPTIONS[6].mtu, IPV6_FRAGMENT_BYTES);
       }
-      // Bind without SO_REUSEPORT first, so that this fails if another socket uses the port.
-      // Sharing is enabled afterwards, and the kernel allows it only for the same user.
+      // Bind the first socket before setting SO_REUSEPORT, so that the bind fails if another
+      // process is using the UDP port. Setting the option afterwards lets the second socket share
+      // the port. The kernel allows such sharing only between sockets of the same user.
       bind(plain, SocketAddress.of({ ip: address, port }));
       setIntOption(plain, SOL_SOCKET, SO_REUSEPORT, 1);
       const bound = SocketAddress.of({ ip: address, port: localAddress(plain).port });
@@ -116,8 +121,9 @@ export class UdpSocketPair {
       setIntOption(df, SOL_SOCKET, SO_REUSEPORT, 1);
       bind(df, bound);
       attachSocketFilter(plain, TO_PLAIN);
-      // Enable UDP GRO if available (Linux 5.0 and later). Both sockets need the option, because
-      // the kernel checks it on a socket chosen by hash.
+      // Enable UDP GRO if available (Linux 5.0 and later). Only one socket receives traffic, but
+      // both need the option. When deciding whether to coalesce datagrams, the kernel checks the
+      // option on either socket, chosen by hash.
       if (options.gro !== false) for (const fd of fds) trySetIntOption(fd, IPPROTO_UDP, UDP_GRO, 1);
       return new UdpSocketPair(family, plain, df, bound.port);
     } catch (error) {
@@ -146,8 +152,8 @@ function openSocket(
   setIntOption(fd, level, mtuDiscover, discovery);
   const receiveBytes = options.bufferBytes ?? RECEIVE_BUFFER_BYTES;
   const sendBytes = options.bufferBytes ?? SEND_BUFFER_BYTES;
-  // // The FORCE options can exceed the system's buffer size limit, but need CAP_NET_ADMIN. Without
-  // it, fall back to SO_RCVBUF and SO_SNDBUF.
+  // SO_RCVBUFFORCE and SO_SNDBUFFORCE can exceed the system's buffer size limits, but they require
+  // CAP_NET_ADMIN. If they fail, fall back to SO_RCVBUF and SO_SNDBUF.
   if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
     trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
   }
