@@ -1,8 +1,8 @@
 #!/usr/bin/env node
 /**
- * Implements `npm run bench -- lanes`, which measures the throughput gain and CPU cost of lanes
- * (additional data plane threads). Each round tests every lane count on new hosts. The table shows
- * the medians.
+ * Implements `npm run bench -- lanes`, which measures the throughput gain and CPU cost of
+ * additional data plane threads (called lanes). The measurement is repeated several times for each
+ * number of threads, on new hosts each time. The final table shows the medians.
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
@@ -27,7 +27,8 @@ import { BenchNetwork } from './setting.js';
 const WARM_UP_SECONDS = 5;
 const SECONDS = 5;
 /**
- * The UDP payload size that fills the workload MTU. The router sends 44 such datagrams per batch.
+ * The UDP payload size that exactly fills the workload MTU of 1376 bytes. The UDP test sends
+ * UDP_GROUP datagrams of this size in each GSO buffer.
  */
 const UDP_BYTES = 1348;
 const UDP_GROUP = 44;
@@ -91,7 +92,8 @@ async function measureSpeed(lanes: number): Promise<Measurements> {
     const cost = (dataPlaneSeconds(hosts) - before) / tcp.gigabytes;
     const bytes = (await counted()).slice(0, lanes + 1);
     const share = (Math.min(...bytes) * bytes.length) / bytes.reduce((sum, each) => sum + each);
-    // Drop the traffic in the receiver's firewall, so that the sender can use all CPU cores.
+    // Measure the send rate alone. The receiving host's firewall counts and drops the traffic, so
+    // that the receiving router does not compete with the sender for CPU time.
     const flood = async (seconds: number): Promise<number> => {
       const dropped = setFirewall(hosts[1], 'meta length > 20000 counter drop');
       const load = [UDP_PORTS, UDP_BYTES, seconds, 0, UDP_GROUP].map(String);
@@ -113,8 +115,9 @@ async function measureSpeed(lanes: number): Promise<Measurements> {
 }
 
 /**
- * Measures how long TCP streams stall when a workload moves and when lane ports are blocked. Each
- * result includes about 0.2 s for detecting that the streams have resumed.
+ * Measures how long TCP streams stall in two situations: when a workload moves to another host, and
+ * when a firewall blocks the UDP ports of the additional data plane threads. Each result includes
+ * about 0.2 s for detecting that the streams have resumed.
  */
 async function measureFaults(lanes: number): Promise<Measurements> {
   const lab = new Lab();

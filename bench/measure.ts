@@ -1,7 +1,7 @@
 /**
- * Measures one system for one round: creates the hosts, starts the system and runs each test in
- * turn. A failed test is recorded as null with a note. The measurement as a whole fails only if the
- * system does not start.
+ * Benchmarks one overlay network once: creates the test hosts, starts the overlay and runs each
+ * test in turn. If a test fails, its result is recorded as null with a note, and the remaining
+ * tests still run.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../core/errors.js';
@@ -105,7 +105,8 @@ async function runTests(
     return {};
   });
   await step('TCP', async () => {
-    // Reading the event loop delay resets it, so the next reading covers only the TCP test.
+    // Discard one reading of the event loop delay. Each reading resets the statistic, so the next
+    // reading covers only the TCP test.
     await running.loopDelayP99Ms?.();
     const tcp = await measureTcp(lab, running, 1, durations.tcpSeconds);
     return {
@@ -145,8 +146,8 @@ async function runTests(
   await udpPair(computeLargePayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
   await step('batched UDP', async () => {
     const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, durations.floodSeconds, 0);
-    // Measure CPU time below the maximum rate, so that no datagrams are lost. A protocol with
-    // congestion control would also send at such a rate.
+    // Measure the CPU cost at 80% of the maximum rate, where few or no datagrams are lost. This
+    // resembles a real protocol with congestion control.
     const pace = flood.framesPerSecond * PACED_SHARE;
     const paced = await measureUdp(
       lab,

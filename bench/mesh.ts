@@ -26,7 +26,10 @@ interface Contender {
   readonly kind: RouterKind;
 }
 
-/** The results of one round for one router implementation, with or without encryption. */
+/**
+ * The results of one benchmark repetition for Weave Net 3 or Weave Net 2. `sealed` is true if
+ * encryption was enabled.
+ */
 interface Round {
   readonly contender: string;
   readonly sealed: boolean;
@@ -188,7 +191,8 @@ if (options.real !== '')
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
   for (const sealed of [true, false]) {
-    // Alternate between routers, so that background load affects them equally.
+    // Measure Weave Net 3 and Weave Net 2 alternately, so that background load affects them
+    // equally.
     for (const contender of contenders) {
       const round = await measure(contender, sealed, Number(options.seconds));
       rounds.push(round);

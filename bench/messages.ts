@@ -147,8 +147,9 @@ const cpuMs = (): number => {
 };
 
 /**
- * Instruments the mesh and returns a function that reports the CPU time of the longest step so far,
- * in milliseconds. A step consists of handling one input and polling the resulting actions.
+ * Wraps the methods of a simulated host's mesh state machine with CPU timers. Returns a function
+ * that reports the longest processing step so far, in milliseconds. One step consists of handling
+ * received bytes or a timeout, and then polling the resulting actions.
  */
 function watch({ node: { mesh } }: FullHost): () => number {
   let [stepMs, longestMs] = [0, 0];

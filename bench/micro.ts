@@ -21,7 +21,7 @@ export interface HandshakeCost {
   readonly handshakeMs: number;
   /** The part of `handshakeMs` that is spent in ML-KEM. */
   readonly kemMs: number;
-  /** The responder's cost of rejecting an initiator that doesn't know the password. */
+  /** The CPU time that the accepting side spends on rejecting a peer with the wrong password. */
   readonly wrongPasswordMs: number;
 }
 

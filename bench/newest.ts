@@ -11,7 +11,10 @@ import type { CompetitorRelease } from './sample.js';
 import type { BenchmarkedSystem, SourceBuildSpec } from './system.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
-/** The directory of built programs. It is kept between runs, so only new releases are built. */
+/**
+ * The directory in which the competing overlays are built. It is kept between benchmark runs, so an
+ * overlay is rebuilt only when it has a new release.
+ */
 const CACHE = join(projectRoot, 'node_modules/.cache/bench-peers');
 /** The time limit for building one system with an empty cache. */
 const BUILD_TIMEOUT_MS = 15 * 60_000;
@@ -31,7 +34,8 @@ const runTool: BuildCommandRunner = ([tool = '', ...args], env = {}) => {
     env: { ...process.env, ...env },
   });
   if (status === 0) return { stdout, error: null };
-  // Go continues an error message on indented lines.
+  // Use the last line of stderr as the reason. Go continues long error messages on lines that start
+  // with a tab, so join those lines first.
   const reason = error?.message ?? stderr.trim().replaceAll('\n\t', ' ').split('\n').at(-1);
   return { stdout: '', error: reason || `${tool} exited with status ${status}` };
 };
@@ -54,8 +58,9 @@ function buildWithGo(
   const { module, programs = [], rename } = source;
   const bin = dirname(path);
   const install = (version: string): string | null => {
-    // Keep the cached binary if it already has this version. It may have been built with a newer Go
-    // toolchain, in which case rebuilding would fail and install an older release.
+    // Do not rebuild a cached binary that already has this version. It may have been built with a
+    // newer Go toolchain than the current one. Rebuilding would then fail, and the caller would
+    // fall back to an older release.
     if (goModuleVersion(path, run) === version) return null;
     const packages = programs.map((program) => `${module}${program}@${version}`);
     const { error } = run(['go', 'install', ...packages], { GOBIN: bin });
@@ -128,8 +133,8 @@ export function prepareCompetitorRelease(
 }
 
 /**
- * Prepends the build cache to PATH, so that the binaries built by `prepareCompetitorRelease` are used instead
- * of the distribution's packages.
+ * Puts the directory of the overlays built from source at the front of PATH, so that they are used
+ * instead of the distribution's packages.
  */
 export function addBuiltProgramsToPath(): void {
   process.env['PATH'] = `${join(CACHE, 'bin')}${delimiter}${process.env['PATH'] ?? ''}`;
@@ -137,8 +142,8 @@ export function addBuiltProgramsToPath(): void {
 
 /** Extracts a version from a Go module version, a Debian version or the output of `--version`. */
 export function readVersion(text: string): string | null {
-  // A commit without a release is identified by its date, as in v0.0.0-20250521234502-f333402bd9cb
-  // and 0.0.20220316-1+b9.
+  // Projects without releases have versions that contain the commit date, such as
+  // `v0.0.0-20250521234502-f333402bd9cb` or `0.0.20220316-1+b9`. Report that date as the version.
   const day = /(?:^|\D)(20\d\d)([01]\d)([0-3]\d)/.exec(text);
   if (day !== null) return day.slice(1).join('-');
   return /\d+(?:\.\d+)+/.exec(text)?.[0] ?? null;

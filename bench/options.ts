@@ -2,11 +2,20 @@
 import { parseArgs } from 'node:util';
 
 export interface BenchOptions {
-  /** The maximum number of rounds. Each round measures every system once. */
+  /**
+   * The maximum number of times that the whole benchmark is repeated. Each repetition (round)
+   * measures every selected overlay once.
+   */
   readonly rounds: number;
-  /** The time budget. A round is not started if it is expected to exceed the budget. */
+  /**
+   * The time limit for the whole benchmark, in minutes. A further repetition is not started if it
+   * would probably exceed the limit.
+   */
   readonly maxMinutes: number;
-  /** The system IDs or groups to measure. An empty list selects all systems. */
+  /**
+   * The overlays to measure, given by ID (such as `tinc`) or by group (such as `baseline`). An
+   * empty list selects all overlays.
+   */
   readonly only: readonly string[];
   /**
    * Whether to use an MTU of 9000 on the underlay and 8900 on workloads, instead of 1500 and 1376.
@@ -26,9 +35,9 @@ export interface BenchOptions {
 /** The durations and packet counts of the individual tests. */
 export interface TestDurations {
   /**
-   * The delay between starting a system and the warm-up. Up to 12 seconds after launch, V8 frees
-   * its startup memory, which costs as much CPU time as several hundred megabytes of traffic. The
-   * delay and the warm-up together last long enough to exclude this cost from the measurements.
+   * How long to wait between starting an overlay and beginning the warm-up. V8 frees its startup
+   * memory up to 12 seconds after a router is launched, which takes noticeable CPU time. This delay
+   * and the warm-up together keep that work out of the measurements.
    */
   readonly settleMs: number;
   readonly tcpSeconds: number;
@@ -81,7 +90,10 @@ export function selectTestDurations(options: BenchOptions): TestDurations {
   return options.quick ? QUICK : FULL;
 }
 
-/** Parses the command line. Invalid arguments produce a usage request instead of an exception. */
+/**
+ * Parses the command line. If the arguments are invalid, it does not throw, but returns a result of
+ * kind `usage` that contains the error message.
+ */
 export function parseBenchOptions(argv: readonly string[]): BenchRequest {
   let values: ReturnType<typeof parse>;
   try {

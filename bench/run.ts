@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
- * Implements `npm run bench`, which compares Weave Net with other overlays on one machine. Each
- * round measures every system, so that background load affects them all equally. See README.md.
+ * Implements `npm run bench`, which compares Weave Net with other overlays on one machine. The
+ * benchmark measures each overlay in turn and then repeats, so that changes in background load
+ * affect all overlays equally. See README.md.
  */
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -38,12 +38,13 @@ export function emptyMetricValues(): BenchMetricValues {
 
 export interface BenchSample {
   readonly system: string;
-  /** The round number, starting at 1. */
+  /** The repetition of the benchmark in which this sample was taken, starting at 1. */
   readonly round: number;
   readonly values: BenchMetricValues;
   /**
-   * The background CPU load, from 0 to 1. It is the CPU utilisation before the test or the steal
-   * time during the test, whichever is higher.
+   * An estimate of how much CPU capacity unrelated work consumed, from 0 to 1. It is the higher of
+   * two values: the CPU utilisation just before the test, and the hypervisor steal time during the
+   * test.
    */
   readonly otherShare: number;
   /** Errors from failed tests, and the configuration that the system reported. */
@@ -62,10 +63,16 @@ export interface MachineInfo {
 
 /** The version of a competing overlay that was measured in a benchmark run. */
 export interface CompetitorRelease {
-  /** A version number, the commit date for a project without releases, or null if unknown. */
+  /**
+   * The version number, or the commit date if the project has no releases. It is null if the
+   * version is unknown.
+   */
   readonly version: string | null;
   readonly origin: 'source' | 'distribution';
-  /** The reason why this version may not be the newest release, or null if it is the newest. */
+  /**
+   * Null if the measured version is the newest release. Otherwise, a message that explains why an
+   * older version may have been used.
+   */
   readonly fallbackReason: string | null;
 }
 

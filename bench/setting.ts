@@ -36,8 +36,8 @@ export class BenchNetwork {
   readonly workloadMtu: number;
   readonly underlayMtu: number;
   /**
-   * A directory that persists across rounds. It caches keys and certificates that are slow to
-   * generate.
+   * A directory that is kept for the whole benchmark, unlike the test network. It caches keys and
+   * certificates that are slow to generate.
    */
   readonly keepFolder: string;
 

@@ -132,7 +132,8 @@ async function soak(lab: Lab): Promise<boolean> {
     megabits: values.megabits === '' ? null : Number(values.megabits),
   });
   const startedMs = performance.now();
-  // The streams start after a one-second delay and run until after the last sample.
+  // Run the traffic for one extra sampling interval, so that it is still flowing when the last
+  // sample is taken.
   load.start(seconds + Math.ceil(everySeconds));
   await delay(3000);
   const samples = new Map<Host, SoakSample[]>(v3Hosts.map((host) => [host, []]));

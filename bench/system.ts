@@ -42,13 +42,13 @@ export interface BenchmarkedSystem {
   /** How to build the newest release. If unset, the distribution's package is used. */
   readonly source?: SourceBuildSpec;
   /**
-   * Returns the reason why the system cannot run on this machine, or null. Called before the first
-   * round.
+   * Checks whether the overlay can run on this machine. Returns null if it can, or otherwise a
+   * message that explains why not. The check runs once, before any measurement.
    */
   readonly refusal?: (options: BenchOptions) => Promise<string | null>;
   /**
-   * Starts the system on both hosts, or throws on failure. Closing the test network stops the
-   * system.
+   * Starts the overlay on both test hosts, or throws on failure. There is no stop function, because
+   * closing the `BenchNetwork` stops the overlay.
    */
   readonly start: (network: BenchNetwork) => Promise<RunningBenchmarkedSystem>;
 }

@@ -1,9 +1,8 @@
 #!/usr/bin/env node
 /**
- * Runs CNI plugins in the host's network namespace and prints the duration of each call. The driver
- * is a separate process so that the timings exclude entering the namespace.
- *
- *    stdin: CniDriverInput as JSON   stdout: Sample[] as JSON
+ * Runs CNI plugins and prints the duration of each call. This program is started inside the test
+ * host's network namespace, so that the timings do not include entering that namespace. It reads a
+ * `CniDriverInput` as JSON from stdin, and writes an array of `CniCallTiming` as JSON to stdout.
  */
 import { spawn } from 'node:child_process';
 

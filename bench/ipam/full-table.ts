@@ -19,7 +19,10 @@ const UNIVERSE = parseIpv4Cidr('10.32.0.0/12');
 const SIZES = [500, 10_000, 100_000];
 const ROUNDS = 5;
 const TIMED = 200;
-/** The number of concurrent requests used to fill the table. */
+/**
+ * The number of concurrent allocation requests that are used to fill the allocator before the
+ * measurement starts.
+ */
 const CONCURRENCY = 5_000;
 
 export interface AllocationLatency {
@@ -30,8 +33,9 @@ export interface AllocationLatency {
 }
 
 /**
- * Returns the allocation and release latency for each table size. Rounds alternate between the
- * tables, so that a load spike affects them all equally.
+ * Measures the latency of allocating and releasing an IP address, with one allocator for each
+ * number of addresses in SIZES. The measurements alternate between the allocators, so that a spike
+ * in background load affects them all equally.
  */
 export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
   const directory = mkdtempSync(join(tmpdir(), 'weave-bench-ipam-'));

@@ -33,10 +33,7 @@ interface Round {
   readonly contender: string;
   /** The time from starting the first router until every host has allocated an address. */
   readonly firstAddressMs: number;
-  /**
-   * Allocations per second with sequential requests. `oneHost` and `threeHosts` are the rates with
-   * concurrent requests.
-   */
+  /** Allocations per second on one host, with one request at a time. */
   readonly oneByOne: number;
   readonly oneHost: number;
   readonly threeHosts: number;
@@ -197,7 +194,7 @@ if (options.real !== '') {
 }
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
-  // Alternate between routers, so that background load affects them equally.
+  // Measure Weave Net 3 and Weave Net 2 alternately, so that background load affects them equally.
   for (const contender of contenders) {
     const round = await measure(contender, Number(options.count));
     rounds.push(round);

@@ -12,7 +12,10 @@ import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 const UNIVERSE = parseIpv4Cidr('10.32.0.0/12');
 const ADDRESSES = 100_000;
 const TIMED = 2_000;
-/** In batched mode, the number of allocation requests between two calls to `pollAction`. */
+/**
+ * The number of addresses that the batched measurement requests before it processes the allocator's
+ * pending actions.
+ */
 const BATCH = 1_000;
 const HOSTS = 3;
 const SHARED = 3_000;

@@ -8,8 +8,8 @@ import { parsePingMean, parsePingTimes } from './parse.js';
 const FIRST_ANSWER_MS = 20_000;
 const PING_LIMIT_MS = 60_000;
 /**
- * The number of flood ping runs. Several are needed, because a single scheduling delay can skew
- * such a short run.
+ * How many times `ping -f` is run. The median is reported, because each run is so short that a
+ * single scheduling delay can skew its result.
  */
 const FLOODS = 5;
 
@@ -27,7 +27,10 @@ export async function waitReachable(
 }
 
 export interface LatencyResult {
-  /** The median, across all flood ping runs, of each run's mean RTT. */
+  /**
+   * The mean RTT that `ping -f` reports. The command is run several times, and this is the median
+   * of those results.
+   */
   readonly floodMeanMs: number | null;
   readonly p50Ms: number | null;
   readonly p99Ms: number | null;

@@ -58,7 +58,10 @@ export function parsePingTimes(output: string): number[] {
   return [...output.matchAll(/\btime=([\d.]+) ms/g)].map((match) => Number(match[1]));
 }
 
-/** USER_HZ, which is 100 on every Linux platform that Node supports. */
+/**
+ * The number of clock ticks per second in the CPU times in /proc (USER_HZ). It is 100 on every
+ * Linux platform that Node supports.
+ */
 const TICKS_PER_SECOND = 100;
 
 /**

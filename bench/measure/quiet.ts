@@ -22,8 +22,9 @@ function startShare(parse: (stat: string) => number): () => number {
 }
 
 /**
- * Starts tracking CPU steal time, and returns a function that reports it as a fraction of CPU
- * capacity. Steal time only accrues while this VM is under load.
+ * Starts tracking CPU steal time, which is time that the hypervisor gives to other VMs while this
+ * VM wants to run. Returns a function that reports the steal time so far as a fraction of CPU
+ * capacity. Track it during a test, because an idle VM accumulates no steal time.
  */
 export const trackStealTime = (): (() => number) => startShare(parseStealSeconds);
 

@@ -22,7 +22,10 @@ export interface TcpThroughputResult {
   /** The percentage of segments that were retransmitted, assuming the default MTU. */
   readonly resentPercent: number;
   readonly machineSecondsPerGb: number;
-  /** The overlay's own CPU time per GB, or null for an in-kernel overlay. */
+  /**
+   * The CPU seconds that the overlay's own processes used per GB sent, or null if the overlay runs
+   * entirely in the kernel.
+   */
   readonly overlaySecondsPerGb: number | null;
 }
 
@@ -41,7 +44,8 @@ export async function startTcpServer(
 }
 
 /**
- * Runs an iperf3 TCP test for `seconds`, including the omitted first second.
+ * Runs an iperf3 TCP test that lasts `seconds` in total. The first second is a warm-up and does not
+ * count towards the throughput.
  * @throws {Error} If iperf3 fails.
  */
 export async function measureTcp(

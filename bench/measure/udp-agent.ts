@@ -1,16 +1,17 @@
 #!/usr/bin/env node
 /**
- * Sends or counts UDP datagrams using batched system calls. iperf3 makes several system calls per
- * datagram and would be the bottleneck.
+ * Sends or counts UDP datagrams using batched system calls. iperf3 is not used for this, because it
+ * makes several system calls per datagram and would be the bottleneck.
  *
- *    udp-agent send ADDRESS PORTS PAYLOAD_BYTES SECONDS RATE GROUP  datagrams/s, 0 = unlimited
- *    udp-agent count PORT GROUP                                     exits when traffic stops
+ *     udp-agent send ADDRESS PORTS PAYLOAD_BYTES SECONDS RATE GROUP
+ *     udp-agent count PORT GROUP
  *
- * If GROUP is 1, UDP GSO and GRO are disabled, so each datagram is one frame. Otherwise the sender
- * passes GROUP datagrams to the kernel in one GSO buffer and the receiver uses GRO, as QUIC
- * implementations do.
+ * RATE is in datagrams per second, and 0 means unlimited. GROUP is the number of datagrams that the
+ * sender passes to the kernel in one GSO buffer, as QUIC implementations do. If GROUP is 1, UDP GSO
+ * and GRO are disabled.
  *
- * Both commands print a JSON report on exit. `count` also prints `ready` once it is listening.
+ * Both commands print a JSON report on exit. `count` also prints `ready` once it is listening, and
+ * exits when the traffic stops.
  */
 import { parseIp } from '../../core/ip.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';

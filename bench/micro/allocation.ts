@@ -31,8 +31,9 @@ const FRAMES = 1_000_000;
 const BATCH = 64;
 const WARM_UP_BATCHES = 3000;
 /**
- * The simulated time per batch, in milliseconds. It is an integer because the real I/O loop also
- * uses integer timestamps.
+ * How far the simulated clock advances per batch of frames, in milliseconds. The value is an
+ * integer to match the real I/O loop. Fractional timestamps could cause heap allocations that do
+ * not occur in production.
  */
 const BATCH_MS = 1;
 const SEMI_SPACE_FLAGS = ['--expose-gc', '--min-semi-space-size=256', '--max-semi-space-size=256'];

@@ -37,8 +37,9 @@ class DgramPort implements DatagramPort {
   }
 
   /**
-   * Sends each segment as a datagram. The segments are copied, because sending is asynchronous and
-   * the buffer is reused. Send errors, such as those for oversized MTU probes, are ignored.
+   * Sends the data in the send buffer as datagrams of `segmentBytes` each. Each datagram is copied,
+   * because sending is asynchronous and the buffer is reused. Send errors are ignored, since they
+   * are expected for oversized MTU probes.
    */
   commit(bytes: number, segmentBytes: number, { remote }: UnderlayPath): void {
     for (let at = 0; at < bytes; at += segmentBytes) {
@@ -104,8 +105,8 @@ export class DgramOverlay implements OverlayTransport {
   }
 
   /**
-   * Flushes output and rearms the timer. Events are emitted asynchronously to avoid re-entering the
-   * caller.
+   * Sends the data plane's pending datagrams and schedules its next timeout. Events are delivered
+   * later with `setImmediate`, so that `onEvent` never runs inside one of the caller's own calls.
    */
   #flushAndSchedule(): void {
     const nowMs = systemClock.nowMs();

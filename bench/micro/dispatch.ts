@@ -1,5 +1,6 @@
 /**
- * Benchmarks dispatching a decrypted record, either to the local bridge or to another neighbour.
+ * Benchmarks the handling of a received frame after decryption. The frame is either written to the
+ * local bridge or relayed to another neighbour.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
@@ -43,7 +44,8 @@ export function createDispatchBenchmarks(): BenchmarkStage[] {
   const frame = makeFrame();
   const onwards = makeRecord(frame, FAR, BENCH_REMOTE_PEER);
   const inwards = makeRecord(frame, BENCH_LOCAL_PEER, BENCH_REMOTE_PEER);
-  // The local peer receives frames from FAR on one link and relays them to REMOTE on another.
+  // Set up the relay case, in which the local peer receives frames from the peer FAR and forwards
+  // them to BENCH_REMOTE_PEER.
   const onward = makeDataPathFixture('none');
   onward.routes.setTables({
     peers: new Set([BENCH_LOCAL_PEER, BENCH_REMOTE_PEER, FAR]),

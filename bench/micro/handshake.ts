@@ -36,8 +36,8 @@ const cost: HandshakeCost = {
   wrongPasswordMs: measureMs(() => {
     const responder = start(false).feed(HEADER);
     const share = responder.writes.at(-1) as Uint8Array;
-    // Any 32 bytes are a valid key share, so send back a modified copy of the responder's key
-    // share.
+    // Imitate a peer with the wrong password cheaply. Any 32 bytes are accepted as a key exchange
+    // share, so send back the responder's own share with some bits flipped.
     responder.feed(share.map((byte, at) => (at === 0 ? byte : byte ^ 1)));
     responder.feed(new Uint8Array(TAG_BYTES));
     if (responder.reason?.code !== 'wrong-password')

@@ -28,7 +28,8 @@ function makeGsoFrame(): Uint8Array {
   const tcpBytes = frame.length - TCP_AT;
   let pseudo = checksumAdd(0, frame, 26, 8);
   pseudo = checksumAdd(pseudo, new Uint8Array([0, 6, tcpBytes >>> 8, tcpBytes & 255]), 0, 4);
-  // A partial checksum holds the pseudo-header sum itself, not its complement.
+  // For checksum offload, the TCP checksum field must hold the plain sum of the pseudo-header.
+  // `checksumFinish` returns the complement, so invert it again.
   writeU16(frame, TCP_AT + CHECKSUM_AT, ~checksumFinish(pseudo) & 0xffff);
   const buffer = new Uint8Array(VNET_HEADER_BYTES + frame.length);
   const view = new DataView(buffer.buffer);

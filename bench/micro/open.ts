@@ -1,4 +1,7 @@
-/** Benchmarks opening a received datagram: sender lookup, replay check and decryption. */
+/**
+ * Benchmarks the first steps of receiving a datagram: looking up the sender, checking for replay,
+ * and decrypting.
+ */
 import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
 import { findSenderLink } from '../../fastdp/inbound/ingest.js';
 import { openDatagram } from '../../fastdp/inbound/open.js';
@@ -25,7 +28,8 @@ function openStage(cipher: DataCipher): BenchmarkStage {
   const datagram = new ReceivedDatagram();
   const received = new Uint8Array(PACKETS * SLOT_BYTES);
   const sizes = new Int32Array(PACKETS);
-  // Replay protection rejects repeated datagrams, so seal new ones before each timed run.
+  // Encrypt a new set of datagrams before each timed iteration, because replay protection would
+  // reject datagrams that have been received before.
   const prepare = (): void => {
     const { sealer, datagrams } = sender;
     for (let i = 0; i < PACKETS; i++) {

@@ -23,8 +23,8 @@ import { DgramOverlay } from './dgram-overlay.js';
 
 const PORT = 6783;
 /**
- * The delay between starting one peer and the next. It stays below the router's accept rate, which
- * is one connection per 50 ms after an initial burst.
+ * The delay between starting one peer and the next. The delay keeps the peers within the router's
+ * rate limit, which accepts one new connection per 50 ms after an initial burst.
  */
 const START_INTERVAL_MS = 60;
 const FIRST_NAME = 0x8200_0001_0000;

@@ -1,6 +1,6 @@
 /**
- * In-memory implementations of the data plane's I/O ports. They make no system calls and don't
- * allocate per packet.
+ * In-memory replacements for the UDP socket and TAP device that the data plane uses. They make no
+ * system calls and don't allocate per packet.
  */
 import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
@@ -11,7 +11,10 @@ import { Memory } from '../../sys/memory.js';
 const ARENA_BYTES = 512 * 1024;
 const FRAME_BYTES = 1376 + 14;
 
-/** A port that discards datagrams, but records the offset and size of the most recent one. */
+/**
+ * A fake UDP socket that discards outgoing datagrams. It records the buffer offset and size of the
+ * most recent datagram, so that a benchmark can read it.
+ */
 export class DiscardingDatagramPort implements DatagramPort {
   readonly families: readonly Family[] = [4];
   readonly arena = new Uint8Array(ARENA_BYTES);
@@ -57,18 +60,21 @@ const INBOX_BYTES = 4 * ARENA_BYTES;
 const PORT_BYTES = ARENA_BYTES + DATAGRAM_BUILDER_POOL_BYTES + FRAME_BYTES + INBOX_BYTES;
 
 /**
- * A datagram port that delivers to another port in memory, without allocating an object per
- * datagram.
+ * A fake UDP socket that delivers datagrams to a second instance in memory, without allocating an
+ * object per datagram.
  */
 export class InMemoryDatagramPort implements DatagramPort {
-  /** The buffer that both ports share, so that `copyWithin` can copy without allocating a view. */
+  /**
+   * One block of memory that holds the buffers of both connected instances. Sharing a block lets
+   * `copyWithin` move a datagram between them without allocating a view.
+   */
   readonly #memory: Uint8Array;
   readonly families: readonly Family[] = [4];
   readonly arena: Uint8Array;
   readonly scratch: Uint8Array;
   /**
-   * The buffer for a captured frame. It is in the same memory block as the send buffer, as in the
-   * real I/O loop.
+   * The buffer for a frame that is supposed to have been read from the TAP device. It is in the
+   * same memory block as the send buffer, as in the real I/O loop.
    */
   readonly capture: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};
@@ -79,7 +85,10 @@ export class InMemoryDatagramPort implements DatagramPort {
   #other: InMemoryDatagramPort | null = null;
   readonly #offsets = new Int32Array(MAX_IN_FLIGHT);
   readonly #bytes = new Int32Array(MAX_IN_FLIGHT);
-  /** The connection ID of the last committed datagram, used when reporting EMSGSIZE. */
+  /**
+   * The connection ID of the most recently queued datagram. It is included in the EMSGSIZE failure
+   * that is reported for an oversized datagram.
+   */
   #connId = 0;
   #count = 0;
   #next = 0;
@@ -97,7 +106,7 @@ export class InMemoryDatagramPort implements DatagramPort {
     this.#inbox = take(INBOX_BYTES);
   }
 
-  /** Creates two ports that are connected to each other. */
+  /** Creates two fake sockets that are connected to each other. */
   static pair(): readonly [InMemoryDatagramPort, InMemoryDatagramPort] {
     const { bytes } = Memory.low(2 * PORT_BYTES);
     const [a, b] = [

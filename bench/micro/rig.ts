@@ -1,6 +1,6 @@
 /**
- * A fixture for the microbenchmarks: the data plane components for one link, with ports that
- * discard output.
+ * A fixture for the microbenchmarks. It creates the data plane components for a connection to one
+ * neighbour, with a fake UDP socket and TAP device that discard all output.
  */
 
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
@@ -39,7 +39,10 @@ export const BENCH_CIPHERS: readonly DataCipher[] = ['aes-256-gcm', 'nacl', 'non
 export const secretbox: Secretbox = await loadSecretbox();
 export const aead = loadAead();
 
-/** Returns the connection parameters for one end of the link. `outbound` selects which end. */
+/**
+ * Returns the parameters for one end of the benchmark's connection. If `outbound` is true, they
+ * describe the end that dialled, which is BENCH_LOCAL_PEER.
+ */
 export function makeBenchPeering(cipher: DataCipher, outbound: boolean): OverlayConnectionParams {
   return {
     connId: 1,

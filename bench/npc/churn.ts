@@ -53,12 +53,13 @@ export interface PolicyChurnResult {
   readonly tries: number;
   readonly succeeded: number;
   /**
-   * Descriptions of probes that succeeded although they had been denied for longer than `graceMs`.
+   * A description of each test connection that succeeded although the policies had already denied
+   * it for longer than `graceMs`.
    */
   readonly late: readonly string[];
   /**
-   * The number of probes that the policies allowed for their entire duration. `refused` is the
-   * number of these probes that failed anyway.
+   * The number of test connections that the policies allowed for their entire duration, and which
+   * should therefore succeed. The next field, `refused`, counts those that failed anyway.
    */
   readonly allowed: number;
   readonly refused: number;
@@ -73,12 +74,15 @@ export interface PolicyChurnResult {
 
 const SETTLE_LIMIT_MS = 60_000;
 const PROBES = 16;
-/** The probe timeout. It is under one second so that the SYN is never retransmitted. */
+/**
+ * The timeout for one test connection. It is below the kernel's initial SYN retransmission timeout
+ * of one second, so that each attempt sends exactly one SYN.
+ */
 const TRY_TIMEOUT_MS = 900;
 const HOLD_TIMEOUT_MS = 20_000;
 /**
- * The maximum time without an echo on a long-lived connection. Each connection echoes a byte every
- * 100 ms.
+ * A long-lived connection counts as stalled if it receives no echo for this long. Normally, each
+ * connection echoes a byte every 100 ms.
  */
 const ECHO_LIMIT_MS = 2_000;
 const OPTIONS = { allowMulticast: false } as const;
@@ -98,8 +102,9 @@ export class PolicyChurnTest {
   readonly #cluster = new ClusterState();
   readonly #compiler = new PolicyCompiler(this.#cluster, BENCH_NODE_NAME, OPTIONS);
   /**
-   * The recent history of expected rulesets. BOUNDED by age: a ruleset is dropped once it can no
-   * longer apply to any running probe.
+   * The rulesets that should recently have been in effect, oldest first. They are used to decide
+   * whether a test connection should have succeeded. BOUNDED by age: a ruleset is dropped once no
+   * running connection attempt can overlap with it.
    */
   #history: RulesetSnapshot[] = [];
   #changes = 0;
@@ -183,8 +188,9 @@ export class PolicyChurnTest {
   }
 
   /**
-   * Returns the number of open long-lived connections, or 0 if their echo traffic has stalled. A
-   * connection whose packets are being dropped would otherwise appear open for a long time.
+   * Returns the number of long-lived connections that are still open, or 0 if their echo traffic
+   * has stalled. The echo check is needed because a TCP connection stays open for a long time while
+   * its packets are being dropped.
    */
   async #countLiveConnections(): Promise<number> {
     const endMs = performance.now() + HOLD_TIMEOUT_MS;
@@ -267,7 +273,8 @@ export class PolicyChurnTest {
     const fromMs = Date.now();
     const ruleset = this.#compiler.compile();
     const oldestMs = fromMs - 2 * (this.#options.graceMs + TRY_TIMEOUT_MS) - 5000;
-    // Keep the last ruleset from before the cutoff, because it was still in effect at the cutoff.
+    // Drop old rulesets from the history. Keep the newest ruleset from before `oldestMs`, because
+    // it was still in effect at that time.
     const first = this.#history.findLastIndex((snapshot) => snapshot.fromMs < oldestMs);
     if (first > 0) this.#history = this.#history.slice(first);
     this.#history.push({ fromMs, ruleset });
@@ -322,7 +329,8 @@ export class PolicyChurnTest {
 
   async #compare(): Promise<string[]> {
     await this.#controller.settle(SETTLE_LIMIT_MS);
-    // The controller may report that it is idle before it has received the last watch event.
+    // The controller can report that it is idle while an update from the API server is still on its
+    // way. So also wait until the controller knows the expected number of policies.
     const known = async (): Promise<boolean> => {
       const { objects } = await this.#controller.report();
       return objects.policies === this.#cluster.policies.size;

@@ -1,5 +1,6 @@
 /**
- * Runs a router that enforces network policies on the first bridge, backed by a fake API server.
+ * Runs a router with its network policy controller on the first host of a `PolicyBridges` test
+ * network. The controller talks to a fake Kubernetes API server.
  */
 import { PolicyEndpoints } from '../../api/policies.js';
 import type { NetworkPolicyReport } from '../../policy/network-policy/report.js';

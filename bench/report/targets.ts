@@ -1,6 +1,7 @@
 /**
- * Defines the project's performance targets. Most are ratios within one run, because absolute
- * results depend on the machine. Each ratio is computed per round, and the median is reported.
+ * Defines the project's performance targets. Absolute results depend on the machine, so most
+ * targets are ratios between Weave Net and another overlay on the same machine. A ratio is computed
+ * for each repetition of the benchmark, and the median is reported.
  */
 import type { BenchMetricKey, BenchSample } from '../sample.js';
 import { finiteValues, median } from './statistics.js';
@@ -50,8 +51,9 @@ const bestCompetitor =
   };
 
 /**
- * Divides a system's result by `denominator` in each benchmark round, and returns the median ratio.
- * Returns null if no round has both values.
+ * Compares an overlay's result with a reference result, such as that of VXLAN. The function
+ * computes the ratio for each repetition (round) of the benchmark, and returns the median. Returns
+ * null if no repetition has both results.
  */
 export function computeMedianRatio(
   samples: readonly BenchSample[],
@@ -115,7 +117,10 @@ const below = (
   reached: value === null ? null : value < limit,
 });
 
-/** Returns the highest median among all Weave Net variants, or null if none was measured. */
+/**
+ * Returns the worst result among all Weave Net configurations, for a metric where lower is better.
+ * Each configuration is represented by its median. Returns null if no configuration was measured.
+ */
 function worstWeaveResult(samples: readonly BenchSample[], key: BenchMetricKey): number | null {
   const weaveSystemIds = [...new Set(samples.map(({ system }) => system))].filter((system) =>
     system.startsWith('ours'),

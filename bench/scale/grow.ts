@@ -22,14 +22,17 @@ const SETTLING_MS = 1.5 * MINUTE_MS;
 /** How long to keep counting traffic after a change has converged. */
 const AFTERMATH_MS = 10_000;
 /**
- * The number of rounds in which DNS names are registered. Within a round, each name is registered
- * by a different host.
+ * How many batches of DNS names are registered to measure the traffic per name. Within a batch,
+ * each name is registered by a different host.
  */
 const NAME_ROUNDS = 3;
 const NAMES_IN_ROUND = 30;
 /** The number of initial peers that each host is given at startup. */
 const KNOWN_HOSTS = 3;
-/** The number of existing workloads, each with a DNS name and an IP address. */
+/**
+ * The number of workloads that are created before the measurements begin. Each has a DNS name and
+ * an IP address.
+ */
 const WORKLOADS = 30;
 /** The duration of the partition, which is long enough for connections to time out. */
 const PARTITION_MS = 2 * MINUTE_MS;
@@ -50,14 +53,13 @@ export interface ScaleSimulationResult {
   readonly fifthMs: number;
   /** The time to reconverge after the two halves of a partitioned network are reconnected. */
   readonly healedMs: number;
-  /** The same as `newcomerMs`, but with 5% packet loss. */
+  /**
+   * The time until all hosts have learned about a new host, while the network loses 5% of packets.
+   */
   readonly lossyMs: number;
   /** The bytes that an idle host sends per minute. */
   readonly idleBytes: number;
-  /**
-   * The bytes that each host sends when one DNS name is added. The next two fields are the bytes
-   * sent when a host joins and when a host fails.
-   */
+  /** The average number of bytes that each host sends when one DNS name is added to the network. */
   readonly nameBytes: number;
   readonly newcomerBytes: number;
   readonly deadBytes: number;
@@ -157,7 +159,11 @@ class ScaleSimulation {
     return network.nowMs - startMs;
   }
 
-  /** Applies a change, and returns its convergence time and the extra bytes sent per host. */
+  /**
+   * Calls `act` to change the network, and runs the simulation until `isKnown` returns true.
+   * Returns the time that this took, and the bytes sent per host in addition to normal idle
+   * traffic.
+   */
   change(act: () => void, isKnown: () => boolean): { ms: number; bytes: number } {
     const startMs = this.network.nowMs;
     const before = this.bytes();
@@ -223,8 +229,8 @@ export function runScaleSimulation(
       );
     costs.push(simulation.change(register, isKnown).bytes / origins.length);
   }
-  // Use the median to exclude rekeying traffic. All hosts started at the same time, so they all
-  // rekey during the same round.
+  // Take the median of the batches, because one batch may also include rekeying traffic. All hosts
+  // started at the same time, so they all rekey at about the same time.
   const nameBytes = costs.sort((a, b) => a - b)[NAME_ROUNDS >> 1] as number;
   onProgress(`each host sent ${nameBytes.toFixed(0)} bytes per new DNS name`);
   const joined = simulation.change(

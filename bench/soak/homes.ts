@@ -81,8 +81,8 @@ async function pingPairs(workloads: readonly Workload[]): Promise<number> {
 }
 
 /**
- * Returns the number of frames that the relay host has received. That host has no workload, so all
- * of these frames were relayed.
+ * Returns the number of frames that the public router has relayed. It counts the frames that the
+ * router has received, which is equivalent because that host has no workload of its own.
  */
 async function relayedFrames(host: Host): Promise<number> {
   const { WeaveNet } = await host.report();

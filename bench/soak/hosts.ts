@@ -41,8 +41,8 @@ if (!(count >= 2 && count <= 200) || !(eager >= 0) || !(seconds >= 10)) {
  */
 const SETTLE_MS = 90_000;
 /**
- * The maximum allowed idle CPU time per host, as a multiple of the idle CPU time in a two-host
- * mesh.
+ * The test fails if an idle host in the large mesh uses more than this many times the CPU time of
+ * an idle host in a two-host mesh.
  */
 const MAX_RATIO = 1.5;
 const WORKLOAD_MTU = 1376;

@@ -1,9 +1,11 @@
 /**
- * Applies lifecycle events to a real Kubernetes cluster. After each event, it checks that traffic
- * between nodes recovers, that pod IP addresses are unique, that IPAM holds exactly the addresses
- * of existing pods, and that an isolated pod stays unreachable.
+ * Applies lifecycle events, such as reboots and router restarts, to a real two-node Kubernetes
+ * cluster. After each event, it checks that:
  *
- *   node-1 ── ping ──> pod b     node-2 ── ping ──> pod a     pod b ── ping ──> isolated pod
+ *   - Traffic between the nodes recovers. Each node continuously pings a pod on the other node.
+ *   - Pod IP addresses are unique.
+ *   - IPAM has allocated exactly the addresses of the existing pods.
+ *   - A pod that is isolated by a network policy stays unreachable.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -30,7 +32,10 @@ const MAX_LINES = 24;
 export interface LifecycleEventResult {
   readonly event: string;
   readonly node: string;
-  /** The longest gap between replies in either of the two ping streams. */
+  /**
+   * The duration of the traffic outage, measured as the longest gap between ping replies. Each of
+   * the two nodes pings a pod on the other node.
+   */
   readonly pauseMs: number;
   /** The lines that the Weave Net containers logged around the outage. */
   readonly log: readonly string[];

@@ -6,8 +6,8 @@ import type { Workload } from '../../test/support/lab/workload.js';
 
 const ECHO_PORT = '5300';
 /**
- * The first size, last size and step of the UDP echo payloads, in bytes. They range from one byte
- * to well above the MTU.
+ * The payload sizes for the UDP echo test, given as the first size, the last size and the step in
+ * bytes. The largest sizes exceed the MTU, so fragmentation is tested too.
  */
 const SIZES = ['1', '9000', '97'];
 const SIZES_LIMIT_MS = 120_000;

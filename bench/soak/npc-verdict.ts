@@ -3,8 +3,8 @@ import type { PolicyChurnResult } from '../npc/churn.js';
 import type { SoakCheckResult } from './verdict.js';
 
 /**
- * The fraction of probes that may fail although the policies allow them. A busy machine
- * occasionally drops a SYN.
+ * The fraction of test connections that may fail although the network policies allow them. Some
+ * failures are tolerated because a busy machine occasionally drops a SYN.
  */
 const REFUSED_SHARE = 0.01;
 const MIN_TRIES = 20;

@@ -25,7 +25,10 @@ import { waitFor } from '../../test/support/wait.js';
 
 const GIB = 2 ** 30;
 const PORT = '5001';
-/** Drop reasons that indicate a router bug, because loss and reordering alone cannot cause them. */
+/**
+ * The data plane's drop counters that must stay at zero. Packet loss and reordering alone cannot
+ * cause these drops, so any of them indicates a bug in the router.
+ */
 const FAULT_DROPS = ['forged', 'replayed', 'epoch-unknown', 'tap-refused'];
 
 const { values } = parseProgramOptions({

@@ -1,6 +1,7 @@
 /**
- * Evaluates soak test samples to decide whether a router stayed healthy under load. Memory usage
- * counts as stable if its least-squares trend is within the noise or a small fixed allowance.
+ * Decides from the samples of a soak test whether a router stayed healthy under load. To detect
+ * memory leaks, it fits a straight line to the memory usage. The growth along that line must not
+ * exceed the statistical noise or a small fixed allowance, whichever is larger.
  */
 
 export interface SoakSample {
@@ -26,11 +27,14 @@ export interface SoakCheckResult {
 }
 
 /**
- * The initial fraction of the run that the leak checks ignore. During this period, the heap is
- * still growing and the JIT compiler is warming up.
+ * The fraction at the start of a soak test that the leak checks ignore. During this period, the
+ * heap is still growing and the JIT compiler is warming up.
  */
 const WARM_UP_SHARE = 0.3;
-/** Runs shorter than this are allowed more memory growth, because they barely finish warming up. */
+/**
+ * Soak tests shorter than this many seconds are allowed more memory growth, because the router has
+ * barely finished warming up when they end.
+ */
 const LONG_RUN_SECONDS = 600;
 const GROWTH_MB = { short: 24, long: 8 };
 /** A memory growth rate within this many standard errors of zero is treated as noise. */
@@ -79,8 +83,9 @@ export function checkMemoryGrowth(
 }
 
 /**
- * Checks for file descriptor leaks by comparing the minimum count in each half of the run. Using
- * the minimum ignores descriptors that are briefly open for API requests or reconnections.
+ * Checks for file descriptor leaks. The lowest descriptor count in the second half of the samples
+ * must not exceed the lowest count in the first half. Comparing minimums ignores descriptors that
+ * are open only briefly, such as those for API requests.
  */
 function checkDescriptors(warm: readonly SoakSample[]): SoakCheckResult {
   const middle = warm.length >> 1;

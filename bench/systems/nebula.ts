@@ -56,7 +56,8 @@ function buildConfig(network: BenchNetwork, host: BenchHost): string {
     },
     static_host_map: { [tunnelAddress(other)]: [`${other.address}:${PORT}`] },
     lighthouse: { am_lighthouse: false, hosts: [] },
-    // Both offload settings are new in 1.12 and off by default. Older releases ignore them.
+    // The settings `udp_offloads` and `use_offloads` were added in Nebula 1.12 and are off by
+    // default. Older releases ignore them.
     listen: {
       host: '0.0.0.0',
       port: PORT,
@@ -77,9 +78,11 @@ function buildConfig(network: BenchNetwork, host: BenchHost): string {
         },
       ],
     },
-    // Since 1.10, firewall rules don't cover unsafe routes unless default_local_cidr_any is set.
+    // Since Nebula 1.10, firewall rules apply to the subnets in `unsafe_routes` only if
+    // `default_local_cidr_any` is set.
     firewall: { outbound: any, inbound: any, default_local_cidr_any: true },
-    // By default, both instances would create the same control socket outside the lab's directory.
+    // Disable Nebula's control socket. Both instances would otherwise create it at the same path,
+    // outside the benchmark's temporary directory.
     local_api: { control: { enabled: false } },
     // Use the info level, at which Nebula logs its offload status but no per-packet messages.
     logging: { level: 'info' },

@@ -125,7 +125,8 @@ async function startVariant(network: BenchNetwork, variant: Variant, flags: read
     const isAsWanted = Attrs?.['name'] === (variant.overlay ?? 'sleeve');
     return Attrs?.['mtu'] === undefined || !isAsWanted ? null : Attrs;
   });
-  // As in Weave Net 2, a NaCl connection has no cipher attribute.
+  // An encrypted connection without a `cipher` attribute uses NaCl. The attribute is omitted in
+  // that case for compatibility with Weave Net 2.
   const cipher = attrs['encrypted'] === true ? (attrs['cipher'] ?? 'nacl') : 'none';
   if (cipher !== variant.cipher) {
     throw new Error(
