@@ -10,8 +10,8 @@ RUN mkdir dist && sh libaegis.sh dist
 COPY . .
 RUN npm run build
 
-# The CNI plugin runs on the host, which has no Node, so it is built as a self-contained executable that
-# works on every CPU of the architecture.
+# The CNI plugin runs on the host, which has no Node, so it is built as a self-contained executable
+# that works on every CPU of the architecture.
 FROM compiled AS plugin
 RUN node dist/deploy/package/build.js --only bun --architecture $(node -p process.arch) --out /out \
  && mkdir /plugin && mv /out/weave-net-linux-* /plugin/weave-net \
@@ -35,8 +35,8 @@ COPY --from=build /src/node_modules /opt/weave-net/node_modules
 COPY --from=build /src/dist /opt/weave-net/dist
 COPY --from=plugin /plugin /usr/local/lib/weave-net
 COPY --from=reference /reference /usr/local/lib/weave-net/reference
-# Weave Net 2 images have the CLI at /home/weave/weave. launch.sh, init.sh and weave-npc only report that
-# the manifests are out of date.
+# Weave Net 2 images have the CLI at /home/weave/weave. launch.sh, init.sh and weave-npc only report
+# that the manifests are out of date.
 COPY deploy/kubernetes/home /home/weave
 RUN ln -s /home/weave/launch.sh /home/weave/init.sh \
  && ln -s /opt/weave-net/dist/cli/weave.js /usr/local/bin/weave \

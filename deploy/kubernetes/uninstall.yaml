@@ -1,7 +1,8 @@
-# Removes Weave Net from every node. Apply it after deleting weave-net.yaml, wait until all of its pods
-# are ready, then delete it, too. Running pods lose their network.
+# Removes Weave Net from every node. Apply it after deleting weave-net.yaml, wait until all of its
+# pods are ready, then delete it, too. Running pods lose their network.
 
-# The peer list that the nodes created. It is included here so that deleting this manifest removes it.
+# The peer list that the nodes created. It is included here so that deleting this manifest removes
+# it.
 apiVersion: v1
 kind: ConfigMap
 metadata:

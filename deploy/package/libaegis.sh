@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds libaegis as DIST/aegis/x64.so and DIST/aegis/arm64.so, for each architecture that has a compiler
-# installed. The source comes from the library author's Python package.
+# Builds libaegis as DIST/aegis/x64.so and DIST/aegis/arm64.so, for each architecture that has a
+# compiler installed. The source comes from the library author's Python package.
 set -eu
 mkdir -p "$1/aegis"
 out=$(cd "$1/aegis" && pwd)
@@ -28,7 +28,8 @@ compile() {
   is_due "$1" "$2" || return 0
   target=$out/$1.so compiler=$2
   shift 2
-  # aegis_init also initialises the other AEGIS variants, which are not built, so alias their symbols.
+  # aegis_init also initialises the other AEGIS variants, which are not built, so alias their
+  # symbols.
   for variant in 128l 128x2 128x4 256x2 256x4; do
     set -- "$@" "-Wl,--defsym=aegis${variant}_pick_best_implementation=aegis256_pick_best_implementation"
   done

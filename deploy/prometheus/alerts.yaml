@@ -1,5 +1,5 @@
-# Prometheus alerting rules. For details on an alert, run the command in its description on the affected
-# host.
+# Prometheus alerting rules. For details on an alert, run the command in its description on the
+# affected host.
 groups:
   - name: weave-net
     rules:

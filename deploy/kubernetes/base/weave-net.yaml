@@ -1,5 +1,5 @@
-# Weave Net for Kubernetes. Use this file with kubectl apply -f or as a kustomize base. The router is
-# configured with environment variables; see docs/kubernetes.md.
+# Weave Net for Kubernetes. Use this file with kubectl apply -f or as a kustomize base. The router
+# is configured with environment variables; see docs/kubernetes.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,7 +7,8 @@ metadata:
   namespace: kube-system
   labels: { name: weave-net }
 ---
-# The network password. The first node generates it, and reapplying this manifest does not change it.
+# The network password. The first node generates it, and reapplying this manifest does not change
+# it.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -17,8 +18,9 @@ metadata:
 type: Opaque
 ---
 # The router watches nodes to discover peers and detect removed nodes, and clears its own node's
-# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network policies. As
-# a second network, it instead reports the addresses of its node's pods in their status.
+# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network
+# policies. As a second network, it instead reports the addresses of its node's pods in their
+# status.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -121,8 +123,8 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod starts alongside the old one and takes over from it. Do not declare any ports below,
-      # because two pods on one node cannot both claim the same host port.
+      # The new pod starts alongside the old one and takes over from it. Do not declare any ports
+      # below, because two pods on one node cannot both claim the same host port.
       maxSurge: 1
       maxUnavailable: 0
   template:
@@ -162,9 +164,9 @@ spec:
               valueFrom:
                 secretKeyRef: { name: weave-password, key: password, optional: true }
           # There is deliberately no livenessProbe, because restarting a slow router would not help;
-          # /livez is available if you want one. The probes are specific to this pod, because two pods
-          # share the host's addresses during an update. The startup probe runs often, since a rollout
-          # waits for it.
+          # /livez is available if you want one. The probes are specific to this pod, because two
+          # pods share the host's addresses during an update. The startup probe runs often, since a
+          # rollout waits for it.
           startupProbe:
             exec: &ready
               command:
@@ -195,9 +197,9 @@ spec:
             - { name: cni-bin, mountPath: /host/opt/cni/bin }
             - { name: cni-conf, mountPath: /host/etc/cni/net.d }
             - { name: machine-id, mountPath: /host/etc/machine-id, readOnly: true }
-            # Gives access to the pods' namespaces, and to the host's files for testing the CNI plugin
-            # before it is installed. /run/netns is not mounted, because that needs a shared mount, which
-            # containerised nodes do not have.
+            # Gives access to the pods' namespaces, and to the host's files for testing the CNI
+            # plugin before it is installed. /run/netns is not mounted, because that needs a shared
+            # mount, which containerised nodes do not have.
             - { name: proc, mountPath: /host/proc }
       volumes:
         - name: ready
@@ -211,14 +213,14 @@ spec:
         - name: cni-conf
           hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate }
         - name: machine-id
-          # Hosts without systemd may lack this file. The peer name is then derived from the hardware and
-          # host name.
+          # Hosts without systemd may lack this file. The peer name is then derived from the
+          # hardware and host name.
           hostPath: { path: /etc/machine-id, type: FileOrCreate }
         - name: proc
           hostPath: { path: /proc, type: Directory }
 ---
-# All nodes share one service account, so this policy restricts each router to its own node. The last two
-# objects require Kubernetes 1.30 or later.
+# All nodes share one service account, so this policy restricts each router to its own node. The
+# last two objects require Kubernetes 1.30 or later.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -7,7 +7,8 @@ metadata:
   namespace: kube-system
   labels: { name: weave-net }
 ---
-# The network password. The first node generates it, and reapplying this manifest does not change it.
+# The network password. The first node generates it, and reapplying this manifest does not change
+# it.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -16,8 +17,8 @@ metadata:
   labels: { name: weave-net }
 type: Opaque
 ---
-# The router watches nodes to discover peers and detect removed nodes. It also watches policies for this
-# network, and attaches the pods that request it and reports their addresses in their status.
+# The router watches nodes to discover peers and detect removed nodes. It also watches policies for
+# this network, and attaches the pods that request it and reports their addresses in their status.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -132,8 +133,8 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod starts alongside the old one and takes over from it. Do not declare any ports below,
-      # because two pods on one node cannot both claim the same host port.
+      # The new pod starts alongside the old one and takes over from it. Do not declare any ports
+      # below, because two pods on one node cannot both claim the same host port.
       maxSurge: 1
       maxUnavailable: 0
   template:
@@ -174,9 +175,9 @@ spec:
               valueFrom:
                 secretKeyRef: { name: weave-password, key: password, optional: true }
           # There is deliberately no livenessProbe, because restarting a slow router would not help;
-          # /livez is available if you want one. The probes are specific to this pod, because two pods
-          # share the host's addresses during an update. The startup probe runs often, since a rollout
-          # waits for it.
+          # /livez is available if you want one. The probes are specific to this pod, because two
+          # pods share the host's addresses during an update. The startup probe runs often, since a
+          # rollout waits for it.
           startupProbe:
             exec: &ready
               command:
@@ -205,9 +206,9 @@ spec:
             - { name: run, mountPath: /run/weave }
             - { name: ready, mountPath: /run/ready }
             - { name: machine-id, mountPath: /host/etc/machine-id, readOnly: true }
-            # Gives access to the pods' namespaces, and to the host's files for testing the CNI plugin
-            # before it is installed. /run/netns is not mounted, because that needs a shared mount, which
-            # containerised nodes do not have.
+            # Gives access to the pods' namespaces, and to the host's files for testing the CNI
+            # plugin before it is installed. /run/netns is not mounted, because that needs a shared
+            # mount, which containerised nodes do not have.
             - { name: proc, mountPath: /host/proc }
       volumes:
         - name: ready
@@ -217,14 +218,14 @@ spec:
         - name: run
           hostPath: { path: /run/weave, type: DirectoryOrCreate }
         - name: machine-id
-          # Hosts without systemd may lack this file. The peer name is then derived from the hardware and
-          # host name.
+          # Hosts without systemd may lack this file. The peer name is then derived from the
+          # hardware and host name.
           hostPath: { path: /etc/machine-id, type: FileOrCreate }
         - name: proc
           hostPath: { path: /proc, type: Directory }
 ---
-# All nodes share one service account, so this policy restricts each router to its own node. The last two
-# objects require Kubernetes 1.30 or later.
+# All nodes share one service account, so this policy restricts each router to its own node. The
+# last two objects require Kubernetes 1.30 or later.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -256,8 +257,8 @@ spec:
   policyName: weave-net-own-node
   validationActions: [Deny]
 ---
-# Restricts the EndpointSlices that publish DNS names for pods on this network. They must have no ports,
-# so that they cannot attract Service traffic.
+# Restricts the EndpointSlices that publish DNS names for pods on this network. They must have no
+# ports, so that they cannot attract Service traffic.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

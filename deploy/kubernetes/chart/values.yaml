@@ -35,8 +35,8 @@ affinity:
         - matchExpressions:
             - { key: type, operator: NotIn, values: [virtual-kubelet] }
             - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
-# The container runtime's CNI plugin and configuration directories. With containerd, they are detected
-# automatically.
+# The container runtime's CNI plugin and configuration directories. With containerd, they are
+# detected automatically.
 cni:
   binDir: /opt/cni/bin
   confDir: /etc/cni/net.d

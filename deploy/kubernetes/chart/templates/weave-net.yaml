@@ -1,5 +1,5 @@
-# The default values render base/weave-net.yaml, and `secondNetwork` renders beside/weave-beside.yaml. A
-# test checks that they match.
+# The default values render base/weave-net.yaml, and `secondNetwork` renders
+# beside/weave-beside.yaml. A test checks that they match.
 {{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "weave-net" }}
 {{- if ne $.Values.secondNetwork (contains "SECOND_NETWORK" (toJson .spec.template.spec.containers)) }}
 {{- fail "secondNetwork cannot change, as the running routers would lose their rights: keep its value, or remove Weave Net first (docs/kubernetes.md)" }}
@@ -13,7 +13,8 @@ metadata:
   labels: { name: weave-net }
 ---
 {{- if .Values.passwordSecret.create }}
-# The network password. The first node generates it, and reapplying this manifest does not change it.
+# The network password. The first node generates it, and reapplying this manifest does not change
+# it.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -24,8 +25,9 @@ type: Opaque
 ---
 {{- end }}
 # The router watches nodes to discover peers and detect removed nodes, and clears its own node's
-# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network policies. As
-# a second network, it instead reports the addresses of its node's pods in their status.
+# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network
+# policies. As a second network, it instead reports the addresses of its node's pods in their
+# status.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -149,8 +151,8 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod starts alongside the old one and takes over from it. Do not declare any ports below,
-      # because two pods on one node cannot both claim the same host port.
+      # The new pod starts alongside the old one and takes over from it. Do not declare any ports
+      # below, because two pods on one node cannot both claim the same host port.
       maxSurge: 1
       maxUnavailable: 0
   template:
@@ -198,9 +200,9 @@ spec:
                   key: {{ printf "%q" .Values.passwordSecret.key }}
                   optional: {{ .Values.passwordSecret.create }}
           # There is deliberately no livenessProbe, because restarting a slow router would not help;
-          # /livez is available if you want one. The probes are specific to this pod, because two pods
-          # share the host's addresses during an update. The startup probe runs often, since a rollout
-          # waits for it.
+          # /livez is available if you want one. The probes are specific to this pod, because two
+          # pods share the host's addresses during an update. The startup probe runs often, since a
+          # rollout waits for it.
           startupProbe:
             exec: &ready
               command:
@@ -232,9 +234,9 @@ spec:
             - { name: cni-conf, mountPath: /host/etc/cni/net.d }
             {{- end }}
             - { name: machine-id, mountPath: /host/etc/machine-id, readOnly: true }
-            # Gives access to the pods' namespaces, and to the host's files for testing the CNI plugin
-            # before it is installed. /run/netns is not mounted, because that needs a shared mount, which
-            # containerised nodes do not have.
+            # Gives access to the pods' namespaces, and to the host's files for testing the CNI
+            # plugin before it is installed. /run/netns is not mounted, because that needs a shared
+            # mount, which containerised nodes do not have.
             - { name: proc, mountPath: /host/proc }
       volumes:
         - name: ready
@@ -250,8 +252,8 @@ spec:
           hostPath: { path: {{ printf "%q" .Values.cni.confDir }}, type: DirectoryOrCreate }
         {{- end }}
         - name: machine-id
-          # Hosts without systemd may lack this file. The peer name is then derived from the hardware and
-          # host name.
+          # Hosts without systemd may lack this file. The peer name is then derived from the
+          # hardware and host name.
           hostPath: { path: /etc/machine-id, type: FileOrCreate }
         - name: proc
           hostPath: { path: /proc, type: Directory }
@@ -290,8 +292,8 @@ spec:
   validationActions: [Deny]
 {{- if .Values.secondNetwork }}
 ---
-# Restricts the EndpointSlices that publish DNS names for pods on this network. They must have no ports,
-# so that they cannot attract Service traffic.
+# Restricts the EndpointSlices that publish DNS names for pods on this network. They must have no
+# ports, so that they cannot attract Service traffic.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
