@@ -5,8 +5,8 @@
  */
 export const CONFLIST_FILE = '10-weave.conflist';
 /**
- * File name of the CNI conflist while the router cannot serve pods. Container runtimes ignore files
- * with this extension.
+ * The name that the CNI conflist is renamed to while the router cannot serve pods. Container
+ * runtimes ignore files with this extension.
  */
 export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
 /**
@@ -16,16 +16,18 @@ export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
 export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
 export const CNI_PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
 /**
- * File name prefix of the plugin binary that both `CNI_PLUGIN_NAMES` link to. The suffix is a content
- * hash, or the version in Weave Net 2.
+ * File name prefix of the CNI plugin binary. Both names in `CNI_PLUGIN_NAMES` are links to this
+ * binary. The rest of the file name is a hash of its contents, or the version number in the case of
+ * Weave Net 2.
  */
 export const CNI_PLUGIN_FILE_PREFIX = 'weave-plugin-';
 /** File name prefix of the bundled CNI reference plugins, such as portmap. */
 export const REFERENCE_PLUGIN_PREFIX = 'weave-reference-';
 
 /**
- * Directory for the bundled C library, which hosts with a different libc need. It is normally next
- * to the plugins.
+ * Name of the directory that holds the C library that is bundled with the CNI plugin. The library
+ * is needed on hosts that have a different libc. The directory is normally next to the plugin
+ * binaries.
  */
 export const LIBC_DIRECTORY = 'weave-c';
 

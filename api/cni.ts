@@ -58,11 +58,17 @@ export const MAX_NETNS_PATH_CHARS = 4096;
 export interface CniRequest {
   readonly plugin: CniPluginName;
   readonly command: CniCommand;
-  /** The container ID, matching `CONTAINER_ID`. Empty for STATUS and GC. */
+  /**
+   * The container ID, which must match `CNI_CONTAINER_ID_PATTERN`. It is empty for the STATUS and
+   * GC commands.
+   */
   readonly containerId: string;
   /** Path of the network namespace, or empty if the namespace no longer exists. */
   readonly netns: string;
-  /** The interface name, matching `CNI_INTERFACE_NAME_PATTERN`. Empty for STATUS and GC. */
+  /**
+   * The interface name, which must match `CNI_INTERFACE_NAME_PATTERN`. It is empty for the STATUS
+   * and GC commands.
+   */
   readonly ifName: string;
   /** The network configuration that the plugin read from stdin. */
   readonly config: Readonly<Record<string, unknown>>;
@@ -124,7 +130,9 @@ export const cniNetworkIdPrefix = (network: string): string =>
   `${CNI_ATTACHMENT_ID_PREFIX}${network}:`;
 
 /**
- * Builds the attachment ID that is used in IPAM, in the interface alias and in the spool directory.
+ * Builds the ID of one CNI attachment, in the form `cni:NETWORK:CONTAINER:INTERFACE`. The ID names
+ * the owner of the addresses in IPAM. It is also used in the interface alias, and to identify
+ * queued DEL requests.
  */
 export const formatCniAttachmentId = (
   network: string,

@@ -10,9 +10,9 @@ import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
 import type { ConnectionStatusReport, V3ReportSection } from './report.js';
 
 /**
- * Whether this host has never joined a network, has lost contact with its network, or is connected.
- * The suggested fix depends on this state, because a host that switches networks loses its
- * addresses.
+ * This host's relationship to its network. `new` means that it has never joined a network, and `cut
+ * off` means that it has lost contact with its network. Suggested fixes depend on this state,
+ * because a host loses its addresses if it switches to another network.
  */
 export type MembershipState = 'new' | 'cut off' | 'connected';
 
@@ -31,8 +31,8 @@ export interface FaultDescription {
 }
 
 /**
- * Suggests adding a remote host to the network again. The advice starts with "if", because the host
- * may have been removed on purpose.
+ * Builds the advice for adding a remote host to the network again. The advice is conditional ("if
+ * the host belongs to this network"), because the host may have been removed on purpose.
  */
 const rejoinRemoteHost: FixBuilder = (host) =>
   `if ${host} belongs to this network, run 'weave join-token' on this host; then run 'weave stop' and the printed command on ${host}`;
@@ -83,7 +83,8 @@ const FAULTS = {
   },
   'tcp-econnrefused': {
     text: 'no router is running there',
-    // A host that was reset or reinstalled is indistinguishable from one whose router is stopped.
+    // The advice covers two cases that look the same from here: the remote router is stopped, or
+    // the remote host was reset or reinstalled.
     fix: () =>
       "run 'weave launch' on that host; if it was reset or reinstalled, run 'weave join-token' here and the printed command there",
   },
@@ -205,7 +206,10 @@ const ADDRESS_FIXES = {
 
 export type IpamFaultCode = keyof typeof ADDRESS_FIXES;
 
-/** Returns the suggested fix for an IPAM fault, or null if `code` is null (no action is needed). */
+/**
+ * Returns the suggested fix for an IPAM fault. Returns null if `code` is null, which means that the
+ * problem needs no action from the user.
+ */
 export const suggestIpamFix = (code: IpamFaultCode | null, subject: string): string | null =>
   code && ADDRESS_FIXES[code](subject);
 
@@ -225,8 +229,8 @@ export function toFaultCode(error: string | null | undefined): FaultCode | null 
 export const describeFault = (code: FaultCode): FaultDescription => FAULTS[code];
 
 /**
- * Error codes that indicate that the whole network rejects this host. Such a rejection is the cause
- * of any other connection fault.
+ * Connection error codes that mean that the whole network rejects this host, not just one peer. If
+ * one of them occurs, all other connection faults are assumed to be symptoms of it.
  */
 const NETWORK_REJECTION_CODES: readonly string[] = [
   'removed',
@@ -234,8 +238,9 @@ const NETWORK_REJECTION_CODES: readonly string[] = [
 ] satisfies FaultCode[];
 
 /**
- * Explains why the network rejects this host. Returns null if any connection is established, or if
- * none was rejected.
+ * Checks whether the network rejects this host, for example because the host was removed. If so,
+ * returns the reason and a suggested fix. Returns null if any connection is established, or if no
+ * connection failed for such a reason.
  */
 export function explainNetworkRejection(
   connections: readonly { readonly state: string; readonly code: string | null }[],
@@ -278,7 +283,8 @@ export function explainConnectionFault(
   // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
   const host = code === 'unresolvable' ? Address : parseTargetHost(Address);
   const port = (Outbound && parseEndpoint(Address)?.port) || DEFAULT_MESH_PORT;
-  // A target that has never responded may just be a stale entry in the user's peer list.
+  // If no router has ever responded at this address, the address may just be an outdated entry in
+  // the user's peer list. In that case, also suggest `weave forget`.
   const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
   const orForget = `; if that host no longer exists, run ${forget(host, port)} here`;
   return {

@@ -27,7 +27,10 @@ export interface RouterFeature {
 
 /** The part of the report that one feature contributes. No two features may set the same key. */
 export interface ReportSection {
-  /** Top-level keys of the report, which Weave Net 2 defined. */
+  /**
+   * The feature's top-level sections of the report. These sections have the same names as in Weave
+   * Net 2.
+   */
   readonly legacy?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
   /** Keys in the `WeaveNet` section of the report. */
   readonly extras?: Partial<V3ReportSection>;

@@ -33,12 +33,17 @@ export const SHORT_CONTAINER_ID_LENGTH = 12;
  */
 const ID_PREFIX = /^[0-9a-f]{4,64}$/;
 
-/** Reports whether an attachment is a pod. Pod names contain a slash, and Docker names never do. */
+/**
+ * Returns whether an attached workload is a Kubernetes pod. Pod names have the form
+ * `NAMESPACE/NAME`, whereas Docker container names never contain a slash.
+ */
 export const isPod = ({ container }: WorkloadAttachmentInfo): boolean =>
   container?.name?.includes('/') === true;
 
 /**
- * Returns a workload's display name: the pod name, the short container ID, or the attach target.
+ * Returns the name to display for a workload. For a pod, this is the pod name, and for another
+ * container, the short container ID. For any other workload, it is the target that was given to
+ * `weave attach`.
  */
 export function workloadDisplayName(item: WorkloadAttachmentInfo): string {
   const { target, container } = item;
@@ -67,7 +72,7 @@ export function findAttachments(
   return attachments.filter((item) => workloadDisplayName(item) === workloadDisplayName(found));
 }
 
-/** The router state that names are resolved against. */
+/** The router state in which `findEndpoint` looks up host and workload names. */
 export interface EndpointLookupState {
   readonly report: RouterStatusReport;
   readonly attachments: readonly WorkloadAttachmentInfo[];
@@ -137,7 +142,10 @@ function findByAddress(
   };
 }
 
-/** Resolves a pod name. A host-network pod resolves to its node. */
+/**
+ * Resolves a pod name to the pod's address. A pod that uses the host network resolves to the node
+ * that it runs on.
+ */
 function findPod(
   nameOrId: string,
   { podAddresses, report, attachments }: EndpointLookupState,

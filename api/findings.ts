@@ -20,7 +20,10 @@ export interface DiagnosticFinding {
   readonly state: 'ok' | 'warning' | 'fault' | 'unknown';
   /** Description of the finding, without a trailing full stop. */
   readonly text: string;
-  /** A command, or a sentence with quoted commands. Null if there is no separate fix to suggest. */
+  /**
+   * The suggested fix, as a shell command or as a sentence that quotes commands. Null if there is
+   * no fix to suggest, or if `text` already includes it.
+   */
   readonly fix: string | null;
 }
 
@@ -32,13 +35,17 @@ export const createWarningFinding = finding('warning');
 export const createFaultFinding = finding('fault');
 export const createSkippedFinding = finding('unknown');
 
-/** Values to substitute into an entry of the fault table. */
+/**
+ * The values that are inserted into the description and the suggested fix of a fault from
+ * faults.ts.
+ */
 interface FaultDetails {
   /** Text to prepend to the fault description. The `after` field holds text to append. */
   readonly before?: string;
   readonly after?: string;
   /**
-   * The affected host. It is passed to the fault's `fix` function, along with the next two fields.
+   * The host that the fault concerns. `host`, `number` and `membership` are passed to the function
+   * that builds the suggested fix.
    */
   readonly host?: string;
   readonly number?: number;
@@ -59,7 +66,10 @@ export function createFindingFromFaultCode(
 /** Prefix of `DiagnosticFinding.about` for findings about a connection to another host. */
 export const CONNECTION_FINDING_PREFIX = 'to ';
 
-/** Returns why the whole network rejects this host, or null if it does not. */
+/**
+ * Checks whether the whole network rejects this host, for example because the host was removed.
+ * Returns the reason and a suggested fix, or null if the host is not being rejected.
+ */
 export function findNetworkRejection({
   Router: router,
   WeaveNet: extrasSection,
@@ -74,8 +84,8 @@ export function findNetworkRejection({
 }
 
 /**
- * Reports whether this host is cut off from all other hosts. If so, most other faults are only
- * symptoms.
+ * Returns whether this host is cut off from all other hosts. If it is, most other faults in the
+ * report are only symptoms of that.
  */
 export function isHostIsolated(report: RouterStatusReport): boolean {
   const [, ...others] = assessHostHealth(report);
@@ -113,7 +123,7 @@ export function diagnoseConnections(
           ),
         ]),
     ...others.flatMap(({ nickname, state, level, fault: text, fix, connection }) => {
-      // A cleanly stopped router is only reported as a fault after an hour.
+      // A host whose router was shut down cleanly is not reported as faulty during the first hour.
       const isStopped = level === 'ok' && state === 'stopped';
       if (isStopped)
         return [

@@ -22,8 +22,8 @@ export const HOST_STATES = [
   /** The first connection attempt is still in progress. */
   'connecting',
   /**
-   * The host's router is not running. After a clean shutdown, this only counts as a fault once an
-   * hour has passed.
+   * The host's router is not running. If the router was shut down cleanly, this state is not
+   * treated as a fault during the first hour.
    */
   'stopped',
   'unreachable',
@@ -49,7 +49,8 @@ export interface HostHealth extends Assessment {
   /** The host's nickname, or its address if the nickname is unknown. */
   readonly nickname: string;
   /**
-   * Index into `Router.Connections` and `WeaveNet.Connections`, or null if there is no connection.
+   * The index of this host's connection in the report's `Router.Connections` and
+   * `WeaveNet.Connections` arrays. Null if there is no connection to the host.
    */
   readonly connection: number | null;
 }
@@ -76,8 +77,8 @@ export const { compare: compareNames } = new Intl.Collator('en', { numeric: true
 const ok = (state: HostState): Assessment => ({ state, level: 'ok', fault: '', fix: null });
 
 /**
- * Returns the health of every host. The local host comes first, then peers by nickname, then
- * targets that have never responded.
+ * Returns the health of every host. The local host comes first, followed by the other peers sorted
+ * by nickname. Addresses that this host dials but that have never responded come last.
  */
 export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const { Router: router, WeaveNet: weaveNet } = report;
@@ -92,7 +93,8 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     if (name === router.Name) return { ...host, ...ok('self') };
     const direct = connection === null ? null : connections.assess(connection);
     if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };
-    // The peer is a neighbour through NAT traversal, without a TCP connection.
+    // The route to this peer is direct although there is no TCP connection. This means that the
+    // link was set up by NAT traversal.
     if (routes.get(name) === name) return { ...host, ...ok('connected') };
     // Traffic is relayed. A missing direct connection is normal behind NAT, so it is not a fault.
     if (routes.has(name)) return { ...host, ...ok('relayed') };
@@ -102,13 +104,15 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const present = new Set(peers.map(({ Name }) => Name));
   const hosts = [
     ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
-    // Unreachable peers disappear from the topology immediately, but IPAM still lists them as range
-    // owners.
+    // Add the peers that are unreachable. They have already disappeared from the topology, but IPAM
+    // still lists them because they own address ranges.
     ...(weaveNet?.Ipam?.Owners ?? [])
       .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer))
       .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
         const host = assess(Peer, NickName, UnreachableSeconds);
-        // Treat the host as stopped unless its router responds, even with a rejection.
+        // The host announced a clean shutdown. Report it as stopped, unless its router has
+        // responded to a connection attempt since then. A rejected attempt also shows that the
+        // router is running.
         const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
         return isStopped ? { ...host, ...ok('stopped') } : host;
       }),
@@ -220,8 +224,9 @@ class Connections {
   }
 
   /**
-   * Classifies outbound connections to peers that are unidentified or missing from `hosts`. Inbound
-   * attempts are ignored because any host, even a removed one, can make them.
+   * Assesses the outbound connections that do not belong to any peer in `hosts`, such as addresses
+   * that have never responded. Inbound connection attempts are ignored, because any host can make
+   * them, even a removed one.
    */
   assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
     return this.#connections.flatMap(({ Outbound, Address }, connection) => {

@@ -27,7 +27,10 @@ export const ALLOW_RULES_NFT_TABLE = 'weave-rules';
  * Protocol number that tags the router's policy routing rules. `ip rule` shows it as `proto 87`.
  */
 export const ROUTING_RULE_PROTOCOL_ID = 87;
-/** ID of the routing table for reply traffic ("WN" in ASCII). See host/linux/reply-routes.ts. */
+/**
+ * ID of the policy routing table for reply traffic. The number is "WN" in ASCII. See
+ * host/linux/reply-routes.ts.
+ */
 export const REPLY_ROUTING_TABLE = 0x574e;
 /** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
 export const UNDERLAY_ROUTING_TABLE = 0x574f;
@@ -51,17 +54,23 @@ export const StateFileName = {
   addresses: 'ipam.json',
   addressJournal: 'ipam.journal',
   joinTokens: 'join-tokens.json',
-  /** The host's 32-byte private key. See api/io/host-key-file.ts. */
+  /** The file that stores the host's 32-byte private key. See api/io/host-key-file.ts. */
   hostKey: 'host-key',
-  /** The member list and the network password. See router/peers/members-store.ts. */
+  /**
+   * The file that stores the member list and the network password. See
+   * router/peers/members-store.ts.
+   */
   members: 'members.json',
-  /** DNS names, attachments and container addresses. See workloads/registry/workload-store.ts. */
+  /**
+   * The file that stores the DNS names, attachments and addresses of local workloads. See
+   * workloads/registry/workload-store.ts.
+   */
   workloads: 'workloads.json',
-  /** Cluster state, written by the Weave Net container on a Kubernetes node. */
+  /** The file in which the Weave Net container on a Kubernetes node stores its cluster state. */
   cluster: 'cluster.json',
-  /** The bridge's addresses on a Kubernetes node. */
+  /** The file that stores the bridge's IP addresses on a Kubernetes node. */
   bridge: 'bridge.json',
-  /** A `RouterExitRecord` that explains why the router last exited. */
+  /** The file that records why the router last exited. It contains a `RouterExitRecord`. */
   fault: 'fault.json',
 } as const;
 
@@ -74,7 +83,10 @@ export const DRY_RUN_DIRECTORY = 'dry-run';
 export interface RouterExitRecord {
   /** The router's PID and start time. */
   readonly process: string;
-  /** The reason why the router exited. It is only valid once the process in `process` has ended. */
+  /**
+   * The reason why the router exited. Ignore this field while the process identified by `process`
+   * is still running.
+   */
   readonly fault: string;
 }
 

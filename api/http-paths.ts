@@ -3,7 +3,8 @@
  * Source: docs/reference/http-api.md 2, for the paths inherited from Weave Net 2.
  */
 export const ApiPath = {
-  // These routes are read-only, and the status listener serves them too.
+  // The following routes are read-only. They are served on the status port as well as by the
+  // control API.
   status: '/status',
   statusPage: '/status/:page',
   report: '/report',
@@ -11,7 +12,7 @@ export const ApiPath = {
   ready: '/readyz',
   live: '/livez',
 
-  // The dashboard is only served by the status listener.
+  // The three `page` routes serve the web dashboard. They are only available on the status port.
   page: '/',
   pageScript: '/page/app.js',
   pageStyle: '/page/style.css',

@@ -26,7 +26,10 @@ export interface JoinTokenReply {
 /** Maximum token lifetime: one year. */
 export const MAX_JOIN_TOKEN_TTL_SECONDS = 366 * 86_400;
 
-/** The only `weaver` options that a joining host accepts from the router that issued the token. */
+/**
+ * The router options that a joining host copies from the router that issued its token. Any other
+ * option that the router sends is not accepted.
+ */
 export const NETWORK_WIDE_OPTION_NAMES = [
   'port',
   'ipalloc-range',

@@ -11,9 +11,9 @@ export const MAX_PEERS_PER_REQUEST = 1000;
 /** Maximum length of a workload reference (a namespace, path, PID or container). */
 export const MAX_ATTACH_TARGET_LENGTH = 4096;
 /**
- * Maximum number of requests per listener that may block while waiting for an IP address. The value
- * is below the listener's connection limit (core/io/listen.ts), so that status requests still get
- * through.
+ * Maximum number of API requests that may be waiting for an IP address at the same time, per
+ * listening socket. The value is below the socket's connection limit (core/io/listen.ts), so that
+ * connections remain available for status requests.
  */
 export const MAX_WAITING_REQUESTS = 192;
 
@@ -28,7 +28,7 @@ export const API_WRITE_REQUEST_TIMEOUT_MS = 60_000;
 export const CNI_TIMEOUT_MS = 100_000;
 
 /**
- * How long the rendered metrics are cached. Rendering takes tens of milliseconds, and any client
- * that can reach the node (including a pod) can request it.
+ * How long the response to `GET /metrics` is cached. Building it takes tens of milliseconds, and
+ * any client that can reach the node may request it, including a pod.
  */
 export const METRICS_CACHE_TTL_MS = 1000;

@@ -6,7 +6,10 @@
 import { defineGetEndpoint } from '../core/json-endpoint.js';
 import type { HealthLevel, HostState } from './host-health.js';
 
-/** These endpoints are read-only, and the status listener serves them too. */
+/**
+ * The endpoints that the dashboard and `weave top` poll. They are read-only, so they are also
+ * served on the status port.
+ */
 export const OverviewEndpoints = {
   overview: defineGetEndpoint<NetworkOverview>('/overview'),
   history: defineGetEndpoint<NetworkHistory>('/history'),
@@ -21,11 +24,16 @@ export interface NetworkOverview {
   /** All known hosts, starting with the local host. */
   readonly hosts: readonly HostStatusSummary[];
   /**
-   * Connections between hosts, as a flat list of triples: source index, destination index and
-   * `LinkState`. Healthy links are omitted if there are more than `MAX_LINKS`.
+   * The connections between hosts, as a flat array with three numbers per connection. The numbers
+   * are the source host's index in `hosts`, the destination host's index, and an
+   * `OverviewLinkState`. Healthy connections are omitted if there are more than
+   * `MAX_OVERVIEW_LINKS`.
    */
   readonly links: readonly number[];
-  /** Recently removed hosts, each formatted as `NAME by NAME`. */
+  /**
+   * The hosts that were recently removed from the network. Each entry names the removed host and
+   * the host that removed it, such as `host2 by host1`.
+   */
   readonly removed: readonly string[];
   /** Recent events, newest first. */
   readonly events: readonly NetworkEvent[];
@@ -59,8 +67,8 @@ export interface NetworkProblemSummary {
 
 export interface HostStatusSummary {
   /**
-   * The peer name, or null if no router has responded yet. In that case, `nickname` holds the
-   * address being dialled.
+   * The host's peer name, or null if no router has responded at its address yet. If it is null,
+   * `nickname` holds the address that is being dialled.
    */
   readonly name: string | null;
   readonly nickname: string;
@@ -121,10 +129,12 @@ export interface NetworkHistory {
   /** Connection history, keyed by peer name. */
   readonly hosts: { readonly [peer: string]: HostConnectionHistory };
   /**
-   * RTTs measured by each remote host, keyed by its peer name. A network of 300 hosts has up to
-   * 90,000 values, so each host's list is packed and encoded as base64:
+   * The RTTs that each remote host has measured to other hosts, keyed by the measuring host's peer
+   * name. A network of 300 hosts has up to 90,000 values, so each list is packed into bytes and
+   * encoded as base64.
    *
-   *   n × (peer u48 ‖ steps u8)        RTT = leastMs · step ^ steps
+   * Each measurement takes 7 bytes: a 6-byte peer name and a 1-byte exponent. The RTT in
+   * milliseconds is `RTT_ENCODING.leastMs * RTT_ENCODING.step ** exponent`.
    */
   readonly roundTrips: { readonly [from: string]: string };
 }
@@ -151,8 +161,8 @@ export function decodeRoundTripTimes(base64: string): ReadonlyMap<string, number
  */
 export interface HostConnectionHistory {
   /**
-   * The worst health level in each minute. The RTT and loss arrays likewise hold the worst value in
-   * each minute.
+   * The worst health level that was seen in each minute. `milliseconds` and `lossPercent` hold the
+   * highest RTT and the highest packet loss in each minute.
    */
   readonly levels: readonly (HealthLevel | null)[];
   readonly milliseconds: readonly (number | null)[];
@@ -172,13 +182,17 @@ export interface TrafficFlowSummary {
 }
 
 export interface MulticastGroupSummary {
-  /** The multicast group's IP address, or the text `every group`. */
+  /**
+   * The multicast group's IP address. The special value `every group` marks the entry for hosts
+   * that receive all multicast traffic.
+   */
   readonly group: string;
   /** Local workloads that send to the group, with their rates. */
   readonly from: readonly string[];
   /**
-   * Hosts that receive the multicast group. The local host's entry names the listening workloads.
-   * If a host receives all groups, its entry gives the reason.
+   * One line of text for each host that receives the multicast group. The line for the local host
+   * names the workloads that are listening. The line for a host that receives all groups explains
+   * why it does.
    */
   readonly to: readonly string[];
 }

@@ -10,10 +10,13 @@ export const PacketFilterEndpoints = {
 };
 
 export interface ProbePacket {
-  /** Source IP address, or null for this host. */
+  /** The probe packet's source IP address, or null if the packet is sent by this host itself. */
   readonly from: string | null;
   readonly fromPort: number;
-  /** Destination IP address, or null for this host. */
+  /**
+   * The probe packet's destination IP address, or null if the packet is addressed to this host
+   * itself.
+   */
   readonly to: string | null;
   readonly toPort: number;
   readonly protocol: 'tcp' | 'udp';

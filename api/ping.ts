@@ -15,7 +15,10 @@ export const buildPingQuery = (target: PingTarget): PingQuery =>
 export interface PingReply {
   /** The RTT, or null if the probe timed out. */
   readonly milliseconds: number | null;
-  /** The MAC address that replied. Null if there was no reply, or if the target was a router. */
+  /**
+   * The MAC address from which the reply came. Null if there was no reply, or if the probe was sent
+   * to another Weave Net router rather than to an IP address.
+   */
   readonly mac: string | null;
   /** Peer name of the host where the target is located, or null if unknown. */
   readonly peer: string | null;

@@ -19,7 +19,10 @@ export interface PeerConnectionReport {
 export interface PeerStatusReport {
   readonly Name: string;
   readonly NickName: string;
-  /** A 64-bit value, which may not fit in a JavaScript number. */
+  /**
+   * A random 64-bit ID that changes whenever the peer's router restarts. It may be too large for a
+   * JavaScript number.
+   */
   readonly UID: bigint | number;
   readonly ShortID: number;
   readonly Version: bigint | number;
@@ -132,8 +135,9 @@ export interface V3DnsReport {
   /** Event counters of the DNS record table, keyed by event name. */
   readonly Events: Readonly<Record<string, number>>;
   /**
-   * Upper bounds of the latency histogram's buckets, in seconds. `DurationCounts` holds the
-   * non-cumulative count of each bucket, followed by an overflow bucket.
+   * The upper bound of each bucket in the query latency histogram, in seconds. `DurationCounts`
+   * holds the number of queries in each bucket, and is not cumulative. It has one extra element for
+   * queries that exceeded the last bound.
    */
   readonly DurationBuckets: readonly number[];
   readonly DurationCounts: readonly number[];
@@ -144,7 +148,10 @@ export interface V3DnsReport {
 export interface V3IpamReport {
   /** One-line IPAM status, as shown by `weave status`. */
   readonly Summary: string;
-  /** The IPv6 range for workloads, or null if they get no IPv6 addresses on this host. */
+  /**
+   * The IPv6 range from which workloads get addresses, or null if workloads on this host get no
+   * IPv6 addresses.
+   */
   readonly Ipv6Range: string | null;
   /** Peers that own address ranges, starting with the local peer. */
   readonly Owners: readonly {
@@ -183,11 +190,14 @@ export interface V3IpamReport {
     /** ID of the workload that uses the address on the other peer, or empty if unknown. */
     readonly PeerIdent: string;
   }[];
-  /** Workloads that were renumbered in the last few minutes, as `NAME: ADDRESS -> ADDRESS`. */
+  /**
+   * The workloads that were given a new IP address in the last few minutes because of an address
+   * conflict. Each entry has the form `NAME: OLD_ADDRESS -> NEW_ADDRESS`.
+   */
   readonly Renumbered: readonly string[];
   /**
-   * The reason why allocation is paused despite free addresses, or null if allocation is not
-   * paused.
+   * Explains why this host is not allocating addresses even though some may be free. Null if
+   * allocation is not paused.
    */
   readonly PausedReason: string | null;
   readonly RingEntries: number;
@@ -199,9 +209,11 @@ export interface V3IpamReport {
 
 /** State of port security, which restricts what workloads may send. See docs/security.md. */
 export interface PortSecurityReport {
-  /** `on`, or `failed` if the kernel rejected the rules. */
+  /** `on` if the port security rules are in force, or `failed` if the kernel rejected them. */
   readonly State: string;
-  /** Number of Kubernetes pods that are restricted to their own source addresses. */
+  /**
+   * Number of Kubernetes pods that may only send from their own addresses, which prevents spoofing.
+   */
   readonly Pods: number;
   /** Number of pods that are isolated until their network policies are applied. */
   readonly Isolated: number;
@@ -225,9 +237,9 @@ export interface PodNetworkReport {
   /** Number of pods that have requested an interface and are still waiting for it. */
   readonly Waiting: number;
   /**
-   * Name of the container runtime that notifies the router of new pods, so that their interfaces
-   * are added before their containers start. Empty if no runtime does so. Only used when Weave Net
-   * is a secondary network.
+   * Name of the container runtime that notifies the router of new pods, or empty if no runtime
+   * does. The notification lets the router add a pod's interface before its containers start. This
+   * field only applies when Weave Net is a secondary network.
    */
   readonly Runtime: string;
 }
@@ -255,9 +267,9 @@ export interface RoundTripTimeReport {
   readonly TotalProbes: number;
   readonly TotalLost: number;
   /**
-   * How the neighbour replies to probes. `datagram` means that the neighbour's data plane replies
-   * over UDP. `control` means that the neighbour is a legacy peer and replies over TCP. TCP replies
-   * inflate the RTT and reveal loss in only one direction.
+   * How the neighbour replies to latency probes. `datagram` means that it replies over UDP.
+   * `control` means that it runs Weave Net 2 and replies over the TCP connection. With TCP replies,
+   * the measured RTT is too high, and packet loss is only detected in one direction.
    */
   readonly ReplyPath: 'datagram' | 'control';
 }
@@ -279,8 +291,8 @@ export interface MembershipReport {
      */
     readonly AdmittedBy: string | null;
     /**
-     * The time at which the member joined. It is only set if the member joined within the last day
-     * and did not use a token issued by this host.
+     * The time at which the member joined, which is used to draw attention to new members. Null if
+     * the member joined more than a day ago, or joined with a token that this host issued.
      */
     readonly NewSince: string | null;
     /**
@@ -316,13 +328,16 @@ export interface MulticastStatusReport {
       readonly FramesPerSecond: number;
       readonly Frames: number;
       readonly Bytes: number;
-      /** Number of frame copies sent to other hosts. */
+      /** Number of copies of the workload's multicast frames that were sent to other hosts. */
       readonly Copies: number;
-      /** Number of copies sent to hosts that receive all groups but have not joined this one. */
+      /**
+       * Number of frame copies that were sent to hosts with no listener for this group. Those hosts
+       * get the copies because they receive all multicast traffic.
+       */
       readonly FloodedCopies: number;
       /**
-       * Number of copies that were addressed to hosts that receive all groups, but were dropped by
-       * the rate limit.
+       * Some hosts receive all multicast traffic, and the frames sent to them are rate-limited.
+       * This is the number of frame copies that were dropped by that limit.
        */
       readonly DroppedCopies: number;
       /**
@@ -356,7 +371,10 @@ export interface V3ReportSection {
     readonly FastdpFault: string | null;
     readonly ErrorCode: string | null;
     readonly ProtocolVersion: number | null;
-    /** Name of the remote peer, or of the last peer seen at this address. Null if unknown. */
+    /**
+     * Peer name of the remote router. If the connection is down, this is the peer that was last
+     * seen at this address. Null if unknown.
+     */
     readonly Peer: string | null;
     /** Nickname of the remote peer, or empty if unknown. */
     readonly NickName: string;
@@ -375,7 +393,10 @@ export interface V3ReportSection {
   }[];
   /** Control plane event counters, keyed by a stable name. */
   readonly Counters: Readonly<Record<string, number>>;
-  /** The largest sampled flows to and from this host, or null without `--sample-flows`. */
+  /**
+   * The busiest traffic flows to and from this host, estimated by sampling. Null unless the router
+   * was started with `--sample-flows`.
+   */
   readonly Flows?:
     | readonly {
         readonly Source: string;
@@ -385,7 +406,10 @@ export interface V3ReportSection {
         readonly BytesPerSecond: number;
       }[]
     | null;
-  /** Port security state, or null until the host network has been set up. */
+  /**
+   * The state of the rules that restrict what workloads may send through their bridge ports. Null
+   * until the host network has been set up.
+   */
   readonly Ports: PortSecurityReport | null;
   /** Pod network state, or null if this host is not a Kubernetes node. */
   readonly PodNetwork?: PodNetworkReport | null;
@@ -405,7 +429,8 @@ export interface V3ReportSection {
     readonly Rekeys: number;
     readonly MacMoves: number;
     /**
-     * Frames whose source MAC was not learnt because the sending peer introduced too many new MACs.
+     * Number of frames whose source MAC address was not added to the MAC table. This happens when
+     * the sending peer introduces too many new MAC addresses.
      */
     readonly MacsNotLearnt: number;
     /**
@@ -461,7 +486,10 @@ export interface V3ReportSection {
      * reachable peer.
      */
     readonly IsPending: boolean;
-    /** Why no address can be assigned. Null if the host has an address or does not need one. */
+    /**
+     * Explains why this host cannot be assigned an overlay address. Null if the host has an address
+     * or does not need one.
+     */
     readonly Fault: string | null;
   };
   readonly Process: { readonly Pid: number };

@@ -20,7 +20,10 @@ import { IPAM_DISABLED_MESSAGE } from './workloads.js';
 
 const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
 
-/** A DNS record that belongs to a container, or to a pseudo-container such as `weave:extern`. */
+/**
+ * A DNS record and the container that it belongs to. Records that do not belong to a real container
+ * use a placeholder ID such as `weave:extern`.
+ */
 export interface NameRecord {
   readonly container: string;
   /**
@@ -48,8 +51,8 @@ export interface RemovePeerOptions {
   /** Whether to remove the peer even if too few hosts are reachable to confirm that it is down. */
   readonly force: boolean;
   /**
-   * Whether the orchestrator has deleted the host, in which case the usual waiting period is
-   * skipped.
+   * Whether an orchestrator such as Kubernetes has deleted the host. If so, the peer can be removed
+   * immediately, instead of only after it has been unreachable for several minutes.
    */
   readonly isDeleted?: boolean;
 }
@@ -154,8 +157,9 @@ export class RouterClient {
   }
 
   /**
-   * Stops the router from dialling the given peers. Returns one line for each peer that was not a
-   * connection target. A Weave Net 2 router always returns an empty string.
+   * Stops the router from dialling the given peers. The returned text has one line for each listed
+   * peer that the router was not configured to dial. A Weave Net 2 router always returns an empty
+   * string.
    */
   async forget(peers: readonly string[]): Promise<string> {
     return await this.#change({ method: 'POST', path: ApiPath.forget, form: peerPairs(peers) });
@@ -234,7 +238,7 @@ export class RouterClient {
     await this.#call({ method: 'POST', path: ApiPath.stop });
   }
 
-  /** Asks the router to stop for a handover to a new router process. */
+  /** Asks the router to exit so that a new router process can take its place. */
   async handOver(): Promise<void> {
     await this.#call({ method: 'POST', path: ApiPath.handOver });
   }

@@ -33,16 +33,22 @@ export interface AllowRuleChangeRequest {
 
 export interface AllowRuleChangeReply {
   readonly target: string;
-  /** All rules for the target after the change, formatted like `web -> db tcp/5432`. */
+  /**
+   * All rules that apply to the destination after the change, each formatted like `web -> db
+   * tcp/5432`.
+   */
   readonly rules: readonly string[];
   /** Names in the rule that do not currently resolve to an address. */
   readonly unknown: readonly string[];
   /**
-   * Clients whose open TCP connections to the target would be cut off by the change. Only the
-   * connections that this host knows about are included.
+   * The clients that have open TCP connections to the destination and would be blocked by the
+   * change. Only connections that this host knows about are considered.
    */
   readonly cutOff: readonly string[];
-  /** Hosts to which the change restricts access. */
+  /**
+   * The hosts that become restricted by this change, so that they only accept overlay traffic that
+   * a rule allows.
+   */
   readonly restrictedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
 }
 
@@ -69,7 +75,10 @@ export interface AdvertisedRouteInfo {
   readonly network: string;
   /** Nicknames of the gateway hosts. The first is the active gateway. */
   readonly gateways: readonly string[];
-  /** One explanation for each host that does not install the route. */
+  /**
+   * Messages that explain why some hosts have not installed the route to this network, one for each
+   * such host.
+   */
   readonly exceptions: readonly string[];
 }
 

@@ -10,13 +10,13 @@ export interface ApiRequest {
   /** The percent-encoded path, without a query string. */
   readonly path: string;
   readonly query?: KeyValuePairs;
-  /** A form-encoded body. Mutually exclusive with `json`. */
+  /** Fields to send as a form-encoded request body. Do not set both `form` and `json`. */
   readonly form?: KeyValuePairs;
   readonly json?: unknown;
   readonly accept?: string;
   /**
-   * Time allowed for the complete response after connecting. Null means no limit, and the default
-   * is 10 seconds.
+   * How long to wait for the complete response once the connection is established. Null means no
+   * limit. If the field is omitted, the limit is 10 seconds.
    */
   readonly timeoutMs?: number | null;
 }

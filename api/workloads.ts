@@ -24,10 +24,13 @@ export const WorkloadEndpoints = {
 };
 
 /**
- * An address request: a specific address (`10.2.1.5/24` or `ip:10.2.1.5/24`), any free address in a
- * subnet (`net:10.2.1.0/24`), or any free address in the default subnet (`net:default`). An IPv4
- * address comes with a derived IPv6 address. Requesting an address or subnet in the network's IPv6
- * range assigns no IPv4 address.
+ * Specifies which address a workload should get. It has one of these forms:
+ * - `10.2.1.5/24` or `ip:10.2.1.5/24`: this specific address.
+ * - `net:10.2.1.0/24`: any free address in this subnet.
+ * - `net:default`: any free address in the default subnet.
+ *
+ * A workload that requests an IPv4 address also gets the IPv6 address derived from it. A workload
+ * that requests an address or subnet in the network's IPv6 range gets only an IPv6 address.
  */
 export type AddressSpec = string;
 
@@ -39,7 +42,8 @@ export const ADDRESS_SPEC_PATTERN = new RegExp(
 );
 
 /**
- * Entries to restore in a container's /etc/hosts, which the engine regenerates on every restart.
+ * The entries that the router adds to a container's /etc/hosts after every restart. This is needed
+ * because the container engine regenerates the file each time.
  */
 export interface EtcHostsSpec {
   /** Whether to map the container's own names to its overlay addresses. */
@@ -62,9 +66,9 @@ export interface AttachRequest {
         /** Whether to route multicast (224.0.0.0/4) through the overlay. Defaults to true. */
         readonly multicastRoute?: boolean | undefined;
         /**
-         * Whether to use this host as the network namespace's DNS server and default gateway. An
-         * existing default route is kept. The host is given an overlay address for this purpose,
-         * and both settings are updated if that address changes. Defaults to false.
+         * Whether to make this host the DNS server and default gateway of the network namespace.
+         * Defaults to false. An existing default route is not replaced. The host is given an
+         * overlay address for this purpose, and both settings are updated if that address changes.
          */
         readonly gateway?: boolean | undefined;
         /**
@@ -73,8 +77,9 @@ export interface AttachRequest {
          */
         readonly anycast?: boolean | undefined;
         /**
-         * DNS names for the addresses, such as `web` or `web.weave.local`. Containers are also
-         * registered under their own name. Null disables DNS registration for these addresses.
+         * DNS names to register for the addresses, such as `web` or `web.weave.local`. A container
+         * is also registered under its container name. If this field is null, no names are
+         * registered for these addresses.
          */
         readonly names?: readonly string[] | null | undefined;
         /**
@@ -86,7 +91,10 @@ export interface AttachRequest {
     | undefined;
 }
 
-/** Body of `POST /detach`. Here, a `net:` request selects all addresses in that subnet. */
+/**
+ * Body of `POST /detach`. An entry of the form `net:SUBNET` in `addresses` removes all of the
+ * workload's addresses in that subnet.
+ */
 export interface DetachRequest {
   readonly target: string;
   readonly addresses: readonly AddressSpec[];
@@ -112,26 +120,35 @@ export interface HideRequest {
 export interface AddressesReply {
   /** The addresses in CIDR notation, in request order. */
   readonly addresses: readonly string[];
-  /** A warning that some workloads cannot reach other networks, with the reason. */
+  /**
+   * A warning to show to the user if some workloads cannot reach other networks. It includes the
+   * reason.
+   */
   readonly fault?: string;
 }
 
-/** The pseudo-target that owns the host's own overlay addresses. */
+/** The placeholder container ID under which the host's own overlay addresses are listed. */
 export const EXPOSE_PSEUDO_CONTAINER_ID = 'weave:expose';
 
-/** The pseudo-container that owns the DNS records of hosts. */
+/** The placeholder container ID under which the DNS names of hosts are registered. */
 export const HOST_DNS_PSEUDO_CONTAINER_ID = 'weave:host';
 
 /** A workload that is attached to the bridge, as listed by `GET /attachments`. */
 export interface WorkloadAttachmentInfo {
-  /** A network namespace (name or path), PID, container ID, or VM name or MAC address. */
+  /**
+   * Identifies the workload. This is the name or path of a network namespace, a PID, a container
+   * ID, or the name or MAC address of a VM.
+   */
   readonly target: string;
   /**
    * The container's ID and name, or null if the workload is not a container. `name` is null if no
    * container engine knows the container.
    */
   readonly container: { readonly id: string; readonly name: string | null } | null;
-  /** MAC address of the workload's `ethwe` interface, or of the bridge for `weave:expose`. */
+  /**
+   * MAC address of the workload's `ethwe` interface. In the entry for the host itself
+   * (`weave:expose`), it is the MAC address of the bridge.
+   */
   readonly mac: string;
   readonly cidrs: readonly string[];
   /** Whether this is a powered-off VM. Its addresses remain reserved. */

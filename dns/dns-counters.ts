@@ -113,7 +113,8 @@ export interface DnsCounterSnapshot {
   readonly drops: Readonly<Record<DnsDropReason, number>>;
   readonly upstreamFailures: Readonly<Record<DnsUpstreamFailure, number>>;
   /**
-   * Non-cumulative counts for each bucket in DNS_LATENCY_BUCKETS_SECONDS, plus one overflow bucket.
+   * Number of queries in each latency bucket of DNS_LATENCY_BUCKETS_SECONDS. The counts are not
+   * cumulative. An extra last element counts the queries that exceeded the highest bound.
    */
   readonly durationCounts: readonly number[];
   readonly durationSumS: number;

@@ -1,8 +1,10 @@
 /**
  * Decides how to handle a DNS query and encodes the response. This file performs no I/O.
  *
- *    header | question | CNAME chain | records, rotated | authorities | additionals | OPT
- *                                      └─ as many as fit; TC is set if any are dropped
+ * A response has the sections below, in this order. The answer records are rotated by a random
+ * offset. If they do not all fit, the rest are dropped and the TC (truncated) flag is set.
+ *
+ *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */
 import { type Answer, encode } from 'dns-packet';
 import { type Random, randomBelow } from '../core/random.js';
@@ -39,8 +41,8 @@ export type DnsQueryVerdict =
       readonly query: DnsQuery;
       readonly content: DnsResponseContent;
       /**
-       * Whether this is an error such as FORMERR. Errors are rate-limited, because floods and
-       * reflection attacks trigger them.
+       * Whether the response reports an invalid or refused query, for example with FORMERR. Such
+       * responses are rate-limited, because floods and reflection attacks trigger them.
        */
       readonly isError: boolean;
     }
@@ -74,8 +76,8 @@ export function classifyDnsQuery(
     return { kind: 'answer', query, content: createDnsErrorContent(rcode), isError: true };
   };
   if (parsed.kind === 'error') return error(parsed.rcode);
-  // This server's loop probe has come back, which means that the upstream resolver forwards queries
-  // to this server.
+  // This server sends probe queries to its upstream resolvers to detect forwarding loops. If it
+  // receives one of its own probes, refuse the query instead of forwarding it again.
   if (isProbe(query.name)) return error('REFUSED');
   const content = zone.resolve(query.name, query.type);
   if (content.kind === 'forward') return { kind: 'forward', query };
@@ -159,6 +161,8 @@ function encodeOpt(rcode: Rcode): Buffer {
 function encodeRecord({ owner, ...record }: DnsZoneRecord): Buffer {
   const answer = { ...record, name: owner ?? '.' } as Answer;
   const bytes = encode({ type: 'response', answers: [answer] }).subarray(DNS_HEADER_BYTES);
-  // Replace the placeholder root name, a single zero byte, with a pointer to the question's name.
+  // A null `owner` means that the record is for the queried name. It was encoded above with the
+  // root name, which is a single zero byte. Replace that byte with a compression pointer to the
+  // question.
   return owner === null ? Buffer.concat([POINTER, bytes.subarray(1)]) : bytes;
 }

@@ -25,8 +25,9 @@ export interface DnsNameEntry extends DnsRecordData {
   /** The peer that registered the entry. No other peer changes it. */
   readonly origin: PeerName;
   /**
-   * The entry's owner: a container ID, a namespace, `weave:expose` for the host, or `weave:extern`
-   * for an external address.
+   * The ID of the workload that the name belongs to, such as a container ID or a network namespace.
+   * The special value `weave:expose` stands for the host, and `weave:extern` for an external
+   * address.
    */
   readonly containerId: string;
   /** Version number, starting at 0 and incremented on every change. */
@@ -45,8 +46,8 @@ export interface DnsGossipMessage {
 export const isLiveNameEntry = ({ tombstone }: DnsNameEntry): boolean => tombstone === 0;
 
 /**
- * Returns a key that is shared by all versions of an entry. It is case-sensitive, as in Weave Net
- * 2.
+ * Returns a string that identifies a DNS entry regardless of its version. As in Weave Net 2, names
+ * that differ only in letter case have different keys.
  */
 export function computeNameEntryKey(entry: Omit<DnsNameEntry, 'version' | 'tombstone'>): string {
   const { hostname, origin, containerId, type, data } = entry;
@@ -54,8 +55,9 @@ export function computeNameEntryKey(entry: Omit<DnsNameEntry, 'version' | 'tombs
 }
 
 /**
- * Returns whether `received` replaces `known`. The higher version wins, and the later tombstone
- * breaks a tie.
+ * Returns whether `received` is newer than `known` and should replace it. The entry with the higher
+ * version is newer. If the versions are equal, the entry with the later deletion time is newer, and
+ * a deleted entry is newer than a live one.
  */
 export function supersedesNameEntry(received: DnsNameEntry, known: DnsNameEntry): boolean {
   if (received.version !== known.version) return received.version > known.version;
@@ -72,7 +74,10 @@ const orderWithin: Order = (a, b) =>
   compareTexts(a.type, b.type) ||
   (a.type === 'A' ? parseIpv4(a.data) - parseIpv4(b.data) : compareTexts(a.data, b.data));
 
-/** Compares entries in wire order, which sorts names case-sensitively with upper case first. */
+/**
+ * Compares DNS entries in the order in which they are sent in gossip messages. Names are compared
+ * case-sensitively, so upper case sorts first.
+ */
 export const compareNameEntriesInWireOrder: Order = (a, b) =>
   compareTexts(a.hostname, b.hostname) || orderWithin(a, b);
 

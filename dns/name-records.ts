@@ -1,13 +1,15 @@
 /**
- * Publishes this host's DNS names as signed records in the record store, so that no host can
- * register or remove another host's names. Each name is stored in one record, and a name that is in
- * no record has been removed.
+ * Publishes this host's DNS names as signed records in the mesh's record store, so that no host can
+ * register or remove another host's names. Each name is stored in exactly one signed record. A name
+ * is removed by republishing that record without it.
  *
- *   for each name: hostname ‖ container id ‖ type ‖ data ‖ version u64
+ * A signed record is a sequence of names, each encoded as four strings and a 64-bit integer:
  *
- * Strings are prefixed with a u16 length. A Docker-style ID of 64 hex digits is written as the
- * HEX_ID marker followed by 32 bytes. Legacy peers publish no records, so their names are accepted
- * unsigned (legacy/name-channel.ts).
+ *   hostname ‖ container ID ‖ DNS type ‖ DNS data ‖ version
+ *
+ * Each string has a 16-bit length prefix. A Docker-style ID of 64 hex digits is instead written as
+ * the HEX_ID marker followed by 32 bytes. Weave Net 2 peers publish no signed records, so their
+ * names are accepted unsigned (legacy/name-channel.ts).
  */
 import { ByteReader, ByteWriter, encodeUtf8, fromHex, fromUtf8, toHex } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
@@ -34,9 +36,15 @@ const HEX_ID_BYTES = 32;
 
 export class DnsNameReplicator {
   readonly #store: RecordPubSub;
-  /** The names in each record, keyed by entry identity. BOUNDED by the size of the name table. */
+  /**
+   * The local DNS names, grouped by the signed record in which they are published. Each map is
+   * keyed by `computeNameEntryKey`. BOUNDED by the size of the name table.
+   */
   readonly #records: Map<string, DnsNameEntry>[] = [];
-  /** Maps each entry's identity to the index of its record. */
+  /**
+   * Maps the key of each local DNS name to the index in #records of the signed record that contains
+   * it.
+   */
   readonly #recordIndexes = new Map<string, number>();
 
   constructor(names: DnsNameRegistry, records: RecordPubSub) {
@@ -83,7 +91,10 @@ export class DnsNameReplicator {
   }
 }
 
-/** Encodes the names of one record. An empty list encodes to zero bytes. */
+/**
+ * Encodes a list of DNS names as the content of one signed record. An empty list encodes to zero
+ * bytes.
+ */
 export function encodeDnsNameEntries(names: Iterable<DnsNameEntry>): Uint8Array {
   const writer = new ByteWriter();
   const text = (value: string): void => {

@@ -1,7 +1,7 @@
 /**
- * Stores the DNS entries of all peers, and indexes the live entries. Merging is commutative,
- * associative and idempotent (see `supersedes` in name-entry.ts), so peers that have received the
- * same entries in any order have equal tables.
+ * Stores the DNS entries of all peers, and indexes the entries that have not been deleted. Peers
+ * that have received the same entries have equal tables, whatever the order of arrival. See
+ * `supersedesNameEntry` in name-entry.ts for the merge rule.
  * Source: docs/reference/weavedns.md 2, 4.3, 5.
  */
 
@@ -28,7 +28,10 @@ export const MAX_REMOTE_DNS_ENTRIES = 200_000;
  */
 const MAX_DOMAINS = 200_000;
 const ALWAYS_ALLOWED_LABELS = 4;
-/** Tombstones are kept for twice the clock skew that is allowed between peers. */
+/**
+ * How long to keep the marker (tombstone) for a deleted DNS name. This is twice the clock skew that
+ * is allowed between peers.
+ */
 export const TOMBSTONE_LIFETIME_SECONDS = 1800;
 
 /**
@@ -42,7 +45,10 @@ type Entries = Map<string, DnsNameEntry>;
 export interface NameMergeResult {
   /** The entries that were added or updated. */
   readonly changed: readonly DnsNameEntry[];
-  /** Number of entries rejected because their origin or the whole table is at its limit. */
+  /**
+   * Number of entries that were rejected because a size limit was reached, either for the peer that
+   * registered them or for the whole table.
+   */
   readonly refused: number;
 }
 
@@ -50,8 +56,8 @@ export class DnsNameTable {
   /** Called synchronously for every changed entry, possibly in the middle of a larger update. */
   onChange: () => void = () => {};
   /**
-   * All entries, keyed by origin and identity. BOUNDED by MAX_DNS_ENTRIES_PER_PEER and
-   * MAX_REMOTE_DNS_ENTRIES.
+   * All entries, keyed first by the peer that registered them and then by `computeNameEntryKey`.
+   * BOUNDED by MAX_DNS_ENTRIES_PER_PEER and MAX_REMOTE_DNS_ENTRIES.
    */
   readonly #byOrigin = new Map<PeerName, Entries>();
   /** Live entries by canonical name. This and the next two indexes are BOUNDED by #byOrigin. */
@@ -61,11 +67,19 @@ export class DnsNameTable {
   /** The local peer's live entries, keyed by container ID. */
   readonly #byContainer = new Map<string, Entries>();
   readonly localPeer: PeerName | null;
-  /** Number of live names under each parent domain. BOUNDED by MAX_DOMAINS plus a few per entry. */
+  /**
+   * Number of live names under each parent domain. BOUNDED by MAX_DOMAINS, except that short names
+   * may each add a few more parent domains (see ALWAYS_ALLOWED_LABELS).
+   */
   readonly #below = new Map<string, number>();
-  /** The table revision at which each origin's entries last changed. BOUNDED by #byOrigin. */
+  /**
+   * For each peer, the value of `revision` when that peer's entries last changed. BOUNDED by the
+   * size of #byOrigin.
+   */
   readonly #revisions = new Map<PeerName, number>();
-  /** Number of tombstones per origin. Origins without tombstones are omitted. */
+  /**
+   * Number of deleted entries (tombstones) stored for each peer. Peers that have none are omitted.
+   */
   readonly #tombstones = new Map<PeerName, number>();
   #size = 0;
   #revision = 0;
@@ -78,7 +92,10 @@ export class DnsNameTable {
     this.localPeer = localPeer;
   }
 
-  /** A counter that is incremented on every change, for invalidating derived data. */
+  /**
+   * A counter that is incremented on every change to the table. Callers can use it to detect that
+   * cached data is out of date.
+   */
   get revision(): number {
     return this.#revision;
   }
@@ -98,7 +115,9 @@ export class DnsNameTable {
     for (const entries of this.#byOrigin.values()) yield* entries.values();
   }
 
-  /** The peers that have entries, each with the revision of its last change. */
+  /**
+   * Maps each peer that has DNS entries to the value of `revision` when its entries last changed.
+   */
   get origins(): ReadonlyMap<PeerName, number> {
     return this.#revisions;
   }
@@ -199,8 +218,8 @@ export class DnsNameTable {
   }
 
   /**
-   * Returns whether the parent domain index has room for an entry. A 254-character name can have
-   * 126 parent domains.
+   * Returns whether the entry can be added without overfilling the index of parent domains. The
+   * index needs its own limit, because a single 254-character name can add 126 parent domains.
    */
   #hasRoomForParents(entry: DnsNameEntry): boolean {
     if (!isLiveNameEntry(entry) || this.#below.size < MAX_DOMAINS) return true;
@@ -291,7 +310,7 @@ const isSameVersion = (a: DnsNameEntry, b: DnsNameEntry): boolean =>
 
 const isAddress = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
 
-/** Adds an entry to an index. Returns whether the key is new. */
+/** Adds an entry to an index under `key`. Returns true if it is the first entry with that key. */
 function addTo(
   index: Map<string, Entries>,
   key: string,

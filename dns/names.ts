@@ -27,14 +27,20 @@ import type { DnsRecordData } from './record-data.js';
 const MAX_CLOCK_SKEW_S = 900;
 /** How long an unreachable peer's names are kept, so that a flapping link does not remove them. */
 export const LOST_PEER_DNS_GRACE_MS = 5_000;
-/** How long pending entries wait for their origin to appear in the topology. */
+/**
+ * DNS entries from a peer that is not in the mesh topology are set aside as "pending". They are
+ * discarded if the peer does not appear within this time.
+ */
 export const PENDING_ENTRY_LIFETIME_MS = 30_000;
-/** Maximum number of pending entries. The entries of the longest-waiting peer are dropped first. */
+/**
+ * Maximum number of DNS entries to keep for peers that are not in the topology. When the limit is
+ * exceeded, the entries of the peer that has been waiting longest are dropped.
+ */
 export const MAX_PENDING_DNS_ENTRIES = 10_000;
 
 /**
- * How long a clock skew warning stays active. The warning is renewed whenever neighbours resend the
- * rejected entries, which they do within this period.
+ * How long a clock skew warning stays active after DNS entries were rejected. Neighbours resend
+ * rejected entries more often than this, so the warning stays active for as long as the skew lasts.
  */
 const SKEW_KNOWN_MS = 150_000;
 
@@ -43,7 +49,10 @@ const EXPIRE_INTERVAL_MS = 60_000;
 
 export interface DnsNameRegistryOptions {
   readonly localPeer: PeerName;
-  /** The local domain, in canonical form. Only names within it can be registered on this host. */
+  /**
+   * The DNS domain of the overlay, in lower case and with a trailing dot. Only names within this
+   * domain can be registered on this host.
+   */
   readonly domain: string;
 }
 
@@ -77,8 +86,8 @@ export class DnsNameRegistry {
   /** Called with changed local entries, which must be broadcast. */
   onBroadcast: (entries: readonly DnsNameEntry[]) => void = () => {};
   /**
-   * Called with pending entries once their origin has joined the topology. The callback must gossip
-   * the entries to neighbours.
+   * Called when DNS entries that had been set aside are accepted, because the peer that registered
+   * them has now appeared in the topology. The callback must gossip the entries to neighbours.
    */
   onPendingAccepted: (entries: readonly DnsNameEntry[]) => void = () => {};
   /**
@@ -92,8 +101,8 @@ export class DnsNameRegistry {
   readonly #options: DnsNameRegistryOptions;
   readonly #deps: DnsNameRegistryDeps;
   /**
-   * Entries whose origin is not in the topology. BOUNDED by MAX_PENDING_DNS_ENTRIES across all
-   * peers.
+   * DNS entries that are set aside until the peer that registered them appears in the topology.
+   * BOUNDED by MAX_PENDING_DNS_ENTRIES across all peers.
    */
   readonly #pending = new Map<PeerName, PendingEntries>();
   #pendingCount = 0;
@@ -192,8 +201,9 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Merges one gossip payload, which may contain duplicate entries. Returns the entries that were
-   * new and the entries to relay for a broadcast, or null if the message is rejected.
+   * Merges one gossip message into the name table. Returns null if the message is rejected because
+   * of clock skew. Otherwise, `news` lists the entries that changed the table, and `relayed` lists
+   * the entries to pass on if the message was a broadcast.
    */
   handleGossip(
     message: DnsGossipMessage & { readonly unusable: number },
@@ -203,8 +213,8 @@ export class DnsNameRegistry {
     this.#counters['names-unusable'] += message.unusable;
     if (Math.abs(message.timestamp - nowS) > MAX_CLOCK_SKEW_S) {
       this.#counters['names-clock-skew']++;
-      // Don't warn if the message only covers hosts with signed name records, which clock skew does
-      // not affect.
+      // Only warn if rejecting the message actually loses names. Names of hosts that publish signed
+      // records also arrive through the record store, which clock skew does not affect.
       const isNeeded = ({ origin }: DnsNameEntry): boolean =>
         origin !== this.#options.localPeer && !this.publishesSignedNames(origin);
       if (!message.entries.some(isNeeded)) return null;
@@ -291,8 +301,9 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Returns the next timeout. It is short while entries are pending or a peer is leaving, and
-   * otherwise is the next tombstone expiry.
+   * Returns when `handleTimeout` must next be called. That is after CHECK_INTERVAL_MS if any
+   * entries are waiting for their peer to appear or to time out. Otherwise, it is the next time
+   * that old tombstones are due to be purged.
    */
   nextTimeout(): TimerDeadline {
     if (this.#pending.size > 0 || this.#leaving.size > 0) {
@@ -336,15 +347,17 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Checks a received entry that has the local peer as its origin, usually from before a restart.
-   * Returns the correction to broadcast, or null if the entry is correct.
+   * Checks a received DNS entry that this host supposedly registered. Such an entry may be out of
+   * date, typically because it dates from before a restart. Returns a corrected entry to broadcast,
+   * or null if no correction is needed.
    */
   #correct(entry: DnsNameEntry, nowS: number): DnsNameEntry | null {
     const known = this.table.find(entry);
     if (known === undefined) {
       if (!isLiveNameEntry(entry)) return null;
-      // The increment has no effect at MAX_VERSION, but a tombstone still wins over a live entry of
-      // the same version.
+      // This host no longer has the name, so return a tombstone with a higher version. The version
+      // cannot exceed MAX_NAME_ENTRY_VERSION, but a tombstone also replaces a live entry of the
+      // same version.
       return {
         ...entry,
         tombstone: nowS,
@@ -360,8 +373,9 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Returns a new entry for the same name with the case of one letter flipped. An entry at
-   * MAX_VERSION can no longer be updated, but a different spelling counts as a new entry.
+   * Returns a new entry for the same name with the case of one letter flipped. This is needed when
+   * an entry has reached MAX_NAME_ENTRY_VERSION and can no longer be updated. The changed spelling
+   * counts as a separate entry, which starts again at version 0.
    */
   #respell(entry: DnsNameEntry): DnsNameEntry {
     const { hostname } = entry;
@@ -376,9 +390,11 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Merges gossiped entries. Expired tombstones are ignored unless they remove a live entry.
-   * Otherwise they would circulate forever, because peers expire them at different times. A
-   * tombstone dated far in the future is given the current time.
+   * Merges gossiped entries into the name table, and returns the entries that changed it.
+   *
+   * An expired tombstone is ignored unless it deletes a live entry. Peers expire tombstones at
+   * different times, so they would otherwise keep sending them back to each other. If a tombstone
+   * that deletes a live entry is dated far in the future, its date is set to the current time.
    */
   #merge(entries: readonly DnsNameEntry[], nowS: number): readonly DnsNameEntry[] {
     const wanted = entries.flatMap((entry) => {
@@ -395,8 +411,9 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Writes entries to the table and reports problems. If `isAuthoritative` is set, existing
-   * versions are ignored.
+   * Writes entries to the name table, and logs a warning if any are rejected or are outside the
+   * local domain. If `isAuthoritative` is true, the entries replace existing entries regardless of
+   * version.
    */
   #put(entries: readonly DnsNameEntry[], isAuthoritative: boolean): readonly DnsNameEntry[] {
     const { changed, refused } = this.table.merge(entries, isAuthoritative);
@@ -428,8 +445,8 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Stores an entry until its origin is in the topology. On a new connection, names may arrive
-   * before the topology does.
+   * Sets a DNS entry aside until the peer that registered it appears in the topology. On a new
+   * connection, names may arrive before the topology does.
    */
   #addPending(entry: DnsNameEntry, nowMs: number): void {
     let pending = this.#pending.get(entry.origin);
@@ -477,8 +494,9 @@ export class DnsNameRegistry {
       if (!isBack && nowMs < atMs) continue;
       this.#leaving.delete(origin);
       if (isBack) continue;
-      // Keep the entries as pending in case the peer returns shortly, because neighbours that have
-      // already synchronised with this host would not resend them.
+      // Remove the departed peer's entries from the table, but set them aside in case the peer
+      // returns soon. Neighbours that have already sent these entries to this host would not send
+      // them again.
       for (const entry of this.table.entriesOf(origin)) this.#addPending(entry, nowMs);
       this.table.dropPeer(origin);
     }

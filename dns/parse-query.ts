@@ -26,9 +26,12 @@ export const RCODES = {
 
 export interface DnsQuery {
   readonly id: number;
-  /** The header's 16-bit flags field. QR is always clear. */
+  /**
+   * The 16-bit flags field of the DNS header. The QR bit is always 0, because responses are never
+   * parsed as queries.
+   */
   readonly flags: number;
-  /** The queried name, in canonical form. */
+  /** The queried name, in lower case and with a trailing dot. */
   readonly name: string;
   /** The query type as `dns-packet` names it, such as `A` or `UNKNOWN_65`. */
   readonly type: string;
@@ -106,8 +109,9 @@ export function parseDnsQuery(bytes: Buffer): DnsQueryParseResult {
 }
 
 /**
- * Checks the header's record counts against the message size, because `dns-packet` allocates arrays
- * of those sizes up front.
+ * Returns whether the message is long enough to hold as many records as its header declares. This
+ * must be checked before decoding, because `dns-packet` allocates arrays of the declared sizes up
+ * front.
  */
 function hasRoomForRecords(bytes: Buffer, start: number): boolean {
   const count = bytes.readUInt16BE(6) + bytes.readUInt16BE(8) + bytes.readUInt16BE(10);

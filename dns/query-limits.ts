@@ -30,8 +30,9 @@ export class DnsQueryLimiter {
   readonly #sources = new Map<string, Source>();
 
   /**
-   * Creates the limiter. A positive result of `isServed` is cached until `forget`, and a negative
-   * result is rechecked on every query.
+   * Creates the limiter.
+   * @param isServed Returns whether a client address may use the DNS server. A true result is
+   *   cached until `forget` is called. A false result is not cached.
    */
   constructor(isServed: (address: string) => boolean) {
     this.#isServed = isServed;

@@ -1,11 +1,12 @@
 /**
- * Tracks the health of the host's upstream resolvers, chooses the order in which to query them and
- * detects forwarding loops. It performs no I/O. io/forwarder.ts sends the queries.
+ * Tracks the health of the host's upstream resolvers and chooses the order in which to query them.
+ * A resolver that fails moves to the end of the order for a while. This file performs no I/O.
+ * io/forwarder.ts sends the queries.
  *
- *    order ──> query ──> noteAnswer: keeps its position
- *                   └──> noteFailure: moves to the end for a while
- *    probe: sent to new servers, and repeated for failing or looping servers
- *      └──> comes back as a query and gets no answer: a loop, so the server is not used
+ * It also detects forwarding loops, by sending each new resolver a probe query for a unique name.
+ * If the probe comes back to this host as a query and the resolver gives no answer, the resolver
+ * forwards to this host and is not used. Failing and looping resolvers are probed again
+ * periodically.
  */
 import type { Random } from '../core/random.js';
 
@@ -19,14 +20,18 @@ const PROBE_INTERVAL_MS = 30_000;
  */
 const SILENT_FAILURES = 3;
 /**
- * Domain for loop probes, under which no names exist. Resolvers answer special-use domains such as
- * `invalid` locally, which would hide a loop, but they forward `example.com` normally (RFC 6761).
+ * The domain that is queried to detect forwarding loops. No names exist under it. A special-use
+ * domain such as `invalid` would not work, because resolvers answer it themselves. They forward
+ * `example.com` normally (RFC 6761).
  */
 const PROBE_DOMAIN = 'weave-loop-probe.example.com.';
 
 interface Server {
   readonly address: string;
-  /** The name queried by the last probe, or empty before the first probe. */
+  /**
+   * The DNS name that was queried in the last loop-detection probe to this resolver. Empty before
+   * the first probe.
+   */
   probeName: string;
   probedMs: number;
   hasReturned: boolean;
@@ -89,7 +94,10 @@ export class UpstreamResolvers {
     );
   }
 
-  /** Returns the probes that are due. The caller must call `noteProbeEnd` for each. */
+  /**
+   * Returns the loop-detection queries that should be sent now. The caller must send each query and
+   * report its result to `noteProbeEnd`.
+   */
   dueProbes(nowMs: number): readonly ResolverLoopProbe[] {
     const due = this.#servers.filter(
       ({ probeName, probedMs, failedMs, isLoop }) =>
@@ -106,9 +114,10 @@ export class UpstreamResolvers {
   }
 
   /**
-   * Records the result of a probe. A server stays marked as a loop until it answers a probe.
-   * @param isAnswered Whether the server returned NOERROR or NXDOMAIN. If so, it has another
-   *   upstream and is usable, even if it also forwarded the probe to this host.
+   * Records the result of a loop-detection probe. Once a resolver has been found to cause a loop,
+   * it is not used until it answers a later probe.
+   * @param isAnswered Whether the resolver returned NOERROR or NXDOMAIN. Such a resolver is usable
+   *   even if it forwarded the probe to this host, because it must also have a working upstream.
    */
   noteProbeEnd({ address, name }: ResolverLoopProbe, isAnswered: boolean): void {
     const server = this.#find(address);
@@ -149,8 +158,8 @@ export class UpstreamResolvers {
   }
 
   /**
-   * Returns whether a canonical query name belongs to one of this host's probes, and records that
-   * the probe came back.
+   * Returns whether an incoming query is one of this server's own loop-detection probes. If it is,
+   * this method also records that the probed resolver forwarded the query back to this host.
    */
   noteQuery(name: string): boolean {
     if (!name.endsWith(PROBE_DOMAIN)) return false;

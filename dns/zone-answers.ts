@@ -11,7 +11,10 @@ import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.js
 import type { DnsNameTable } from './name-table.js';
 import { DNS_RECORD_TYPES, type DnsRecordType, parseSrv } from './record-data.js';
 
-/** A resource record in a response. It has `owner` in place of the `name` field of `dns-packet`. */
+/**
+ * A resource record in a DNS response. It has the same fields as an `Answer` of the `dns-packet`
+ * library, except that `name` is replaced by `owner`.
+ */
 export type DnsZoneRecord = Omit<Extract<Answer, { data: unknown }>, 'name'> & {
   /** The record's owner name, or null to echo the queried name in its original case. */
   readonly owner: string | null;
@@ -32,7 +35,9 @@ export interface DnsZoneAnswer {
 export type DnsZoneLookupResult = DnsZoneAnswer | { readonly kind: 'forward' };
 
 export interface DnsZoneOptions {
-  /** The local domain, in canonical form. */
+  /**
+   * The DNS domain that this server is authoritative for, in lower case and with a trailing dot.
+   */
   readonly domain: string;
   /** TTL of all records and of negative answers, in seconds. */
   readonly ttlSeconds: number;
@@ -40,7 +45,10 @@ export interface DnsZoneOptions {
 
 export interface DnsZoneDeps {
   readonly table: DnsNameTable;
-  /** Returns the overlay networks, for whose reverse zones this server is authoritative. */
+  /**
+   * Returns the overlay's subnets. This server is authoritative for reverse lookups of addresses in
+   * them.
+   */
   readonly overlayNetworks: () => readonly Cidr[];
 }
 
@@ -53,8 +61,8 @@ const FORWARD: DnsZoneLookupResult = { kind: 'forward' };
 /** Maximum length of a CNAME chain. A longer chain is assumed to be a loop. */
 const MAX_CHAIN = 8;
 /**
- * Query types that refer to a zone instead of a host. In these queries, an unknown single-label
- * name is treated as a top-level domain.
+ * Query types that ask about a zone rather than a host. If such a query is for an unknown
+ * single-label name, the name is assumed to be a top-level domain and the query is forwarded.
  */
 const DELEGATION_TYPES: ReadonlySet<string> = new Set(['NS', 'SOA', 'DNSKEY']);
 const SOA_TIMERS = { refresh: 3600, retry: 600, expire: 86_400 };
@@ -98,7 +106,8 @@ export class LocalDnsZone {
    * `UNKNOWN_65`.
    */
   resolve(name: string, type: string): DnsZoneLookupResult {
-    // DS records of a domain belong to its parent zone.
+    // Always forward DS queries, because a domain's DS records are stored in its parent zone.
+    // Queries for the root are forwarded too.
     if (type === 'DS' || name === ROOT_DOMAIN) return FORWARD;
     if (isWithinDomain(name, this.#options.domain)) return this.#resolveLocal(name, type);
     if (isSingleLabel(name)) return this.#resolveShort(name, type);
@@ -124,7 +133,10 @@ export class LocalDnsZone {
     return { ...this.#positive(records), chain, additionals: this.#srvTargetAddresses(records) };
   }
 
-  /** Resolves a single-label name within the local domain. The response keeps the short name. */
+  /**
+   * Resolves a single-label name such as `web` by appending the local domain. The response uses the
+   * name as it was queried, without the domain.
+   */
   #resolveShort(name: string, type: string): DnsZoneLookupResult {
     const answer = this.#resolveLocal(`${name}${this.#options.domain}`, type);
     if (answer.rcode === 'NOERROR') return { ...answer, authorities: [] };
@@ -146,9 +158,12 @@ export class LocalDnsZone {
   }
 
   /**
-   * Returns the overlay reverse zone that contains a name, or null if there is none. Prefixes need
-   * not end on a label boundary, so `owner` is the shortest enclosing name that is entirely within
-   * the network.
+   * Finds the overlay's reverse DNS zone that contains `name`. Returns null if the name is not in
+   * any overlay subnet.
+   *
+   * In the result, `owner` is the name of the zone. If the subnet's prefix does not end on a label
+   * boundary, it is rounded up to the next label. `isNode` is true if `name` is a valid partial
+   * address, such as `32.10.in-addr.arpa.`.
    */
   #reverseZone(name: string): { readonly owner: string; readonly isNode: boolean } | null {
     const tree = REVERSE_TREES.find(({ root }) => isWithinDomain(name, root) && name !== root);

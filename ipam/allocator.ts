@@ -72,8 +72,9 @@ import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './t
 export class Allocator implements IpamStateMachine {
   readonly name = IPAM_CHANNEL;
   /**
-   * The gossip state, split into parts for digest comparison. There is only one part, because a
-   * ring is always merged as a whole.
+   * Lets neighbours compare hashes of their IPAM state, so that the state is only sent if it
+   * differs. The interface allows the state to be split into parts. IPAM uses a single part,
+   * because the IPAM ring is always merged as a whole.
    */
   readonly parts: DigestComparableState = {
     digests: () => new Map([[0, this.#ringGossip.digestState()]]),
@@ -100,11 +101,17 @@ export class Allocator implements IpamStateMachine {
   #tickAtMs: number | null = null;
   #nowMs = 0;
   #leaving = false;
-  /** Whether something has changed that may unblock pending requests. */
+  /**
+   * Whether a peer's message or a released address may have unblocked pending requests since they
+   * were last retried.
+   */
   #hasUpdates = false;
   /** The address conflict that was last logged, or null if there is none. */
   #conflict: string | null = null;
-  /** Fingerprint of the last persisted state, excluding allocations. Used to detect changes. */
+  /**
+   * A string that summarises the last state written to disk, excluding the individual allocations.
+   * It is compared with the current state to find out whether another write is needed.
+   */
   #storedKey = '';
 
   constructor(options: IpamOptions, deps: IpamDeps, tuning: IpamTuning = DEFAULT_IPAM_TUNING) {
@@ -503,8 +510,9 @@ export class Allocator implements IpamStateMachine {
   }
 
   /**
-   * Handles a change to the ring. If `isDisputed` is set, peers must confirm the local ranges
-   * again.
+   * Saves the IPAM ring after it has changed, and retries the work that depends on it. If
+   * `isDisputed` is true, the connected peers are asked to confirm again that this peer owns its
+   * address ranges.
    */
   #ringChanged(nowMs: number, isDisputed: boolean): void {
     this.#election.end();
@@ -538,12 +546,12 @@ export class Allocator implements IpamStateMachine {
       nowMs,
     );
     const { reason } = this.#gate;
-    // First transfer addresses to the peers that are using them, and only then retry requests.
-    // Otherwise a pending local claim could take such an address.
+    // Other peers may be using addresses that this peer owns. Transfer those addresses to them
+    // before retrying local requests, which could otherwise allocate the same addresses.
     if (reason === null && this.#hasUpdates) this.#transferUsedAddresses();
     if (isChanged && reason === null) this.#requests.retry(nowMs);
-    // Don't log the 'checking' pause, which occurs whenever a peer connects and normally lasts only
-    // milliseconds.
+    // Log a warning when allocation pauses, unless the reason is 'checking'. That pause occurs
+    // whenever a peer connects, and normally lasts only milliseconds.
     if (isChanged && reason !== null && reason !== 'checking') {
       this.#outbox.log('warn', 'address allocation paused', { why: reason });
     }
@@ -571,8 +579,8 @@ export class Allocator implements IpamStateMachine {
       nowMs,
     );
     if (!isOver) return;
-    // If there is no ring yet, no other peer owns any address, so nothing needs to be renumbered.
-    // Whichever peer creates the ring will be told which addresses are in use.
+    // Report the addresses that local workloads must replace because other peers own them. If there
+    // is no IPAM ring yet, no peer owns any address, so the list is empty.
     this.#outbox.arrived(ring.isEmpty ? [] : listStrandedAddresses(this.#allocationState));
   }
 
@@ -586,8 +594,8 @@ export class Allocator implements IpamStateMachine {
   }
 
   /**
-   * Transfers ownership of addresses in the local ranges to the peers that are using them.
-   * Addresses that are also allocated on this host are not transferred.
+   * Gives other peers ownership of addresses that they are already using but that this peer owns.
+   * An address is skipped if it is also allocated on this host.
    */
   #transferUsedAddresses(): void {
     const given = [...this.#handshakes.shared.strays()].flatMap(({ peer, ranges }) =>
@@ -607,8 +615,9 @@ export class Allocator implements IpamStateMachine {
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
       word: () => ({
-        // While leaving, report that this peer has no ring. Other peers then avoid the addresses
-        // that are still in use here, but do not transfer those addresses back to this peer.
+        // While this peer is leaving the network, it reports ring ID 0, which means that it has no
+        // IPAM ring. Other peers then avoid the addresses that are still in use here, but do not
+        // transfer those addresses back to this peer.
         ring: this.#leaving ? 0n : ring.id,
         universe: ring.range,
         // Exclude ranges that are disputed with a legacy peer, because this peer does not allocate
@@ -645,8 +654,9 @@ export class Allocator implements IpamStateMachine {
   }
 
   /**
-   * Returns a score for how readily this host would replace its ring with another peer's ring. A
-   * higher score means more readily. See choose-ring.ts.
+   * Returns a score for how willing this host is to discard its IPAM ring and adopt another peer's
+   * ring. The score is used when two hosts with independently created rings connect. A higher score
+   * means more willing. See choose-ring.ts.
    */
   #readiness(): number {
     const { ring, owned } = this.#allocationState;
@@ -671,7 +681,8 @@ export class Allocator implements IpamStateMachine {
    */
   #released(nowMs: number): void {
     this.#nowMs = nowMs;
-    // If a peer uses one of the released addresses, it can now be transferred to that peer.
+    // Another peer may also be using one of the released addresses. Set this flag so that ownership
+    // of such an address is transferred to that peer.
     this.#hasUpdates = true;
     this.#outbox.save();
     this.#handshakes.notifyDuplicateOwners(nowMs);

@@ -14,29 +14,35 @@
 import type { TimerDeadline } from '../core/clock.js';
 
 /**
- * How long to wait for peers to confirm the local ranges. A peer with IPAM disabled never sends a
- * confirmation.
+ * How long a newly connected host waits for its peers to confirm that it owns its address ranges.
+ * The timeout is needed because a peer with IPAM disabled never sends a confirmation.
  */
 const CONFIRM_TIMEOUT_MS = 1_000;
 /**
- * How long to wait for a range's owner to transfer addresses that are in use on this host. The
- * owner does not reply if another host also uses the addresses. The timeout is generous, because
- * local workloads are renumbered once it expires.
+ * How long to wait for another peer to transfer ownership of addresses that this host is using.
+ * That peer does not reply if a different host also uses the addresses. When the timeout expires,
+ * the local workloads are given new addresses, so the timeout is deliberately long.
  */
 const TRANSFER_TIMEOUT_MS = 5_000;
 /**
- * How long to wait for peers to agree on a single ring. After this timeout, traffic is unblocked
- * and the conflict is reported.
+ * How long to wait for the connected peers to agree on which IPAM ring to use. After this timeout,
+ * traffic is unblocked and the conflict is reported.
  */
 const AGREE_TIMEOUT_MS = 60_000;
 
 export interface AddressConflictCheckInputs {
   /** Number of other peers in the topology. */
   readonly contacts: number;
-  /** Whether all connected peers share one ring, or the local ring is certain to be kept. */
+  /**
+   * Whether the choice of IPAM ring is final. This is true if all connected peers use the same
+   * ring, or if the other peers will adopt this host's ring.
+   */
   readonly isAgreed: boolean;
   readonly isConfirmed: boolean;
-  /** Number of addresses in use here that other peers own and may still transfer to this host. */
+  /**
+   * Number of addresses that this host uses but other peers own. Only addresses that the owner may
+   * still agree to transfer are counted.
+   */
   readonly undecided: number;
 }
 
@@ -44,8 +50,9 @@ export class AddressConflictCheck {
   #phase: 'alone' | 'meeting' | 'joined' = 'alone';
   #sinceMs = 0;
   /**
-   * The time at which the wait for ring agreement and range confirmation ended, or null if it has
-   * not ended.
+   * The time at which the first stage of the conflict check finished or timed out, or null if it is
+   * still running. In that stage, peers agree on one IPAM ring and confirm this host's address
+   * ranges.
    */
   #settledMs: number | null = null;
   /** Time of the next timeout, or null if none is pending. */
@@ -55,7 +62,10 @@ export class AddressConflictCheck {
     return this.#phase === 'joined';
   }
 
-  /** Advances the state machine. Returns true only on the transition to `joined`. */
+  /**
+   * Advances the address conflict check. Returns true if this call completed the check, and false
+   * if the check is unfinished or had already completed.
+   */
   update(
     { contacts, isAgreed, isConfirmed, undecided }: AddressConflictCheckInputs,
     nowMs: number,

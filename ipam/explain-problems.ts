@@ -12,12 +12,13 @@ import { checkPeerRemovalAdvisable } from './peers/rmpeer-check.js';
 import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/range.js';
 import { formatDuplicateOwner, type IpamStatusInputs } from './status.js';
 
-/** Maximum number of findings listed per category. */
+/** Maximum number of problems of each kind that `weave ipam check` lists. */
 const MAX_PER_CATEGORY = 20;
 
 /**
- * Creates a finding. `code` is null if the problem resolves automatically. `subject` is the host or
- * address that the suggested fix refers to.
+ * Creates one entry for the output of `weave ipam check`. `code` selects the suggested fix, and is
+ * null if the problem resolves automatically. `subject` is the host or address that the fix refers
+ * to.
  */
 const finding = (text: string, code: IpamProblemCode | null = null, subject = ''): IpamFinding => ({
   code,

@@ -21,15 +21,18 @@ import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.j
 /** Name of the IPAM gossip channel, as defined by Weave Net 2. */
 export const IPAM_CHANNEL = 'IPallocation';
 /**
- * The identifier to use when the caller does not know which workload an address is for. Such an
- * allocation is stored with the IP address as its identifier.
+ * The owner ID to pass when the caller does not know which workload an address is for. The
+ * allocator then uses the IP address itself as the owner ID.
  */
 export const ANONYMOUS_OWNER_ID = '_';
-/** Identifier of the host's own addresses on the bridge. */
+/**
+ * The owner ID under which IPAM records the host's own addresses on the bridge, such as those added
+ * by `weave expose`.
+ */
 export const EXPOSED_HOST_OWNER_ID = 'weave:expose';
 /**
- * Prefix of a virtual machine's identifier. The rest of the identifier is the VM's MAC address,
- * which stays the same when the VM migrates to another host.
+ * Prefix of the owner ID under which IPAM records a virtual machine's addresses. The prefix is
+ * followed by the VM's MAC address, which stays the same when the VM migrates to another host.
  */
 export const VM_OWNER_ID_PREFIX = 'mac:';
 
@@ -37,7 +40,8 @@ export const VM_OWNER_ID_PREFIX = 'mac:';
 export type IpamInitMode =
   /**
    * Peers use Paxos to agree on how to divide the range. `peers` is the expected number of peers.
-   * If that is null or 0, the number is estimated from the connection targets.
+   * If `peers` is null or 0, the number is estimated from the list of hosts that this router was
+   * told to connect to.
    */
   | { readonly mode: 'consensus'; readonly peers: number | null }
   /** Every peer divides the range among the same fixed list of peers, without communicating. */
@@ -49,8 +53,8 @@ export interface IpamOptions {
   readonly localPeer: PeerName;
   readonly nickname: string;
   /**
-   * A random, non-zero ID that identifies this peer in Paxos. A UID restored from a snapshot takes
-   * precedence.
+   * A random, non-zero ID that identifies this peer in Paxos votes. It is ignored if the state
+   * loaded from disk already contains a UID.
    */
   readonly uid: bigint;
   /**
@@ -59,8 +63,9 @@ export interface IpamOptions {
    */
   readonly universe: NumericIpv4Cidr;
   /**
-   * The default subnet (`--ipalloc-default-subnet`, or else the allocation range). It must overlap
-   * the allocation range and may be larger.
+   * The subnet to allocate from when a request does not name one. It is the value of
+   * `--ipalloc-default-subnet`, and defaults to the whole allocation range. It must overlap the
+   * allocation range, and may be larger than that range.
    */
   readonly defaultSubnet: NumericIpv4Cidr;
   readonly init: IpamInitMode;
@@ -84,7 +89,8 @@ export interface IpamMeshView {
   /** Returns the peer's UID, which changes whenever its router restarts, or 0 if it is unknown. */
   uidOf(peer: PeerName): bigint;
   /**
-   * Returns whether a unicast can currently be routed to the peer. Always true for the local peer.
+   * Returns whether the mesh currently has a route for sending a message to the peer. Always
+   * returns true for the local peer.
    */
   isReachable(peer: PeerName): boolean;
   /**
@@ -107,14 +113,14 @@ export interface IpamDeps {
   readonly random: Random;
   readonly mesh: IpamMeshView;
   /**
-   * Returns whether the workload has exited and its addresses are about to be released. Other
-   * workloads may then claim its addresses that are outside the allocation range. Defaults to
-   * false.
+   * Returns whether the workload has exited and its addresses are about to be released. If such a
+   * workload has an address outside the allocation range, another workload may claim that address
+   * immediately. If this callback is omitted, all workloads are assumed to be running.
    */
   readonly hasEnded?: (ident: string) => boolean;
   /**
-   * The members' host keys. Null if the network has no password, in which case every peer is
-   * trusted.
+   * The host keys that are used to sign and verify IPAM messages. Null if the network has no
+   * password, in which case every peer is trusted.
    */
   readonly keys?: MemberKeyring | null | undefined;
   readonly isSigned?: SignatureVerifier | undefined;
@@ -125,8 +131,9 @@ export interface PeerRemovalOptions {
   /** Whether to proceed without agreement from a majority of range owners. */
   readonly force: boolean;
   /**
-   * Whether an orchestrator such as Kubernetes has deleted the host. If so, the peer can be removed
-   * without waiting for it to have been unreachable for the minimum time.
+   * Whether an orchestrator such as Kubernetes has deleted the host. Normally, a peer can only be
+   * removed after it has been unreachable for several minutes. A deleted host can be removed
+   * without that wait.
    */
   readonly isDeleted?: boolean;
 }
@@ -145,7 +152,8 @@ export interface AllocateRequest {
    */
   readonly subnet: NumericIpv4Cidr | null;
   /**
-   * Whether the identifier names a monitored workload, whose addresses are released when it exits.
+   * Whether `ident` refers to a workload that the router monitors. The addresses of such a workload
+   * are released automatically after it exits.
    */
   readonly watched: boolean;
 }
@@ -184,8 +192,9 @@ export type IpamResult =
       readonly request: 'allocate';
       readonly cidr: NumericIpv4Cidr;
       /**
-       * Whether the address was newly allocated. If so, and the API client has already
-       * disconnected, the caller must free the address.
+       * Whether this request allocated a new address, rather than returning one that the workload
+       * already had. The caller must free a new address if the API client has disconnected in the
+       * meantime.
        */
       readonly fresh: boolean;
     }
@@ -194,22 +203,31 @@ export type IpamResult =
   | {
       readonly status: 'granted';
       readonly request: 'take-over';
-      /** Number of addresses taken over. 0 if the peer is unknown or owns none. */
+      /**
+       * Number of addresses taken over from the removed peer. It is 0 if that peer is unknown or
+       * owns no addresses.
+       */
       readonly addresses: number;
     }
   | IpamFailure;
 
 export type IpamAction =
-  /** Writes the change to disk. No later action may run until the write has succeeded. */
+  /**
+   * Tells the caller to write a state change to disk. The caller must not perform any later action
+   * until the write has succeeded.
+   */
   | { readonly type: 'persist'; readonly change: IpamChange }
-  /** Sends a message through the channel's `GossipSender`. Delivery is best-effort. */
+  /**
+   * Tells the caller to send a message to one peer over the IPAM gossip channel. Delivery is
+   * best-effort.
+   */
   | { readonly type: 'unicast'; readonly destination: PeerName; readonly payload: Uint8Array }
   | { readonly type: 'broadcast'; readonly data: GossipData }
   | { readonly type: 'complete'; readonly id: IpamRequestId; readonly result: IpamResult }
   /**
-   * Reports that this previously isolated host has finished its address conflict check (see
-   * arrival-gate.ts). `strays` are addresses in use here that other peers own. They must be
-   * replaced before traffic flows.
+   * Reports that this host has connected to other peers and has finished checking for address
+   * conflicts (see arrival-gate.ts). `strays` lists the addresses that this host uses but other
+   * peers own. The caller must replace those addresses before it allows traffic.
    */
   | { readonly type: 'arrived'; readonly strays: readonly StrandedAddressStatus[] }
   | {
@@ -219,7 +237,7 @@ export type IpamAction =
       readonly fields: LogFields;
     };
 
-/** The addresses allocated to one identifier. */
+/** The addresses allocated to one owner, such as a container or VM. `ident` is the owner's ID. */
 export interface OwnedAddresses {
   readonly ident: string;
   readonly watched: boolean;
@@ -229,14 +247,18 @@ export interface OwnedAddresses {
 
 export interface RingEntry {
   /**
-   * First address of the entry's range. The range extends to the next entry's token, wrapping
-   * around the ring.
+   * First address of the range that this IPAM ring entry describes. The range ends just before the
+   * next entry's `token`. The range of the last entry wraps around to the start of the allocation
+   * range.
    */
   readonly token: Ipv4;
   readonly peer: PeerName;
   /** The entry's 32-bit version number, incremented on every change. */
   readonly version: number;
-  /** Number of free addresses that the owner last reported. This is only a hint. */
+  /**
+   * Number of free addresses in this entry's range, as last reported by the peer that owns it. The
+   * value may be out of date.
+   */
   readonly free: number;
 }
 
@@ -244,11 +266,14 @@ export interface RingState {
   readonly start: Ipv4;
   /** Exclusive end of the allocation range, at most 2^32. */
   readonly end: number;
-  /** Entries sorted by token. Empty until the range has been divided. */
+  /**
+   * The IPAM ring's entries, sorted by the first address of their range. The list is empty until
+   * the allocation range has been divided among peers.
+   */
   readonly entries: readonly RingEntry[];
   /**
-   * The peers among which the range was initially divided, sorted by name. Rings with different
-   * seeds cannot be merged.
+   * The peers among which the allocation range was first divided, sorted by name. Two IPAM rings
+   * can only be merged if they have the same list.
    */
   readonly seeds: readonly PeerName[];
 }
@@ -270,18 +295,28 @@ export interface IpamSnapshot {
     readonly watched: boolean;
     /** Allocations as [address, prefix length] tuples. */
     readonly cidrs: readonly (readonly [number, number])[];
-    /** The addresses in `cidrs` that are in another peer's range and must be claimed back. */
+    /**
+     * The addresses in `cidrs` that are in a range owned by another peer. This peer must ask that
+     * peer to transfer them.
+     */
     readonly stranded: readonly number[];
     /** The addresses in `cidrs` that are anycast addresses. */
     readonly anycast?: readonly number[] | undefined;
   }[];
-  /** This peer's encoded Paxos promises. Null before the first vote and once a ring exists. */
+  /**
+   * This peer's Paxos promises from the vote on how to divide the allocation range, encoded as hex.
+   * Null if this peer has not voted yet, or if the range has already been divided.
+   */
   readonly vote: string | null;
-  /** The Paxos UID in decimal, stored so that a voter keeps its identity across restarts. */
+  /**
+   * The UID that identifies this peer in Paxos votes, as a decimal string. It is stored so that the
+   * peer keeps its identity across restarts.
+   */
   readonly uid: string;
   /**
-   * The shortest delay before automatic takeover that is configured on any known peer. See
-   * `IpamOptions.reclaimAfterMs`.
+   * How long a peer must be unreachable before its address ranges are taken over automatically.
+   * This is the shortest `IpamOptions.reclaimAfterMs` value of any known peer, or null if automatic
+   * takeover is disabled.
    */
   readonly reclaimAfterMs: number | null;
 }
@@ -293,14 +328,20 @@ export type StoredAllocation = IpamSnapshot['owned'][number];
  * of the number of allocations.
  */
 export interface IpamChange {
-  /** The state other than allocations, or null if it is unchanged. */
+  /**
+   * The new allocator state apart from the individual allocations, or null if that part of the
+   * state has not changed.
+   */
   readonly head: Omit<IpamSnapshot, 'owned'> | null;
   /**
-   * Changed allocations, by identifier. A null value means that the identifier has no addresses
-   * left.
+   * The allocations that have changed, keyed by owner ID (for example, a container ID). A null
+   * value means that the owner has no addresses left.
    */
   readonly holders: ReadonlyMap<string, StoredAllocation | null>;
-  /** Returns the complete current state, which may include later changes. */
+  /**
+   * Returns the allocator's complete state at the time of the call. The result may include changes
+   * that were made after this `IpamChange` was created.
+   */
   snapshot(): IpamSnapshot;
 }
 
@@ -334,7 +375,8 @@ export interface RangeOwnerStatus {
   readonly free: number;
   readonly reachable: boolean;
   /**
-   * Milliseconds for which the peer has been unreachable during this run, or 0 if it is reachable.
+   * How long the peer has been unreachable, in milliseconds, or 0 if it is reachable. Time before
+   * the local router started is not counted.
    */
   readonly unreachableMs: number;
   /** Whether the peer's absence is expected, for example after a clean shutdown. */
@@ -352,7 +394,7 @@ export interface RangeConflictStatus {
   readonly reason: string;
 }
 
-/** An address in use here whose range belongs to another peer. */
+/** An address that is in use on this host but is in a range that another peer owns. */
 export interface StrandedAddressStatus {
   readonly ident: string;
   readonly cidr: NumericIpv4Cidr;
@@ -372,7 +414,10 @@ export interface DuplicateAddressStatus {
   readonly peerIdent: string;
 }
 
-/** An address that a device is using although no allocator assigned it. */
+/**
+ * An address that a device on the overlay is using although IPAM did not assign it, for example
+ * because it was configured manually.
+ */
 export interface UnmanagedAddressStatus {
   readonly address: Ipv4;
   readonly mac: Mac;
@@ -387,11 +432,11 @@ export interface IpamStatus {
   readonly universe: NumericIpv4Cidr;
   readonly universeAddresses: number;
   readonly defaultSubnet: NumericIpv4Cidr;
-  /** Number of addresses allocated from local ranges. */
+  /** Number of allocated addresses within the ranges that this peer owns. */
   readonly activeAddresses: number;
   /**
-   * Progress of the Paxos vote on the initial division of the range, or null if this peer is not
-   * waiting for that vote.
+   * Progress of the Paxos vote that first divides the allocation range among peers. Null if this
+   * peer is not waiting for that vote.
    */
   readonly vote: {
     readonly elector: boolean;
@@ -399,8 +444,9 @@ export interface IpamStatus {
     readonly quorum: number;
   } | null;
   /**
-   * The ranges in ring order. A range that wraps around is listed as two. Empty if there is no
-   * ring.
+   * The address ranges in the IPAM ring and their owners, in address order. A range that wraps
+   * around the end of the allocation range is listed as two ranges. The list is empty if there is
+   * no ring yet.
    */
   readonly entries: readonly {
     readonly token: Ipv4;
@@ -469,12 +515,16 @@ export interface IpamStateMachine extends GossipChannel {
   ): SnapshotRestoreOutcome;
 
   /**
-   * Requests an address. The result is delivered later in exactly one `complete` action, as it is
-   * for `claim`, `prime` and `takeOver`.
+   * Requests a free address, and returns the ID of the request. The result arrives later, when
+   * `pollAction` returns a `complete` action with that ID. `claim`, `prime` and `takeOver` deliver
+   * their results in the same way.
    */
   allocate(request: AllocateRequest, nowMs: number): IpamRequestId;
   claim(request: ClaimRequest, nowMs: number): IpamRequestId;
-  /** Starts the initial consensus if necessary, and completes once the range has been divided. */
+  /**
+   * Starts the vote that divides the allocation range among peers, if it is still needed. The
+   * request completes once the range has been divided.
+   */
   prime(nowMs: number): IpamRequestId;
   /**
    * Takes over the ranges of a dead peer, provided that all reachable v3 peers agree that it is
@@ -491,23 +541,24 @@ export interface IpamStateMachine extends GossipChannel {
   adopt(found: ExistingAllocation, nowMs: number): void;
   /**
    * Releases one address immediately.
-   * @throws {RequestError} `ipam-not-found` if the identifier does not have the address.
+   * @throws {RequestError} `ipam-not-found` if the address is not allocated to the workload
+   *   `ident`.
    */
   free(ident: string, address: Ipv4, nowMs: number): void;
   /**
-   * Releases all addresses of an identifier.
-   * @throws {RequestError} `ipam-not-found` if the identifier has no addresses.
+   * Releases all addresses that are allocated to the workload `ident`.
+   * @throws {RequestError} `ipam-not-found` if the workload has no addresses.
    */
   freeAll(ident: string, nowMs: number): void;
   /**
-   * Returns an identifier's addresses within a subnet (the default subnet if null), excluding the
-   * network and broadcast addresses.
+   * Returns the addresses of the workload `ident` that are within `subnet`. If `subnet` is null,
+   * the default subnet is used. The subnet's network and broadcast addresses are never returned.
    */
   lookup(ident: string, subnet: NumericIpv4Cidr | null): readonly NumericIpv4Cidr[];
   list(): readonly OwnedAddresses[];
   /**
-   * Returns the identifier that an address is allocated to on this host, or null if it is not
-   * allocated.
+   * Returns the ID of the local workload that the address is allocated to, or null if the address
+   * is not allocated on this host.
    */
   holderOf(address: Ipv4): string | null;
 
@@ -521,7 +572,10 @@ export interface IpamStateMachine extends GossipChannel {
    * Returns false if the report is ignored because too many such addresses are already recorded.
    */
   recordUnmanaged(unmanaged: UnmanagedAddressStatus, nowMs: number): boolean;
-  /** Returns all recorded unmanaged addresses. The caller should probe them again periodically. */
+  /**
+   * Returns the addresses that devices were found to be using although IPAM did not assign them.
+   * The caller should probe these addresses again periodically.
+   */
   unmanagedAddresses(): readonly UnmanagedAddressStatus[];
   /** Forgets an unmanaged address that no longer answers ARP requests. */
   forgetUnmanaged(address: Ipv4, nowMs: number): void;
@@ -531,7 +585,10 @@ export interface IpamStateMachine extends GossipChannel {
    * now.
    */
   cancelRequestsFor(ident: string, nowMs: number): void;
-  /** Handles the permanent removal of a workload. Releases its addresses if it was `watched`. */
+  /**
+   * Handles the permanent removal of a workload. Its addresses are released if they were requested
+   * with the `watched` option.
+   */
   workloadGone(ident: string, nowMs: number): void;
 
   /**
@@ -543,18 +600,19 @@ export interface IpamStateMachine extends GossipChannel {
   handlePeersChanged(nowMs: number): void;
 
   /**
-   * Handles a process stall or host suspend that lasted long enough for peer connections to time
-   * out. Allocation pauses until another range owner confirms the local ranges.
+   * Pauses allocation after the process has stalled or the host has been suspended. Other peers may
+   * have taken over this peer's address ranges in the meantime. Allocation resumes when another
+   * range owner confirms that they have not.
    * @param isCertain False if the only evidence of a stall is a jump in the wall clock. In that
-   *   case the pause has a short timeout.
+   *   case, the pause has a short timeout.
    */
   handleStall(nowMs: number, isCertain: boolean): void;
 
   handleTimeout(nowMs: number): void;
   nextTimeout(): TimerDeadline | null;
   /**
-   * Returns the next action, or null if there is none. The file header describes the ordering
-   * rules.
+   * Returns the next action for the caller to perform, such as a disk write or a message to send.
+   * Returns null if there is none. The caller must finish each action before it polls for the next.
    */
   pollAction(): IpamAction | null;
 

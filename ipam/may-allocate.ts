@@ -23,14 +23,20 @@ export interface AllocationPauseInputs {
    * automatic takeover is disabled.
    */
   readonly reclaimAfterMs: number | null;
-  /** Connected peers that have not confirmed the local ranges yet. */
+  /** Connected peers that have not yet confirmed that this peer owns its address ranges. */
   readonly awaited: ReadonlySet<PeerName>;
   hasConfirmed(peer: PeerName): boolean;
   /** Returns whether the peer is in the topology. */
   isKnown(peer: PeerName): boolean;
-  /** Returns the time at which an owner left the topology, or null if it is still present. */
+  /**
+   * Returns the time at which a peer that owns address ranges became unreachable, or null if that
+   * peer is still connected to the mesh.
+   */
   goneSinceMs(peer: PeerName): number | null;
-  /** Returns the peers that may vote on a takeover after a partition that began at `lostAtMs`. */
+  /**
+   * Returns the peers that may vote on taking over an unreachable peer's address ranges. `lostAtMs`
+   * is the time at which that peer became unreachable.
+   */
   electorate(lostAtMs: number): readonly PeerName[];
 }
 
@@ -38,7 +44,9 @@ export class AllocationPauseTracker {
   readonly #localPeer: PeerName;
   #reason: AllocationPauseReason | null = null;
   /**
-   * Deadline for another owner to confirm the local ranges, or null if no confirmation is needed.
+   * After a restart or a stall, allocation pauses until another peer confirms that this peer still
+   * owns its address ranges. This is the deadline for that confirmation, or null if no confirmation
+   * is needed.
    */
   #confirmDeadlineMs: number | null = null;
   #lastMajorityMs = 0;
@@ -88,8 +96,9 @@ export class AllocationPauseTracker {
     if (!owners.has(this.#localPeer)) return null;
     const majorityMissingMs = nowMs - this.#lastMajorityMs;
     if (reclaimAfterMs !== null && majorityMissingMs >= reclaimAfterMs / 2) {
-      // The majority may take over the local ranges before this peer reconnects, so require the
-      // ranges to be confirmed after reconnecting.
+      // This peer has been cut off from most other peers for so long that they may take over its
+      // address ranges. After it reconnects, it must not allocate until another peer confirms that
+      // it still owns those ranges.
       this.requireConfirmation(nowMs, 0);
       return 'isolated';
     }
@@ -106,8 +115,8 @@ export class AllocationPauseTracker {
   }
 
   /**
-   * Returns whether the unreachable peers form a majority of voters, and could therefore take over
-   * the local ranges.
+   * Returns whether this peer is on the minority side of a network partition. In that case, the
+   * unreachable peers have enough votes to take over this peer's address ranges.
    */
   #isCutOff(view: AllocationPauseInputs): boolean {
     if (view.reclaimAfterMs === null) return false;

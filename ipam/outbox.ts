@@ -15,8 +15,8 @@ import type {
 
 export class IpamActionQueue {
   /**
-   * The queued actions. BOUNDED by the number of actions that one input produces, because the
-   * caller drains the queue after each input.
+   * The queued actions. The caller drains the queue after every call to the allocator, so the queue
+   * is BOUNDED by the number of actions that one call produces.
    */
   #actions: IpamAction[] = [];
   #next = 0;

@@ -35,12 +35,15 @@ export interface RingGossipDeps {
   readonly handshakes: RangeHandshakeManager;
   readonly signatures: IpamSignatures;
   /**
-   * Called when the ring changes. If `isDisputed` is set, peers must confirm the local ranges
-   * again.
+   * Called when the IPAM ring changes. If `isDisputed` is true, the connected peers must be asked
+   * to confirm again that this peer owns its address ranges.
    */
   readonly onRingChanged: (nowMs: number, isDisputed: boolean) => void;
   readonly onBallot: (from: PeerName, ballot: TakeoverMessage, nowMs: number) => void;
-  /** Returns whether allocation is paused, in which case no space may be donated. */
+  /**
+   * Returns whether allocation is paused. While it is paused, no addresses may be given to other
+   * peers either.
+   */
   readonly isHeld: () => boolean;
   readonly count: (event: string) => void;
 }
@@ -69,8 +72,8 @@ type ReceivedRing = NonNullable<IpamGossipState['ring']>;
 type StateWithRing = IpamGossipState & { readonly ring: ReceivedRing };
 
 /**
- * How a state was delivered: by a neighbour's gossip, by a possibly relayed broadcast, or by
- * unicast.
+ * How an IPAM message arrived. `gossip` comes directly from a neighbour, `broadcast` may have been
+ * relayed by other peers, and `unicast` was addressed to this peer alone.
  */
 type Delivery = 'gossip' | 'broadcast' | 'unicast';
 
@@ -78,7 +81,10 @@ export class RingGossip {
   readonly #localPeer: PeerName;
   readonly #deps: RingGossipDeps;
   #ringDigest = { revision: -1, digest: 0n };
-  /** The most recently encoded ping, reused for all pings sent at the same instant. */
+  /**
+   * The most recently encoded ping message, with the time at which it was encoded. It is reused
+   * when several peers are pinged at the same time.
+   */
   #ping: { readonly atMs: number; readonly payload: Uint8Array } | null = null;
 
   constructor(localPeer: PeerName, deps: RingGossipDeps) {
@@ -133,7 +139,7 @@ export class RingGossip {
   }
 
   /**
-   * Handles a broadcast state.
+   * Handles IPAM state that another peer has broadcast.
    * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
    */
   handleBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): void {
@@ -177,9 +183,9 @@ export class RingGossip {
   }
 
   /**
-   * Sends an IPAM state without a ring, which prompts both legacy and v3 peers to reply. The
-   * message describes only this host, so it is small. Its encoding is reused when thousands of
-   * peers connect simultaneously.
+   * Prompts a peer to send its IPAM state, which reveals whether it runs Weave Net 2 or version 3.
+   * The ping is an IPAM message without a ring, to which both versions reply. The encoded message
+   * is cached, because thousands of peers may connect at the same time.
    */
   ping(to: PeerName, nowMs: number): void {
     if (this.#ping?.atMs !== nowMs) {
@@ -223,9 +229,9 @@ export class RingGossip {
 
   #handleState(state: IpamGossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
     const { peers, allocationState, election, handshakes, signatures, count } = this.#deps;
-    // A peer with a host key never sends a state in the legacy format, so such a message is forged.
-    // Broadcasts are exempt, because a legacy peer that relays a broadcast replaces the payload
-    // with its own state.
+    // A peer with a host key runs version 3, so a message from it in the Weave Net 2 format must be
+    // forged. This check does not apply to broadcasts. A Weave Net 2 peer that relays a broadcast
+    // replaces the payload with its own state.
     if (state.v3 === null && delivery !== 'broadcast' && signatures.hasKey(sender)) {
       count('ipam-messages-forged');
       return;
@@ -258,8 +264,8 @@ export class RingGossip {
       // Don't count the sender of a ping as a Paxos voter. Observers and peers with a different
       // allocation range also send pings.
       const isPing = delivery === 'unicast' && state.paxos?.length === 0;
-      // Reply with the ring only to a legacy peer. A v3 peer requests the ring during the range
-      // handshake.
+      // The sender has no IPAM ring. If it runs Weave Net 2, reply with the local ring. A v3 peer
+      // does not need this reply, because it requests the ring in its handshake message.
       if (hasRing && isAddressed && !(handshakes.isOn && state.v3 !== null)) {
         this.sendRing(sender, nowMs);
       } else if (hasRing || isPing) return;
@@ -307,7 +313,10 @@ export class RingGossip {
     this.#refuse(error, ring, peer, nowMs);
   }
 
-  /** Replaces the local ring with an independently created ring that takes precedence. */
+  /**
+   * Replaces the local IPAM ring with another peer's ring. This happens when the two rings were
+   * created independently and the other ring has been chosen as the one to keep.
+   */
   #adoptRing(ring: ReceivedRing, writer: PeerName, nowMs: number): void {
     const { allocationState, outbox, peers, count } = this.#deps;
     try {
@@ -377,7 +386,10 @@ export class RingGossip {
     }
   }
 
-  /** Serves deferred space requests from peers that are now ready to receive a transfer. */
+  /**
+   * Answers other peers' requests for free addresses that had to be postponed and can now be
+   * served.
+   */
   answerRequests(nowMs: number): void {
     for (const { peer, range } of this.#deps.handshakes.takeRequests()) {
       this.#handleSpaceRequest(range, peer, nowMs);

@@ -112,8 +112,8 @@ function summarize(inputs: IpamStatusInputs): string {
     if (![...ring.owners()].some((peer) => peers.known.has(peer))) {
       return "all IP ranges owned by unreachable peers - see 'weave ipam check'";
     }
-    // The summary only mentions a pause that is caused by isolation. Unlike other pauses, it
-    // persists and needs an operator's attention.
+    // Allocation can be paused for several reasons, but the summary only mentions isolation from
+    // other peers. That is the only pause that persists and needs an operator's attention.
     if (held === 'isolated') return 'allocation paused: most range owners are unreachable';
     return requests.allocates.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
   }
@@ -187,8 +187,9 @@ const listDuplicates = (inputs: IpamStatusInputs): DuplicateAddressStatus[] =>
   listShared(inputs).filter((one) => !isMigration(one, inputs));
 
 /**
- * Returns whether a duplicate is caused by a VM migration. The previous host may still hold the
- * address, and may not have reported the VM's identifier yet.
+ * Returns whether an address appears on two hosts only because a VM has migrated between them. This
+ * is assumed if the address belongs to a VM here, and the other host reports the same VM. It is
+ * also assumed if the other host is a v3 peer that has not named its workload yet.
  */
 const isMigration = (
   { ident, peer, peerIdent }: DuplicateAddressStatus,

@@ -1,6 +1,6 @@
 /**
- * Timeouts and sizes that the protocol leaves to the implementation. `LEGACY_IPAM_TUNING` has the values
- * of Weave Net 2, which tests use to replay recorded Weave Net 2 runs.
+ * Timeouts and sizes that the IPAM protocol leaves to the implementation. `LEGACY_IPAM_TUNING` has
+ * the values that Weave Net 2 uses. Tests need those values to replay recordings of Weave Net 2.
  */
 import { PEER_LEAVE_VERSION_INCREMENT, TAKEOVER_VERSION_INCREMENT } from './ring/ring.js';
 import {
@@ -11,20 +11,24 @@ import {
 
 export interface IpamTuning {
   /**
-   * Minimum interval between updates of the free-address counts in the ring. A range that becomes
-   * exhausted, or stops being exhausted, is updated immediately.
+   * Minimum interval between updates of the free-address counts that this peer publishes in the
+   * IPAM ring. A count is updated immediately if it falls to zero or rises from zero.
    */
   readonly freeReportMs: number;
-  /** How long to wait for other owners to confirm the local ranges after a restart. */
+  /**
+   * After a restart, how long to pause allocation while waiting for another peer to confirm that
+   * this peer still owns its address ranges.
+   */
   readonly startHoldMs: number;
   /**
-   * How long to wait for other owners to confirm the local ranges after a process stall. This is
-   * longer than `startHoldMs`, because peers may be slow to reconnect.
+   * After the process has stalled, how long to pause allocation while waiting for another peer to
+   * confirm that this peer still owns its address ranges. This is longer than `startHoldMs`,
+   * because peers may be slow to reconnect.
    */
   readonly stallHoldMs: number;
   /**
-   * Whether connected peers must confirm the local ranges before allocation. See
-   * range-handshake.ts.
+   * Whether this peer waits for all connected peers to confirm that it owns its address ranges
+   * before it allocates from them. See range-handshake.ts.
    */
   readonly handshakeEnabled: boolean;
   /**
@@ -33,11 +37,14 @@ export interface IpamTuning {
    */
   readonly restingAddresses: number;
   /**
-   * Maximum number of addresses to donate when another peer claims a single address in a local
-   * range.
+   * When another peer asks for one specific address, it is given a block of addresses around it.
+   * This is the maximum number of addresses in that block.
    */
   readonly claimBlockSize: number;
-  /** Amount by which a takeover increments the versions of ring entries. */
+  /**
+   * The amount that is added to the version of each IPAM ring entry that is taken over from a dead
+   * peer.
+   */
   readonly takeOverIncrement: number;
   /** Resolves an ownership conflict between two v3 peers. */
   readonly resolve: (conflict: RingConflict) => RingConflictResolution;

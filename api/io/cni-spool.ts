@@ -25,9 +25,11 @@ export function createSpoolDirectory(spoolDir: string): void {
 }
 
 /**
- * Writes a request to the spool directory and syncs it to disk. Does nothing if the directory is
- * missing. The directory exists from the first pod's start until Weave Net is uninstalled, so
- * without it there are no addresses to release.
+ * Queues a CNI request by writing it to the spool directory and syncing it to disk.
+ *
+ * Does nothing if the directory is missing. The directory is created when the first pod starts and
+ * is only removed on uninstall, so a missing directory means that there are no addresses to
+ * release.
  * @param key The attachment ID. A later request with the same key replaces this request.
  */
 export function spoolRequest(spoolDir: string, key: string, request: unknown): void {

@@ -38,7 +38,8 @@ export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApi
         } catch (error) {
           const reason = classifyRequestFailure(errorCode(error));
           if (reason === null) throw error;
-          // The request may already have been executed, so do not retry it at the next endpoint.
+          // If the connection was established, the router may already have executed the request. It
+          // is therefore not safe to retry the request at the next endpoint.
           if (isConnected) throw new RouterUnreachableError(reason, [formatApiAddress(endpoint)]);
           // Report a timeout or permission error in preference to a refused connection, which is
           // less informative.

@@ -12,7 +12,9 @@ import { readFileSync } from 'node:fs';
  */
 export function isTcpListenerTrusted(port: number): boolean {
   const hex = port.toString(16).toUpperCase().padStart(4, '0');
-  // Columns: slot, local address, remote address, state (0A is LISTEN), three skipped columns, UID.
+  // Match the lines of /proc/net/tcp for sockets that listen on this port, and capture the owner's
+  // UID. The columns are: slot, local address, remote address, state (0A is LISTEN), three
+  // irrelevant columns, and UID.
   const line = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} \\S+ 0A(?: +\\S+){3} +(\\d+) `, 'gm');
   const users = ['/proc/net/tcp', '/proc/net/tcp6'].flatMap((path) =>
     [...read(path).matchAll(line)].map(([, user]) => Number(user)),

@@ -3,9 +3,9 @@ import { existsSync, readdirSync, rmSync } from 'node:fs';
 import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFileName } from '../host-resources.js';
 
 /**
- * Returns the paths of all state files and their backups. Weave Net 2 databases are included,
- * because they would otherwise be imported again. The lock file is excluded, because another router
- * may be waiting on it.
+ * Returns the paths of the files to delete in order to erase the router's state, including backups.
+ * Weave Net 2 databases are included, because the router would otherwise import them again. The
+ * lock file is excluded, because another router may be waiting on it.
  */
 export function listStateFiles(dbPrefix: string): string[] {
   const nameAt = dbPrefix.lastIndexOf('/') + 1;

@@ -34,7 +34,9 @@ import { ResolvConfWatcher } from './resolv-conf-file.js';
 import { DnsClientAllowlist } from './served-networks.js';
 
 export interface DnsServerOptions {
-  /** The local domain, in canonical form. */
+  /**
+   * The DNS domain that this server is authoritative for, in lower case and with a trailing dot.
+   */
   readonly domain: string;
   readonly listen: DnsListenOptions;
   readonly ttlSeconds: number;
@@ -67,7 +69,10 @@ export interface DnsServerStatus {
   readonly loops: readonly string[];
   /** Upstream resolvers that have failed to answer several consecutive queries. */
   readonly silent: readonly string[];
-  /** Path of resolv.conf if it lists no usable resolvers, and null otherwise. */
+  /**
+   * The path of resolv.conf if that file lists no usable upstream resolvers, so that a warning can
+   * name it. Null if there is no such problem.
+   */
   readonly emptyResolvConf: string | null;
   readonly counts: DnsCounterSnapshot;
 }
@@ -164,7 +169,8 @@ export class DnsServer {
     if (this.#networks.refresh()) this.#limits.forget();
     const before = this.#listeners.addresses;
     await this.#listeners.refresh();
-    // Refilter the upstream resolvers, so that this server never forwards queries to itself.
+    // If the listening addresses have changed, filter the list of upstream resolvers again. This
+    // ensures that the server never forwards queries to one of its own addresses.
     if (this.#listeners.addresses.join() !== before.join()) {
       this.#setUpstreams(this.#configured);
       this.#deps.onAddresses?.(this.#listeners.addresses);
@@ -299,7 +305,8 @@ export class DnsServer {
     const { log } = this.#deps;
     const isNew = servers !== this.#configured;
     this.#configured = servers;
-    // resolv.conf can only point at this server if clients reach it on port 53.
+    // Entries in resolv.conf always refer to port 53. If this server uses another port, an entry
+    // with one of its addresses refers to a different DNS server and need not be skipped.
     const ownAddresses = new Set(this.#clientPort === DNS_PORT ? this.#listeners.addresses : []);
     const usable = servers.filter(
       (server) => isNameServerAddress(server) && !ownAddresses.has(server),

@@ -1,10 +1,11 @@
 /**
  * Forwards queries for external names to the host's resolvers. The preferred resolver is queried
- * first, and the next one if it is slow or returns an error. The first good response is relayed
- * unchanged, except that its ID is restored and it is truncated if it is too large for the client.
- * Source: docs/reference/weavedns.md 9, 13 (11, 12).
+ * first. If it returns an error or does not respond within one second, the next resolver is queried
+ * too. Each resolver is tried at most twice.
  *
- *   query ──> server 1 … 1 s … server 2 … 1 s … server 1 again …  until 5 s
+ * The first good response is relayed to the client, with the client's query ID restored. It is
+ * truncated if it is too large for the client.
+ * Source: docs/reference/weavedns.md 9, 13 (11, 12).
  */
 import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -53,7 +54,10 @@ export interface ForwardedQueryClient {
 export class DnsForwarder {
   readonly #options: DnsForwarderOptions;
   readonly #deps: DnsForwarderDeps;
-  /** The client of each pending query. BOUNDED by MAX_PENDING. */
+  /**
+   * Maps the abort controller of each pending query to the address of the client that sent it.
+   * BOUNDED by MAX_PENDING.
+   */
   readonly #pending = new Map<AbortController, string>();
   #closed = false;
 
@@ -63,8 +67,8 @@ export class DnsForwarder {
   }
 
   /**
-   * Forwards a well-formed query. Returns the response with the client's query ID, or the error
-   * code to send instead.
+   * Forwards a well-formed query to the upstream resolvers. Returns the response to send to the
+   * client. If there is no response, returns the DNS error code to send instead.
    */
   async forward(query: Buffer, forwarded: ForwardedQueryClient): Promise<Buffer | Rcode> {
     const { counters } = this.#deps;
@@ -118,8 +122,9 @@ export class DnsForwarder {
   }
 
   /**
-   * Queries the resolvers. Returns the first good response, or else the first error response, or
-   * null if none replied.
+   * Sends the query to the upstream resolvers, one after another, and returns the first successful
+   * response. If no resolver succeeds, returns the first error response. Returns null if no
+   * resolver replied at all.
    */
   async #queryResolvers(
     query: Buffer,
@@ -157,7 +162,9 @@ export class DnsForwarder {
       if (first.answer === null) continue;
       if (!isRetryableError(first.answer)) return first.answer;
       errorResponse ??= first.answer;
-      // Skip the second round after an error response, because the servers would only repeat it.
+      // Each resolver is normally queried twice, in case a datagram was lost. Skip the second
+      // attempts once an error response has arrived, because the resolvers would only repeat the
+      // error.
       if (left.length <= servers.length) left = [];
     }
     return errorResponse;
@@ -176,7 +183,8 @@ export class DnsForwarder {
       upstreams.noteAnswer(server);
       const isTruncated = transport === 'udp' && ((answer[2] as number) & TC) !== 0;
       if (!isTruncated || limitBytes <= DEFAULT_DNS_UDP_PAYLOAD_BYTES) return answer;
-      // The response was truncated, but the client may accept more, so retry over TCP.
+      // The resolver truncated its UDP response, but the client accepts more than the default 512
+      // bytes. Fetch the full response over TCP.
       return await this.#exchange(query, server, 'tcp', signal).catch(() => answer);
     } catch (error) {
       if (signal.aborted) return null;
@@ -195,7 +203,10 @@ function failureOf(error: unknown): DnsUpstreamFailure {
 
 const rcodeOf = (answer: Buffer): number => (answer[3] as number) & 15;
 
-/** Returns whether a response is an error that another resolver might not return. */
+/**
+ * Returns whether a response reports a failure of this particular resolver, so that another
+ * resolver is worth trying.
+ */
 function isRetryableError(answer: Buffer): boolean {
   const rcode = rcodeOf(answer);
   return rcode === RCODES.SERVFAIL || rcode === RCODES.REFUSED || rcode === RCODES.NOTIMP;

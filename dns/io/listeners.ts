@@ -28,8 +28,8 @@ export interface DnsListenOptions {
   readonly host: string | null;
   readonly port: number;
   /**
-   * The port that clients query. If it differs from `port`, nftables redirects the queries and only
-   * bridge addresses are served.
+   * The port to which clients send their queries. If it differs from `port`, nftables redirects the
+   * queries to `port`. In that case, the server listens only on bridge addresses and on loopback.
    */
   readonly clientPort?: number;
   /** The overlay bridge's name, followed by any Docker bridges that have non-standard names. */
@@ -121,7 +121,7 @@ export class DnsListeners {
     const isTaken = portsInUse(clientPort);
     const isServed = ({ interfaceName: name, address, isIpv4 }: LocalAddress): boolean =>
       name === overlay ||
-      // Processes on the host query the listening port directly over loopback.
+      // Also listen on loopback, so that processes on the host can query the server directly.
       address === LOOPBACK ||
       (isIpv4 && isDockerBridge(name, docker) && (this.#open.has(address) || !isTaken(address)));
     return addresses
@@ -170,10 +170,12 @@ export class DnsListeners {
 }
 
 /**
- * Returns a function that tests whether a UDP socket is already bound to this port on an IPv4
- * address or the wildcard address.
- * Source: proc_net(5). Addresses are hexadecimal in host byte order, assumed here to be
+ * Reads the kernel's UDP socket tables, and returns a function that tests whether `port` is taken
+ * on a given IPv4 address. A socket that is bound to the wildcard address counts for every address.
+ *
+ * The tables list addresses in hexadecimal and in host byte order, which is assumed to be
  * little-endian.
+ * Source: proc_net(5).
  */
 function portsInUse(port: number): (address: string) => boolean {
   const end = `:${port.toString(16).toUpperCase().padStart(4, '0')}`;

@@ -19,7 +19,10 @@ export interface QueryUpstreamOptions {
   readonly signal: AbortSignal;
 }
 
-/** Completes the exchange. Calls after the first are ignored. */
+/**
+ * A callback that ends an upstream query with its response or an error. Only the first call has any
+ * effect.
+ */
 type Finish = (result: Buffer | WeaveError) => void;
 
 const unreachable = (error: Error): WeaveError =>
@@ -69,7 +72,8 @@ function overUdp(
       if (error !== null) finish(unreachable(error));
     });
   });
-  // A connected socket receives only from the resolver, and reports ICMP errors (port closed).
+  // Connect the UDP socket, so that it only accepts datagrams from this resolver. A connected
+  // socket also reports ICMP errors such as "port unreachable".
   socket.connect(port, address);
   return () => socket.close();
 }

@@ -112,8 +112,8 @@ function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void
       socket.setTimeout(IDLE_TIMEOUT_MS);
       handle(message, client, reply);
     }
-    // The receive buffer is BOUNDED by pausing reads while too many queries are pending or the
-    // client is not reading.
+    // Stop reading from the socket while too many queries are pending, or while the client is not
+    // reading its responses. The receive buffer is BOUNDED by this backpressure.
     if (outstanding >= MAX_OUTSTANDING || socket.writableNeedDrain) socket.pause();
     else socket.resume();
   };

@@ -1,9 +1,10 @@
 /**
  * Encodes and decodes the payloads of the Weave Net 2 `nameserver` gossip channel, which carries
- * only A records.
- * Source: docs/reference/weavedns.md 4.1.
+ * only A records. Each payload is a struct in Go's gob encoding, with these fields:
  *
  *   {Timestamp, Entries: [{ContainerID, Origin, Addr, Hostname, Version, Tombstone}]}
+ *
+ * Source: docs/reference/weavedns.md 4.1.
  */
 import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
 import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/ipv4.js';

@@ -32,15 +32,15 @@ import { nameserverGossipCodec } from './gossip-codec.js';
  */
 const ENTRIES_PER_MESSAGE = 5_000;
 /**
- * Approximate memory used per queued entry. Only a reference is counted, because the entry itself
- * is shared with the name table.
+ * Estimated memory that one DNS entry uses while it is queued for gossip. The estimate excludes the
+ * entry object itself, which is shared with the name table.
  */
 const BYTES_PER_ENTRY = 150;
 /** Size of the chunks in which a large message is processed. */
 const PART_BYTES = 32 * 1024;
 /**
- * An update with more entries than this is treated as a bulk transfer, because neighbours probably
- * have most of the entries already.
+ * A gossip update with more DNS entries than this is marked as a bulk transfer (see `isBulk`).
+ * Neighbours probably have most of the entries in such an update already.
  */
 const MAX_UPDATE_ENTRIES = 32;
 
@@ -53,7 +53,10 @@ export class DnsGossipUpdate implements GossipData {
   /** The message's timestamp, in Unix seconds. */
   #timestamp: number;
   #encoded: readonly Uint8Array[] | null = null;
-  /** Whether this object belongs to a single connection, so that `merge` may modify it in place. */
+  /**
+   * Whether this update is queued for only one connection. If so, `merge` may modify it in place
+   * instead of making a copy.
+   */
   #isExclusive = false;
 
   constructor(entries: Iterable<DnsNameEntry>, timestamp: number) {
@@ -62,7 +65,10 @@ export class DnsGossipUpdate implements GossipData {
     this.#timestamp = timestamp;
   }
 
-  /** Encodes the update, and caches the result for all neighbours. */
+  /**
+   * Encodes the update as gossip payloads. The result is cached, because the same update is usually
+   * sent to several neighbours.
+   */
   encode(): Iterable<Uint8Array> {
     this.#encoded ??= this.#encode();
     return this.#encoded;
@@ -115,12 +121,16 @@ export interface DnsGossipChannelDeps {
 class NameChannel implements GossipChannel {
   readonly name = nameserverGossipCodec.channel;
   /**
-   * The channel's state, split into one part per origin peer for digest comparison. Peers that
-   * publish signed name records are excluded.
+   * Lets neighbours compare one hash per host, so that only the DNS entries of hosts whose hashes
+   * differ are sent. Hosts that publish their names as signed records are left out, because the
+   * record store replicates those names.
    */
   readonly parts: DigestComparableState;
   readonly #deps: DnsGossipChannelDeps;
-  /** Cached digest of each origin's entries. BOUNDED by the number of origins in the table. */
+  /**
+   * A cached hash of the DNS entries that each peer has registered. BOUNDED by the number of peers
+   * that have entries in the name table.
+   */
   readonly #digests = new Map<PeerName, { readonly revision: number; readonly digest: bigint }>();
 
   constructor(deps: DnsGossipChannelDeps) {
@@ -147,8 +157,9 @@ class NameChannel implements GossipChannel {
   }
 
   /**
-   * Merges a broadcast, and relays it with the origin's timestamp so that other peers can detect
-   * clock skew.
+   * Merges broadcast DNS entries into the name table, and returns the entries to relay. The relayed
+   * message keeps the original sender's timestamp, so that other peers can check that sender's
+   * clock.
    */
   onGossipBroadcast(payload: Uint8Array, _source: PeerName, nowMs: number): GossipData | null {
     const message = nameserverGossipCodec.decode(payload);
@@ -188,8 +199,9 @@ class NameChannel implements GossipChannel {
   }
 
   /**
-   * Returns a digest of the live entries, or 0 if there are none. Tombstones are excluded, because
-   * peers expire them at different times and a peer that never had the name does not need them.
+   * Returns a hash of the live A records, or 0 if there are none. Tombstones (markers for deleted
+   * names) are excluded, because peers expire them at different times. A peer that never had the
+   * name does not need its tombstone either.
    */
   #digest(entries: Iterable<DnsNameEntry>): bigint {
     const live = [...entries].filter(

@@ -1,7 +1,12 @@
 /**
- * Keeps this peer's copy of the ring, its free space and its allocations consistent with each
- * other. Every allocated address is in one of three states: in a local range and marked as used,
- * stranded (in a range that another peer owns), or outside the allocation range.
+ * Keeps three data structures consistent with each other: this peer's copy of the IPAM ring (which
+ * records the owner of each address range), its free address space, and its table of allocated
+ * addresses.
+ *
+ * Every allocated address is in one of three states:
+ * - It is in a range that this peer owns, and is marked as used.
+ * - It is in a range that another peer owns. Such an address is called "stranded".
+ * - It is outside the network's allocation range.
  * Source: docs/reference/ipam.md 1, 4.4.
  */
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
@@ -50,8 +55,9 @@ export interface AllocationStateDeps {
    */
   readonly isHeldBy: (peer: PeerName, address: number) => boolean;
   /**
-   * Returns whether the claim of `peer` to the address overrides the local ring. This is the case
-   * if the owner in the local ring, `silent`, has never responded.
+   * Returns whether to accept `peer` as the owner of the address, although the local IPAM ring
+   * lists `silent` as the owner. This is true if `peer` claims the address and `silent` has never
+   * responded.
    */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
   readonly support: (nowMs: number) => OwnershipVoteResult;
@@ -67,8 +73,8 @@ type ReceivedRing = NonNullable<IpamGossipState['ring']>;
 export interface RingMergeOutcome {
   readonly isChanged: boolean;
   /**
-   * Whether another peer claims, or recently owned, one of the local ranges. If so, peers must
-   * confirm the local ranges again.
+   * Whether another peer claims, or recently owned, an address range that this peer owns. If so,
+   * the connected peers must confirm this peer's ownership again before it allocates addresses.
    */
   readonly isDisputed: boolean;
 }
@@ -81,11 +87,14 @@ export class AllocationState {
   readonly #options: AllocationStateOptions;
   readonly #deps: AllocationStateDeps;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
-  /** Whether the current merge found another owner for a local range. */
+  /**
+   * Whether the IPAM ring merge in progress has found that another peer claims one of this peer's
+   * address ranges.
+   */
   #isDisputed = false;
   /**
-   * Whether the current merge found an ownership conflict that is still awaiting the votes of the
-   * other range owners.
+   * Whether the IPAM ring merge in progress has found an ownership conflict that cannot be decided
+   * yet. The other range owners must first vote on who owns the range.
    */
   #isUndecided = false;
 
@@ -98,8 +107,9 @@ export class AllocationState {
   }
 
   /**
-   * Updates the free space to match the ring, and marks allocated addresses that are now in another
-   * peer's range as stranded. Call this after every ring change.
+   * Updates the free address space to match the IPAM ring. Call this after every change to the
+   * ring. If an allocated address is now in another peer's range, it is marked as stranded, so that
+   * this peer will ask for it back.
    */
   syncWithRing(): void {
     const lost = this.space.setOwned(this.ring.rangesOf(this.#options.localPeer));
@@ -113,7 +123,10 @@ export class AllocationState {
     }
   }
 
-  /** Rebuilds the free space from the ring and the restored allocations after a restart. */
+  /**
+   * Rebuilds the free address space after a restart, from the IPAM ring and the allocations that
+   * were loaded from disk.
+   */
   rebuildFreeSpace(): void {
     this.space.setOwned(this.ring.rangesOf(this.#options.localPeer));
     for (const address of this.owned.heldWithin([this.ring.range])) {
@@ -129,16 +142,16 @@ export class AllocationState {
   }
 
   /**
-   * Transfers ownership of addresses in the local ranges to the peer that is using them. Addresses
-   * that are also allocated on this host are not transferred. Returns whether the ring changed.
+   * Gives `peer` ownership of addresses that it is already using but that this peer owns. An
+   * address is skipped if it is also allocated on this host. Returns whether the IPAM ring changed.
    */
   transferUsed(peer: PeerName, ranges: readonly AddressRange[]): boolean {
     let isChanged = false;
     for (const range of ranges) {
       if (!rangesOverlap(range, this.ring.range)) continue;
       for (const part of this.space.freeWithin(range)) {
-        // Each transfer permanently adds up to two ring entries, so stop when the ring is half
-        // full.
+        // Each transfer permanently adds up to two entries to the IPAM ring. Stop once the ring has
+        // reached half of its maximum size.
         if (this.ring.entries.length > MAX_RING_ENTRIES / 2) return isChanged;
         this.space.remove(part);
         this.ring.grant(part, peer);
@@ -150,9 +163,10 @@ export class AllocationState {
   }
 
   /**
-   * Returns whether these ring entries transfer a departing peer's ranges to this peer. The
-   * departing peer's workloads may still be using addresses in those ranges, and the message that
-   * lists those addresses may have been lost.
+   * Returns whether these IPAM ring entries give this peer the address ranges of a peer that is
+   * leaving the network. Such ranges are not safe to allocate from yet, because workloads on the
+   * leaving peer may still use addresses in them. The message that lists those addresses may have
+   * been lost.
    */
   #inherits(entries: readonly RingEntry[]): boolean {
     const before = new Map(this.ring.entries.map((entry) => [entry.token, entry]));
@@ -165,10 +179,12 @@ export class AllocationState {
   }
 
   /**
-   * Corrects the ring of a newly joined host when two live peers claim the same addresses. Normally
-   * the first claim received wins. Because that claim may be false, a new host instead adopts the
-   * owner that most of its neighbours report. A host that owns ranges never does this, because
-   * other peers rely on its vote. Returns whether the local ring changed.
+   * Corrects the IPAM ring of a newly joined host when two live peers claim the same addresses.
+   * Returns whether the local ring changed.
+   *
+   * Normally, a host accepts the first ownership claim that it receives, but that claim may be
+   * false. A new host therefore switches to the owner that most of its neighbours report. A host
+   * that already owns ranges never switches, because other peers rely on its vote.
    */
   #settleDisputes(received: ReceivedRing): boolean {
     const { isHeldBy, noteCopy, isMisled } = this.#deps;
@@ -218,8 +234,8 @@ export class AllocationState {
     });
     this.conflicts.settle(received.peer, nowMs);
     if (this.#isUndecided) this.#deps.askOwners(nowMs);
-    // If a peer has a newer version of a locally owned ring entry, either the state on disk was
-    // stale or the entry is forged.
+    // `raised` means that the sender had a newer version of a ring entry that this peer owns.
+    // Either this peer loaded stale state from disk, or the received entry is forged.
     const isStale = raised && support !== 'most';
     const isDisputed = this.#isDisputed || isStale || this.#inherits(entries);
     if (!changed && !raised) return { isChanged: isCorrected, isDisputed };
@@ -232,19 +248,25 @@ export class AllocationState {
     return { isChanged: true, isDisputed };
   }
 
-  /** Writes the local free-address counts into the ring. Returns whether the ring changed. */
+  /**
+   * Updates the number of free addresses in each IPAM ring entry that this peer owns. Returns
+   * whether the ring changed.
+   */
   reportFree(nowMs: number): boolean {
     const isDue = nowMs - this.#reportedAtMs >= this.#options.tuning.freeReportMs;
     if (isDue) this.#reportedAtMs = nowMs;
     return this.ring.reportFree(
       (range) => this.space.countFree(range),
-      // Between periodic reports, recount only if the range has run out of free addresses or has
-      // regained some. That check is much cheaper than counting.
+      // Counting free addresses is expensive, so it is normally done only periodically. Count early
+      // only if the range has just become full, or has just stopped being full.
       (before, ranges) => isDue || before > 0 !== ranges.some((r) => this.space.hasFree(r)),
     );
   }
 
-  /** Allocates a free, undisputed address within the range. Returns null if there is none. */
+  /**
+   * Allocates a free address within the range, skipping addresses whose ownership is disputed.
+   * Returns null if no address is available.
+   */
   takeAddress(range: AddressRange): Ipv4 | null {
     for (const part of this.#undisputed(range)) {
       const address = this.space.allocate(part);
@@ -259,7 +281,8 @@ export class AllocationState {
    * address is unusable and is never donated.
    */
   donate(range: AddressRange): AddressRange | null {
-    // A donation adds up to two tokens, and peers reject rings larger than MAX_RING_ENTRIES.
+    // Giving a block to another peer adds up to two entries to the IPAM ring. Refuse if the ring
+    // could then exceed MAX_RING_ENTRIES, because other peers would reject it.
     if (this.ring.entries.length > MAX_RING_ENTRIES - 2) return null;
     const isSubnet = rangeSize(range) >= MIN_SUBNET_ADDRESSES;
     const inner = { start: range.start + 1, end: range.end - 1 };
@@ -275,7 +298,9 @@ export class AllocationState {
     return null;
   }
 
-  /** Releases an address. Returns false if it was not allocated to the identifier. */
+  /**
+   * Releases an address. Returns false if the address was not allocated to the workload `ident`.
+   */
   release(ident: string, address: Ipv4): boolean {
     if (!this.owned.remove(ident, address)) return false;
     this.space.free(address);
@@ -293,7 +318,8 @@ export class AllocationState {
     const holder = this.owned.holderOf(cidr.address);
     if (holder === ident && watched) this.owned.watch(holder);
     if (holder === ident || (holder !== undefined && ident === ANONYMOUS_OWNER_ID)) return;
-    // The observed owner takes precedence over the stored owner, which may be stale.
+    // The allocation table assigns this address to a different workload, but that entry may be
+    // stale. Reassign the address to the workload that was seen using it.
     if (holder !== undefined) this.release(holder, cidr.address);
     this.owned.add(ident, cidr, watched);
     if (this.isInUniverse(cidr.address) && !this.space.claim(cidr.address)) {
@@ -305,16 +331,19 @@ export class AllocationState {
     return rangeContains(this.ring.range, address);
   }
 
-  /** Returns the parts of the range that are neither disputed nor blocked. */
+  /**
+   * Returns the parts of the range that are safe to allocate from. This excludes ranges with an
+   * ownership conflict, and addresses that other peers or devices are using.
+   */
   #undisputed(range: AddressRange): readonly AddressRange[] {
     const excluded = [...this.conflicts.ranges, ...this.#deps.blocked()];
     return excluded.length === 0 ? [range] : subtractRanges([range], excluded);
   }
 
   /**
-   * Returns the size of the block to donate when a peer claims a single address. The size is a
-   * small fraction of the free space, so that repeated claims cannot exhaust a peer that owns
-   * little.
+   * Returns how many addresses to give to a peer that has asked for one specific address. The
+   * result is a small fraction of the local free space, so that repeated requests cannot use up all
+   * of this peer's addresses.
    */
   #blockSize(): number {
     const most = this.#options.tuning.claimBlockSize;
@@ -348,9 +377,9 @@ export class AllocationState {
       });
       return resolution;
     }
-    // A legacy peer took over the range while this peer was unreachable, and will allocate from it
-    // regardless. Give up the range, and individually reclaim the addresses that are still in use
-    // here.
+    // A `newer` conflict means that a Weave Net 2 peer took over the range while this peer was
+    // unreachable. That peer will allocate from the range in any case, so give the range up.
+    // Addresses that are still in use on this host are later requested back one by one.
     if (conflict.kind === 'newer') {
       count('ipam-conflicts-resolved');
       warn('IP range was taken over by a Weave Net 2 peer; giving it up', {

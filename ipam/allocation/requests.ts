@@ -33,11 +33,15 @@ import type { AllocationState } from './allocation-state.js';
 import { FreeSpaceRequestTracker } from './space-searches.js';
 
 const MAX_REQUESTS = 20_000;
-/** Number of attempts after which a claim fails if the address's owner is unreachable. */
+/**
+ * Maximum number of attempts to claim a specific address while the peer that owns it is
+ * unreachable. After that, the request fails.
+ */
 const MAX_CLAIM_TRIES = 6;
 /**
- * Maximum number of stranded addresses (in use here, but in another peer's range) to request from
- * their owners per tick.
+ * An address that is in use on this host may be in a range that another peer owns. The allocator
+ * asks that peer to transfer the address. This constant limits the number of such requests in each
+ * periodic allocator tick.
  */
 const MAX_STRANDED_REQUESTS_PER_TICK = 64;
 
@@ -48,7 +52,10 @@ export interface PendingAllocationRequest {
 }
 
 export interface PendingClaimRequest extends ClaimRequest {
-  /** Number of attempts so far, incremented on every tick. */
+  /**
+   * Number of attempts made so far to claim the address. It is incremented every
+   * IPAM_TICK_INTERVAL_MS.
+   */
   tries: number;
   askedAtMs: number;
 }
@@ -59,7 +66,10 @@ export interface PendingAddressRequestsDeps {
   readonly outbox: IpamActionQueue;
   readonly handshakes: RangeHandshakeManager;
   readonly random: Random;
-  /** Called when a request needs a ring and none exists yet. */
+  /**
+   * Called when a request cannot proceed because the allocation range has not been divided among
+   * peers yet. The callback starts the vote that divides the range.
+   */
   readonly onRingNeeded: () => void;
   /** Returns whether allocation is paused. */
   readonly isHeld: () => boolean;
@@ -71,13 +81,18 @@ export interface PendingAddressRequestsDeps {
 export class PendingAddressRequests {
   readonly #deps: PendingAddressRequestsDeps;
   /**
-   * Pending requests, in arrival order. The three collections together are BOUNDED by MAX_REQUESTS.
+   * The pending requests, in arrival order. `primes` wait for the allocation range to be divided
+   * among peers, `claims` wait for a specific address, and `allocates` wait for any free address.
+   * Their total size is BOUNDED by MAX_REQUESTS.
    */
   readonly primes = new Set<IpamRequestId>();
   readonly claims = new Map<IpamRequestId, PendingClaimRequest>();
   readonly allocates = new Map<IpamRequestId, PendingAllocationRequest>();
   readonly #searches = new FreeSpaceRequestTracker();
-  /** The number of addresses in the local ranges when pending requests were last retried. */
+  /**
+   * The number of addresses that this peer owned when `retry` last ran. An increase shows that
+   * another peer has donated addresses.
+   */
   #ownedCount = 0;
 
   constructor(deps: PendingAddressRequestsDeps) {
@@ -145,8 +160,9 @@ export class PendingAddressRequests {
    */
   retry(nowMs: number): void {
     const { usedCount, freeCount } = this.#deps.allocationState.space;
-    // If the local ranges have grown, a peer has granted a space request. Reset the searches, so
-    // that more space can be requested immediately if necessary.
+    // If this peer owns more addresses than before, another peer has granted its request for
+    // address space. Forget the outstanding space requests, so that a new one can be sent without
+    // delay.
     if (usedCount + freeCount > this.#ownedCount) this.#searches.clear();
     this.#ownedCount = usedCount + freeCount;
     for (const id of this.primes) this.#tryPrime(id);
@@ -161,14 +177,17 @@ export class PendingAddressRequests {
     this.#dropSearches();
   }
 
-  /** Resends space requests that have not been answered. */
+  /** Resends requests for free address space that other peers have not answered in time. */
   handleTimeout(nowMs: number): void {
     if (this.#searches.nextRepeatMs() > nowMs) return;
     this.retry(nowMs);
     this.#searches.endOverdue(nowMs);
   }
 
-  /** Returns the next resend time or the allocator's next tick, whichever is earlier. */
+  /**
+   * Returns the next deadline. This is the time at which a request for address space must be
+   * resent, or `tickAtMs` (the allocator's next periodic tick) if that is earlier.
+   */
   nextTimeout(tickAtMs: number): TimerDeadline {
     const atMs = this.#searches.nextRepeatMs();
     return atMs < tickAtMs
@@ -177,8 +196,8 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Retries pending requests every TICK_MS. Peers that denied a request earlier are asked again,
-   * because they may have free space by now.
+   * Retries all pending requests. It is called every IPAM_TICK_INTERVAL_MS. Peers that refused to
+   * donate addresses earlier are asked again, because they may have free addresses by now.
    */
   handleTick(nowMs: number): void {
     this.#searches.forgetDenials();
@@ -200,9 +219,9 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Requests ownership of stranded addresses, which are in use here but are in another peer's
-   * range. A v3 peer is notified through the range handshake. A legacy peer is sent one space
-   * request per address.
+   * Asks other peers to transfer ownership of addresses that are in use on this host but are in
+   * those peers' ranges. A v3 peer is sent a single handshake message that lists the addresses. A
+   * Weave Net 2 peer is sent one request per address.
    */
   claimStranded(nowMs: number): void {
     const { allocationState, peers, handshakes } = this.#deps;
@@ -240,8 +259,9 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Tries to fulfil an allocation. Returns false if other requests for the same subnet would also
-   * have to wait.
+   * Tries to allocate an address for a pending request. Returns true if the request has completed.
+   * Returns false if it must keep waiting, in which case other requests for the same subnet must
+   * wait too.
    */
   #tryAllocate(id: IpamRequestId, request: PendingAllocationRequest, nowMs: number): boolean {
     const { allocationState, outbox } = this.#deps;
@@ -270,7 +290,9 @@ export class PendingAddressRequests {
     return true;
   }
 
-  /** Requests space within a subnet from one peer at a time. */
+  /**
+   * Asks another peer to donate free addresses within the range. Only one peer is asked at a time.
+   */
   #search(range: AddressRange, nowMs: number): void {
     const { allocationState, peers, random } = this.#deps;
     const candidates = {
@@ -338,8 +360,10 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Handles a claim for an address that is already allocated on this host. Returns whether the
-   * claim was completed.
+   * Checks whether the requested address is already allocated on this host. If so, grants the
+   * request when it comes from the same workload, and otherwise fails it. An address outside the
+   * allocation range is released instead if its workload has exited. Returns whether the request
+   * was completed.
    */
   #tryHeld(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
     const { allocationState } = this.#deps;
@@ -399,8 +423,8 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Grants a claim before the owner of the address's range has agreed. The address is marked as
-   * stranded, so this peer keeps asking the owner to transfer it.
+   * Grants a request for a specific address without waiting for the peer that owns the address to
+   * agree. This peer then keeps asking the owner to transfer the address.
    */
   #grantOptimistically(id: IpamRequestId, claim: PendingClaimRequest): void {
     this.#deps.allocationState.hold(claim.ident, claim.cidr, claim.watched);
@@ -422,7 +446,7 @@ export class PendingAddressRequests {
     });
   }
 
-  /** Cancels the searches for subnets that have no pending requests. */
+  /** Stops asking other peers for addresses in subnets that no pending request needs any more. */
   #dropSearches(): void {
     const wanted = new Set(
       [...this.allocates.values()].map(({ subnet }) => formatRangeAsCidr(cidrToRange(subnet))),

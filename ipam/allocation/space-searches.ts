@@ -1,9 +1,10 @@
 /**
- * Chooses which peer to ask for space within a subnet. All pending requests for a subnet share one
- * search, which asks one peer at a time.
+ * Chooses which peer to ask when this peer has run out of free addresses in a subnet. The process
+ * of asking one peer after another is called a search. All pending allocations in a subnet share
+ * one search.
  *
- * A request can be lost, or arrive before the peer has a route back to this host. Requests are
- * therefore resent with exponential backoff, from 500 ms up to TICK_MS.
+ * A request can be lost, or can arrive before the peer has a route back to this host. Requests are
+ * therefore resent with exponential backoff, from 500 ms up to IPAM_TICK_INTERVAL_MS.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
@@ -13,13 +14,19 @@ const FIRST_REPEAT_MS = 500;
 
 interface Search {
   readonly range: AddressRange;
-  /** The outstanding request. `peer` is null if no peer with free space is reachable. */
+  /**
+   * The request for addresses that is awaiting a reply: the peer that was asked, the time at which
+   * it was asked, and the delay before resending. `peer` is null if no peer with free addresses was
+   * reachable.
+   */
   asked: {
     readonly peer: PeerName | null;
     readonly atMs: number;
     readonly pauseMs: number;
   } | null;
-  /** Peers that have denied the request since the last tick. */
+  /**
+   * Peers that have refused to donate addresses. The set is cleared every IPAM_TICK_INTERVAL_MS.
+   */
   readonly denied: Set<PeerName>;
 }
 
@@ -29,13 +36,17 @@ export interface FreeSpaceDonorCandidates {
 }
 
 export class FreeSpaceRequestTracker {
-  /** Searches, keyed by formatted range. BOUNDED by the number of subnets with pending requests. */
+  /**
+   * The searches for free addresses that are in progress, keyed by subnet in CIDR notation. BOUNDED
+   * by the number of subnets with pending requests.
+   */
   readonly #searches = new Map<string, Search>();
 
   /**
-   * Returns the peer to ask now, or null if a reply is still outstanding or no candidate is left.
-   * @param peers `rank` lists the peers with space in the range, best first. It is only called when
-   *   a request is due.
+   * Chooses the peer to ask for free addresses in the range. Returns null if an earlier request is
+   * still awaiting a reply, or if there is no peer left to ask.
+   * @param peers The candidate peers. `peers.rank` lists those with free addresses, best first, and
+   *   is only called when a request is due.
    */
   choose(range: AddressRange, peers: FreeSpaceDonorCandidates, nowMs: number): PeerName | null {
     const key = formatRangeAsCidr(range);
@@ -47,7 +58,8 @@ export class FreeSpaceRequestTracker {
     const candidates = peers.rank().filter((p) => !search.denied.has(p));
     if (candidates.length === 0) return null;
     const left = candidates.filter((p) => peers.isReachable(p));
-    // Keep asking the same peer until the backoff reaches TICK_MS, then choose again.
+    // Keep asking the same peer until the backoff reaches IPAM_TICK_INTERVAL_MS. After that, pick
+    // the best candidate again.
     const again =
       isThere && asked.pauseMs < IPAM_TICK_INTERVAL_MS && left.includes(asked.peer as PeerName);
     const peer = again ? asked.peer : (left[0] ?? null);
@@ -102,8 +114,8 @@ export class FreeSpaceRequestTracker {
   }
 
   /**
-   * Keeps only the searches for which `isWanted` returns true. The callback receives the search's
-   * range as a string.
+   * Cancels the search for free addresses in every subnet for which `isWanted` returns false. The
+   * callback receives the subnet in CIDR notation.
    */
   keep(isWanted: (key: string) => boolean): void {
     for (const key of this.#searches.keys()) if (!isWanted(key)) this.#searches.delete(key);

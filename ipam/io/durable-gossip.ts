@@ -14,13 +14,14 @@ export class PersistedStateGossipChannel implements GossipChannel {
   readonly parts: DigestComparableState | undefined;
   readonly #channel: GossipChannel;
   readonly #run: <T>(input: () => T) => T | undefined;
-  /** The last persisted state, encoded as gossip. */
+  /** The IPAM state that was last written to disk, encoded as gossip payloads. */
   #durable: readonly Uint8Array[] = [];
   #isAhead = false;
 
   /**
-   * Wraps `channel`. The `run` callback feeds an input to the allocator and performs the resulting
-   * actions.
+   * Creates a wrapper around the allocator's gossip channel.
+   * @param run Calls the given function, which passes a message to the allocator. It then performs
+   *   the disk writes and other actions that the allocator requests.
    */
   constructor(channel: GossipChannel, run: <T>(input: () => T) => T | undefined) {
     this.#channel = channel;
@@ -72,7 +73,10 @@ export class PersistedStateGossipChannel implements GossipChannel {
     return data === null ? null : new DurableGossipData(data, this);
   }
 
-  /** Encodes `data`, or returns the last persisted state while a write is in progress. */
+  /**
+   * Returns the gossip payloads to send for `data`. While a disk write is in progress, it returns
+   * the last saved state instead, so that peers never see unsaved changes.
+   */
   payloadsOf(data: GossipData): Iterable<Uint8Array> {
     return this.#isAhead ? this.#durable : data.encode();
   }

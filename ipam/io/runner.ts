@@ -43,8 +43,9 @@ const MAX_SLEEP_MS = 24 * 3600 * 1000;
 const FIRST_RETRY_MS = 500;
 const MAX_RETRY_MS = 5_000;
 /**
- * Pending requests are rejected once the backoff between failed disk writes reaches this value.
- * That happens on the third failure, after 1.5 s.
+ * Failed disk writes are retried with exponential backoff. When the retry delay reaches this value,
+ * all pending address requests are rejected. That happens on the third failure, 1.5 seconds after
+ * the first.
  */
 const REFUSE_FROM_MS = 4 * FIRST_RETRY_MS;
 
@@ -90,8 +91,8 @@ export interface IpamStoreStatus {
   readonly saves: number;
   readonly failures: number;
   /**
-   * The error from the last write, or null if it succeeded. No request is granted while this is
-   * set.
+   * The error message from the last disk write, or null if that write succeeded. No address request
+   * is granted until a write succeeds.
    */
   readonly fault: string | null;
 }
@@ -108,7 +109,10 @@ export interface IpamRequestOptions {
 export type AddressAllocationRequest = Omit<AllocateRequest, 'subnet'> & {
   readonly subnet: Cidr | null;
 };
-/** The addresses allocated to one identifier, in string form. */
+/**
+ * The addresses allocated to one workload. This is the same as `OwnedAddresses`, except that the
+ * addresses are strings rather than numbers.
+ */
 export type AllocatedAddresses = Omit<OwnedAddresses, 'cidrs'> & {
   readonly cidrs: readonly Cidr[];
 };
@@ -119,12 +123,19 @@ export type AddressClaim = Omit<ClaimRequest, 'cidr'> & { readonly cidr: Cidr };
  * only sees the IPv4 addresses.
  */
 export class IpamRunner {
-  /** Called when the address conflict check finishes. See the `arrived` action. */
+  /**
+   * Called when this host has connected to other peers and has finished checking for address
+   * conflicts. `strays` lists the local addresses that must be replaced because other peers own
+   * them.
+   */
   onArrived: (strays: readonly StrandedAddressStatus[]) => void = () => {};
   readonly #deps: IpamRunnerDeps;
   readonly #gossip: PersistedStateGossipChannel;
   readonly #ipv6Mapping: Ipv6Mapping;
-  /** In-flight probes of newly allocated addresses. BOUNDED by the allocator's request limit. */
+  /**
+   * The ARP probes in progress that check whether a newly allocated address is already in use.
+   * BOUNDED by the allocator's request limit.
+   */
   readonly #probing = new Map<Ip, Promise<boolean>>();
   /** Completion callbacks of pending requests. BOUNDED by the allocator's request limit. */
   readonly #waiting = new Map<IpamRequestId, (answer: Answer) => void>();
@@ -133,11 +144,14 @@ export class IpamRunner {
    * in progress.
    */
   #flushed: (() => void)[] = [];
-  /** Actions waiting for a disk write. BOUNDED by the inputs that arrive during the write. */
+  /**
+   * Allocator actions, such as replies and messages, that must wait until the pending disk write
+   * has finished. BOUNDED by the number of requests and messages that arrive during the write.
+   */
   #held: HeldAction[] = [];
   /**
-   * Whether the address conflict check has found addresses to renumber, and its `arrived` action is
-   * still queued behind a disk write.
+   * Whether the conflict check has found local addresses that must be replaced, but `onArrived` has
+   * not been called yet. That call waits for the pending disk write to finish.
    */
   #isArrivalPending = false;
   #unsaved: IpamChange | null = null;
@@ -151,8 +165,8 @@ export class IpamRunner {
   #saving: Promise<void> | null = null;
   #stopped = false;
   /**
-   * The clock readings taken when the allocator last received an input. They are used to detect
-   * stalls.
+   * The clock readings from the last time that the allocator handled a request, message or timer.
+   * They are compared with new readings to detect that the process has stalled.
    */
   #clocks: ClockReadings;
   #stallCount = 0;
@@ -253,9 +267,9 @@ export class IpamRunner {
   }
 
   /**
-   * Sends an ARP probe for a newly allocated address. Resolves to true if the address is usable.
-   * Otherwise, releases the address and resolves to false. Returns undefined if probing is
-   * disabled.
+   * Sends an ARP probe to check that no device already uses a newly allocated address. The promise
+   * resolves to true if the address is usable. If it is not usable, the address is released and the
+   * promise resolves to false. Returns undefined if probing is disabled.
    */
   #probe(ident: string, cidr: Cidr): Promise<boolean> | undefined {
     const { prober } = this.#deps;
@@ -345,7 +359,8 @@ export class IpamRunner {
 
   /**
    * Releases one address.
-   * @throws {RequestError} `ipam-not-found` if the identifier does not have the address.
+   * @throws {RequestError} `ipam-not-found` if the address is not allocated to the workload
+   *   `ident`.
    */
   async free(ident: string, address: Ip): Promise<void> {
     const ipv4 = this.#ipv6Mapping.toIpv4(address) ?? address;
@@ -354,15 +369,18 @@ export class IpamRunner {
   }
 
   /**
-   * Releases all addresses of an identifier.
-   * @throws {RequestError} `ipam-not-found` if the identifier has no addresses.
+   * Releases all addresses that are allocated to the workload `ident`.
+   * @throws {RequestError} `ipam-not-found` if the workload has no addresses.
    */
   async freeAll(ident: string): Promise<void> {
     this.#run((nowMs) => this.#machine.freeAll(ident, nowMs));
     await this.flush();
   }
 
-  /** Releases all addresses of an identifier. Unlike `freeAll`, it succeeds if there are none. */
+  /**
+   * Releases all addresses of the workload `ident`. Unlike `freeAll`, it does not throw if the
+   * workload has no addresses.
+   */
   async release(ident: string): Promise<void> {
     try {
       await this.freeAll(ident);
@@ -382,13 +400,16 @@ export class IpamRunner {
     }
   }
 
-  /** Returns the identifier that an address is allocated to, or null if it is not allocated. */
+  /**
+   * Returns the ID of the workload that the address is allocated to, or null if the address is not
+   * allocated on this host.
+   */
   holderOf(address: Ip): string | null {
     const ipv4 = this.#ipv6Mapping.toIpv4(address);
     return ipv4 && this.#machine.holderOf(toIpv4(ipv4));
   }
 
-  /** Returns the identifier's IPv4 addresses within the subnet. */
+  /** Returns the IPv4 addresses within the subnet that are allocated to the workload `ident`. */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
     const ipv4 = subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(subnet));
     return this.#machine.lookup(ident, ipv4).map(toCidr);
@@ -412,8 +433,8 @@ export class IpamRunner {
   }
 
   /**
-   * Releases the addresses of a workload that has been removed permanently, if they were allocated
-   * with `watched` set.
+   * Releases the addresses of a workload that has been removed permanently. This only applies if
+   * the addresses were requested with the `watched` option.
    */
   workloadGone(ident: string): void {
     this.#run((nowMs) => this.#machine.workloadGone(ident, nowMs));
@@ -470,9 +491,9 @@ export class IpamRunner {
   }
 
   /**
-   * Runs a request, and rejects it if disk writes keep failing. An allocation that is not on disk
-   * would be forgotten on restart and could be assigned twice. Any address that a rejected request
-   * obtains later is released.
+   * Runs an address request, and rejects it if the allocator's state repeatedly cannot be written
+   * to disk. An unsaved allocation would be forgotten on restart, and the address could then be
+   * assigned twice. If a rejected request later obtains an address, that address is released.
    */
   #whileStorable<T>(
     { signal }: IpamRequestOptions,
@@ -521,8 +542,9 @@ export class IpamRunner {
   }
 
   /**
-   * Feeds one input to the allocator and processes the resulting actions. Exceptions from the input
-   * propagate to the caller.
+   * Calls `input`, which passes one request, message or timer event to the allocator. It then
+   * performs the actions that the allocator has queued. Exceptions thrown by `input` propagate to
+   * the caller.
    */
   #run<T>(input: (nowMs: number) => T): T | undefined {
     if (this.#stopped) return undefined;
@@ -537,8 +559,8 @@ export class IpamRunner {
   }
 
   /**
-   * Detects a stall from the time since the last input. The allocator ticks every few seconds, so a
-   * long gap is abnormal.
+   * Checks whether the process has stalled or been suspended, and notifies the allocator if so. The
+   * allocator normally runs every few seconds, so a long gap since it last ran indicates a stall.
    */
   #checkForStall(nowMs: number): void {
     const clocks = this.#deps.readClocks();
@@ -562,15 +584,16 @@ export class IpamRunner {
   }
 
   /**
-   * Writes batches of changes until none are left, and runs each batch's actions after its write.
+   * Writes pending changes to disk in batches until none are left. After each write, it sends the
+   * replies and messages that were waiting for that write.
    */
   async #saveAll(): Promise<void> {
     while (this.#unsaved !== null) {
       const change = this.#unsaved;
       const actions = this.#held.splice(0);
       const flushed = this.#flushed.splice(0);
-      // Gossip does not include individual allocations, so it only needs re-encoding when `head`
-      // changes.
+      // `change.head` is null if only individual allocations have changed. Gossip does not include
+      // those, so it does not have to be encoded again in that case.
       const encoded = change.head === null ? null : this.#gossip.encodeNow();
       this.#unsaved = null;
       this.#gossip.setAhead(true);
@@ -678,7 +701,10 @@ interface Answer {
   readonly stallCount: number;
 }
 
-/** An allocated address. `fresh` is false if the identifier already had it. */
+/**
+ * The result of a successful allocation. `fresh` is true if the address was newly allocated, and
+ * false if the workload already had it.
+ */
 export interface GrantedAddress {
   readonly cidr: Cidr;
   readonly fresh: boolean;

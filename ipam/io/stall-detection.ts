@@ -22,8 +22,8 @@ export type StallDetectionResult = 'none' | 'possible' | 'certain';
 export const STALL_THRESHOLD_MS = 15_000;
 
 /**
- * How long the boot clock is extrapolated from its last reading. This avoids reading /proc/uptime
- * on every call.
+ * How long a reading of /proc/uptime is reused. Within this period, the uptime is estimated by
+ * adding the elapsed monotonic time to the last reading.
  */
 const EXTRAPOLATED_MS = 1_000;
 
@@ -44,8 +44,9 @@ export function readClocks(): ClockReadings {
 }
 
 /**
- * Returns whether a stall occurred between two clock readings that should be at most a few seconds
- * apart.
+ * Compares two sets of clock readings to find out whether the process stalled between them. In
+ * normal operation, the readings are at most a few seconds apart. The result is `possible` if only
+ * the wall clock has jumped.
  */
 export function detectStall(before: ClockReadings, now: ClockReadings): StallDetectionResult {
   const passedMs = now.monotonicMs - before.monotonicMs;

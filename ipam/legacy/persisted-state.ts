@@ -22,7 +22,7 @@ const allocation = gob.struct('', { IsContainer: gob.bool, Cidrs: gob.slice(cidr
 const allocations = gob.map(gob.string, allocation);
 const targets = gob.slice(gob.string);
 
-/** The addresses that Weave Net 2 allocated to one identifier. */
+/** The addresses that Weave Net 2 allocated to one owner, such as a container. */
 export interface LegacyAllocation {
   readonly ident: string;
   /** Whether the owner is a Docker container, whose addresses are released when it exits. */
@@ -31,7 +31,7 @@ export interface LegacyAllocation {
 }
 
 /**
- * Decodes the value of the `peername` key.
+ * Decodes the local peer name, which the Weave Net 2 database stores under the key `peername`.
  * @throws {DecodeError} If the value is malformed.
  */
 export function decodePeerName(bytes: Uint8Array): PeerName {
@@ -39,7 +39,8 @@ export function decodePeerName(bytes: Uint8Array): PeerName {
 }
 
 /**
- * Decodes the value of the `ring` key. The ring has no entries before the initial split.
+ * Decodes the IPAM ring, which the Weave Net 2 database stores under the key `ring`. The ring is
+ * empty if the allocation range had not been divided among peers yet.
  * @throws {DecodeError} If the value is malformed.
  */
 export function decodeStoredRing(bytes: Uint8Array): RingState & { readonly peer: PeerName } {
@@ -47,7 +48,8 @@ export function decodeStoredRing(bytes: Uint8Array): RingState & { readonly peer
 }
 
 /**
- * Decodes the value of the `ownedAddresses` key.
+ * Decodes the allocated addresses, which the Weave Net 2 database stores under the key
+ * `ownedAddresses`.
  * @throws {DecodeError} If the value is malformed, or `ipam-prefix` if a prefix length is invalid.
  */
 export function decodeLegacyAllocations(bytes: Uint8Array): readonly LegacyAllocation[] {
@@ -76,9 +78,10 @@ export function decodeLegacyTargets(bytes: Uint8Array): readonly string[] {
 }
 
 /**
- * Converts Weave Net 2 state to a snapshot. Returns null if the range has not been divided yet. The
- * snapshot has no vote, because Weave Net 2 does not persist its Paxos state.
- * @param uid A new, non-zero voter UID.
+ * Converts the IPAM state of Weave Net 2 to this version's snapshot format. Returns null if the
+ * allocation range has not been divided among peers yet. The snapshot's `vote` is always null,
+ * because Weave Net 2 does not save its Paxos state.
+ * @param uid A new, non-zero ID that identifies this peer in Paxos votes.
  */
 export function legacyStateToSnapshot(
   localPeer: PeerName,

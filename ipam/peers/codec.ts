@@ -33,13 +33,13 @@ const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 const MAX_NICKNAME_LENGTH = 1024;
 const MAX_REASON_LENGTH = 256;
 /**
- * Maximum identifier length. Container IDs have 64 hex digits, and API clients may use up to 256
- * characters.
+ * Maximum length of a workload ID in an IPAM message. Container IDs have 64 hex digits, and API
+ * clients may choose IDs of up to 256 characters.
  */
 const MAX_IDENT_LENGTH = 256;
 /**
- * Maximum length of each list in a handshake. This is more than one host needs, even with
- * fragmented ranges.
+ * Maximum number of items in each list of ranges or addresses in an IPAM handshake message. A host
+ * needs far fewer, even if its ranges are fragmented.
  */
 export const MAX_HANDSHAKE_ENTRIES = 65_536;
 
@@ -112,11 +112,17 @@ const fullState = gob.struct('gossipState', {
   Word: gob.optional(wireClaim),
 });
 
-/** Message types of the takeover protocol. See take-over-ranges.ts. */
+/**
+ * The types of message that peers exchange to agree on taking over a dead peer's address ranges.
+ * See take-over-ranges.ts.
+ */
 const BALLOT_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
 export type TakeoverStep = (typeof BALLOT_STEPS)[number];
 
-/** A message of the takeover protocol. It is carried in a ring update unicast. */
+/**
+ * A request or a vote about taking over a dead peer's address ranges. It is sent as part of a
+ * `ring-update` unicast.
+ */
 export interface TakeoverMessage {
   readonly step: TakeoverStep;
   /** The peer whose ranges are being taken over. */
@@ -127,16 +133,21 @@ export interface TakeoverMessage {
   readonly reason: string;
 }
 
-/** A peer's statement of the ranges that it owns. */
+/** A peer's announcement of the address ranges that it owns. */
 export interface RangeClaim {
-  /** UID of the peer's current router process. See `IpamMeshView.uidOf`. */
+  /**
+   * The UID of the router process that made this announcement. A peer's UID changes whenever its
+   * router restarts.
+   */
   readonly uid: bigint;
   /**
    * The version of the range claim. It is incremented on every change, and is reset when the router
    * restarts.
    */
   readonly version: bigint;
-  /** ID of the peer's ring (see `computeRingId`), or 0 if it has none. */
+  /**
+   * The ID of the IPAM ring that the peer uses (see `computeRingId`), or 0 if it has no ring yet.
+   */
   readonly ring: bigint;
   readonly owns: readonly AddressRange[];
 }
@@ -149,19 +160,20 @@ export interface SignedRangeClaim extends RangeClaim {
 /** The gossip fields that only v3 peers send. */
 export interface V3GossipFields {
   /**
-   * Known v3 peers, including the sender. These peers support handshakes and automatic conflict
-   * resolution.
+   * The peers that the sender knows to run version 3, including the sender itself. These peers
+   * support IPAM handshakes and automatic conflict resolution.
    */
   readonly v3Peers: ReadonlySet<PeerName>;
   /**
-   * The shortest delay before automatic takeover that is configured on any peer known to the
-   * sender, or null if no peer enables automatic takeover.
+   * How long a peer must be unreachable before its address ranges are taken over automatically. The
+   * sender reports the shortest value that it has seen configured on any peer. Null if no peer
+   * enables automatic takeover.
    */
   readonly reclaimAfterMs: number | null;
   readonly ballot: TakeoverMessage | null;
   /**
-   * The ranges claimed by the peer that produced this copy of the ring, or null if the message has
-   * no range claim.
+   * A signed list of the address ranges that `ring.peer` owns. That peer is the author of the IPAM
+   * ring in the same message. Null if the message contains no such list.
    */
   readonly claim: SignedRangeClaim | null;
 }
@@ -170,14 +182,17 @@ export interface IpamGossipState {
   /** The sender's Unix time in seconds. Receivers ignore it. */
   readonly nowSeconds: bigint;
   readonly nicknames: ReadonlyMap<PeerName, string>;
-  /** The sender's Paxos state, or null if it is an observer or already has a ring. */
+  /**
+   * The sender's state in the Paxos vote that divides the allocation range. Null if the sender does
+   * not take part in the vote, or if the range has already been divided.
+   */
   readonly paxos: readonly PaxosNodeEntry[] | null;
   readonly ring: (RingState & { readonly peer: PeerName }) | null;
   /** The v3 fields, or null if the sender is a legacy peer. */
   readonly v3: V3GossipFields | null;
 }
 
-/** An address and the identifier of the workload that uses it. */
+/** An IPv4 address together with the ID of the workload that uses it. */
 export interface AddressWithOwnerId {
   readonly address: Ipv4;
   readonly ident: string;
@@ -189,12 +204,14 @@ export interface AddressWithOwnerId {
  */
 export interface RangeHandshakeMessage {
   /**
-   * The sender's non-zero epoch. It changes whenever the sender's ranges must be confirmed again.
+   * A random, non-zero number that the receiver echoes in `confirms` to confirm the sender's
+   * address ranges. The sender picks a new number whenever its ranges must be confirmed again.
    */
   readonly epoch: bigint;
   /**
-   * The receiver's epoch, echoed to confirm the receiver's ranges. It is 0 if the sender does not
-   * confirm them.
+   * To confirm that the receiver owns the address ranges that it announced, the sender copies the
+   * receiver's `epoch` into this field. A value of 0 means that the sender does not confirm those
+   * ranges.
    */
   readonly confirms: bigint;
   /** Sequence number, incremented for every message that the sender sends. */
@@ -204,31 +221,39 @@ export interface RangeHandshakeMessage {
   readonly claim: RangeClaim;
   readonly universe: AddressRange;
   /**
-   * A score for how readily the sender would replace its ring with another peer's ring. See
-   * choose-ring.ts.
+   * A score for how willing the sender is to discard its IPAM ring and adopt another peer's ring. A
+   * higher score means more willing. See choose-ring.ts.
    */
   readonly readiness: number;
   readonly wantsRing: boolean;
   /**
-   * Whether the sender requests a reply, because its ranges have not been confirmed yet or because
-   * it needs the receiver's current range claim.
+   * Whether the sender requests a handshake message in reply. It does so if the receiver has not
+   * confirmed the sender's address ranges yet, or if it needs an up-to-date list of the receiver's
+   * ranges.
    */
   readonly wantsClaim: boolean;
   /**
-   * Addresses that are in use on the sender and that the receiver might otherwise allocate, such as
-   * those outside the sender's ranges.
+   * Addresses that the receiver must not allocate, because the sender is using them. Normally, only
+   * addresses outside the sender's own ranges are listed. If the two peers have different IPAM
+   * rings, all of the sender's addresses are listed.
    */
   readonly uses: readonly AddressRange[];
   /** Addresses outside the allocation range that the sender is about to use. */
   readonly wanted: readonly AddressRange[];
-  /** Addresses in use on the sender that the receiver also uses or has asked about. */
+  /**
+   * Addresses that the sender is using and that the receiver also uses or wants to use. Each
+   * address comes with the ID of the sender's workload.
+   */
   readonly shared: readonly AddressWithOwnerId[];
   /**
    * The last range that the sender transferred to the receiver. Every handshake repeats the range
    * until the receiver acknowledges it.
    */
   readonly transfer: AddressRange | null;
-  /** The last range that the receiver transferred to the sender, echoed as an acknowledgement. */
+  /**
+   * Acknowledges a transfer by echoing the last address range that the sender of this message was
+   * given by the receiver. Null if there is nothing to acknowledge.
+   */
   readonly accepted: AddressRange | null;
 }
 
@@ -248,8 +273,8 @@ const NO_SIGNATURE = new Uint8Array(0);
 
 const TYPE = { spaceRequest: 0, ringUpdate: 1, denied: 2, handshake: 3 } as const;
 /**
- * IPAM extension version that v3 peers advertise. Version 1 peers resolve conflicts but do not
- * support handshakes.
+ * The version of the IPAM protocol extensions that this router advertises to peers. Extension
+ * version 1 added automatic conflict resolution, and version 2 added handshakes.
  */
 const EXTENSION_VERSION = 2;
 

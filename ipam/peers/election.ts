@@ -1,11 +1,11 @@
 /**
- * Runs the Paxos vote that decides the initial split of the allocation range. Source:
- * docs/reference/ipam.md 9.3, 9.5, 9.6.
+ * Runs the Paxos vote that first divides the allocation range among peers.
  *
- * The quorum is a majority of the largest electorate seen so far. That is the configured peer count
- * (or else the connection targets plus this peer), or the number of known voters if larger. The
- * quorum is recomputed at each step and never lowered, so that majorities overlap even when peers
- * start with different target lists.
+ * The quorum is a majority of the expected number of peers. That number is configured with
+ * `--ipalloc-init`, or else is the number of connection targets plus one. It is raised if more
+ * voters than expected are seen. The quorum is never lowered, so that majorities overlap even when
+ * peers start with different target lists.
+ * Source: docs/reference/ipam.md 9.3, 9.5, 9.6.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamInitMode } from '../interfaces.js';
@@ -18,13 +18,19 @@ export interface RangeDivisionConsensusOptions {
 }
 
 export interface RangeDivisionConsensusDeps {
-  /** Returns the number of connection targets, from which the peer count is estimated. */
+  /**
+   * Returns the number of hosts that this router was told to connect to. It is used to estimate the
+   * number of voters.
+   */
   readonly targetCount: () => number;
-  /** Called when the local Paxos claims change. They must be persisted and then broadcast. */
+  /**
+   * Called when this peer's Paxos promise or accepted proposal changes. The callback must save the
+   * new state to disk and then broadcast it.
+   */
   readonly onClaims: () => void;
   /**
-   * Called to broadcast the local IPAM state. If this peer is an observer, the broadcast prompts
-   * other peers to send their ring.
+   * Called to broadcast the local IPAM state. A peer in observer mode does not vote, and relies on
+   * this broadcast to prompt other peers to send it their IPAM ring.
    */
   readonly onAsk: () => void;
   readonly onAgreed: (peers: readonly PeerName[]) => void;
@@ -34,16 +40,16 @@ export interface RangeDivisionConsensusDeps {
 }
 
 /**
- * Initial delay before the Paxos state is rebroadcast for peers that connected late. The delay
- * doubles each time. A rebroadcast does not start a new proposal. New proposals are only made on
- * the allocator's periodic tick.
+ * Delay before the Paxos state is first rebroadcast, for the benefit of peers that connected late.
+ * The delay doubles after each rebroadcast. A rebroadcast only repeats the current state, and does
+ * not start a new proposal.
  */
 const FIRST_REPEAT_MS = 250;
 
 export class RangeDivisionConsensus {
   readonly #options: RangeDivisionConsensusOptions;
   readonly #deps: RangeDivisionConsensusDeps;
-  /** The Paxos instance, or null if this peer is an observer. */
+  /** The local Paxos node, or null if this peer is in observer mode and does not vote. */
   #consensus: PaxosNode | null = null;
   #awaiting = false;
   /** Peers known to take part in the vote. BOUNDED by MAX_PAXOS_VOTERS. */
@@ -59,9 +65,10 @@ export class RangeDivisionConsensus {
   }
 
   /**
-   * Initialises the Paxos voter. Call this once, before handling any votes.
-   * @param uid The voter UID under which the stored promises were made.
-   * @param votes The promises and votes that the previous run stored, or null if there are none.
+   * Initialises the local Paxos node. Call this once, before handling any votes.
+   * @param uid The ID that identifies this peer in Paxos. It must match the ID in `votes`.
+   * @param votes The Paxos state that was saved before the router restarted, or null if there is
+   *   none.
    * @throws {DecodeError} If `votes` is malformed.
    */
   begin(uid: bigint, votes: string | null): void {
@@ -73,7 +80,10 @@ export class RangeDivisionConsensus {
     this.#consensus.restore(stored);
   }
 
-  /** Whether this peer needs a ring and is waiting for consensus. */
+  /**
+   * Whether this peer has started the vote on dividing the allocation range and is waiting for the
+   * result.
+   */
   get awaiting(): boolean {
     return this.#awaiting;
   }
@@ -90,7 +100,10 @@ export class RangeDivisionConsensus {
     return this.#consensus?.knownNodes ?? 0;
   }
 
-  /** The Paxos state to gossip while there is no ring, or null if this peer is an observer. */
+  /**
+   * The Paxos state to gossip to other peers until the allocation range has been divided. Null if
+   * this peer is in observer mode and does not vote.
+   */
   get knowledge(): readonly PaxosNodeEntry[] | null {
     return this.#consensus?.knowledge ?? null;
   }
@@ -142,7 +155,10 @@ export class RangeDivisionConsensus {
     if (learnt) this.#conclude();
   }
 
-  /** Ends the vote because a ring now exists. */
+  /**
+   * Ends the vote. Call this once the allocation range has been divided, whether by this peer or by
+   * others.
+   */
   end(): void {
     this.#awaiting = false;
     this.#over = true;

@@ -13,8 +13,8 @@ import type { IpamMeshView } from '../interfaces.js';
 export const MIN_AUTO_TAKEOVER_DELAY_MS = 5 * 60_000;
 
 /**
- * How long a ring change is assumed to take to reach all connected peers. This allows for several
- * rounds of periodic gossip.
+ * The time that a change to the IPAM ring is assumed to need to reach all connected peers. It is
+ * long enough for the periodic gossip to be sent several times.
  */
 const COMMON_KNOWLEDGE_MS = 2 * 60_000;
 
@@ -29,14 +29,17 @@ export class IpamPeerTable {
   readonly #mesh: IpamMeshView;
   /** Nicknames of the peers in the topology or the ring. BOUNDED by MAX_PEERS. */
   readonly #nicknames = new Map<PeerName, string>();
-  /** Peers known to be v3 peers. BOUNDED by MAX_PEERS. */
+  /** The peers that are known to run version 3 rather than Weave Net 2. BOUNDED by MAX_PEERS. */
   readonly #v3Peers = new Set<PeerName>();
-  /** The `uid` of each peer when it was last in the topology. BOUNDED by MAX_PEERS. */
+  /**
+   * The last known UID of each peer. A change of UID shows that the peer's router has restarted.
+   * BOUNDED by MAX_PEERS.
+   */
   readonly #uids = new Map<PeerName, bigint>();
   /**
-   * Peers that have restarted and have not sent an IPAM message since. Such a peer may have been
-   * downgraded to Weave Net 2, which hangs permanently on an unknown message type. BOUNDED by
-   * #uids.
+   * Peers that have restarted and have not sent an IPAM message since. Such a peer must not be sent
+   * v3 messages, because it may have been downgraded. Weave Net 2 hangs permanently when it
+   * receives an unknown message type. BOUNDED by the size of #uids.
    */
   readonly #restarted = new Set<PeerName>();
   /** Time at which each absent range owner left the topology. BOUNDED by the owners in the ring. */
@@ -44,15 +47,19 @@ export class IpamPeerTable {
   /** Time at which each peer was first seen to own a range. BOUNDED by the owners in the ring. */
   readonly #ownerSinceMs = new Map<PeerName, number>();
   /**
-   * Peers that lost their ranges while some range owner was unreachable. They still count as voters
-   * in a takeover of that owner's ranges. Otherwise, each takeover would shrink the quorum, and one
-   * side of a partition could remove one peer after another. BOUNDED by MAX_PEERS.
+   * Peers that stopped owning address ranges while some other range owner was unreachable. They
+   * still count as voters when peers decide whether to take over that owner's ranges. Without this
+   * rule, each takeover would shrink the quorum, and one side of a partition could remove one peer
+   * after another. BOUNDED by MAX_PEERS.
    */
   readonly #formerOwners = new Map<PeerName, { sinceMs: number; untilMs: number }>();
-  /** The peers in the topology at the last refresh. */
+  /** The peers that were in the mesh topology when `refresh` was last called. */
   #known: ReadonlySet<PeerName>;
   #reclaimAfterMs: number | null;
-  /** The time at which this peer first had a ring during this run, or null if it has none yet. */
+  /**
+   * The time at which this peer first loaded, created or received an IPAM ring since the router
+   * started. Null if it has no ring yet.
+   */
   #firstRingMs: number | null = null;
 
   constructor(options: IpamPeerTableOptions, mesh: IpamMeshView) {
@@ -78,8 +85,9 @@ export class IpamPeerTable {
   }
 
   /**
-   * The shortest delay before automatic takeover that any peer has announced, or null if no peer
-   * enables automatic takeover.
+   * How long a peer must be unreachable before its address ranges are taken over automatically.
+   * This is the shortest value that any peer has announced, or null if no peer enables automatic
+   * takeover.
    */
   get reclaimAfterMs(): number | null {
     return this.#reclaimAfterMs;
@@ -113,10 +121,13 @@ export class IpamPeerTable {
   }
 
   /**
-   * Returns the peers that may vote on a takeover after a partition that began at `lostAtMs`. These
-   * are the peers that had owned ranges for COMMON_KNOWLEDGE_MS by then. Both sides of the
-   * partition compute the same set, so at most one side has a majority. The owners in the first
-   * ring that this peer saw always qualify.
+   * Returns the peers that may vote on taking over an unreachable peer's address ranges. `lostAtMs`
+   * is the time at which that peer became unreachable.
+   *
+   * A peer may vote if it had owned ranges for at least COMMON_KNOWLEDGE_MS at that time. Both
+   * sides of a partition therefore compute the same voters, and at most one side has a majority.
+   * Peers that own ranges in the first IPAM ring seen since the router started are exempt from the
+   * minimum time.
    */
   electorate(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) =>
@@ -125,9 +136,12 @@ export class IpamPeerTable {
   }
 
   /**
-   * Returns the eligible voters as `electorate` does, but counts only how long each peer has owned
-   * ranges during this run. The ring loaded from disk may be stale, so it must not be the basis for
-   * removing a peer.
+   * Returns the peers whose votes count when this peer takes over an unreachable peer's address
+   * ranges. A vote counts if this router had seen the voter own ranges for at least
+   * COMMON_KNOWLEDGE_MS before `lostAtMs`.
+   *
+   * Unlike `electorate`, this method makes no exception for the owners in the IPAM ring that was
+   * loaded from disk, because that ring may be stale.
    */
   witnesses(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) => sinceMs);
@@ -157,7 +171,8 @@ export class IpamPeerTable {
   }
 
   /**
-   * Records a gossiped list of v3 peers. Returns whether any of them were new.
+   * Records the peers that a gossip message lists as running version 3. Returns whether any of them
+   * were not known to do so before.
    * @param speaker The peer that sent the list, or null if it is unknown.
    */
   learnV3Peers(v3Peers: ReadonlySet<PeerName>, speaker: PeerName | null): boolean {
@@ -180,7 +195,10 @@ export class IpamPeerTable {
     if (peer !== this.#options.localPeer) this.#v3Peers.delete(peer);
   }
 
-  /** Records a peer's automatic takeover delay. Returns whether it is the shortest seen so far. */
+  /**
+   * Records another peer's `--ipalloc-reclaim-after` delay. Only the shortest delay in the network
+   * is kept. Returns whether the stored delay changed.
+   */
   learnReclaim(afterMs: number | null): boolean {
     if (afterMs === null) return false;
     const credible = Math.max(afterMs, MIN_AUTO_TAKEOVER_DELAY_MS);
@@ -195,8 +213,8 @@ export class IpamPeerTable {
     for (const { name, nickname } of this.#mesh.peers()) {
       known.add(name);
       this.#checkForRestart(name);
-      // A peer that is only a placeholder in the topology has an empty nickname. Don't let that
-      // overwrite a nickname learnt from IPAM gossip.
+      // The topology has an empty nickname for a peer whose details have not arrived yet. Don't let
+      // that overwrite a nickname that was learnt from IPAM gossip.
       if (nickname !== '' && this.#nicknames.size < MAX_PEERS) this.#nicknames.set(name, nickname);
     }
     const fresh = [...known].filter((peer) => !this.#known.has(peer));

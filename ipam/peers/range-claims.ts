@@ -1,7 +1,8 @@
 /**
- * Records each peer's range claim and evaluates the claims. It decides who owns a range that two
- * peers claim, whether the local ranges are still confirmed, and which of several rings to keep.
- * range-handshake.ts exchanges the messages.
+ * Stores and evaluates range claims. A range claim is a peer's announcement of the address ranges
+ * that it owns. This file decides who owns a range that two peers claim, and whether other peers
+ * agree with this peer's claim. It also chooses which IPAM ring to keep if there are several.
+ * range-handshake.ts sends and receives the messages.
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -18,11 +19,15 @@ import { MIN_UNREACHABLE_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
  */
 export const FIRST_MESSAGE_TIMEOUT_MS = 5_000;
 /**
- * For this long after a peer connects, unreachable range owners still count as voters. When a
- * partition ends, more peers often reconnect shortly after the first.
+ * Normally, only reachable peers count as voters in a dispute over an address range. For this long
+ * after any peer connects, unreachable range owners count too. This is because more peers are
+ * likely to reconnect soon when a partition ends.
  */
 const GATHERING_MS = 500;
-/** Maximum number of ring IDs that are recorded as being in use by legacy peers. */
+/**
+ * Maximum number of distinct IPAM rings that this peer remembers as being used by Weave Net 2
+ * peers.
+ */
 const MAX_RINGS = 256;
 /** Maximum total number of ranges and addresses stored for all peers. */
 const MAX_STORED_RANGES = 262_144;
@@ -30,15 +35,15 @@ const NOTHING = new RangeSet();
 
 /** The part of the local allocator state that is sent to peers in handshakes. */
 export interface LocalRangeState {
-  /** The ring ID, or 0 if there is no ring. */
+  /** The ID of this peer's IPAM ring, or 0 if it has no ring yet. */
   readonly ring: bigint;
   readonly universe: AddressRange;
   readonly owns: readonly AddressRange[];
   /** Addresses that are in use on this host but are outside the ranges that it owns. */
   readonly strays: readonly AddressRange[];
   /**
-   * A score for how readily this peer would replace its ring with another peer's ring. See
-   * choose-ring.ts.
+   * A score for how willing this peer is to discard its IPAM ring and adopt another peer's ring. A
+   * higher score means more willing. See choose-ring.ts.
    */
   readonly readiness: number;
 }
@@ -57,18 +62,25 @@ export interface PeerRangeClaimsDeps {
   /** Returns whether the mesh accepts Weave Net 2 peers. */
   readonly admitsLegacyPeers: () => boolean;
   /**
-   * Returns whether this peer may confirm the given peer's ranges. It may not while it is taking
-   * over those ranges, or has agreed to their takeover by another peer.
+   * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
+   * while the local peer is taking over those ranges, or has agreed that another peer may take them
+   * over.
    */
   readonly mayConfirm: (peer: PeerName) => boolean;
 }
 
 /** The state that a peer has reported about itself. */
 interface ReportedState {
-  /** The UID of the router process that sent the peer's latest range claim. */
+  /**
+   * The UID of the remote router process that last announced its address ranges. The UID changes
+   * when that router restarts.
+   */
   uid: bigint;
   version: bigint;
-  /** The peer's ring ID, or null if it has not reported one yet. */
+  /**
+   * The ID of the IPAM ring that the peer uses. It is 0 if the peer has no ring, and null if the
+   * peer has not reported it yet.
+   */
   ring: bigint | null;
   readiness: number;
   universe: AddressRange | null;
@@ -79,25 +91,35 @@ interface ReportedState {
   /** Number of ranges and addresses stored for this peer, counted towards MAX_STORED_RANGES. */
   told: number;
   /**
-   * Whether the peer's ring and the local ring disagree on the owner of addresses that two peers
-   * claim. Null if the rings have not been compared.
+   * Whether this neighbour takes the other side in an ownership dispute. It is true if two peers
+   * claim the same addresses, and the neighbour's IPAM ring names a different owner than the local
+   * ring does. Null if the two rings have not been compared yet.
    */
   objects: boolean | null;
 }
 
 /** The progress of the handshake with a peer. */
 interface HandshakeProgress {
-  /** The peer's latest epoch, or 0 if it has not sent a handshake. */
+  /**
+   * The `epoch` field of the peer's latest handshake message, or 0 if it has sent none. This value
+   * is echoed back to confirm the peer's address ranges.
+   */
   epoch: bigint;
   /**
-   * Sequence number of the first message sent to the peer in the current epoch, or null if none was
-   * sent.
+   * Sequence number of the first message that asked the peer for the confirmation that is currently
+   * needed. Null if no such message has been sent yet.
    */
   asked: bigint | null;
-  /** Whether the peer agrees with the local range claim, or null if it has not replied yet. */
+  /**
+   * Whether the remote peer agrees that the local peer owns the address ranges that it announced.
+   * Null if the remote peer has not replied yet.
+   */
   vote: boolean | null;
   confirmed: boolean;
-  /** Whether the last handshake sent to the peer declined to confirm its ranges. */
+  /**
+   * Whether the local peer refused, in its last handshake message, to confirm the remote peer's
+   * address ranges.
+   */
   isRefused: boolean;
   /**
    * The sequence numbers of the last message sent to the peer (`sent`), the last message received
@@ -106,16 +128,20 @@ interface HandshakeProgress {
   sent: bigint;
   received: bigint;
   answered: bigint;
-  /** Version of the range claim that was last sent to the peer. */
+  /** The version of the local list of owned address ranges that was last sent to the peer. */
   toldVersion: bigint;
   /**
-   * Fingerprint of the last message sent, excluding sequence numbers. Used to suppress duplicates.
+   * A summary of the contents of the last handshake message sent to the peer. It is used to avoid
+   * sending the same contents twice in quick succession.
    */
   summary: string;
 }
 
 interface HandshakeTimers {
-  /** Time at which the wait for the peer's confirmation began. */
+  /**
+   * The time at which the local peer began waiting for the remote peer to confirm its address
+   * ranges.
+   */
   sinceMs: number;
   heardMs: number;
   saidMs: number;
@@ -133,7 +159,10 @@ interface RangeTransfers {
   transfer: AddressRange | null;
   /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
-  /** A space request from the peer that has been deferred. */
+  /**
+   * The range in which the peer has asked for free addresses, if that request could not be served
+   * yet. Null if no request is waiting.
+   */
   request: AddressRange | null;
 }
 
@@ -144,8 +173,11 @@ export interface PeerHandshakeState
     RangeTransfers {}
 
 /**
- * The result of the range owners' vote on the local ranges: `most` if a majority confirm them,
- * `few` if at least half reject them or there are no other voters, and `unknown` otherwise.
+ * The result of asking the other range owners whether this peer owns the address ranges that it
+ * claims:
+ * - `most`: a majority agree.
+ * - `few`: at least half disagree, or there are no other voters.
+ * - `unknown`: too few have replied to decide.
  */
 export type OwnershipVoteResult = 'most' | 'few' | 'unknown';
 
@@ -164,11 +196,12 @@ export class PeerRangeClaims {
   /** Time at which a peer last connected. */
   #lastConnectMs = Number.NEGATIVE_INFINITY;
   /**
-   * The last range claims of members that recently left the topology. `owns` is null if the member
-   * never sent a claim, in which case the local ring applies. BOUNDED by MAX_PEERS.
+   * The address ranges that each recently disconnected member last claimed to own. `owns` is null
+   * if the member never announced its ranges. It is then assumed to own the ranges that the local
+   * IPAM ring lists for it. BOUNDED by MAX_PEERS.
    */
   readonly #lastClaims = new Map<PeerName, { owns: RangeSet | null; atMs: number }>();
-  /** IDs of the rings that legacy peers use. BOUNDED by MAX_RINGS. */
+  /** The IDs of the IPAM rings that Weave Net 2 peers are known to use. BOUNDED by MAX_RINGS. */
   readonly #legacyRings = new Set<bigint>();
   #localClaim: RangeClaim = { uid: 0n, version: 0n, ring: 0n, owns: [] };
   /**
@@ -178,11 +211,15 @@ export class PeerRangeClaims {
    */
   #sequence = 0n;
   /**
-   * The last sequence number sent before the local ranges grew. A confirmation of that message, or
-   * of an earlier one, does not cover the added ranges.
+   * The sequence number of the last handshake message that was sent before this peer most recently
+   * gained addresses. Replies to that message, or to earlier messages, do not confirm ownership of
+   * the new addresses.
    */
   #grownAt = 0n;
-  /** Incremented whenever the addresses that any peer uses may have changed. */
+  /**
+   * A counter that is incremented whenever the set of addresses in use on other peers may have
+   * changed. It is used to invalidate caches.
+   */
   revision = 0;
 
   constructor(localPeer: PeerName, deps: PeerRangeClaimsDeps) {
@@ -202,7 +239,10 @@ export class PeerRangeClaims {
     return this.#all.get(peer);
   }
 
-  /** The local range claim. Its version is incremented whenever its contents change. */
+  /**
+   * This peer's announcement of the address ranges that it owns. Its version is incremented
+   * whenever its contents change.
+   */
   get localClaim(): RangeClaim {
     const { word, uidOf } = this.#deps;
     const { ring, owns } = word();
@@ -295,8 +335,8 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether a range claim comes from the peer's current router process, and the peer table
-   * has room for it.
+   * Returns whether a peer's announcement of its address ranges can be stored. Returns false if it
+   * was sent before the peer's router last restarted, or if too many peers are already tracked.
    */
   acceptsClaim(from: PeerName, { uid }: RangeClaim): boolean {
     const present = this.#deps.uidOf(from);
@@ -306,8 +346,10 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Stores a peer's range claim. Returns false if that would exceed MAX_STORED_RANGES.
-   * @param others Number of additional ranges and addresses in the same message.
+   * Stores the address ranges that a peer claims to own. Returns false without storing them if the
+   * total for all peers would exceed MAX_STORED_RANGES.
+   * @param others Number of other ranges and addresses in the same message, which also count
+   *   towards that limit.
    */
   storeClaim(
     peerState: PeerHandshakeState,
@@ -323,7 +365,10 @@ export class PeerRangeClaims {
     return true;
   }
 
-  /** Stores the fields of a handshake other than the range claim. */
+  /**
+   * Stores what a peer's handshake message says about the addresses that it uses or wants, its
+   * allocation range and its `readiness` score.
+   */
   learnUse(peerState: PeerHandshakeState, message: RangeHandshakeMessage): void {
     peerState.readiness = message.readiness;
     peerState.universe = message.universe;
@@ -347,7 +392,11 @@ export class PeerRangeClaims {
     this.revision++;
   }
 
-  /** Returns whether the peer's range claim is compatible with the local claim. */
+  /**
+   * Checks the address ranges that a remote peer claims against those that the local peer owns.
+   * Returns false if they overlap, or if the two peers divide the same allocation range with
+   * different IPAM rings.
+   */
   isConsistent(peerState: PeerHandshakeState): boolean {
     const { ring, universe, owns } = this.#deps.word();
     if (peerState.ring === 0n || ring === 0n) return true;
@@ -357,8 +406,9 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether the local ring agrees with the peer's range claim. This catches a peer that was
-   * restored from a stale disk, even if the current owner of its ranges is unreachable.
+   * Checks the address ranges that a peer claims against the local IPAM ring. Returns false if the
+   * ring assigns any of them to another peer. This detects a peer that was restored from an old
+   * backup, even if the real owner is unreachable.
    */
   agrees(peer: PeerName, { ring, owns }: PeerHandshakeState): boolean {
     const isSameRing = ring !== 0n && ring === this.#deps.word().ring;
@@ -366,8 +416,9 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns the value that confirms the peer's range claim (the peer's epoch), or 0 if the claim
-   * cannot be confirmed. By confirming, this peer promises not to allocate from the claimed ranges.
+   * Returns the value for the `confirms` field of a handshake message. That value is the remote
+   * peer's epoch if the local peer agrees with the address ranges that the remote peer claims, and
+   * 0 otherwise. By agreeing, the local peer promises not to allocate from those ranges.
    */
   confirms(peer: PeerName, peerState: PeerHandshakeState): bigint {
     const isTrue = this.isConsistent(peerState) && this.agrees(peer, peerState);
@@ -388,9 +439,9 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether the peer claims the address, and is either connected or left so recently that
-   * it may be restarting. A peer that has not sent a claim yet is assumed to agree with the local
-   * ring.
+   * Returns whether the peer itself claims to own the address. Only a peer that is connected, or
+   * that disconnected so recently that it may be restarting, is considered. If such a peer has not
+   * announced its ranges yet, the result is true.
    */
   isHeldBy(peer: PeerName, address: number): boolean {
     if (!this.#deps.mayConfirm(peer)) return false;
@@ -403,9 +454,10 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether the claim of `peer` to the address overrides the local ring. This is the case
-   * if the owner in the local ring, `silent`, has sent nothing within the timeout. Without this
-   * rule, a fake owner that never responds would keep its ranges forever.
+   * Returns whether to accept `peer` as the owner of the address, although the local IPAM ring
+   * lists `silent` as the owner. This is true if `peer` claims the address and `silent` has sent
+   * nothing within FIRST_MESSAGE_TIMEOUT_MS. Without this rule, a fake owner that never responds
+   * would keep its ranges forever.
    */
   outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
     const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];
@@ -415,8 +467,9 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Counts how many range owners confirm or reject the local ranges. Unreachable owners only count
-   * as voters for GATHERING_MS after a peer has connected.
+   * Tallies the other range owners' votes on whether this peer owns the address ranges that it
+   * claims. Unreachable owners are normally left out of the total. They are included for
+   * GATHERING_MS after any peer connects, because they may be about to reconnect too.
    */
   support(nowMs: number): OwnershipVoteResult {
     const isGathering = nowMs - this.#lastConnectMs < GATHERING_MS;
@@ -436,7 +489,10 @@ export class PeerRangeClaims {
     return voters === 1 || 2 * disagree >= voters ? 'few' : 'unknown';
   }
 
-  /** Returns whether the peer has confirmed or rejected the local ranges since they last grew. */
+  /**
+   * Returns whether the remote peer has confirmed or rejected the local peer's address ranges. A
+   * reply is ignored if the local peer has gained addresses since it asked.
+   */
   hasVoted(peerState: PeerHandshakeState): boolean {
     return peerState.vote !== null && this.#coversAll(peerState);
   }
@@ -446,8 +502,8 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Records the result of comparing a neighbour's ring with the local ring.
-   * @param objects Whether the neighbour's ring assigns disputed addresses to a different claimant.
+   * Records the result of comparing a neighbour's IPAM ring with the local ring.
+   * @param objects Whether the two rings name different owners for addresses that two peers claim.
    */
   noteCopy(from: PeerName, objects: boolean): void {
     const peerState = this.#all.get(from);
@@ -455,8 +511,8 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Whether most neighbours disagree with the local ring, which suggests that it came from a
-   * dishonest peer.
+   * Whether most neighbours disagree with the local IPAM ring about who owns a disputed range. If
+   * so, this host probably received its ring from a dishonest peer.
    */
   get isMisled(): boolean {
     const copies = [...this.#all.values()].map(({ objects }) => objects);
@@ -470,10 +526,11 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether to consider the peer's ring when choosing between rings. The peer must be in
-   * the topology, because any host can send messages under a fake peer name. Unless legacy peers
-   * are admitted, it must also have a host key, because any member can add fake peers to the
-   * topology.
+   * Returns whether the peer is taken into account when choosing between several IPAM rings. Two
+   * checks exclude fake peers. First, the peer must be in the topology, because any host can send
+   * messages under a fake name. Second, it must have a host key, because any member can add fake
+   * peers to the topology. The second check is skipped if the network admits Weave Net 2 peers,
+   * which have no keys.
    */
   #countsForRingChoice(peer: PeerName): boolean {
     const { admitsLegacyPeers, isMember } = this.#deps;
@@ -499,16 +556,18 @@ export class PeerRangeClaims {
     }
     const best = chooseRing([local.ring, ...others], this.#legacyRings, readiness);
     if (best === null) return null;
-    // A legacy peer's ring wins immediately, because legacy peers close the connection when they
-    // receive a different ring.
+    // Normally, wait until every peer has reported its IPAM ring. Don't wait if the best ring is
+    // used by Weave Net 2 peers, because they close the connection when they receive a different
+    // ring.
     const isDecided = isComplete || local.ring === 0n || this.#legacyRings.has(best);
     return isDecided ? best : null;
   }
 
   /**
-   * Returns whether the local ring is final: either all connected peers share it, or it is the
-   * preferred ring and at least one other peer uses it. Being preferred is not enough, because
-   * hosts with different rings may each briefly prefer their own.
+   * Returns whether this peer is certain to keep its IPAM ring. That is the case if no connected
+   * peer has a different ring. It is also the case if `preferredRing` selects the local ring and at
+   * least one other peer uses it. The second peer is required because hosts with different rings
+   * may each briefly prefer their own.
    */
   isRingAgreed(nowMs: number): boolean {
     const local = this.#deps.word();

@@ -36,8 +36,8 @@ import {
 } from './shared-addresses.js';
 
 /**
- * How long to wait for a v3 peer to confirm the local ranges. A dead peer is removed from the
- * topology well before this timeout expires.
+ * How long to wait for a v3 peer to confirm that the local peer owns its address ranges. A dead
+ * peer is removed from the topology well before this timeout expires.
  */
 const CONFIRM_TIMEOUT_MS = 60_000;
 /**
@@ -46,17 +46,22 @@ const CONFIRM_TIMEOUT_MS = 60_000;
  */
 const EARLY_MS = 5_000;
 /**
- * Messages from peers that are not in the topology can pause allocation only briefly. They can
- * pause it again only after no such message has arrived for this long.
+ * A message from a peer that is not in the topology pauses allocation for up to EARLY_MS. Such
+ * messages can only cause another pause after none has arrived for this long. This prevents an
+ * attacker from blocking allocation with fake peer names.
  */
 const EARLY_PAUSE_MS = 60_000;
 const FIRST_PAUSE_MS = 50;
 const MAX_PAUSE_MS = 2_000;
-/** The backoff between handshake epochs is reset if no new epoch has started for this long. */
+/**
+ * Repeated requests for peers to reconfirm this peer's address ranges are rate-limited with
+ * exponential backoff. The backoff is reset if there has been no such request for this long.
+ */
 const QUIET_MS = 10_000;
 /**
- * Interval for polling peers that use addresses outside their own ranges or duplicate addresses.
- * Such peers may release the addresses without notifying this peer.
+ * How often to request a new handshake message from a peer that uses duplicate addresses, or
+ * addresses outside its own ranges. Polling is needed because the peer may release those addresses
+ * without notifying this peer.
  */
 const REFRESH_MS = 10_000;
 
@@ -75,12 +80,16 @@ export interface RangeHandshakeManagerDeps
   /** Called when a peer is configured with a different allocation range. */
   readonly onOtherRange: (peer: PeerName, range: AddressRange) => void;
   /**
-   * Called when a peer's message may have unblocked pending requests or changed the blocked ranges.
+   * Called after a peer's message has been handled or has timed out. The allocator should then
+   * retry pending requests, because more addresses may have become available.
    */
   readonly onNews: () => void;
 }
 
-/** The handshake fields that depend on what the peer has reported. */
+/**
+ * The fields of an outgoing handshake message that are computed from the recipient's earlier
+ * messages.
+ */
 type Reply = Pick<RangeHandshakeMessage, 'confirms' | 'wantsRing' | 'shared'>;
 
 export class RangeHandshakeManager {
@@ -93,17 +102,22 @@ export class RangeHandshakeManager {
   readonly isOn: boolean;
   readonly claims: PeerRangeClaims;
   readonly shared: RemoteAddressUsageTracker;
-  /** Peers whose confirmation is outstanding. BOUNDED by the size of the peer table. */
+  /**
+   * The peers that have not yet confirmed this peer's address ranges. Allocation is paused until
+   * the set is empty. BOUNDED by the number of peers in `claims`.
+   */
   readonly #awaited = new Set<PeerName>();
   /**
-   * The times of the first and the latest message in the current burst of messages from peers that
-   * are not in the topology.
+   * Tracks handshake messages from peers that are not in the topology, to limit how long they can
+   * pause allocation. `sinceMs` is the time at which the current series of such messages began.
+   * `lastMs` is the time of the latest message.
    */
   #early = { sinceMs: Number.NEGATIVE_INFINITY, lastMs: Number.NEGATIVE_INFINITY };
   #epoch: bigint;
   /**
-   * Rate limit for epoch changes: the time of the last change, the backoff, and whether another
-   * change is pending.
+   * Rate limiter for `renew`, which asks all peers to reconfirm this peer's address ranges. `atMs`
+   * is the time of the last renewal, and `pauseMs` is the minimum delay before the next. `isDue` is
+   * true if a renewal has been postponed.
    */
   #renewal = { atMs: Number.NEGATIVE_INFINITY, pauseMs: 0, isDue: false };
   #ringAskedMs = Number.NEGATIVE_INFINITY;
@@ -119,7 +133,7 @@ export class RangeHandshakeManager {
     );
   }
 
-  /** Connected peers that have not confirmed the local ranges. */
+  /** The connected peers that have not yet confirmed that this peer owns its address ranges. */
   get awaited(): ReadonlySet<PeerName> {
     return this.#awaited;
   }
@@ -128,7 +142,7 @@ export class RangeHandshakeManager {
     return this.claims.get(peer)?.confirmed ?? false;
   }
 
-  // Inputs: topology changes, ring changes, messages and timers.
+  // The following methods handle topology changes, IPAM ring changes, messages and timers.
 
   /**
    * Starts handshakes with new peers and forgets departed ones. `known` is the set of peers now in
@@ -157,7 +171,10 @@ export class RangeHandshakeManager {
     }
   }
 
-  /** Starts a new epoch and asks all peers to confirm the local ranges again. */
+  /**
+   * Discards all confirmations received so far, and asks every peer to confirm again that this peer
+   * owns its address ranges.
+   */
   renew(nowMs: number): void {
     if (!this.isOn) return;
     for (const [peer, peerState] of this.claims.all) {
@@ -167,7 +184,8 @@ export class RangeHandshakeManager {
       peerState.isSilent = false;
       this.#await(peer, peerState, nowMs);
     }
-    // Rate-limit new epochs, so that peers with a persistent conflict do not flood each other.
+    // Limit how often confirmations are requested again. Otherwise, two peers with a persistent
+    // conflict would flood each other with handshake messages.
     const { atMs, pauseMs } = this.#renewal;
     if (nowMs < atMs + pauseMs) {
       this.#renewal.isDue = true;
@@ -205,8 +223,8 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Handles a handshake message. Returns false if it is from a previous router process or exceeds a
-   * storage limit.
+   * Handles a handshake message from a peer. Returns false if the message was sent before that
+   * peer's router last restarted, or if storing its contents would exceed a limit.
    */
   handle(from: PeerName, message: RangeHandshakeMessage, nowMs: number): boolean {
     if (from === this.#localPeer || !this.isOn) return true;
@@ -218,8 +236,9 @@ export class RangeHandshakeManager {
     // Ignore an acknowledgement of a sequence number that this peer never sent. Such an
     // acknowledgement refers to a message from before a restart.
     const answers = message.answers <= peerState.sent ? message.answers : 0n;
-    // Ignore messages that arrive out of order. However, always accept a message that acknowledges
-    // a more recent local message, because the stored sequence number may have been forged.
+    // Ignore a message whose sequence number is lower than one already received from this peer.
+    // Make an exception if the message acknowledges a newer local message than any before it. In
+    // that case the message is recent, and the higher sequence number may have been forged.
     if (message.number < peerState.received && answers <= peerState.answered) {
       this.#sendIfChanged(from, peerState, nowMs);
       return true;
@@ -244,8 +263,8 @@ export class RangeHandshakeManager {
     peerState.confirmed = isConfirmed;
     if (isConfirmed) this.#awaited.delete(from);
     else this.#await(from, peerState, nowMs);
-    // Send the local ring if the peer requested it, or if the peer's range claim contradicts it. In
-    // the latter case, the peer's ring may be stale.
+    // Send the local IPAM ring if the peer asked for it. Also send it if the peer claims ranges
+    // that the ring assigns to other peers, because the peer's own copy may be stale.
     if (message.wantsRing || !claims.agrees(from, peerState)) this.#deps.sendRing(from);
     const isDue = message.wantsClaim || !isConfirmed || this.#hasNewDuplicates(from, peerState);
     if (message.wantsClaim && wanted.length > 0) this.#send(from, peerState, nowMs);
@@ -256,9 +275,10 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Returns whether a range claim that arrived with a ring is new and refers to the local ring.
-   * Claims for other rings are only accepted in handshakes, because choosing between rings also
-   * requires the handshake's `readiness` score.
+   * A peer's gossip includes a list of the address ranges that it owns. Returns whether that list
+   * is newer than the stored list and should be processed. A list that refers to a different IPAM
+   * ring is ignored. Choosing between rings needs the `readiness` score, which only handshake
+   * messages carry.
    */
   isNewClaim(from: PeerName, claim: RangeClaim): boolean {
     const { claims } = this;
@@ -268,7 +288,7 @@ export class RangeHandshakeManager {
     return peerState?.uid !== claim.uid || peerState.version < claim.version;
   }
 
-  /** Stores a range claim that arrived with a peer's ring. */
+  /** Stores the list of owned address ranges that a peer sent along with its IPAM ring. */
   handleClaim(from: PeerName, claim: RangeClaim, nowMs: number): void {
     const peerState = this.#senderState(from, claim, nowMs);
     if (peerState === null || peerState.version >= claim.version) return;
@@ -276,8 +296,8 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Replies to a ping from a peer that does not know whether this host is a v3 peer, for example
-   * because the sender has restarted.
+   * Replies to an IPAM ping with a handshake message. A peer sends a ping when it does not know
+   * whether this host runs version 3, for example after the peer has restarted.
    */
   handlePing(from: PeerName, nowMs: number): void {
     const peerState = this.claims.get(from);
@@ -286,8 +306,9 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Handles a gossip state that originated from the peer `from`, rather than from a relay. `ring`
-   * is the peer's ring ID, or 0 if it has no ring.
+   * Handles IPAM gossip that the peer `from` wrote itself. Gossip from a v3 peer starts the
+   * handshake. Gossip from a Weave Net 2 peer counts as its confirmation of this peer's address
+   * ranges. `ring` is the ID of the peer's IPAM ring, or 0 if it has none.
    */
   handleState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
     if (from === this.#localPeer || !this.isOn) return;
@@ -318,7 +339,10 @@ export class RangeHandshakeManager {
     }
   }
 
-  /** Runs every TICK_MS. Sends changed range claims and refreshes stale handshakes. */
+  /**
+   * Sends this peer's address ranges to every peer that has an outdated list of them, and polls
+   * peers whose reports may be stale. It is called every IPAM_TICK_INTERVAL_MS.
+   */
   handleTick(nowMs: number): void {
     const { version } = this.claims.localClaim;
     for (const [peer, peerState] of this.claims.all) {
@@ -332,7 +356,10 @@ export class RangeHandshakeManager {
     this.#askForRing(nowMs);
   }
 
-  /** Returns the time of the next resend or epoch change, or Infinity if none is pending. */
+  /**
+   * Returns the time at which handshake messages must next be sent, or Infinity if none are
+   * scheduled.
+   */
   nextTimeoutMs(): number {
     const { isDue, atMs, pauseMs } = this.#renewal;
     let next = isDue ? atMs + pauseMs : Number.POSITIVE_INFINITY;
@@ -342,7 +369,7 @@ export class RangeHandshakeManager {
     return next;
   }
 
-  // Handshakes triggered by local events.
+  // The following methods send handshake messages in response to local events.
 
   /** Immediately sends the locally owned and used ranges to all peers. */
   sendToAll(nowMs: number): void {
@@ -359,7 +386,10 @@ export class RangeHandshakeManager {
     }
   }
 
-  /** Resends the handshake to a peer that owns addresses in use on this host. */
+  /**
+   * Resends the handshake message to a peer that owns addresses that this host is using. The
+   * message lists those addresses, which prompts the peer to transfer them.
+   */
   remind(peer: PeerName, nowMs: number): void {
     const peerState = this.claims.get(peer);
     if (peerState !== undefined) this.#sendIfChanged(peer, peerState, nowMs);
@@ -389,7 +419,10 @@ export class RangeHandshakeManager {
     return asked;
   }
 
-  /** Requests the preferred ring from a peer that has it, unless it is already the local ring. */
+  /**
+   * If the connected peers should all switch to an IPAM ring that this peer does not have, requests
+   * that ring from a peer that has it.
+   */
   #askForRing(nowMs: number): void {
     const { ring } = this.#deps.word();
     if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS) return;
@@ -399,12 +432,14 @@ export class RangeHandshakeManager {
     if (owner !== undefined) this.#send(...owner, nowMs);
   }
 
-  // Range transfers. A peer must acknowledge each transfer before it receives the next.
+  // The following methods track transfers of address ranges. A peer must acknowledge each transfer
+  // before it is given another range.
 
   /**
-   * Returns whether a range may be transferred to a peer. The peer must have the same ring, and
-   * must have acknowledged the previous transfer. Otherwise, this defers the peer's request and
-   * sends a handshake, and `takeRequests` returns the request later.
+   * Returns whether an address range may be given to the peer now. The peer must use the same IPAM
+   * ring, and must have acknowledged the previous transfer. If it is not ready, its request is
+   * stored and a handshake message is sent. `takeRequests` returns the stored request once the peer
+   * is ready.
    */
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isOn) return true;
@@ -417,7 +452,10 @@ export class RangeHandshakeManager {
     return false;
   }
 
-  /** Defers a space request that cannot be served now. `takeRequests` returns it later. */
+  /**
+   * Stores a peer's request for free addresses that cannot be served yet. `takeRequests` returns
+   * the request later.
+   */
   defer(from: PeerName, range: AddressRange): void {
     const peerState = this.claims.get(from);
     if (peerState !== undefined) peerState.request = range;
@@ -442,8 +480,9 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Treats the last range transfer to `peer` as acknowledged if that peer's ring no longer lists
-   * the local peer as the range's owner.
+   * Checks whether a peer's copy of the IPAM ring shows that it has received the last range that it
+   * was given. If so, the transfer is treated as acknowledged. `ownerOf` looks up an address in
+   * that peer's copy of the ring.
    */
   noteOwner(peer: PeerName, ownerOf: (address: number) => PeerName): void {
     const peerState = this.claims.get(peer);
@@ -463,7 +502,7 @@ export class RangeHandshakeManager {
       peerState.transfer = null;
   }
 
-  // Tracking of outstanding confirmations.
+  // The following methods track which peers have yet to confirm this peer's address ranges.
 
   #add(peer: PeerName, nowMs: number): PeerHandshakeState {
     const peerState = this.claims.add(peer, nowMs);
@@ -473,8 +512,9 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Returns the state for the sender of a range claim, resetting it if the sender has restarted.
-   * Returns null if the claim is from a previous router process or the peer table is full.
+   * Returns the handshake state of the peer that sent `claim`. The state is reset first if that
+   * peer has restarted. Returns null if `claim` was sent before the peer's last restart, or if too
+   * many peers are already tracked.
    */
   #senderState(from: PeerName, claim: RangeClaim, nowMs: number): PeerHandshakeState | null {
     if (!this.claims.acceptsClaim(from, claim)) return null;
@@ -488,8 +528,9 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Pauses allocation until the peer confirms. An attacker can send messages under fake peer names,
-   * so all peers outside the topology share a single timeout.
+   * Pauses allocation until the remote peer confirms this peer's address ranges. All peers that are
+   * not in the topology share a single timeout. Otherwise, an attacker could prolong the pause by
+   * sending messages under fake peer names.
    */
   #await(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
     if (this.#hasTimedOut(peer, peerState, nowMs)) return;
@@ -503,8 +544,9 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Returns whether to stop waiting for the peer to confirm the local ranges. The timeout is
-   * shorter if the peer cannot reply, or if it rejects ranges that a majority have confirmed.
+   * Returns whether to stop waiting for the remote peer to confirm this peer's address ranges. The
+   * normal timeout is CONFIRM_TIMEOUT_MS. The shorter FIRST_MESSAGE_TIMEOUT_MS applies if the
+   * remote peer cannot reply, or if it disagrees but has been outvoted.
    */
   #hasTimedOut(peer: PeerName, { sinceMs, vote }: PeerHandshakeState, nowMs: number): boolean {
     const passedMs = nowMs - sinceMs;
@@ -519,7 +561,7 @@ export class RangeHandshakeManager {
     return this.#deps.isV3Peer(peer) && this.claims.known.has(peer);
   }
 
-  // Sending handshakes.
+  // The following methods build and send handshake messages.
 
   /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
   #resetBackoff(peerState: PeerHandshakeState): void {

@@ -12,9 +12,9 @@ import { type IpamPeerTable, MIN_AUTO_TAKEOVER_DELAY_MS } from './peers.js';
  */
 export const MIN_UNREACHABLE_BEFORE_REMOVAL_MS = MIN_AUTO_TAKEOVER_DELAY_MS;
 /**
- * How long a peer must be unreachable before `weave rmpeer` is suggested. This is longer than
- * MIN_UNREACHABLE_BEFORE_REMOVAL_MS, so that the command also succeeds on a host that lost contact
- * with the peer later.
+ * How long a peer must be unreachable before `weave rmpeer` is suggested to the user. This is
+ * longer than the minimum that the command enforces. The user may run the command on another host,
+ * which may have noticed the peer's absence later.
  */
 const ADVISED_ABSENCE_MS = 2 * MIN_UNREACHABLE_BEFORE_REMOVAL_MS;
 
@@ -35,7 +35,10 @@ export type PeerRemovalRefusalReason =
    */
   | { readonly kind: 'minority'; readonly reached: number; readonly owners: number };
 
-/** Returns the reason not to suggest removing a peer, or null if removal can be suggested. */
+/**
+ * Checks whether to advise the user to run `weave rmpeer` for the peer. Returns null if removal is
+ * advisable, or otherwise the reason why it is not.
+ */
 export function checkPeerRemovalAdvisable(
   target: PeerName,
   view: PeerRemovalInputs,
@@ -47,9 +50,10 @@ export function checkPeerRemovalAdvisable(
 }
 
 /**
- * Returns the reason not to remove a peer, or null if removal is safe.
- * @param force Whether to skip the isolation and majority checks. The minimum absence still
- *   applies.
+ * Checks whether it is safe to remove a peer. Returns null if it is, or otherwise the reason why it
+ * is not.
+ * @param force Whether to allow the removal even if this host cannot reach a majority of range
+ *   owners. The peer must still have been unreachable for the minimum time.
  */
 export function checkPeerRemoval(
   target: PeerName,

@@ -18,7 +18,7 @@ export interface RemoteAddressUsageTrackerDeps {
   readonly word: () => LocalRangeState;
   /** Returns all addresses in use on this host. */
   readonly used: () => readonly AddressRange[];
-  /** Returns the identifier that uses an address on this host, or undefined if it is unused. */
+  /** Returns the ID of the local workload that uses the address, or undefined if there is none. */
   readonly holderOf: (address: Ipv4) => string | undefined;
 }
 
@@ -41,7 +41,8 @@ export class RemoteAddressUsageTracker {
   readonly #askAll: (nowMs: number) => ReadonlyMap<PeerName, bigint>;
   #blocked: { readonly revision: number; readonly ranges: readonly AddressRange[] } | null = null;
   /**
-   * Pending queries for addresses outside the allocation range. BOUNDED by the number of pending
+   * The addresses for which this host is currently asking its peers whether they use them. Only
+   * addresses outside the allocation range need this check. BOUNDED by the number of pending
    * requests.
    */
   readonly #inquiries = new Map<Ipv4, { atMs: number; asked: ReadonlyMap<PeerName, bigint> }>();
@@ -85,8 +86,9 @@ export class RemoteAddressUsageTracker {
   }
 
   /**
-   * Yields, for each peer with the same ring, the addresses that it uses but does not own. If this
-   * peer owns those addresses, it can transfer them.
+   * Yields the addresses that each remote peer is using outside its own ranges. If the local peer
+   * owns such an address, it can transfer the address to that peer. Peers that use a different IPAM
+   * ring are skipped.
    */
   *strays(): Iterable<{ readonly peer: PeerName; readonly ranges: readonly AddressRange[] }> {
     const { ring } = this.#deps.word();
@@ -146,9 +148,11 @@ export class RemoteAddressUsageTracker {
   }
 
   /**
-   * Asks all peers whether they use an address outside the allocation range. Returns the peer and
-   * workload that use the address, null if it is unused, or undefined while replies are
-   * outstanding.
+   * Checks whether any peer uses an address that is outside the allocation range. The first call
+   * sends a query to all v3 peers, and later calls check their replies.
+   *
+   * Returns the peer and workload that use the address, or null if no peer uses it. Returns
+   * undefined while replies are still outstanding.
    */
   inquire(address: Ipv4, nowMs: number): RemoteAddressUse | null | undefined {
     let inquiry = this.#inquiries.get(address);
@@ -176,7 +180,10 @@ export class RemoteAddressUsageTracker {
     return isComplete ? null : undefined;
   }
 
-  /** Ends the query for an address that no request is waiting for. */
+  /**
+   * Stops asking peers whether they use the address. Call this when the request for the address has
+   * finished.
+   */
   endInquiry(address: Ipv4): void {
     this.#inquiries.delete(address);
   }

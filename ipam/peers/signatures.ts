@@ -1,10 +1,15 @@
 /**
- * Signs and verifies IPAM messages, so that no host can impersonate another. A range claim is
- * signed once per version, and a handshake is signed for each recipient. Only the signature is
- * transmitted. The receiver reconstructs the signed bytes from the message:
+ * Signs and verifies IPAM messages, so that no host can impersonate another. A range claim (a
+ * peer's list of its own address ranges) is signed once per version. A handshake message is signed
+ * separately for each recipient.
  *
- *    range claim   signer 6 ‖ uid u64 ‖ version u64 ‖ ring u64 ‖ per range: first u32 ‖ last u32
- *    handshake     signer 6 ‖ receiver 6 ‖ the message bytes after the signature
+ * The signed bytes are not transmitted, because the receiver can rebuild them from the message.
+ * They have the following layout, in which `signer` and `receiver` are 6-byte peer names and
+ * integers are big-endian:
+ *
+ *   range claim   signer ‖ uid u64 ‖ version u64 ‖ ring ID u64 ‖ ranges
+ *   each range    first address u32 ‖ last address u32
+ *   handshake     signer ‖ receiver ‖ the message bytes after the signature
  */
 import { ByteWriter } from '../../core/bytes.js';
 import { isSignedBy } from '../../core/crypto/host-key.js';
@@ -14,8 +19,8 @@ import type { IpamDeps } from '../interfaces.js';
 import { HANDSHAKE_SIGNATURE_OFFSETS, type RangeClaim, type SignedRangeClaim } from './codec.js';
 
 /**
- * Rate limit for signature checks: a burst of 10,000 for hosts that start simultaneously, then
- * 1,000 per second.
+ * Token bucket that limits signature verifications to 1,000 per second. It allows a burst of
+ * 10,000, which is needed when many hosts start at the same time.
  */
 const CHECKS = { capacity: 10_000, refillMs: 1 } as const;
 const NOTHING = new Uint8Array(0);
@@ -44,7 +49,9 @@ export class IpamSignatures {
     return (this.#deps.keys?.keyOf(peer) ?? null) !== null;
   }
 
-  /** Signs a range claim. The most recent signature is cached. */
+  /**
+   * Signs this peer's list of owned address ranges. The signature is cached until the list changes.
+   */
   signClaim(claim: RangeClaim): SignedRangeClaim {
     if (this.#last?.claim !== claim) {
       const signature = this.#sign(claimStatement(this.#localPeer, claim));

@@ -9,7 +9,7 @@ import type { RangeConflictStatus } from '../interfaces.js';
 import type { RingConflict } from '../ring/ring-merge.js';
 import type { AddressRange } from '../space/range.js';
 
-/** A range conflict expires if no received ring has shown it for this long. */
+/** A conflict is forgotten if it has not been seen again in any peer's IPAM ring for this long. */
 const FORGET_AFTER_MS = 5 * 60_000;
 const MAX_CONFLICTS = 1024;
 const MAX_REFUSALS = 64;
@@ -32,9 +32,15 @@ export interface RejectedRing {
 }
 
 export class UnresolvedRingConflicts {
-  /** Disputed ranges, keyed by token and remote owner. BOUNDED by MAX_CONFLICTS. */
+  /**
+   * The address ranges whose ownership is disputed, keyed by first address and by the peer that
+   * claims them. BOUNDED by MAX_CONFLICTS.
+   */
   readonly #conflicts = new Map<string, Conflict>();
-  /** Rejected rings, keyed by peer. BOUNDED by MAX_REFUSALS. */
+  /**
+   * The reason why each peer's IPAM ring could not be merged with the local ring. BOUNDED by
+   * MAX_REFUSALS.
+   */
   readonly #refusals = new Map<PeerName, RejectedRing & { lastMs: number }>();
 
   get size(): number {
@@ -84,8 +90,8 @@ export class UnresolvedRingConflicts {
   }
 
   /**
-   * Clears the conflicts with a peer that were last seen before `nowMs`. Call this after the peer's
-   * ring has been merged successfully.
+   * Forgets the conflicts with a peer that have been resolved. Call this after that peer's IPAM
+   * ring has been merged successfully. A conflict is kept if the merge at `nowMs` found it again.
    */
   settle(peer: PeerName, nowMs: number): void {
     this.#refusals.delete(peer);
@@ -95,8 +101,9 @@ export class UnresolvedRingConflicts {
   }
 
   /**
-   * Clears conflicts after the local ring is replaced. Allocation range mismatches are kept,
-   * because they still apply.
+   * Forgets the recorded conflicts after the local IPAM ring has been replaced. Conflicts with
+   * peers that are configured with a different allocation range are kept, because a new ring does
+   * not resolve them.
    */
   clear(): void {
     this.#conflicts.clear();

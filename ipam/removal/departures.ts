@@ -1,6 +1,6 @@
 /**
- * Transfers all of a peer's ranges at once: from a dead peer to this peer, or from this peer to a
- * successor when it leaves the network permanently.
+ * Transfers all of a peer's address ranges in one step. This happens in two cases: when this peer
+ * takes over the ranges of a dead peer, and when this peer leaves the network permanently.
  */
 import { formatDuration } from '../../core/duration.js';
 import { DecodeError } from '../../core/errors.js';
@@ -23,7 +23,10 @@ import { RangeTakeover } from './take-over-ranges.js';
 
 export interface PeerDepartureHandlerOptions {
   readonly localPeer: PeerName;
-  /** Amount by which a takeover increments the versions of ring entries. */
+  /**
+   * The amount that is added to the version of each IPAM ring entry that is taken over from a dead
+   * peer.
+   */
   readonly takeOverIncrement: number;
 }
 
@@ -89,8 +92,9 @@ export class PeerDepartureHandler {
   }
 
   /**
-   * Returns whether this peer may confirm the given peer's ranges. It may not while it is taking
-   * over those ranges, or has agreed to their takeover by another peer.
+   * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
+   * while the local peer is taking over those ranges, or has agreed that another peer may take them
+   * over.
    */
   mayConfirm(peer: PeerName): boolean {
     return this.#takeOver.maySettle(peer);
@@ -167,9 +171,10 @@ function formatObjection(objection: PeerRemovalRefusalReason, name: string): str
 }
 
 /**
- * Chooses the peer that receives the local ranges. In order of preference: a connected owner (in
- * ring order), any connected peer, any other owner, any known peer. Source: docs/reference/ipam.md
- * 12.2.
+ * Chooses the peer that inherits this peer's address ranges when it leaves the network. Connected
+ * peers are preferred to disconnected peers. Within each group, peers that already own ranges are
+ * preferred. Returns null if no other peer is known.
+ * Source: docs/reference/ipam.md 12.2.
  */
 function chooseSuccessor(localPeer: PeerName, peers: IpamPeerTable, ring: Ring): PeerName | null {
   const others = (list: Iterable<PeerName>): PeerName[] =>

@@ -16,21 +16,28 @@ import type { IpamPeerTable } from '../peers/peers.js';
 import { type AddressRange, rangesOverlap } from '../space/range.js';
 
 /**
- * How long the peer that starts a takeover waits for votes. This is shorter than PROMISE_MS, so
- * that votes cannot expire during an attempt.
+ * How long a peer waits for votes after it has proposed to take over a dead peer's address ranges.
+ * Each vote is valid for PROMISE_MS. This timeout is shorter, so that no vote expires while others
+ * are awaited.
  */
 const ANSWER_MS = 10_000;
 const PROMISE_MS = 30_000;
-/** How long the outcome of a takeover is assumed to take to reach all peers. */
+/** The time that the result of an address range takeover is assumed to need to reach all peers. */
 const SPREAD_MS = 60_000;
 const RETRY_MS = 60_000;
-/** Time allowed for a member to reconnect after its router restarts. */
+/**
+ * The time that a member is given to reconnect after its router restarts. This peer refuses to let
+ * others take over the member's address ranges before then.
+ */
 const RESTART_MS = 30_000;
 const MAX_PROMISES = 1024;
 
 interface Attempt {
   readonly round: bigint;
-  /** The user's request, or null for an automatic takeover. */
+  /**
+   * The ID of the `weave rmpeer` request that started this takeover, or null if the takeover
+   * started automatically.
+   */
   readonly request: IpamRequestId | null;
   readonly force: boolean;
   readonly waitingFor: Set<PeerName>;
@@ -41,7 +48,7 @@ interface Attempt {
 interface Promised {
   readonly candidate: PeerName;
   readonly atMs: number;
-  /** The ranges that the target owned when the promise was made. */
+  /** The address ranges that the dead peer owned when this peer agreed to their takeover. */
   readonly ranges: readonly AddressRange[];
 }
 
@@ -79,7 +86,10 @@ export class RangeTakeover {
     this.#deps = deps;
   }
 
-  /** Starts a takeover. With `force`, it proceeds even if peers are unreachable or do not reply. */
+  /**
+   * Starts taking over the address ranges of `target`, by asking all reachable v3 peers to agree.
+   * If `force` is true, the takeover proceeds even if other peers are unreachable or do not reply.
+   */
   begin(target: PeerName, request: IpamRequestId | null, force: boolean, nowMs: number): void {
     const why = this.#objection(target, request !== null && !force);
     if (why !== null) {
@@ -136,15 +146,15 @@ export class RangeTakeover {
   }
 
   /**
-   * Returns whether this peer may confirm the given peer's ranges. It may not while a takeover of
-   * those ranges is pending.
+   * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
+   * while a takeover of those ranges is in progress.
    */
   maySettle(peer: PeerName): boolean {
     if (this.#attempts.has(peer)) return false;
     const promise = this.#promises.get(peer);
     if (promise === undefined) return true;
-    // Once the takeover appears in the local ring, any ranges that the peer still has are safe to
-    // confirm.
+    // Check whether the local IPAM ring shows that the agreed takeover has happened. After that, it
+    // is safe to confirm any ranges that `peer` still owns.
     const taken = this.#deps.rangesOf(promise.candidate);
     const isDone = promise.ranges.some((lost) => taken.some((range) => rangesOverlap(range, lost)));
     if (isDone) this.#promises.delete(peer);
@@ -152,8 +162,9 @@ export class RangeTakeover {
   }
 
   /**
-   * Starts automatic takeovers that are due. Eligible peers take turns in order of peer name,
-   * lowest first.
+   * Starts taking over the address ranges of peers that have been unreachable for too long. To
+   * avoid competing attempts, the peer with the lowest name tries first, and each later peer waits
+   * another RETRY_MS.
    */
   #reclaim(nowMs: number): void {
     const { peers, owners } = this.#deps;
@@ -182,8 +193,8 @@ export class RangeTakeover {
   }
 
   /**
-   * Returns the reason for refusing a takeover, or null to agree. The reason is sent to the
-   * candidate.
+   * Decides whether to let the peer `from` take over the address ranges of `target`. Returns null
+   * to agree. Otherwise, returns the reason for refusing, which is sent back to that peer.
    */
   #refusal(from: PeerName, target: PeerName, ifGone: boolean, nowMs: number): string | null {
     const { peers } = this.#deps;
@@ -205,14 +216,18 @@ export class RangeTakeover {
       const full = this.#promises.size >= MAX_PROMISES && promise === undefined;
       return full ? 'too many IP range takeovers are in progress' : null;
     }
-    // When two candidates compete, the one with the lower peer name proceeds.
+    // Both this peer and the sender are trying to take over the same ranges. The peer with the
+    // lower name continues, and the other gives up.
     if (this.#localPeer < from)
       return 'a competing takeover of these IP ranges is already in progress';
     this.#fail(target, `${peers.describe(from)} is already taking over these ranges`, nowMs);
     return null;
   }
 
-  /** Returns the reason why a takeover cannot start, or null if it can. */
+  /**
+   * Checks whether this peer can start taking over the address ranges of `target`. Returns null if
+   * it can, or otherwise a message that explains why not.
+   */
   #objection(target: PeerName, needsOwners: boolean): string | null {
     const { peers, owners } = this.#deps;
     if (peers.known.has(target)) {

@@ -12,8 +12,9 @@
  */
 
 /**
- * Weights that are summed to score how readily a host would replace its ring with another peer's
- * ring. The score is 0 if other peers own ranges in the host's ring.
+ * Weights for the score that says how willing a host is to discard its IPAM ring and adopt another
+ * peer's ring. The score is the sum of the weights whose condition applies to the host. It is
+ * always 0 if the host already shares its ring with other range owners.
  */
 export const RING_REPLACEMENT_SCORE_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
 

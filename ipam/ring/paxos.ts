@@ -18,13 +18,15 @@ export interface PaxosNodeId {
 }
 
 export interface PaxosProposalId {
-  /** The round number, or 0 for no proposal. */
+  /** The Paxos round number. A value of 0 means that there is no proposal. */
   readonly round: bigint;
   readonly proposer: PaxosNodeId;
 }
 
 export interface PaxosAcceptedValue {
-  /** Peers to divide the range among, in any order. */
+  /**
+   * The value being voted on: the peers among which to divide the allocation range, in any order.
+   */
   readonly value: readonly PeerName[];
   /** The proposal in which this value was first proposed. */
   readonly origin: PaxosProposalId;
@@ -102,7 +104,10 @@ export class PaxosNode {
     this.#quorum = quorum;
   }
 
-  /** Starts a round higher than any seen so far. The caller must gossip the new state. */
+  /**
+   * Makes a new Paxos proposal, with a round number higher than any seen so far. The caller must
+   * then gossip this node's state to the other nodes.
+   */
   propose(): void {
     let round = 0n;
     for (const { claims } of this.#nodes.values()) {
@@ -114,8 +119,9 @@ export class PaxosNode {
   }
 
   /**
-   * Merges another node's state. In the result, `learnt` is true if any entry was new, and
-   * `changed` is true if the local claims changed and must be gossiped.
+   * Merges Paxos state that was received from another node. In the result, `learnt` is true if the
+   * state contained anything new. `changed` is true if this node's own promise or accepted proposal
+   * changed, in which case the caller must gossip it.
    */
   merge(entries: readonly PaxosNodeEntry[]): {
     readonly learnt: boolean;
@@ -144,7 +150,7 @@ export class PaxosNode {
     return null;
   }
 
-  /** Restores the claims that were persisted before a restart. */
+  /** Restores the Paxos promises and accepted proposals that were saved before a restart. */
   restore(entries: readonly PaxosNodeEntry[]): void {
     for (const entry of entries) this.#learn(entry, true);
   }
@@ -164,7 +170,7 @@ export class PaxosNode {
     // later proposals.
     if (claims.promise.round >= MAX_ROUND || claims.accepted.round >= MAX_ROUND) return false;
     if (known === undefined) {
-      // Ignore claims attributed to this node that it has no record of making.
+      // Ignore a received entry about this node itself if this node has no record of having voted.
       if (key === keyOf(this.#self) && !restoring) return false;
       if (this.#nodes.size >= MAX_PAXOS_VOTERS) return false;
       this.#nodes.set(key, { node, claims });
@@ -207,8 +213,9 @@ export class PaxosNode {
   }
 
   /**
-   * Chooses the proposer's value once a quorum has promised: the most recently accepted value, or
-   * else the list of known nodes.
+   * Chooses the value for this node's Paxos proposal, once a quorum of nodes has promised to
+   * support the proposal. If any of those nodes has already accepted a value, the most recent such
+   * value is used. Otherwise, the value is the list of all known nodes.
    */
   #chooseValue(claims: PaxosAcceptorState): PaxosAcceptorState {
     const { promise } = claims;

@@ -1,8 +1,11 @@
 /**
- * Merges a received ring into the local ring. The result has the tokens of both rings, with the
- * newer entry for each token. This is sufficient in a healthy network, where only an entry's owner
- * changes it. After a takeover, a restore from backup or a partition, two peers may claim the same
- * addresses. A `RingMergePolicy` resolves such conflicts without closing any connection.
+ * Merges a received IPAM ring into the local ring. Each ring entry is identified by its token,
+ * which is the first address of its range. The result contains the tokens of both rings, with the
+ * newer entry for each token.
+ *
+ * That rule is sufficient in a healthy network, where only an entry's owner changes it. After a
+ * takeover, a restore from backup or a partition, two peers may claim the same addresses. A
+ * `RingMergePolicy` resolves such conflicts without closing any connection.
  * Source: docs/reference/ipam.md 4.
  */
 import { ProtocolError } from '../../core/errors.js';
@@ -12,15 +15,19 @@ import type { RingEntry, RingState } from '../interfaces.js';
 import type { AddressRange } from '../space/range.js';
 import { checkRing, incrementVersion, ringDistance } from './ring.js';
 
-/** A received entry that assigns a locally owned, in-use range to another peer. */
+/**
+ * A conflict found while merging IPAM rings. The received ring assigns an address range to another
+ * peer, but this peer owns that range and is using it.
+ */
 export interface RingConflict extends AddressRange {
   /**
-   * The kind of conflict. `inside` means that the received entry adds a token within a local range.
-   * `same-version` and `newer` mean that it assigns an existing local token to another peer, with
-   * the same or a higher version.
+   * The kind of conflict:
+   * - `inside`: the received entry starts in the middle of a range that this peer owns.
+   * - `same-version`: both entries start at the same address and have the same version.
+   * - `newer`: both entries start at the same address, and the received version is higher.
    */
   readonly kind: 'inside' | 'same-version' | 'newer';
-  /** The local entry that covers the token. */
+  /** The entry of the local IPAM ring that contains the first disputed address. */
   readonly ours: RingEntry;
   readonly theirs: RingEntry;
   /** Description of the conflict, worded as in Weave Net 2. */
@@ -28,8 +35,10 @@ export interface RingConflict extends AddressRange {
 }
 
 /**
- * How to resolve a ring conflict. `take` accepts the received entry, `keep` keeps the local entry,
- * and `counter` keeps local ownership and raises the version above that of the received entry.
+ * How to resolve a conflict between two IPAM ring entries:
+ * - `take`: accept the received entry.
+ * - `keep`: keep the local entry unchanged.
+ * - `counter`: keep the range, and raise the entry's version so that other peers accept it.
  */
 export type RingConflictResolution = 'take' | 'keep' | 'counter';
 
@@ -37,13 +46,13 @@ export interface RingMergePolicy {
   /** Returns whether any address in the range is allocated or not locally owned. */
   isInUse(range: AddressRange): boolean;
   /**
-   * Resolves a conflict over a range that is in use locally. If it throws, the merge changes
-   * nothing.
+   * Decides a conflict over an address range that this peer is using. If this method throws, the
+   * merge is abandoned and the local IPAM ring stays unchanged.
    */
   resolve(conflict: RingConflict): RingConflictResolution;
   /**
-   * Chooses between two entries with the same version and different owners, when no local
-   * allocation is affected.
+   * Chooses between two IPAM ring entries that have the same version but different owners. It is
+   * only called if the choice affects no address that is allocated on this host.
    */
   breakTie(ours: RingEntry, theirs: RingEntry): RingConflictResolution;
 }
@@ -54,14 +63,15 @@ export interface RingMergeResult {
   /** Whether the received ring changed the local ring. */
   readonly changed: boolean;
   /**
-   * Whether local entries were given higher versions to supersede the copies that other peers have.
+   * Whether the merge raised the version of any entry that this peer owns. That happens when the
+   * received IPAM ring has a higher version of the entry, which must be superseded.
    */
   readonly raised: boolean;
 }
 
 /**
- * Breaks a tie as Weave Net 2 does: the entry with more free addresses wins, or the local entry if
- * they are equal.
+ * Chooses between two IPAM ring entries of equal version in the same way as Weave Net 2. The entry
+ * with more free addresses wins. If the counts are equal, the local entry wins.
  */
 export function breakTieByFreeCount(ours: RingEntry, theirs: RingEntry): RingConflictResolution {
   return theirs.free > ours.free ? 'take' : 'keep';
@@ -113,8 +123,8 @@ class Merge {
   readonly #policy: RingMergePolicy;
   readonly #result: RingEntry[] = [];
   /**
-   * The local entry that covers the current position, or null if the previous entry came from the
-   * received ring.
+   * The local entry whose range contains the address that the merge has reached. Null if the last
+   * entry added to the result came from the received ring.
    */
   #cover: RingEntry | null;
   #changed = false;
@@ -125,7 +135,7 @@ class Merge {
     this.#ours = ours;
     this.#theirs = theirs;
     this.#policy = policy;
-    // Addresses before the first token belong to the last entry, whose range wraps around.
+    // The ring wraps around, so the addresses below the first entry belong to the last entry.
     this.#cover = ours.entries.at(-1) ?? null;
   }
 
@@ -152,7 +162,10 @@ class Merge {
     };
   }
 
-  /** Handles a received token that the local ring lacks. `end` is the next local token. */
+  /**
+   * Merges a received entry that starts at an address where the local ring has no entry. `end` is
+   * the address at which the next local entry starts.
+   */
   #insert(theirs: RingEntry, end: number): void {
     const cover = this.#cover;
     const wanted = { start: theirs.token, end };
@@ -172,7 +185,7 @@ class Merge {
     this.#take(theirs);
   }
 
-  /** Handles a token that exists in both rings. */
+  /** Merges a local entry and a received entry that start at the same address. */
   #mergeEntry(ours: RingEntry, theirs: RingEntry, index: number): void {
     const sameOwner = ours.peer === theirs.peer;
     if (theirs.version < ours.version || (theirs.version === ours.version && sameOwner)) {
@@ -235,8 +248,8 @@ class Merge {
   }
 
   /**
-   * Returns the merged entries, with each free count capped at the size of the entry's range. A
-   * newly inserted token may have made the range smaller.
+   * Returns the merged entries, after limiting each entry's count of free addresses to the size of
+   * its range. The merge may have shortened a range by inserting a new entry into it.
    */
   #capped(): RingEntry[] {
     const [first] = this.#result;

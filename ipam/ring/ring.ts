@@ -1,8 +1,10 @@
 /**
- * The ring records which peer owns each part of the allocation range. It is a list of tokens, each
- * of which starts a range that extends to the next token. Tokens are never removed. Only an entry's
- * owner changes it, and every change increments its version. This file operates on the local copy,
- * and ring-merge.ts merges copies.
+ * The IPAM ring records which peer owns each part of the allocation range. It is a sorted list of
+ * entries. Each entry has a token, which is the first address of a range that extends to the next
+ * entry's token. Entries are never removed. Only an entry's owner changes it, and every change
+ * increments its version.
+ *
+ * This file operates on the local copy of the ring. ring-merge.ts merges copies from other peers.
  * Source: docs/reference/ipam.md 2.3, 3.
  */
 import { strict as assert } from 'node:assert';
@@ -30,7 +32,10 @@ export const TAKEOVER_VERSION_INCREMENT = 2 ** 20;
  */
 export const PEER_LEAVE_VERSION_INCREMENT = 100;
 
-/** A range and its owner. A range that wraps around the ring is represented as two. */
+/**
+ * An address range and the peer that owns it. An IPAM ring entry that wraps around the end of the
+ * allocation range is represented as two of these ranges.
+ */
 export interface OwnedRange extends AddressRange {
   readonly peer: PeerName;
   readonly version: number;
@@ -42,13 +47,14 @@ export function incrementVersion(version: number, increment = 1): number {
 }
 
 /**
- * Returns a hash of the allocation range and the seeds, or 0 for an empty ring. Rings with the same
- * ID started from the same initial split and can be merged.
+ * Computes the ID of an IPAM ring, or returns 0 if the ring is empty. The ID is a hash of the
+ * allocation range and of the peers among which it was first divided. Only rings with the same ID
+ * can be merged.
  */
 export function computeRingId({ start, end, entries, seeds }: RingState): bigint {
   if (entries.length === 0) return 0n;
   const text = `${start} ${end} ${seeds.join(' ')}`;
-  // 64-bit FNV-1a.
+  // Hash the text with the 64-bit FNV-1a algorithm.
   let hash = 0xcbf29ce484222325n;
   for (let i = 0; i < text.length; i++) {
     hash = ((hash ^ BigInt(text.charCodeAt(i))) * 0x100000001b3n) & 0xffff_ffff_ffff_ffffn;
@@ -80,8 +86,9 @@ function indexBefore(entries: readonly RingEntry[], address: number): number {
 }
 
 /**
- * Returns the number of addresses from one token to another, wrapping around. Equal tokens span the
- * whole ring.
+ * Returns the number of addresses from `from` up to but excluding `to`, wrapping around at the end
+ * of the allocation range. If the two addresses are equal, the result is the size of the whole
+ * range.
  */
 export function ringDistance(ring: AddressRange, from: number, to: number): number {
   return to > from ? to - from : ring.end - from + (to - ring.start);
@@ -119,9 +126,14 @@ export function checkRing({ start, end, entries }: RingState): void {
 export class Ring {
   readonly range: AddressRange;
   readonly #localPeer: PeerName;
-  /** Entries sorted by token. BOUNDED by MAX_RING_ENTRIES. */
+  /**
+   * The ring's entries, sorted by the first address of their range. BOUNDED by MAX_RING_ENTRIES.
+   */
   #entries: RingEntry[] = [];
-  /** Caches derived from the entries, reset to null on every change. */
+  /**
+   * This field and the next two cache values that are computed from #entries. They are reset to
+   * null whenever the entries change.
+   */
   #ranges: readonly OwnedRange[] | null = null;
   #owners: ReadonlySet<PeerName> | null = null;
   #local: readonly AddressRange[] | null = null;
@@ -214,8 +226,8 @@ export class Ring {
     } else {
       const kept = ringDistance(this.range, before.token, start);
       this.#entries[at] = { ...before, version: incrementVersion(before.version), free: kept };
-      // If `start` is below the first token, it is in the part of the last range that wraps around,
-      // so the new entry goes first.
+      // If `start` is below the first entry's address, it belongs to the wrapped-around part of the
+      // last entry's range. In that case, insert the new entry at the front of the list.
       next = start < before.token ? 0 : at + 1;
       this.#entries.splice(next, 0, { token: start as Ipv4, peer, version: 0, free });
       next++;
@@ -237,9 +249,9 @@ export class Ring {
   }
 
   /**
-   * Transfers all of one peer's ranges to another peer, and returns those ranges.
-   * @param increment Version increment. It must exceed the number of updates that this peer may
-   *   have missed.
+   * Transfers all of one peer's address ranges to another peer, and returns those ranges.
+   * @param increment The amount to add to each entry's version. It must exceed the number of
+   *   updates that this peer may have missed, so that the transfer supersedes them.
    */
   transfer(from: PeerName, to: PeerName, increment: number): AddressRange[] {
     const ranges = this.rangesOf(from);
@@ -280,7 +292,7 @@ export class Ring {
     return findOwnerInRing({ entries: this.#entries }, address);
   }
 
-  /** Returns the range owners, ordered by their first token. */
+  /** Returns the peers that own address ranges, ordered by the start of each peer's first range. */
   owners(): ReadonlySet<PeerName> {
     this.#owners ??= new Set(this.#entries.map(({ peer }) => peer));
     return this.#owners;
@@ -290,7 +302,10 @@ export class Ring {
     return this.owners().has(peer);
   }
 
-  /** Returns all ranges in address order. The wrapped part of the last entry comes first. */
+  /**
+   * Returns all address ranges and their owners, in address order. If the last ring entry wraps
+   * around, it is split in two, and the part with the lower addresses comes first.
+   */
   ranges(): readonly OwnedRange[] {
     this.#ranges ??= this.#computeRanges();
     return this.#ranges;
@@ -323,8 +338,8 @@ export class Ring {
   }
 
   /**
-   * Returns the peers to ask for space within a range, in random order weighted by their free
-   * space.
+   * Returns the peers that can be asked for free addresses within the range. The order is random,
+   * but peers with more free addresses tend to come first.
    */
   peersToAsk(range: AddressRange, random: Random): PeerName[] {
     return [...this.freeByPeer(range)]
@@ -369,8 +384,9 @@ export class Ring {
   }
 
   /**
-   * Inserts a local token at the end of a granted range, so that the addresses after it stay
-   * locally owned.
+   * Inserts a ring entry owned by this peer at the address `token`, unless an entry already starts
+   * there. It is called after a range has been given away, so that this peer keeps the addresses
+   * that follow that range.
    */
   #placeToken(token: number): void {
     const at = indexBefore(this.#entries, token);

@@ -1,7 +1,8 @@
 /**
- * Maps the addresses allocated on this host to the identifiers that own them. Each address has one
- * owner. The table also holds addresses outside the allocation range. Source:
- * docs/reference/ipam.md 2.5.
+ * Records which workload each address on this host is allocated to. A workload is identified by a
+ * string called `ident`, such as a container ID. Each address belongs to one workload. The table
+ * also holds addresses outside the allocation range.
+ * Source: docs/reference/ipam.md 2.5.
  */
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../core/ipv4.js';
 import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type OwnedAddresses } from '../interfaces.js';
@@ -13,14 +14,20 @@ type StoredEntry = IpamSnapshot['owned'][number];
 interface Allocation {
   watched: boolean;
   cidrs: NumericIpv4Cidr[];
-  /** Cached snapshot form of this entry, or null if the entry has changed since it was built. */
+  /**
+   * A cached copy of this allocation in the format that is written to disk. Null if the copy must
+   * be rebuilt.
+   */
   stored: StoredEntry | null;
 }
 
 export class AllocationTable {
-  /** Allocations by identifier. BOUNDED by the number of addresses requested on this host. */
+  /**
+   * The allocations, keyed by workload ID. BOUNDED by the number of addresses requested on this
+   * host.
+   */
   readonly #allocations = new Map<string, Allocation>();
-  /** Reverse index from address to identifier. */
+  /** Maps each allocated address to the ID of the workload that has it. */
   readonly #ownerByAddress = new Map<Ipv4, string>();
   /** Allocated addresses that are in another peer's range. BOUNDED by #ownerByAddress. */
   readonly #stranded = new Map<Ipv4, { duplicate: boolean; askedAtMs: number }>();
@@ -32,8 +39,8 @@ export class AllocationTable {
   #strays: readonly AddressRange[] | null = null;
   readonly #universe: AddressRange;
   /**
-   * Identifiers whose allocations have changed since the last call to `takeChanged`. BOUNDED by
-   * #allocations.
+   * The IDs of the workloads whose allocations have changed since the last call to `takeChanged`.
+   * BOUNDED by the size of #allocations.
    */
   readonly #changed = new Set<string>();
 
@@ -50,7 +57,10 @@ export class AllocationTable {
     return this.#stranded;
   }
 
-  /** Records an allocation. If `ident` is `_`, the address itself is used as the identifier. */
+  /**
+   * Records that an address is allocated to the workload `ident`. If `ident` is ANONYMOUS_OWNER_ID,
+   * the address itself is used as the workload ID.
+   */
   add(ident: string, cidr: NumericIpv4Cidr, watched: boolean, anycast = false): void {
     const key = ident === ANONYMOUS_OWNER_ID ? formatIpv4(cidr.address) : ident;
     const allocation = this.#allocations.get(key) ?? { watched: false, cidrs: [], stored: null };
@@ -86,7 +96,7 @@ export class AllocationTable {
     return this.#allocations.get(ident)?.watched ?? false;
   }
 
-  /** Marks an identifier as watched, so that its addresses are released when the workload exits. */
+  /** Marks a workload as monitored, so that its addresses are released when it exits. */
   watch(ident: string): void {
     const allocation = this.#allocations.get(ident);
     if (allocation === undefined) return;
@@ -95,7 +105,10 @@ export class AllocationTable {
     this.#noteChange(ident, allocation);
   }
 
-  /** Returns the identifier's first address within the range. */
+  /**
+   * Returns the first address of the workload `ident` that is within the range, or undefined if
+   * there is none.
+   */
   find(ident: string, range: AddressRange): NumericIpv4Cidr | undefined {
     return this.cidrsOf(ident).find(({ address }) => rangeContains(range, address));
   }
@@ -106,7 +119,9 @@ export class AllocationTable {
     return this.cidrsOf(ident).find((cidr) => cidr.address === address);
   }
 
-  /** Removes an allocation. Returns false if the identifier did not have the address. */
+  /**
+   * Removes an allocation. Returns false if the address was not allocated to the workload `ident`.
+   */
   remove(ident: string, address: Ipv4): boolean {
     const allocation = this.#allocations.get(ident);
     const index = allocation?.cidrs.findIndex((cidr) => cidr.address === address) ?? -1;
@@ -168,8 +183,8 @@ export class AllocationTable {
   }
 
   /**
-   * Marks an address in another peer's range as a duplicate. Call this when that peer refuses to
-   * transfer the address.
+   * Records that an address in use on this host is also in use on another peer. Call this when the
+   * peer that owns the address has refused to transfer it.
    */
   markDuplicate(address: Ipv4): void {
     const stranded = this.#stranded.get(address);
@@ -191,8 +206,8 @@ export class AllocationTable {
   }
 
   /**
-   * Returns the allocations that changed since the last call. A null value means that the
-   * identifier has no addresses left.
+   * Returns the allocations that have changed since the last call, keyed by workload ID. A null
+   * value means that the workload has no addresses left.
    */
   takeChanged(): Map<string, StoredEntry | null> {
     const changed = new Map<string, StoredEntry | null>();

@@ -33,7 +33,10 @@ export function cidrSize(cidr: NumericIpv4Cidr): number {
   return 2 ** (32 - cidr.prefixLength);
 }
 
-/** Returns the range of the CIDR's size that starts at its address. Host bits are not masked. */
+/**
+ * Converts a CIDR to an address range. The range starts at the CIDR's address exactly as given, so
+ * the caller must clear any host bits first.
+ */
 export function cidrToRange(cidr: NumericIpv4Cidr): AddressRange {
   return { start: cidr.address, end: cidr.address + cidrSize(cidr) };
 }

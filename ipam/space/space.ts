@@ -165,9 +165,12 @@ export class LocalAddressSpace {
   }
 
   /**
-   * Removes and returns a free block within the range, for donation to another peer. Returns null
-   * if there is none. The largest aligned block is chosen, and the highest block wins a tie. The
-   * block is halved if it contains more than half of the range's free addresses.
+   * Chooses a block of free addresses within the range to give to another peer, and removes it from
+   * the local address space. Returns null if there is no suitable block.
+   *
+   * The largest CIDR-aligned block is chosen. Among blocks of equal size, the one with the highest
+   * addresses is chosen. If the block contains more than half of the range's free addresses, only
+   * its upper half is given away.
    * @param useful A range that the block must overlap.
    */
   donate(range: AddressRange, useful: AddressRange = range): AddressRange | null {
@@ -179,8 +182,8 @@ export class LocalAddressSpace {
       if (best === null || rangeSize(block) >= rangeSize(best)) best = block;
     }
     if (best === null) return null;
-    // Round up. Otherwise, a range with just one allocated address would donate only a quarter of
-    // its addresses instead of half.
+    // At most half of the free addresses are given away, rounded up. Without rounding up, a range
+    // with just one allocated address would give away a quarter of its addresses instead of half.
     const half = Math.ceil(this.#free.countWithin(range) / 2);
     if (rangeSize(best) > half) {
       best = { start: best.start + Math.floor(rangeSize(best) / 2), end: best.end };
@@ -190,9 +193,10 @@ export class LocalAddressSpace {
   }
 
   /**
-   * Removes and returns a small, free, aligned block around an address, to donate to another peer.
-   * Returns null if the address is not free.
-   * @param excluded Ranges that the block must not grow into.
+   * Chooses a small CIDR-aligned block of free addresses that contains `address`, to give to
+   * another peer. The block is removed from the local address space. Returns null if `address` is
+   * not free.
+   * @param excluded Ranges that must not be included when the block is enlarged beyond `address`.
    */
   donateAround(
     address: Ipv4,
