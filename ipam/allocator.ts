@@ -527,8 +527,8 @@ export class Allocator implements IpamStateMachine {
   }
 
   /**
-   * Re-evaluates whether allocation is paused. Call this after every timer, topology change, ring
-   * change or message.
+   * Re-evaluates whether allocation is paused. Call this after every timer, topology change, IPAM
+   * ring change or message.
    */
   #updateGate(nowMs: number): void {
     const { peers } = this.#statusParts();
@@ -604,7 +604,8 @@ export class Allocator implements IpamStateMachine {
     if (given.length === 0) return;
     this.#outbox.save();
     this.#outbox.broadcast();
-    // Also send the ring by unicast, because a broadcast may not reach a newly connected peer yet.
+    // Also send the IPAM ring by unicast, because a broadcast may not reach a newly connected peer
+    // yet.
     for (const peer of given) this.#ringGossip.sendRing(peer, this.#nowMs);
   }
 

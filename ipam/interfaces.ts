@@ -563,8 +563,8 @@ export interface IpamStateMachine extends GossipChannel {
   holderOf(address: Ipv4): string | null;
 
   /**
-   * Returns up to `count` free addresses in the local ranges that are higher than `after`. These
-   * addresses are likely to be allocated next.
+   * Returns up to `count` free addresses in this peer's address ranges that are higher than
+   * `after`. These addresses are likely to be allocated next.
    */
   nextFree(after: Ipv4, count: number): readonly Ipv4[];
   /**
@@ -592,8 +592,9 @@ export interface IpamStateMachine extends GossipChannel {
   workloadGone(ident: string, nowMs: number): void;
 
   /**
-   * Leaves the network permanently. Cancels pending requests and transfers all local ranges,
-   * including allocated addresses, to another peer. Later requests fail with `ipam-leaving`.
+   * Leaves the network permanently. Cancels pending requests and transfers all of this peer's
+   * address ranges, including allocated addresses, to another peer. Later requests fail with
+   * `ipam-leaving`.
    */
   leave(nowMs: number): void;
   /** Handles peers joining or leaving. It is cheap enough to call after every topology change. */

@@ -16,7 +16,7 @@ import type { AllocationPauseReason } from './interfaces.js';
 export interface AllocationPauseInputs {
   /** Whether another host may have the same peer name. */
   readonly isCloned: boolean;
-  /** Peers that own ranges in the ring. */
+  /** Peers that own ranges in the IPAM ring. */
   readonly owners: ReadonlySet<PeerName>;
   /**
    * How long a peer must be unreachable before its ranges are taken over automatically, or null if
@@ -66,8 +66,8 @@ export class AllocationPauseTracker {
   }
 
   /**
-   * Pauses allocation until another range owner confirms that the local ranges have not been taken
-   * over. `forMs` is the maximum duration of the pause if no other owner is reachable.
+   * Pauses allocation until another range owner confirms that this peer's address ranges have not
+   * been taken over. `forMs` is the maximum duration of the pause if no other owner is reachable.
    */
   requireConfirmation(nowMs: number, forMs: number): void {
     this.#confirmDeadlineMs = nowMs + forMs;

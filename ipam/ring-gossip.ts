@@ -108,7 +108,8 @@ export class RingGossip {
     // Exclude nicknames from the digest. Peers may have different nicknames on record, and the
     // topology already distributes the nicknames of connected peers.
     const nothing = { nowSeconds: 0n, nicknames: new Map(), paxos: null, ring: null };
-    // Cache the ring's digest, because it is requested often and a large ring is slow to encode.
+    // Cache the IPAM ring's digest, because it is requested often and a large ring is slow to
+    // encode.
     if (this.#ringDigest.revision !== ring.revision) {
       const all = { ...ring.state, peer: UNKNOWN_PEER };
       const digest = digest64(encodeIpamState({ ...nothing, ring: all, v3: null }));
@@ -148,7 +149,7 @@ export class RingGossip {
   }
 
   /**
-   * Handles a space request, denial, ring update or handshake.
+   * Handles a space request, denial, IPAM ring update or handshake.
    * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
    */
   handleUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
@@ -338,8 +339,8 @@ export class RingGossip {
   }
 
   /**
-   * Merges a received ring. `isFirstHand` is true if the ring is the sending neighbour's own copy,
-   * rather than a relayed copy.
+   * Merges a received IPAM ring. `isFirstHand` is true if the ring is the sending neighbour's own
+   * copy, rather than a relayed copy.
    */
   #mergeRing(ring: ReceivedRing, sender: PeerName, nowMs: number, isFirstHand = false): void {
     const { allocationState, onRingChanged } = this.#deps;

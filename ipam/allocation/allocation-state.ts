@@ -134,7 +134,7 @@ export class AllocationState {
     }
   }
 
-  /** Replaces the local ring with another peer's ring. Workloads keep their addresses. */
+  /** Replaces the local IPAM ring with another peer's ring. Workloads keep their addresses. */
   adoptRing({ entries, seeds }: RingState): void {
     this.ring.install(entries, seeds);
     this.conflicts.clear();
@@ -203,9 +203,10 @@ export class AllocationState {
   }
 
   /**
-   * Merges a received ring into the local ring.
+   * Merges a received IPAM ring into the local ring.
    * @param isFirstHand Whether the ring came directly from the neighbour that wrote it.
-   * @throws {ProtocolError} If `checkRingsMergeable` rejects the ring. No state is changed in that case.
+   * @throws {ProtocolError} If `checkRingsMergeable` rejects the ring. No state is changed in that
+   *   case.
    */
   merge(received: ReceivedRing, nowMs: number, isFirstHand = false): RingMergeOutcome {
     this.#isDisputed = false;
@@ -234,7 +235,7 @@ export class AllocationState {
     });
     this.conflicts.settle(received.peer, nowMs);
     if (this.#isUndecided) this.#deps.askOwners(nowMs);
-    // `raised` means that the sender had a newer version of a ring entry that this peer owns.
+    // `raised` means that the sender had a newer version of an IPAM ring entry that this peer owns.
     // Either this peer loaded stale state from disk, or the received entry is forged.
     const isStale = raised && support !== 'most';
     const isDisputed = this.#isDisputed || isStale || this.#inherits(entries);

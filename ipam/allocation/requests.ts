@@ -155,7 +155,7 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Retries all pending requests. Call this when the ring, the free space or peer reachability
+   * Retries all pending requests. Call this when the IPAM ring, the free space or peer reachability
    * changes.
    */
   retry(nowMs: number): void {

@@ -440,7 +440,10 @@ export class IpamRunner {
     this.#run((nowMs) => this.#machine.workloadGone(ident, nowMs));
   }
 
-  /** Transfers all local ranges to another peer, and resolves once the change is on disk. */
+  /**
+   * Transfers all of this peer's address ranges to another peer, and resolves once the change is on
+   * disk.
+   */
   async leave(): Promise<void> {
     this.#run((nowMs) => this.#machine.leave(nowMs));
     await this.flush();

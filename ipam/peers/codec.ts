@@ -21,8 +21,8 @@ import { MAX_PAXOS_VOTERS, type PaxosNodeEntry, type PaxosProposalId } from '../
 import { type AddressRange, IPV4_ADDRESS_COUNT } from '../space/range.js';
 
 /**
- * Maximum number of ring entries, far more than a network of MAX_PEERS peers needs. A full ring
- * encodes to 1.5 MB.
+ * Maximum number of IPAM ring entries, far more than a network of MAX_PEERS peers needs. A full
+ * ring encodes to 1.5 MB.
  */
 export const MAX_RING_ENTRIES = 65_536;
 /**
@@ -308,7 +308,7 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
 }
 
 /**
- * Decodes a gossip state. The ring's contents are validated later by `checkRingsMergeable`.
+ * Decodes a gossip state. The IPAM ring's contents are validated later by `checkRingsMergeable`.
  * @throws {DecodeError} If the state is malformed, or `ipam-state-too-large` if it exceeds a limit.
  */
 export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
@@ -378,7 +378,7 @@ export function decodeIpamUnicast(bytes: Uint8Array): IpamUnicast | null {
 }
 
 /**
- * Decodes a standalone ring in the format that Weave Net 2 stores on disk.
+ * Decodes a standalone IPAM ring in the format that Weave Net 2 stores on disk.
  * @throws {DecodeError} If the ring is malformed or too large.
  */
 export function decodeRing(bytes: Uint8Array): RingState & { readonly peer: PeerName } {

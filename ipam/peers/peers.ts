@@ -27,7 +27,7 @@ export interface IpamPeerTableOptions {
 export class IpamPeerTable {
   readonly #options: IpamPeerTableOptions;
   readonly #mesh: IpamMeshView;
-  /** Nicknames of the peers in the topology or the ring. BOUNDED by MAX_PEERS. */
+  /** Nicknames of the peers in the topology or the IPAM ring. BOUNDED by MAX_PEERS. */
   readonly #nicknames = new Map<PeerName, string>();
   /** The peers that are known to run version 3 rather than Weave Net 2. BOUNDED by MAX_PEERS. */
   readonly #v3Peers = new Set<PeerName>();
@@ -42,9 +42,14 @@ export class IpamPeerTable {
    * receives an unknown message type. BOUNDED by the size of #uids.
    */
   readonly #restarted = new Set<PeerName>();
-  /** Time at which each absent range owner left the topology. BOUNDED by the owners in the ring. */
+  /**
+   * Time at which each absent range owner left the topology. BOUNDED by the owners in the IPAM
+   * ring.
+   */
   readonly #goneSinceMs = new Map<PeerName, number>();
-  /** Time at which each peer was first seen to own a range. BOUNDED by the owners in the ring. */
+  /**
+   * Time at which each peer was first seen to own a range. BOUNDED by the owners in the IPAM ring.
+   */
   readonly #ownerSinceMs = new Map<PeerName, number>();
   /**
    * Peers that stopped owning address ranges while some other range owner was unreachable. They
@@ -249,7 +254,7 @@ export class IpamPeerTable {
     this.#restarted.add(peer);
   }
 
-  /** Forgets peers that are in neither the ring nor the topology. */
+  /** Forgets peers that are in neither the IPAM ring nor the topology. */
   prune(owners: ReadonlySet<PeerName>): void {
     const isUnknown = (peer: PeerName): boolean => !owners.has(peer) && !this.#known.has(peer);
     for (const peer of this.#nicknames.keys()) if (isUnknown(peer)) this.#nicknames.delete(peer);

@@ -52,9 +52,9 @@ export interface PeerRangeClaimsDeps {
   /** Returns the UID of the peer's current router process, or 0 if it is unknown. */
   readonly uidOf: (peer: PeerName) => bigint;
   readonly word: () => LocalRangeState;
-  /** Returns the peers that own ranges in the local ring. */
+  /** Returns the peers that own ranges in the local IPAM ring. */
   readonly owners: () => ReadonlySet<PeerName>;
-  /** Returns whether the peer owns all of these ranges according to the local ring. */
+  /** Returns whether the peer owns all of these ranges according to the local IPAM ring. */
   readonly isOwner: (peer: PeerName, ranges: readonly AddressRange[]) => boolean;
   readonly isV3Peer: (peer: PeerName) => boolean;
   /** Returns whether the peer has a host key and has not been removed from the network. */
@@ -379,8 +379,8 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Stores the ring ID and allocation range from a legacy peer's gossip. `ring` is 0 if the peer
-   * has no ring.
+   * Stores the IPAM ring ID and allocation range from a legacy peer's gossip. `ring` is 0 if the
+   * peer has no ring.
    */
   storeLegacyState(from: PeerName, ring: bigint, universe: AddressRange | null): void {
     const peerState = this.#all.get(from) as PeerHandshakeState;
@@ -426,7 +426,7 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether to request the peer's ring. The ring is needed if it may be newer than the
+   * Returns whether to request the peer's IPAM ring. The ring is needed if it may be newer than the
    * local copy, or if it should replace the local ring.
    */
   wantsRing(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): boolean {
@@ -520,7 +520,7 @@ export class PeerRangeClaims {
     return objections > 1 && objections > copies.filter((objects) => objects === false).length;
   }
 
-  /** Returns whether a legacy peer has been seen using this ring. */
+  /** Returns whether a legacy peer has been seen using this IPAM ring. */
   hasLegacyPeers(ring: bigint): boolean {
     return this.#legacyRings.has(ring);
   }
@@ -538,8 +538,8 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns the ID of the ring that all connected peers should use. Returns null if no peer has a
-   * ring, or if some peers have not reported their ring yet.
+   * Returns the ID of the IPAM ring that all connected peers should use. Returns null if no peer
+   * has a ring, or if some peers have not reported their ring yet.
    */
   preferredRing(nowMs: number): bigint | null {
     const local = this.#deps.word();

@@ -69,7 +69,7 @@ export interface RangeHandshakeManagerDeps
   extends PeerRangeClaimsDeps,
     RemoteAddressUsageTrackerDeps {
   readonly random: Random;
-  /** Returns the owner of an address according to the local ring. */
+  /** Returns the owner of an address according to the local IPAM ring. */
   readonly ownerOf: (address: number) => PeerName;
   readonly send: (to: PeerName, handshake: RangeHandshakeMessage) => void;
   /**
@@ -206,8 +206,8 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Retries unfinished handshakes, because a change to the ring or the peers may have resolved a
-   * conflict.
+   * Retries unfinished handshakes, because a change to the IPAM ring or the peers may have resolved
+   * a conflict.
    */
   retry(nowMs: number): void {
     const { claims } = this;
@@ -396,8 +396,8 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Asks the range owners that have not voted yet to confirm or reject the local ranges. Call this
-   * when another peer claims a local range.
+   * Asks the range owners that have not voted yet to confirm or reject this peer's address ranges.
+   * Call this when another peer claims a local range.
    */
   askOwners(nowMs: number): void {
     for (const peer of this.#deps.owners()) {

@@ -23,7 +23,7 @@ interface Conflict {
   readonly reason: string;
 }
 
-/** A peer whose ring cannot be merged with the local ring. */
+/** A peer whose IPAM ring cannot be merged with the local ring. */
 export interface RejectedRing {
   readonly peer: PeerName;
   readonly code: string;
@@ -81,7 +81,7 @@ export class UnresolvedRingConflicts {
     return true;
   }
 
-  /** Records that a peer's ring was rejected. Returns whether the rejection is new. */
+  /** Records that a peer's IPAM ring was rejected. Returns whether the rejection is new. */
   refuse(peer: PeerName, code: string, text: string, nowMs: number): boolean {
     const known = this.#refusals.get(peer);
     if (known === undefined && this.#refusals.size >= MAX_REFUSALS) return false;

@@ -108,14 +108,14 @@ export class PeerDepartureHandler {
     this.#takeOver.handleTick(nowMs);
   }
 
-  /** Transfers the local ranges to another peer, if there is one. */
+  /** Transfers this peer's address ranges to another peer, if there is one. */
   leave(): void {
     const { localPeer } = this.#options;
     const { peers, allocationState, outbox, onLeft } = this.#deps;
     const { ring } = allocationState;
     const successor = chooseSuccessor(localPeer, peers, ring);
-    // Without a successor, leave the ring unchanged so that this peer can resume if it is started
-    // again.
+    // Without a successor, leave the IPAM ring unchanged so that this peer can resume if it is
+    // started again.
     if (successor === null || !ring.hasOwner(localPeer)) return;
     ring.transfer(localPeer, successor, PEER_LEAVE_VERSION_INCREMENT);
     allocationState.syncWithRing();

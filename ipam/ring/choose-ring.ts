@@ -19,7 +19,7 @@
 export const RING_REPLACEMENT_SCORE_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
 
 /**
- * Returns the ID of the ring to keep, or null if no peer has a ring.
+ * Returns the ID of the IPAM ring to keep, or null if no peer has a ring.
  * @param rings The ring ID of each connected peer, including the local peer. 0 means no ring.
  * @param legacyRings The rings that legacy peers are known to use.
  * @param readiness How willing each ring's owners are to give it up. Defaults to 0.
@@ -39,7 +39,7 @@ export function chooseRing(
 }
 
 interface RingCriteria {
-  /** Number of peers that use each ring. */
+  /** Number of peers that use each IPAM ring. */
   readonly peers: ReadonlyMap<bigint, number>;
   readonly legacyRings: ReadonlySet<bigint>;
   readonly readiness: ReadonlyMap<bigint, number>;

@@ -60,11 +60,11 @@ export interface RingMergePolicy {
 export interface RingMergeResult {
   readonly entries: readonly RingEntry[];
   readonly seeds: readonly PeerName[];
-  /** Whether the received ring changed the local ring. */
+  /** Whether the received IPAM ring changed the local ring. */
   readonly changed: boolean;
   /**
-   * Whether the merge raised the version of any entry that this peer owns. That happens when the
-   * received IPAM ring has a higher version of the entry, which must be superseded.
+   * Whether the received IPAM ring had a higher version of an entry that both rings assign to this
+   * peer. In that case, the merge kept the local entry and raised its version further.
    */
   readonly raised: boolean;
 }
@@ -86,7 +86,7 @@ export function resolveV3Conflict({ kind, ours, theirs }: RingConflict): RingCon
 }
 
 /**
- * Checks that a received ring is valid and compatible with the local ring.
+ * Checks that a received IPAM ring is valid and compatible with the local ring.
  * @throws {ProtocolError} `ipam-ring-invalid`, `ipam-seeds-differ` or `ipam-range-differs`.
  */
 export function checkRingsMergeable(ours: RingState, theirs: RingState): void {
@@ -104,8 +104,8 @@ export function checkRingsMergeable(ours: RingState, theirs: RingState): void {
 }
 
 /**
- * Merges two rings without modifying either. `theirs` must have passed `checkRingsMergeable`. Exceptions
- * from the policy propagate to the caller.
+ * Merges two IPAM rings without modifying either. `theirs` must have passed `checkRingsMergeable`.
+ * Exceptions from the policy propagate to the caller.
  */
 export function mergeRings(
   localPeer: PeerName,
@@ -124,7 +124,7 @@ class Merge {
   readonly #result: RingEntry[] = [];
   /**
    * The local entry whose range contains the address that the merge has reached. Null if the last
-   * entry added to the result came from the received ring.
+   * entry added to the result came from the received IPAM ring.
    */
   #cover: RingEntry | null;
   #changed = false;
@@ -135,7 +135,7 @@ class Merge {
     this.#ours = ours;
     this.#theirs = theirs;
     this.#policy = policy;
-    // The ring wraps around, so the addresses below the first entry belong to the last entry.
+    // The IPAM ring wraps around, so the addresses below the first entry belong to the last entry.
     this.#cover = ours.entries.at(-1) ?? null;
   }
 
@@ -163,8 +163,8 @@ class Merge {
   }
 
   /**
-   * Merges a received entry that starts at an address where the local ring has no entry. `end` is
-   * the address at which the next local entry starts.
+   * Merges a received entry that starts at an address where the local IPAM ring has no entry. `end`
+   * is the address at which the next local entry starts.
    */
   #insert(theirs: RingEntry, end: number): void {
     const cover = this.#cover;
@@ -237,7 +237,7 @@ class Merge {
     this.#changed = true;
   }
 
-  /** Returns the range of a local entry, split in two if it wraps around the ring. */
+  /** Returns the range of a local entry, split in two if it wraps around the IPAM ring. */
   #spanOf(index: number): AddressRange[] {
     const { start, end, entries } = this.#ours;
     const { token } = entries[index] as RingEntry;

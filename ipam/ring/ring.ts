@@ -22,12 +22,12 @@ import {
 
 export const MAX_RING_ENTRY_VERSION = 2 ** 32 - 1;
 /**
- * The amount by which a takeover increments the version of a ring entry. It is large enough to
- * supersede any updates that the previous owner makes in the meantime.
+ * The amount by which a takeover increments the version of an IPAM ring entry. It is large enough
+ * to supersede any updates that the previous owner makes in the meantime.
  */
 export const TAKEOVER_VERSION_INCREMENT = 2 ** 20;
 /**
- * The amount by which a departing peer increments the versions of its ring entries when it
+ * The amount by which a departing peer increments the versions of its IPAM ring entries when it
  * transfers them. Weave Net 2 uses the same value.
  */
 export const PEER_LEAVE_VERSION_INCREMENT = 100;
@@ -62,7 +62,7 @@ export function computeRingId({ start, end, entries, seeds }: RingState): bigint
   return hash | 1n;
 }
 
-/** Returns the owner of an address in the given ring, or UNKNOWN_PEER if the ring is empty. */
+/** Returns the owner of an address in the given IPAM ring, or UNKNOWN_PEER if the ring is empty. */
 export function findOwnerInRing(
   { entries }: Pick<RingState, 'entries'>,
   address: number,
@@ -71,8 +71,8 @@ export function findOwnerInRing(
 }
 
 /**
- * Returns the index of the entry that covers an address, wrapping around the ring, or -1 if there
- * are no entries.
+ * Returns the index of the entry that covers an address, wrapping around the IPAM ring, or -1 if
+ * there are no entries.
  */
 function indexBefore(entries: readonly RingEntry[], address: number): number {
   let low = 0;
@@ -95,7 +95,7 @@ export function ringDistance(ring: AddressRange, from: number, to: number): numb
 }
 
 /**
- * Validates a ring. The error texts match Weave Net 2.
+ * Validates an IPAM ring. The error texts match Weave Net 2.
  * @throws {ProtocolError} `ipam-ring-invalid` if tokens are unsorted, repeated or out of range, or
  *   an entry reports more free addresses than it covers.
  */
@@ -127,7 +127,8 @@ export class Ring {
   readonly range: AddressRange;
   readonly #localPeer: PeerName;
   /**
-   * The ring's entries, sorted by the first address of their range. BOUNDED by MAX_RING_ENTRIES.
+   * The IPAM ring's entries, sorted by the first address of their range. BOUNDED by
+   * MAX_RING_ENTRIES.
    */
   #entries: RingEntry[] = [];
   /**
@@ -158,7 +159,7 @@ export class Ring {
     return this.#seeds;
   }
 
-  /** The ring's ID, as computed by `computeRingId`. */
+  /** The IPAM ring's ID, as computed by `computeRingId`. */
   get id(): bigint {
     return this.#id;
   }
@@ -303,8 +304,8 @@ export class Ring {
   }
 
   /**
-   * Returns all address ranges and their owners, in address order. If the last ring entry wraps
-   * around, it is split in two, and the part with the lower addresses comes first.
+   * Returns all address ranges and their owners, in address order. If the last IPAM ring entry
+   * wraps around, it is split in two, and the part with the lower addresses comes first.
    */
   ranges(): readonly OwnedRange[] {
     this.#ranges ??= this.#computeRanges();
@@ -324,8 +325,8 @@ export class Ring {
   }
 
   /**
-   * Returns the number of free addresses that each remote peer last reported. Only ring entries
-   * that overlap `range` are counted.
+   * Returns the number of free addresses that each remote peer last reported. Only IPAM ring
+   * entries that overlap `range` are counted.
    */
   freeByPeer(range: AddressRange): Map<PeerName, number> {
     const sums = new Map<PeerName, number>();
@@ -367,7 +368,7 @@ export class Ring {
     return [...wrapped, ...ranges];
   }
 
-  /** Returns an entry's range, split in two if it wraps around the ring. */
+  /** Returns an entry's range, split in two if it wraps around the IPAM ring. */
   #partsOf(index: number): AddressRange[] {
     const { token } = this.#entries[index] as RingEntry;
     const following = this.#entries[index + 1];
@@ -384,9 +385,9 @@ export class Ring {
   }
 
   /**
-   * Inserts a ring entry owned by this peer at the address `token`, unless an entry already starts
-   * there. It is called after a range has been given away, so that this peer keeps the addresses
-   * that follow that range.
+   * Inserts an IPAM ring entry owned by this peer at the address `token`, unless an entry already
+   * starts there. It is called after a range has been given away, so that this peer keeps the
+   * addresses that follow that range.
    */
   #placeToken(token: number): void {
     const at = indexBefore(this.#entries, token);
