@@ -8,13 +8,13 @@ import { isIP } from 'node:net';
 import { ADDRESS_SPEC_PATTERN, type AddressSpec } from '../api/workloads.js';
 import { UsageFailure } from './exit.js';
 
-/** Help text for commands that add addresses. */
+/** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
 export const ADDRESS_HELP = [
   'ADDRESS',
   '10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate one); an IPv6 address or subnet assigns IPv6 only',
 ] as const;
 
-/** Help text for commands that remove addresses. */
+/** Help text for the ADDRESS argument of the commands that remove IP addresses (detach, hide). */
 export const REMOVE_ADDRESS_HELP = [
   'ADDRESS',
   '10.2.1.5/24, or net:10.2.1.0/24 for all addresses in that subnet (default: the default subnet)',
@@ -26,7 +26,7 @@ export interface AddressArguments {
 }
 
 /**
- * Splits the leading addresses from the remaining arguments.
+ * Splits a command's arguments into the IP addresses at the start and the remaining arguments.
  * @throws {UsageFailure} If an address follows another argument or has no prefix length.
  */
 export function splitAddressArguments(args: readonly string[]): AddressArguments {

@@ -1,4 +1,7 @@
-/** Defines the interface that each command implements, and the context that it runs in. */
+/**
+ * Defines the interface that each `weave` subcommand implements, and the context object that is
+ * passed to it.
+ */
 import type { RouterClient } from '../api/router-client.js';
 import type { HostActions } from './host-actions.js';
 
@@ -15,7 +18,10 @@ export interface CommandContext {
   /** Whether `--output json` was given. */
   readonly json: boolean;
   readonly env: Readonly<Record<string, string | undefined>>;
-  /** The value of `--socket`, which `weave launch` passes on to the router. */
+  /**
+   * The API endpoint given with `--socket`, or null if the option is absent. `weave launch` passes
+   * this value on to the router that it starts.
+   */
   readonly socketOption: string | null;
 }
 
@@ -30,13 +36,15 @@ export interface Command {
   /**
    * Runs the command and returns its exit code.
    * @param args The arguments after the command name.
-   * @throws {CommandFailure} If the command fails. `runCli` prints the message, and does the same
-   *   for errors from the API client.
+   * @throws {CommandFailure} If the command fails. The caller, `runCli`, prints the error message.
    */
   run(args: readonly string[], context: CommandContext): Promise<number>;
 }
 
-/** The parts of a command that help and shell completion use. */
+/**
+ * A command's name and help texts, without its implementation. Used to generate the help output and
+ * the shell completion scripts.
+ */
 export type CommandDescription = Omit<Command, 'run'>;
 
 /** The commands under one heading of `weave help --all`. */

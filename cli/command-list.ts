@@ -1,4 +1,4 @@
-/** All commands, in the order of `weave help --all`. */
+/** Lists all `weave` subcommands, in the order in which `weave help --all` prints them. */
 import type { Command, CommandGroup } from './command-interface.js';
 import { allow } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
@@ -52,7 +52,7 @@ export const COMMON_COMMANDS: readonly Command[] = [
   reset,
 ];
 
-/** Alternative command names that existing scripts use. */
+/** Maps alternative command names to the real names. The aliases keep existing scripts working. */
 export const COMMAND_ALIASES: ReadonlyMap<string, string> = new Map([
   ['setup-cni', 'setup'],
   ['--version', 'version'],

@@ -5,7 +5,10 @@ import { HELP_COMMAND } from './help.js';
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
-/** Returns the literal arguments that can follow a command: its options and subcommands. */
+/**
+ * Returns the words that the shell should offer after a command name: the command's options and
+ * subcommands.
+ */
 function listCompletions({
   options = [],
 }: CommandDescription): { word: string; meaning: string; takes: boolean }[] {

@@ -1,5 +1,6 @@
 /**
- * Builds the message that is printed after launch: this host's overlay address, and a peer to ping.
+ * Builds the message that `weave launch` and `weave join` print on success. It shows this host's
+ * overlay address and suggests another host to ping.
  */
 import type { CommandContext } from './command-interface.js';
 
@@ -9,8 +10,8 @@ const OTHERS_TIMEOUT_MS = 3_000;
 const POLL_MS = 200;
 
 /**
- * Waits for this host's overlay address and describes it. Returns null if the host is not
- * configured to get an address automatically.
+ * Waits until this host has an overlay address, and returns a message that tells the user the
+ * address. Returns null if the host is not configured to get an address automatically.
  */
 export async function describeThisHost({
   router,
@@ -34,7 +35,8 @@ export async function describeThisHost({
       const name = localHost === undefined ? '' : `, ${dnsName(localHost)}`;
       const text = `This host is ${address}${name}.`;
       if (other === undefined) return text;
-      // Only suggest pinging the name if it actually resolves on this host.
+      // Suggest pinging the other host by name only if the name resolves on this host. Otherwise
+      // fall back to its IP address.
       if ((await host.resolve(dnsName(other))) === other.Address) {
         return `${text} Try: ping ${dnsName(other)}`;
       }

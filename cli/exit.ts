@@ -13,7 +13,7 @@ export const EXIT_CODES = {
   alreadyRunning: 3,
   /** The required feature is disabled on the router. */
   absent: 4,
-  /** Nothing is listening on the router's API endpoints. */
+  /** The CLI could not connect to the router's API, usually because no router is running. */
   refused: 7,
   timeout: 28,
 } as const;
@@ -63,14 +63,19 @@ export function toCommandFailure(error: unknown): CommandFailure | null {
   if (error instanceof ApiResponseError) {
     return new CommandFailure(REFUSED_EXIT.get(error.status) ?? EXIT_CODES.failed, error.message);
   }
-  // For system errors such as a full disk, the Node.js message already includes the path and cause.
+  // A failed system call (a full disk, for example) is not a bug. Node.js's error message already
+  // names the path and the cause, so print it unchanged.
   if (error instanceof Error && 'syscall' in error) {
     return new CommandFailure(EXIT_CODES.failed, error.message);
   }
   return null;
 }
 
-/** Maps an unreachable router to exit code 1, as Weave Net 2 does for `status` and `rmpeer`. */
+/**
+ * Awaits an API request, and makes the command exit with code 1 if the router is unreachable. Other
+ * commands use a more specific exit code, but scripts written for Weave Net 2 expect 1 from `weave
+ * status`.
+ */
 export async function failIfRouterUnreachable<T>(work: Promise<T>): Promise<T> {
   try {
     return await work;

@@ -8,8 +8,8 @@ import type { CommandContext } from './command-interface.js';
 const POLL_MS = 200;
 
 /**
- * Waits for a connection and prints the peer's name. Returns null on success, or the problems and
- * suggested fixes on timeout.
+ * Waits until the router has connected to a peer, prints that peer's name, and returns null. If the
+ * timeout expires first, returns a message that lists the connection problems and suggested fixes.
  */
 export async function awaitConnection(
   { router, host, note }: CommandContext,
@@ -19,7 +19,8 @@ export async function awaitConnection(
   for (;;) {
     const isLate = host.nowMs() > deadlineMs;
     const report = await router.report().catch((error: unknown) => {
-      // On a cloned host, the router restarts with a new peer name and is briefly unreachable.
+      // Keep waiting if the router's API is briefly unreachable. This happens on a cloned VM, where
+      // the router restarts itself to take a new peer name.
       if (error instanceof RouterUnreachableError && !isLate) return null;
       throw error;
     });

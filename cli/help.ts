@@ -25,7 +25,10 @@ export const HELP_COMMAND: CommandDescription = {
 
 const USAGE = 'Usage: weave [OPTION...] COMMAND [ARGUMENT...]\n';
 
-/** Formats the first help that a new user sees. It must fit in 24 lines of 80 columns. */
+/**
+ * Formats the output of `weave help`, which lists only the common commands. The output must fit on
+ * a terminal with 24 lines and 80 columns.
+ */
 export function formatShortHelp(commands: readonly Command[]): string {
   const width = Math.max(...commands.map(({ name }) => name.length));
   const rows = commands.map(({ name, summary }) => `  ${name.padEnd(width)}  ${summary}\n`);

@@ -8,7 +8,7 @@ import type { ContainerHostsFile } from '../core/etc-hosts-of-container.js';
 import type { Family } from '../core/ip.js';
 
 export interface LaunchRequest {
-  /** Command-line options for `weaver`. They never contain secrets. */
+  /** Command-line options for `weaver`, the router executable. They never contain secrets. */
   readonly options: readonly string[];
   readonly password: string | null;
   readonly logFile: string;
@@ -29,7 +29,7 @@ export interface HostActions {
   readonly isRoot: boolean;
   /** Whether stderr is a terminal. */
   readonly isTerminal: boolean;
-  /** Whether `weave` is on the PATH, rather than being run from a source checkout. */
+  /** Whether the `weave` command is on the PATH. False if it is only run from a source checkout. */
   readonly isInstalled: boolean;
   /** The version of the CLI. */
   readonly version: string;
@@ -41,14 +41,17 @@ export interface HostActions {
     pluginDir: string | null,
     options: { readonly hairpin: boolean },
   ): readonly string[];
-  /** Lists the resources left by previous routers, each as `KIND: NAME`. */
+  /**
+   * Lists the resources, such as interfaces, that a stopped router left on this host. Each entry
+   * has the form `KIND: NAME`.
+   */
   findLeftovers(): readonly string[];
   /**
-   * Returns the reason why a router cannot run on this host, with a suggested fix. Returns null if
-   * all requirements are met.
+   * Checks whether this host can run a router. Returns null if it can. Otherwise returns a message
+   * that says what is missing and how to fix it.
    */
   unmetRequirement(): string | null;
-  /** Runs `weaver --check-config`. */
+  /** Validates the launch options by running `weaver --check-config`, and returns its output. */
   checkOptions(request: LaunchRequest): {
     readonly exitCode: number;
     readonly stdout: string;
@@ -60,8 +63,8 @@ export interface HostActions {
    */
   launch(request: LaunchRequest): LaunchedRouter;
   /**
-   * Removes the settings that `weave launch` saved, but keeps the password file for the next
-   * launch. Returns the path of the password file, or null if it does not exist.
+   * Removes the settings that `weave launch` saved in the config file. The password file is kept
+   * for the next launch. Returns the path of the password file, or null if there is no such file.
    */
   removeLaunchSettings(): string | null;
   isAlive(pid: number): boolean;
@@ -94,8 +97,9 @@ export interface HostActions {
    */
   readToken(file: string | null): Promise<string>;
   /**
-   * Redeems a join token at a router, and returns the network's password and settings.
-   * @param peer The router, as `HOST[:PORT]`.
+   * Presents a join token to a remote router, and returns the network password and settings that
+   * the router sends back.
+   * @param peer The remote router, as `HOST[:PORT]`.
    * @param request The options that the local router will be launched with.
    * @throws {CommandFailure} If the join fails or the options are invalid.
    */
@@ -109,10 +113,14 @@ export interface HostActions {
   confirm(question: string): Promise<boolean | null>;
   /** Read-only access to the host's state, for `weave doctor`. */
   readonly inspector: HostInspector;
-  /** Connects to `HOST[:PORT]`. Returns null if a router responds, and a fault code otherwise. */
+  /**
+   * Tests whether a router is listening at `HOST[:PORT]`. Returns null if a router responds.
+   * Otherwise returns a code that identifies the failure.
+   */
   probePeer(peer: string): Promise<FaultCode | null>;
   /**
-   * Finds a container's /etc/hosts. Returns null if no local engine has the container.
+   * Finds a container's /etc/hosts file. Returns null if no container engine on this host knows the
+   * container.
    * @param dockerHost The value of DOCKER_HOST.
    */
   containerHosts(
@@ -145,19 +153,22 @@ export interface HostInspector {
   lastFault(): string | null;
   /** Returns the state of the bridge. `mtu` is 0 if the bridge does not exist. */
   bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };
-  /** Reports whether any process is listening on the mesh port, over TCP or UDP. */
+  /**
+   * Reports whether any process is listening on the default port for peer connections (TCP or UDP).
+   */
   isMeshPortInUse(): boolean;
   /**
-   * Returns the sysctl that disables forwarding for workloads, or null if forwarding is enabled.
+   * Checks whether IPv4 forwarding is enabled for workloads. Returns null if it is enabled.
+   * Otherwise returns the name of the sysctl that is set to 0.
    */
   disabledForwardingSysctl(): string | null;
   hasDefaultRoute(): boolean;
   /**
-   * Reports whether strict reverse-path filtering (`rp_filter`) applies to the bridge or the
-   * uplink.
+   * Reports whether strict reverse-path filtering (`rp_filter`) is enabled on the Weave bridge or
+   * on the interface of the default route.
    */
   hasStrictRpFilter(): boolean;
-  /** Returns the TCP ports on which local services listen on all addresses. */
+  /** Returns the TCP ports on which local services listen on the wildcard address. */
   listeningPorts(family: Family): readonly number[];
   /** Reports whether ufw is enabled for this address family. */
   hasUfw(family: Family): boolean;

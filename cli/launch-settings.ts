@@ -5,7 +5,10 @@
 import { NETWORK_WIDE_OPTION_NAMES } from '../api/join-token-request.js';
 import { CommandFailure, EXIT_CODES } from './exit.js';
 
-/** Matches paths that the unit's `ProtectHome` and `PrivateTmp` settings hide from the router. */
+/**
+ * Matches file paths that the router cannot see when it runs under systemd, because its unit sets
+ * `ProtectHome` and `PrivateTmp`.
+ */
 const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/tmp)\//;
 
 /**
@@ -20,7 +23,10 @@ export function checkPathsAccessibleToService(options: readonly string[]): void 
   );
 }
 
-/** The marker that router/options/save-settings.ts appends to each line that it writes. */
+/**
+ * Matches the trailing comment that marks a config file line as written by `weave launch`. The
+ * comment is added in router/options/save-settings.ts.
+ */
 const MARK = /# set by weave launch$/;
 
 /**
@@ -32,7 +38,8 @@ export function stripLaunchSettings(configText: string): string | null {
 }
 
 /**
- * Returns the settings in the config file that were not given on this command line, for display.
+ * Returns the settings that come from the config file rather than from the current command line.
+ * `weave launch` prints them to remind the user that they still apply.
  */
 export function listInheritedSettings(
   configText: string,
@@ -44,9 +51,10 @@ export function listInheritedSettings(
   const lines = configText.split('\n').map((line) => line.replace(/\s+#.*$/, ''));
   return lines.flatMap((line) => {
     const [, name] = /^([\w-]+):/.exec(line) ?? [];
-    // Skip the peer list, because the connections are reported separately.
+    // Leave out the `peers` setting, because `weave launch` reports on peer connections separately.
     if (name === undefined || name === 'peers' || isGiven(name)) return [];
-    // Skip network-wide options, which `weave join` received from the network.
+    // Leave out the options that are the same on every host. `weave join` copies those from the
+    // network, so the user did not choose them.
     if (NETWORK_WIDE_OPTION_NAMES.some((shared) => shared === name)) return [];
     if (name !== 'password-file') return line;
     return /: *(""|'')?$/.test(line) ? 'no password, so traffic is not encrypted' : [];

@@ -4,7 +4,8 @@ import { listCandidateApiAddresses } from '../api/router-address.js';
 import { createHostActions } from './io/host.js';
 import { runCli } from './run.js';
 
-// Make files world-readable regardless of root's umask. Files with secrets set their own mode.
+// Create files as world-readable, even if root has a stricter umask. Code that writes secrets sets
+// a restrictive file mode explicitly.
 process.umask(0o022);
 // Exit quietly if a reader such as `head` closes the pipe early.
 process.stdout.on('error', (error: NodeJS.ErrnoException) => {

@@ -1,6 +1,7 @@
 /**
- * Computes a frame's path through the mesh from one router's report. The report has the whole
- * topology, but only has link details for that router's own connections.
+ * Computes the path that a frame takes through the mesh, using the local router's status report.
+ * The report contains the whole topology. Link details, such as RTT and MTU, are only available for
+ * the local router's own connections.
  * Source: docs/reference/wire-protocol.md 7.
  */
 import { formatHostLabel } from '../api/find-endpoint.js';
@@ -11,12 +12,15 @@ import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';
 export interface PathHop {
   readonly from: string;
   readonly to: string;
-  /** Link details, or null if the local router is not at either end. */
+  /** Details of the link between the two hosts. Null unless one of them is the local host. */
   readonly details: LinkDetails | null;
 }
 
 export interface LinkDetails {
-  /** The transport in use: `fastdp` or `sleeve`. */
+  /**
+   * How frames are carried: `fastdp` (forwarded by the kernel) or `sleeve` (forwarded by the router
+   * process).
+   */
   readonly overlay: string;
   readonly encrypted: boolean;
   readonly mtu: number | null;
@@ -24,7 +28,10 @@ export interface LinkDetails {
   readonly lossPercent: number | null;
 }
 
-/** Details of a link established by NAT traversal. Such links are always encrypted. */
+/**
+ * The link details to show for a direct path that was set up by NAT traversal. The report has no
+ * measurements for such a path, but it is always encrypted.
+ */
 const THROUGH_NAT: LinkDetails = {
   overlay: 'sleeve',
   encrypted: true,
@@ -65,8 +72,8 @@ function listNeighbours(name: string, peers: ReadonlyMap<string, PeerStatusRepor
 }
 
 /**
- * Finds the next hop by a breadth-first search that visits peers in name order. The routers use the
- * same algorithm.
+ * Returns the next hop on the shortest path between two peers, or null if there is no path. The
+ * breadth-first search visits peers in name order, so that it breaks ties as the routers do.
  */
 function nextHop(
   from: string,
@@ -122,11 +129,12 @@ export function getLinkDetails(
 }
 
 /**
- * Describes the relays on a path, such as `relayed by host2, encrypted end to end to host3`.
- * Returns null for a direct path.
+ * Describes the intermediate hosts that relay traffic on a path, for example `relayed by host2,
+ * encrypted end to end to host3`. Returns null for a direct path.
  *
  * Relayed frames are encrypted end to end if both ends have host keys (fastdp/relayed-pairs.ts).
- * Even then, another host could claim the workload's MAC address and receive its frames.
+ * This does not stop another host from claiming the workload's MAC address and receiving its
+ * frames.
  */
 export function describeRelays(hops: readonly string[], report: RouterStatusReport): string | null {
   const relays = hops.slice(1, -1).map((peer) => formatHostLabel(peer, report));

@@ -16,8 +16,9 @@ export interface ParsedCommandArgs {
 }
 
 /**
- * Parses `--x`, `--x=V`, `--x V` and `-x V`, up to `--`. yargs is only loaded if there is an
- * option, because loading it takes longer than most commands do.
+ * Parses a command's options. The accepted forms are `--name`, `--name=VALUE`, `--name VALUE` and
+ * `-n VALUE`, and `--` ends the options. The yargs library is only imported if there is an option,
+ * because importing it takes longer than running most commands.
  * @throws {UsageFailure} If an option is unknown, lacks its value, or has an unexpected value.
  */
 export async function parseCommandArgs(
@@ -48,7 +49,8 @@ export async function parseCommandArgs(
     .fail((message: string | null, error: Error | undefined) => {
       throw new UsageFailure(explain(message ?? error?.message ?? 'invalid options'));
     });
-  // Without this, yargs would parse `false` in `--force false` as the option's value.
+  // Tell yargs that switches never take a value. Otherwise it would treat the word `false` in
+  // `--force false` as the value of `--force`.
   for (const name of switches) parser.nargs(name, 0);
   const { _: positionals, $0: _program, ...options } = parser.parseSync();
   const unknown = Object.keys(options).find((name) => ![...switches, ...values].includes(name));
@@ -68,7 +70,7 @@ export async function parseCommandArgs(
   };
 }
 
-/** Rewrites a yargs error message in the style of the other usage errors. */
+/** Rewrites an error message from the yargs parser in the style of this CLI's own usage errors. */
 function explain(message: string): string {
   const [, problem, name = ''] =
     /^(Not enough arguments following|Argument unexpected for): (.+)$/.exec(message) ?? [];

@@ -20,7 +20,10 @@ const SAFE_SETTINGS = new Set(
   ).split(' '),
 );
 
-/** Log fields that only contain names, addresses and numbers. */
+/**
+ * Names of the log fields whose values are only names, addresses or numbers, and may therefore
+ * appear in a bug report.
+ */
 const SAFE_FIELDS = new Set(
   (
     'address addresses allowed bridge chain cidr clash code connId container count device ' +
@@ -30,7 +33,7 @@ const SAFE_FIELDS = new Set(
     'source stack state subnet table target type until version workloads'
   ).split(' '),
 );
-/** Log fields that contain free text. */
+/** Names of the log fields that contain free text. Their values are redacted word by word. */
 const FREE_TEXT_FIELDS = new Set(
   'error errors reason why was fault problem remedy hint message'.split(' '),
 );
@@ -39,8 +42,8 @@ const FREE_TEXT_FIELDS = new Set(
 const NAMES = /^\[?[\w.:/[\]%-]*(?:,\s*[\w.:/[\]%-]+)*\]?$/;
 const ADDRESSES = /^[\da-f.:/ ]+$/;
 /**
- * Matches one alphanumeric component of a name. Keys and tokens do not match, because they are too
- * long or mix upper and lower case.
+ * Matches one alphanumeric part of a harmless name, such as `web` or `01` in `web-01`. Keys and
+ * tokens do not match, because they are too long or mix upper and lower case.
  */
 const PART = /^(?:[a-z0-9]{0,20}|[A-Z0-9]{1,16}|[A-Z][a-z]{1,15})$/;
 const isName = (text: string): boolean =>
@@ -50,7 +53,8 @@ const isName = (text: string): boolean =>
 const nameOnly = (text: string): string => (isName(text) ? text : REDACTED);
 
 /**
- * Patterns that are safe in free text: words, error codes, numbers with units, addresses and paths.
+ * Patterns for the words that may stay unredacted in free text: ordinary words, error codes,
+ * numbers with units, IP addresses and file paths.
  */
 const WORDS = [
   /[A-Z]?[a-z]+(?:['-][a-z]+)*|[A-Z]{1,16}/,
@@ -60,7 +64,10 @@ const WORDS = [
 ];
 const WORD = new RegExp(`^(?:${WORDS.map(({ source }) => source).join('|')})$`);
 
-/** Redacts every token in a message that does not match a safe pattern. */
+/**
+ * Replaces every word of a message with an ellipsis, unless the word matches one of the safe
+ * patterns in `WORDS`.
+ */
 export const redactMessage = (text: string): string =>
   text.replace(/[^\s"'`,;()]+/g, (token) => {
     const [, word = '', end = ''] = /^(.*?)([.:!?]*)$/.exec(token) ?? [];
@@ -81,7 +88,8 @@ export function redactConfigFile(text: string): string {
       const isEmpty = value === '';
       return `${nameOnly(name)}:${isEmpty ? '' : ` ${isKnown ? nameOnly(shown) : REDACTED}`}`;
     }
-    // This line continues the value of the previous setting.
+    // A line without a setting name continues the previous setting, for example as a list item.
+    // Show it only if that setting is known to be safe.
     return shown.trim() === '' ? [] : isKnown ? nameOnly(shown) : REDACTED;
   });
   return lines.join('\n');
@@ -142,8 +150,9 @@ function jsonLine(line: string): string | null {
 }
 
 /**
- * Redacts the output of `ip` and `nft`. Only comments, aliases and log prefixes can contain
- * user-supplied text, so aliases and quoted strings are removed unless they are interface names.
+ * Redacts the output of `ip` and `nft`. User-supplied text can only appear there in interface
+ * aliases and in quoted strings (rule comments and log prefixes). Both are removed, except for
+ * quoted strings that are interface names.
  */
 export const redactCommandOutput = (text: string, interfaces: readonly string[]): string =>
   text

@@ -22,7 +22,10 @@ import type { HostActions } from './host-actions.js';
 import { findOptionValue } from './parse-args.js';
 
 export interface CliDeps {
-  /** Creates a transport to the given endpoint, or to the default endpoints if it is null. */
+  /**
+   * Creates a client transport for the router's API at the given endpoint. If `endpoint` is null,
+   * the default endpoints are tried.
+   */
   readonly connect: (endpoint: string | null) => RouterApiTransport;
   readonly host: HostActions;
   readonly env: Readonly<Record<string, string | undefined>>;
@@ -69,7 +72,7 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
   if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', globals, deps);
   const command = findCommand(name);
   if (asksForHelp(name, rest)) {
-    // `launch` prints its own help, because it appends the options of `weaver`.
+    // The `launch` command prints its help itself, because it also lists the router's options.
     if (command?.name === 'launch')
       return await command.run(['--help'], createContext(globals, deps));
     return printHelp(name, globals, deps);
@@ -111,9 +114,9 @@ function asksForHelp(name: string, words: readonly string[]): boolean {
   if (args.includes('--help')) return true;
   const command = findCommand(name);
   if (command === undefined && name !== 'completion') return false;
-  // Some commands have an `-h NAME` option, as in Weave Net 2. For those commands, `-h` only
-  // requests help if it is the sole argument. This ensures that `weave dns-add ADDRESS -h $UNSET`
-  // still fails.
+  // In some commands, `-h` is an option that takes a hostname, as in Weave Net 2. For those
+  // commands, `-h` means help only if it is the sole argument. A script that runs `weave dns-add
+  // ADDRESS -h $NAME` with an empty variable then fails instead of printing help.
   const takesName = command?.options?.some(([option]) => option.startsWith('-h ')) ?? false;
   return args.includes('-h') && (!takesName || words.length === 1);
 }
@@ -145,8 +148,8 @@ function createContext({ words, socket, json }: GlobalArgs, deps: CliDeps): Comm
 }
 
 /**
- * Returns the value of `launch --http-addr`, so that the CLI waits for the new router at that
- * address.
+ * Returns the API address given in `weave launch --http-addr ADDRESS`, or null for any other
+ * command line. The CLI must contact the new router at that address.
  */
 function launchedEndpoint([name, ...words]: readonly string[]): string | null {
   const value = name === 'launch' ? findOptionValue('http-addr', words) : null;

@@ -1,7 +1,7 @@
 /**
  * Formats the summary that `weave status` prints on a terminal: the overall health, the hosts, and
- * their problems. The overall health is the same as in the dashboard's headline, unless the checks
- * of `diagnoseServices` find a more severe problem.
+ * their problems. The overall health is normally the same as in the web dashboard. It can be worse,
+ * because the summary also checks the access rules and IPAM (see `diagnoseServices`).
  */
 import type { DiagnosticFinding } from '../api/findings.js';
 import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
@@ -52,7 +52,8 @@ export function formatStatusSummary(
     .map(
       ({ state, ...rest }): Problem => ({ ...rest, level: state === 'fault' ? state : 'warning' }),
     );
-  // Remove duplicates, because the router also reports some of the service problems as warnings.
+  // A problem with a service, such as IPAM, may also appear among the router's own warnings. Drop
+  // the warning in that case, so that the problem is shown only once.
   const otherProblems = hostProblems.filter(
     ({ text }) => !serviceProblems.some((problem) => text.includes(problem.text)),
   );
@@ -63,7 +64,8 @@ export function formatStatusSummary(
     settingLines(report),
     ["'weave status --full' shows all services. 'weave doctor' also tests this host."],
   ];
-  // Nicknames and error texts come from peers, so every line is escaped.
+  // Escape control characters in every line, because nicknames and error texts come from other
+  // hosts and are untrusted.
   return sections
     .filter((lines) => lines.length > 0)
     .map((lines) => joinLines(lines.map(escapeUnprintable)))

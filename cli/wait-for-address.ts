@@ -6,8 +6,9 @@ import { WorkloadEndpoints } from '../api/workloads.js';
 import type { CommandContext } from './command-interface.js';
 
 /**
- * How long to wait for an address before explaining the delay. The initial IPAM consensus usually
- * finishes sooner.
+ * How long to wait for an IP address before telling the user why it is taking so long. In a new
+ * network, the peers must first agree on how to divide the address range, which usually takes less
+ * time than this.
  */
 const EXPLAIN_AFTER_MS = 3_000;
 

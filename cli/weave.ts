@@ -3,6 +3,6 @@
 import { hideSecretsInProcessArguments } from './io/hide-arguments.js';
 
 hideSecretsInProcessArguments();
-// Import the rest only after hiding the arguments, because loading can take a few hundred
-// milliseconds.
+// Load the rest of the CLI only after secrets have been removed from the process list. Loading can
+// take a few hundred milliseconds, during which other users could read the arguments.
 await import('./main.js');

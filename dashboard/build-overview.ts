@@ -31,8 +31,8 @@ import { findNetworkProblems, summarizeHealth } from './find-problems.js';
 const MAX_REMOVED = 20;
 
 /**
- * Builds the overview. `notReadyReason` explains why this host cannot carry traffic, and is null if
- * the host is ready.
+ * Builds the network overview that the dashboard displays.
+ * @param notReadyReason The reason why this host cannot carry traffic, or null if it is ready.
  */
 export function buildDashboardOverview(
   report: RouterStatusReport,
@@ -69,13 +69,16 @@ export function buildDashboardOverview(
 }
 
 /**
- * The subset of the overview that the event log and the history need. It omits the links, which are
- * expensive to compute in a large network.
+ * The part of the network overview that is needed to record events and history. It omits the list
+ * of links between hosts, which is expensive to compute in a large network.
  */
 export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts' | 'removed'> {
   /** The local host's active health warnings. */
   readonly warnings: readonly string[];
-  /** Peer names of the hosts that are relayed because a direct connection failed. */
+  /**
+   * Peer names of the hosts that are reached through another host, because a direct connection to
+   * them failed.
+   */
   readonly relayedPeers: ReadonlySet<string | null>;
   /**
    * An identifier that changes when the network password changes. It is empty if no password is
@@ -161,8 +164,8 @@ function namedHosts({ DNS: dns, WeaveNet: extras }: RouterStatusReport) {
     .filter(
       ({ ContainerID, Tombstone }) => ContainerID === EXPOSE_PSEUDO_CONTAINER_ID && Tombstone === 0,
     )
-    // IPv4 entries are listed first. Reverse the list so that they overwrite IPv6 entries in the
-    // map.
+    // If a host has several DNS entries, the last one inserted into the map below wins. IPv4
+    // entries come first in the list, so reverse it to prefer them over IPv6 entries.
     .reverse()
     .map(({ Origin: Peer, Hostname, Address }) => ({ Peer, Hostname, Address }));
   return new Map([...exposed, ...(extras?.Hosts ?? [])].map((host) => [host.Peer, host]));
@@ -194,8 +197,9 @@ function pathOf(
 }
 
 /**
- * Classifies the links between all hosts, and counts each host's working links. Both peers normally
- * report a connection, so a connection that only one peer reports is one-way.
+ * Determines the state of the link between each pair of hosts, and counts each host's working
+ * links. Both ends normally report a link. If only one end reports it, the link is classified as
+ * one-way.
  */
 function linksOf(
   peers: readonly PeerStatusReport[],
@@ -220,7 +224,8 @@ function linksOf(
   const working: number[] = [];
   const failing: number[] = [];
   /**
-   * The current host's connection to each other host: 0 for none, 1 for pending, 2 for established.
+   * The state of the connection from the host being processed to every other host, by host index: 0
+   * means none, 1 means pending, and 2 means established.
    */
   const reported = new Uint8Array(counts.length);
   for (const host of counts.keys()) {
@@ -258,8 +263,8 @@ function workloadsOf(
   const keyOf = ({ Hostname, Origin, ContainerID }: (typeof live)[number]): string =>
     `${Hostname} ${Origin} ${ContainerID}`;
   const withIpv4 = new Set(live.filter(({ Address }) => !Address.includes(':')).map(keyOf));
-  // Show a workload's IPv6 address only if the workload has no IPv4 address. Otherwise the IPv6
-  // address is merely derived from the IPv4 address.
+  // A workload's IPv6 address is normally derived from its IPv4 address and adds no information.
+  // List the IPv6 address only if the workload has no IPv4 address.
   const named = live.filter((one) => !one.Address.includes(':') || !withIpv4.has(keyOf(one)));
   const known = new Set(live.map(({ Address }) => Address));
   const workloads = attachments.filter(({ target }) => target !== EXPOSE_PSEUDO_CONTAINER_ID);
@@ -285,8 +290,8 @@ const portOwner = (port: string): string =>
   port.startsWith(OVERLAY_INTERFACE_NAME_PREFIX) ? 'other hosts' : `the workload on port ${port}`;
 
 /**
- * Returns the non-zero drop counters. Unexpected drops come first, and each group is sorted by
- * count.
+ * Returns the counters of dropped frames, leaving out those that are zero. Drops that indicate a
+ * problem are listed before drops that are normal. Within each group, the highest count is first.
  */
 function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
   const byPlane = Object.entries(extras?.DataPlane?.Drops ?? {}).map(([reason, count]) => {

@@ -1,6 +1,7 @@
 /**
- * The event log: hosts that join, leave, fail, recover or change address, and local warnings. Hosts
- * are classified by the same code as in the dashboard, so the two always agree.
+ * Maintains the event log shown by `weave events` and the dashboard. It records when hosts join,
+ * leave, fail, recover or change address, and when this host raises a warning. Host states come
+ * from the same code as in the dashboard, so the two always agree.
  *
  * The log is short and may be read days later, so a flapping host must not fill it. A state change
  * is logged only after two consecutive polls have seen it.
@@ -21,7 +22,7 @@ const GONE_AFTER_MS = 2 * 60_000;
 const WARNING_DEDUP_MS = 10 * 60_000;
 const STOPPED = 'was stopped';
 const RELAYED = 'is relayed through other hosts';
-/** The host states in which no traffic passes. */
+/** The states in which a remote host cannot exchange traffic with this host. */
 const ABSENT: readonly HostState[] = ['connecting', 'stopped', 'unreachable'];
 
 /** The part of the event log that is persisted across restarts. */
@@ -30,7 +31,10 @@ export interface StoredEventLog {
   readonly events: readonly NetworkEvent[];
   /** The nicknames of the known hosts, by peer name. */
   readonly hosts: Readonly<Record<string, string>>;
-  /** The router version of the previous run, or empty on first start. */
+  /**
+   * The software version that the router had when the log was saved, or empty on first start. It is
+   * used to log upgrades.
+   */
   readonly version: string;
   /**
    * An identifier that changes when the network password changes. It is empty if no password is
@@ -47,8 +51,8 @@ interface KnownHost {
   /** The host's state at the last poll, or empty if it was healthy. */
   readonly state: string;
   /**
-   * The host state that was most recently logged, or null if the host was loaded from the stored
-   * event log.
+   * The host's state as last written to the event log. It is null if the host was loaded from disk
+   * and nothing has been logged for it since the router started.
    */
   readonly loggedState: string | null;
   /** The host's router version, or null if it is unknown. */
@@ -99,8 +103,8 @@ export class NetworkEventLog {
   }
 
   /**
-   * Records that a host left the topology, so that a host that joins and leaves between polls is
-   * still logged.
+   * Notes that a host has disappeared from the mesh topology. Without this, a host that joins and
+   * leaves between two polls would never appear in the event log.
    */
   noteDeparture(name: string): void {
     if (this.#departed.size < MAX_PEERS) this.#departed.add(name);
@@ -157,15 +161,16 @@ export class NetworkEventLog {
     if (known?.version != null && version !== known.version) {
       add('ok', nickname, `was updated to ${version}`);
     }
-    // In a large network, traffic to idle hosts is normally relayed. Only log relaying if a direct
-    // connection was attempted and failed.
+    // In a large network, idle hosts have no direct connection, so it is normal for their traffic
+    // to be relayed by other hosts. Log relaying only if a direct connection was attempted and
+    // failed.
     const isRelayed =
       host.state === 'relayed' && (hasDirectFailed || known?.loggedState === 'relayed');
     const isHealthy = level === 'ok' && host.state !== 'stopped' && !isRelayed;
     const state = isHealthy ? '' : host.state;
     let { loggedState = '' } = known ?? {};
-    // Don't log "connecting": it is not a failure, and every host is in that state after a
-    // restart.
+    // Log a new state only once two consecutive polls have seen it. Never log "connecting", because
+    // it is not a failure and every host is in that state after the router restarts.
     if (state !== loggedState && state === known?.state && state !== 'connecting') {
       const recovery = loggedState === 'relayed' ? 'is connected directly' : 'has recovered';
       const text = isHealthy ? recovery : fault || (isRelayed ? RELAYED : STOPPED);
@@ -178,8 +183,8 @@ export class NetworkEventLog {
   }
 
   /**
-   * Returns whether the host's latest event already describes this state. This avoids duplicates
-   * after a restart.
+   * Returns whether the most recent event for this host already describes the given state. This
+   * check stops the router from logging the same event again after it restarts.
    */
   #isAlreadyLogged({ level, host, text }: Omit<NetworkEvent, 'atSeconds'>): boolean {
     const last = this.#list.find((event) => event.host === host);
@@ -197,8 +202,8 @@ export class NetworkEventLog {
   }
 
   /**
-   * Logs new local warnings. Digits are ignored when comparing warnings, because counters in the
-   * text change between polls.
+   * Adds an event for each health warning of this host that is new. Digits are ignored when
+   * comparing warnings, because a warning may contain a counter that changes between polls.
    */
   #findWarnings({ warnings }: NetworkSnapshot, nowMs: number, add: (text: string) => void): void {
     for (const text of warnings) {

@@ -16,7 +16,7 @@ const MAX_PROBLEMS = 20;
  * Lists the network's problems, most severe first. Hosts with the same error share one entry.
  * BOUNDED by MAX_PROBLEMS.
  * @param links The links between hosts, encoded as in `NetworkOverview.links`.
- * @param warnings The local warnings, each of which includes its own fix.
+ * @param warnings This host's health warnings. Their text already includes a suggested fix.
  */
 export function findNetworkProblems(
   hosts: readonly HostHealth[],
@@ -99,7 +99,7 @@ function summarizeNetwork(
     };
   }
   if (count === 1) return { level: 'ok', text: 'Ready for a second host' };
-  // Hosts in the `stopped` state were shut down deliberately. Failed hosts are handled above.
+  // A host in the `stopped` state was shut down deliberately, so it does not count as a problem.
   const stopped = others.filter(({ state }) => state === 'stopped').length;
   const running = count - stopped;
   if (running === 1) {
@@ -112,9 +112,9 @@ function summarizeNetwork(
 }
 
 /**
- * Returns the one-way links between remote hosts. The local host's links are omitted, because they
- * are reported as host problems. Links that are down in both directions are omitted too, because
- * other peers relay the traffic.
+ * Returns the links between two remote hosts that work in only one direction. Links of the local
+ * host are left out, because their problems are reported separately for each host. Links that are
+ * down in both directions are left out too, because other hosts relay that traffic.
  */
 function oneWayLinks(links: readonly number[]): (readonly [from: number, to: number])[] {
   const found: [number, number][] = [];

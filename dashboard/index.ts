@@ -1,6 +1,6 @@
 /**
- * The entry point of the dashboard. It provides the web page, the overview that `weave top` and
- * `weave events` also use, and the recorded history of the network.
+ * The entry point of the dashboard. It serves the web page and records the history of the network.
+ * It also serves the JSON overview of the network, which `weave top` and `weave events` use too.
  */
 import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
@@ -19,8 +19,8 @@ export interface Dashboard extends RouterFeature {
 }
 
 /**
- * Subscribes to the RTTs that other peers publish. Call it before the mesh connects, so that no
- * record is missed, and pass the result to `createDashboard`.
+ * Subscribes to the round-trip times that other peers publish. Call this function before the router
+ * connects to any peer, so that no measurement is missed. Pass the result to `createDashboard`.
  */
 export function subscribeToPeerRtts(
   mesh: Pick<Mesh, 'records'>,

@@ -9,7 +9,10 @@ const STATISTICS = ['level', 'milliseconds', 'lossPercent', 'bytes'] as const;
 type Statistic = (typeof STATISTICS)[number];
 
 interface Hour {
-  /** One ring buffer per statistic, stored consecutively. */
+  /**
+   * The samples of the last hour. The array is divided into one circular buffer per entry in
+   * `STATISTICS`, and each buffer has one slot per minute.
+   */
   readonly buffer: Float32Array;
   /** The total bytes sent and received as of the last sample. */
   totalBytes: number;
@@ -60,8 +63,8 @@ export class LinkHistory {
   }
 
   /**
-   * Adds a sample to the current minute. The worst value is kept, because an average would hide
-   * short outages.
+   * Merges a sample into the statistics of the current minute. For health, RTT and loss, the worst
+   * value of the minute is kept, because an average would hide short outages. Bytes are summed.
    */
   #addSample(hour: Hour, level: HealthLevel, path: PeerConnectionSummary | null): void {
     const change = (statistic: Statistic, toNext: (before: number) => number): void => {

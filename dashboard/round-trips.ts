@@ -1,10 +1,10 @@
 /**
- * Shares RTT measurements between all hosts, for the dashboard's matrix. Each host publishes its
- * measurements in the record store. Values are quantised in steps of 25% and updated rarely, so
- * that an idle network stays quiet.
+ * Shares RTT measurements between all hosts, so that the dashboard can show the RTT between any two
+ * hosts. Each host publishes its own measurements in the replicated record store. To limit gossip
+ * traffic, values are rounded to steps of 25% and are republished rarely.
  *
- * The router passes the records to the browser without decoding them. Their format is in
- * api/overview.ts.
+ * The router passes other hosts' measurements to the browser without decoding them. Their format is
+ * described in api/overview.ts.
  */
 import { type NetworkHistory, RTT_ENCODING } from '../api/overview.js';
 import { ByteWriter } from '../core/bytes.js';
@@ -13,12 +13,15 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
 
 const { leastMs: LEAST_MS, step: STEP } = RTT_ENCODING;
 /**
- * The smallest RTT change worth publishing, in quantisation steps. Three steps correspond to almost
- * a factor of two.
+ * RTTs are only republished if one of them has changed by at least this many steps. Each step is a
+ * factor of 1.25, so three steps mean that the RTT has almost doubled or halved.
  */
 const MIN_CHANGE_STEPS = 3;
 const INTERVAL_MS = 10 * 60_000;
-/** The delay before the first record is published, so that most connections have been measured. */
+/**
+ * How long to wait after startup before publishing RTTs for the first time, so that most
+ * connections have been measured by then.
+ */
 const FIRST_MS = 30_000;
 
 type Steps = ReadonlyMap<PeerName, number>;
@@ -29,8 +32,8 @@ const stepOf = (milliseconds: number): number =>
 export class RttMeasurementExchange {
   readonly #records: RecordPubSub;
   /**
-   * The encoded RTT record of each remote host. BOUNDED by the record store, which holds one RTT
-   * record per host.
+   * The RTT measurements received from each remote host, still in encoded form. BOUNDED by the
+   * number of hosts, because each host publishes one such record.
    */
   readonly #others = new Map<PeerName, Uint8Array>();
   #published: Steps = new Map();

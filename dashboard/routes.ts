@@ -35,7 +35,7 @@ const FILES: readonly (readonly [path: string, file: DashboardFileName, type: st
   [ApiPath.pageStyle, 'style.css', 'text/css; charset=utf-8'],
 ];
 
-/** The sources from which the overview is built. */
+/** The functions that provide the data for the dashboard's overview of the network. */
 export interface DashboardDataSources {
   readonly report: () => Promise<RouterStatusReport>;
   /** Returns the result of the readiness probe. If the router is not ready, `text` explains why. */

@@ -10,7 +10,10 @@ const networkEvent = z.object({
 });
 
 export const dashboardStateSchema = z.object({
-  /** The event log, and the state needed to continue it after a restart. See events.ts. */
+  /**
+   * The network event log, together with the known hosts and other data needed to detect new events
+   * after a restart. See `StoredEventLog` in events.ts.
+   */
   record: z
     .object({
       events: z.array(networkEvent).readonly(),

@@ -8,9 +8,9 @@ import { RequestError } from '../core/errors.js';
 export type DashboardFileName = 'index.html' | 'app.js' | 'style.css';
 
 /**
- * Returns the contents of a static file. It searches the parent directories for
- * `dashboard/browser`, because the depth of this module depends on how it was bundled.
- * @throws {RequestError} `page-missing`
+ * Returns the contents of one of the dashboard's static files. The `dashboard/browser` directory is
+ * found by searching upwards from this module, whose location depends on how it was bundled.
+ * @throws {RequestError} With code `page-missing` if the build does not include the dashboard.
  */
 export async function readDashboardFile(name: DashboardFileName): Promise<string> {
   let directory = dirname(fileURLToPath(import.meta.url));

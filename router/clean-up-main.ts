@@ -1,7 +1,7 @@
 /**
- * A helper process that the CLI runs when no router is running. It lists the resources that a
- * router has left on this host. With `--remove`, it removes them and prints a line for each one
- * that remains.
+ * A helper program that the CLI runs when no router is running. It lists the resources, such as
+ * interfaces and firewall rules, that a stopped router has left on this host. With `--remove`, it
+ * removes them instead, and prints a line for each resource that it could not remove.
  */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';

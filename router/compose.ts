@@ -67,7 +67,10 @@ import type { RouterHandover } from './process/take-over.js';
 import { type Reporting, startReporting } from './report/index.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
 
-/** The parts of a started router that signals and configuration reloads act on. */
+/**
+ * The components of a running router that are needed after startup, to handle signals and
+ * configuration reloads.
+ */
 export interface RunningComponents {
   readonly service: ServiceManager;
   readonly peering: Peers['peering'];
@@ -75,16 +78,16 @@ export interface RunningComponents {
 }
 
 /**
- * The features that exist after startup step 2 (forwarding). Later steps extend this interface. A
- * disabled feature is null.
+ * The components that exist once the router has started forwarding frames (step 2 in the file
+ * header). Each later startup step extends this interface with the components that it creates.
  */
 interface ForwardingParts {
   readonly found: HostFeature;
   readonly rules: AllowRules;
   readonly dataPlane: DataPlaneFeature;
   /**
-   * Whether the previous run's nftables rules are still installed. If so, the new rules can be
-   * applied after traffic has resumed.
+   * Whether the nftables rules of the previous router process are still installed. If they are,
+   * installing the new rules can wait until traffic is flowing again.
    */
   readonly hasOldRules: boolean;
 }
@@ -109,11 +112,14 @@ interface Parts extends MeshParts {
 }
 
 export class RouterInstance {
-  /** The host network feature, or null until the host has been inspected at startup. */
+  /**
+   * The component that manages the bridge and the firewall. It is null until the host has been
+   * inspected during startup.
+   */
   host: HostFeature | null = null;
   /**
-   * The run context. It is replaced during startup, because the stored state can override the
-   * allocation range.
+   * The configuration and services that all features share. The object is replaced once during
+   * startup, because the stored state can override the configured IP allocation range.
    */
   context: RouterInstanceContext;
   readonly #deps: RouterInstanceDeps;
@@ -161,7 +167,10 @@ export class RouterInstance {
     return this.context.shutdown.run();
   }
 
-  /** Registers a feature, unless it is disabled (null), and returns it. */
+  /**
+   * Adds a feature to the list of running features and arranges for it to be stopped on shutdown.
+   * Returns the feature. A disabled feature is passed as null and is ignored.
+   */
   #use<F extends RouterFeature | null>(name: string, feature: F): F {
     if (feature === null) return feature;
     this.#features.push(feature);
@@ -181,8 +190,8 @@ export class RouterInstance {
     let hasOldRules = false;
     const prepareHost = async (): Promise<void> => {
       if (takeOver.isPending) {
-        // Load the member list now, because the probe connections before the handover need the
-        // current network password.
+        // This process is about to replace a running router. It first opens test connections to the
+        // peers, which requires the current network password from the member list.
         members.open(name);
         await preload();
       }
@@ -190,8 +199,8 @@ export class RouterInstance {
       store.load();
       hasOldRules = await host.setUpBridge();
       await rules.start();
-      // On a first start there is no traffic to interrupt, so do the slow setup now instead of
-      // later.
+      // No earlier router has set up this host, so there is no traffic to interrupt. Do the slow
+      // steps (installing nftables rules and loading modules) right away.
       if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
     };
     const { onEnd } = this.#deps;
@@ -200,7 +209,10 @@ export class RouterInstance {
     return { found, rules, dataPlane, hasOldRules };
   }
 
-  /** Creates the mesh and the features that subscribe to it. Nothing is sent yet. */
+  /**
+   * Creates the mesh and the features that exchange state with peers. No connections are opened
+   * yet.
+   */
   async #createMesh(parts: ForwardingParts): Promise<MeshParts> {
     const { config, env, store, shutdown } = this.context;
     const { onNameLost, kubernetes } = this.#deps;
@@ -371,8 +383,9 @@ export class RouterInstance {
   }
 
   /**
-   * Implements `weave reset`. Returns the path prefix of the state files, which are deleted when
-   * the router stops.
+   * Implements `weave reset`: stops forwarding and removes the bridge, the firewall rules and the
+   * workloads' interfaces. Returns the path prefix of the state files, which are deleted later,
+   * when the router stops.
    */
   async #reset(parts: Parts): Promise<string> {
     const { found, rules, dataPlane, peers, lans, workloads, policies, docker } = parts;
@@ -383,7 +396,8 @@ export class RouterInstance {
     // cleanly.
     await docker?.discard();
     await workloads.discard();
-    // Stop the data plane first, because it would otherwise recreate the deleted TAP device.
+    // Stop the data plane before tearing down the host's interfaces. A running data plane would
+    // recreate the TAP device as soon as it was deleted.
     await dataPlane.overlay.close();
     await policies?.stop();
     await rules.stop();

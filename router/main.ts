@@ -42,15 +42,18 @@ import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
 
 /**
- * The exit code after a handover to a new router process. It tells the service manager not to
- * restart this process.
+ * The exit code that is used when a new router process has taken over from this one. It tells
+ * systemd not to restart this process.
  */
 const HANDED_OVER_EXIT_CODE = 4;
 /**
  * The shutdown timeout. The process exits after this time even if the shutdown has not finished.
  */
 const STOP_TIMEOUT_MS = 10_000;
-/** The number of malloc arenas: one for the control threads and one for the data plane threads. */
+/**
+ * Limits glibc's malloc to two arenas to save memory: one for the control threads and one for the
+ * data plane threads.
+ */
 const MALLOC_ARENAS = 2;
 
 async function run(first: LoadedConfig): Promise<void> {
@@ -66,8 +69,8 @@ async function run(first: LoadedConfig): Promise<void> {
   };
   process.on('SIGHUP', () => hangUp());
   log.info('starting', { version, options: first.given });
-  // Check the requirements before writing anything, so that a failed start leaves no files
-  // behind.
+  // Check that this host can run a router before writing any files, so that a failed start leaves
+  // nothing behind.
   const unmet = findUnmetRouterRequirement();
   if (unmet !== null) {
     log.error('failed to start the router', { code: 'requirement-unmet', error: unmet });
@@ -153,8 +156,9 @@ async function run(first: LoadedConfig): Promise<void> {
 }
 
 /**
- * Reads the configuration again with additional environment variables from the cluster.
- * @throws {WeaveError} `config-invalid`
+ * Parses the configuration again, this time including environment variables that were obtained from
+ * the Kubernetes cluster.
+ * @throws {WeaveError} With code `config-invalid` if the resulting configuration is invalid.
  */
 function readWith(variables: typeof clusterVariables): LoadedConfig {
   clusterVariables = variables;
@@ -169,7 +173,10 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
     { clock: systemClock, write: writeToStandardError },
   );
 
-/** Implements `--print-peer-name`. It does not modify the host. */
+/**
+ * Implements `--print-peer-name`: prints the peer name that a router would use with this
+ * configuration, without modifying the host.
+ */
 async function printPeerName(loaded: LoadedConfig): Promise<void> {
   const { config } = loaded;
   const health = new HealthTracker({ clock: systemClock, log: silentLogger });
@@ -226,8 +233,8 @@ async function main(): Promise<void> {
       process.stdout.write(request.stdout);
       writeToStandardError(request.stderr, request.code === 0 ? 'info' : 'error');
       process.exitCode = request.code;
-      // Record the startup error for `weave doctor`, unless the process was run with
-      // `--check-config`.
+      // Save the configuration error on disk, so that `weave doctor` can explain why the router is
+      // not running. `--check-config` is only a dry run, so its errors are not saved.
       if (request.code !== 0 && !given.argv.includes('--check-config')) {
         new ExitReasonRecorder(DEFAULT_DB_PREFIX).ended(request.stderr.trim());
       }

@@ -1,4 +1,4 @@
-/** Locks and loads the state that previous runs have stored. */
+/** Locks and loads the state files that the router keeps across restarts. */
 import { removeStateFiles } from '../api/io/stored-files.js';
 import { assertNoPeerNameConflict } from './peers/name-taken.js';
 import type { RouterHandover } from './process/take-over.js';
@@ -6,9 +6,11 @@ import type { RouterInstanceContext } from './run-context.js';
 import { importLegacyDatabase } from './state/legacy/import-database.js';
 
 /**
- * Loads the stored state and registers the shutdown steps that save it. On the first start, the
- * Weave Net 2 database is imported. With `--take-over`, the old router still holds the lock and may
- * change the state, so the caller must reload the state after `takeOver.finish()`.
+ * Locks and loads the stored state, and arranges for it to be saved on shutdown. On the first
+ * start, any Weave Net 2 database is imported.
+ *
+ * With `--take-over`, the old router process still holds the lock and may change the state. The
+ * caller must then load the state again after `takeOver.finish()`.
  * @param isReset Returns whether `weave reset` has run. If so, the state files are deleted on
  *   shutdown.
  */
@@ -18,10 +20,12 @@ export async function lockAndLoadState(
   isReset: () => boolean,
 ): Promise<void> {
   const { dbPrefix, name, ipam } = config;
-  // The lock is released last, so that the next router sees the fully written state.
+  // Shutdown steps run in reverse order, so the lock is released after all state has been written.
+  // The next router process therefore sees complete files.
   shutdown.add('state lock', () => takeOver.release());
   shutdown.add('state removal after reset', () => {
-    // Errors need no handling here, because `weave reset` checks for remaining files afterwards.
+    // Failures are ignored here, because the `weave reset` command checks for remaining files after
+    // the router has exited.
     if (isReset()) removeStateFiles(dbPrefix);
   });
   shutdown.add('stored state', () => store.flush());

@@ -18,13 +18,16 @@ import { StateStore } from './state/state-store.js';
 
 export class Router {
   readonly #deps: RouterDeps;
-  /** The context that is shared across restarts. */
+  /**
+   * The configuration and services that are kept when the router restarts within this process,
+   * which it does after a peer name conflict.
+   */
   readonly #context: Omit<RouterInstanceContext, 'shutdown'>;
   #run: RouterInstance;
   #isStopping = false;
   /**
-   * The other host in a peer name conflict that this host lost, or null if there is no conflict. If
-   * set, the router must restart under a new name.
+   * Set when another host turns out to have the same peer name, and describes that host. This
+   * router must then restart under a new name. It is null if there is no conflict.
    */
   #nameOwner: PeerNameOwner | null = null;
   /** The started components, or null until the router is ready. */
@@ -49,9 +52,9 @@ export class Router {
   }
 
   /**
-   * Starts the router.
-   * @throws {WeaveError} With a message for the user, after stopping the components that had
-   *   started.
+   * Starts the router. If startup reveals that another host has the same peer name, the router
+   * takes a new name and starts again.
+   * @throws {WeaveError} If startup fails. The components that had started are stopped first.
    */
   async start(): Promise<void> {
     try {
@@ -76,8 +79,8 @@ export class Router {
   }
 
   /**
-   * Updates the connection targets to match the configured peer list. This has no effect until the
-   * router is ready.
+   * Updates the list of peers that the router connects to, after the configured peers have changed.
+   * This has no effect until the router is ready.
    */
   async setPeers(peers: readonly string[]): Promise<void> {
     await this.#running?.peering.setPeers(peers);
@@ -94,12 +97,17 @@ export class Router {
     else this.#running?.flows.stop();
   }
 
-  /** Notifies the service manager of the new main process. */
+  /**
+   * Tells systemd that the process with this PID has replaced this one as the service's main
+   * process.
+   */
   replacedBy(pid: number): void {
     this.#running?.service.replacedBy(pid);
   }
 
-  /** Notifies the service manager that a reload has started (false) or finished (true). */
+  /**
+   * Tells systemd that a configuration reload has started (`isFinished` is false) or has finished.
+   */
   reloading(isFinished: boolean): void {
     this.#running?.service.reloading(isFinished);
   }
@@ -117,16 +125,17 @@ export class Router {
   }
 
   /**
-   * Aborts startup if a peer name conflict was detected.
-   * @throws {WeaveError} `name-taken`
+   * Aborts startup if another host has been found to have the same peer name.
+   * @throws {WeaveError} With code `name-taken`.
    */
   #checkNameConflict(): void {
     if (this.#nameOwner !== null) throw createPeerNameConflictError(this.#nameOwner);
   }
 
   /**
-   * Restarts the router under a new name after a conflict. If the router is still starting, `start`
-   * handles the restart instead.
+   * Called when another host has the same peer name and this host must give the name up. Restarts
+   * the router under a new name. If the router is still starting, `start` performs the restart
+   * instead.
    */
   #handleNameLost(holder: PeerNameOwner): void {
     this.#nameOwner = holder;
@@ -142,7 +151,10 @@ export class Router {
     });
   }
 
-  /** Stops the router, gives up its peer name and overlay addresses, and prepares a new run. */
+  /**
+   * Stops the router, discards its peer name and its overlay addresses, and creates a new
+   * `RouterInstance` that is ready to be started.
+   */
   async #giveUpName(holder: PeerNameOwner): Promise<void> {
     await this.#run.stop();
     const { name: former = null, host = null } = this.#run.host ?? {};

@@ -1,6 +1,6 @@
 /**
- * Defines the router's dependencies and the context that the components of one run share. See
- * compose.ts.
+ * Defines the router's dependencies, and the context object that all of its features share. The
+ * features are created in compose.ts.
  */
 import type { Env } from '../core/env.js';
 import type { HealthTracker } from '../core/health.js';
@@ -22,20 +22,23 @@ export interface RouterDeps {
   /** The Kubernetes integration, or null if this host is not a cluster node. */
   readonly kubernetes: KubernetesNode | null;
   /**
-   * Called with null when the user requests a stop, or with an error message when an essential
-   * component fails.
+   * Called when the router process should exit. `fault` is null if the user requested the stop, and
+   * is an error message if an essential component has failed.
    */
   readonly onEnd: (fault: string | null) => void;
-  /** Called when a new router process requests a handover. */
+  /** Called when a new router process asks this one to exit so that it can take over. */
   readonly onHandOver: () => void;
   readonly health: HealthTracker;
 }
 
-/** The dependencies that `Router` provides to a single run. */
+/** The dependencies that `Router` passes to each `RouterInstance` that it creates. */
 export interface RouterInstanceDeps extends RouterDeps {
   /** Called after the mesh has stopped because another host has the same peer name. */
   readonly onNameLost: (holder: PeerNameOwner) => void;
-  /** Throws `name-taken` if `onNameLost` has been called. */
+  /**
+   * Throws a `WeaveError` with code `name-taken` if `onNameLost` has been called. It is used to
+   * abort startup after a peer name conflict.
+   */
   readonly checkNameConflict: () => void;
 }
 
@@ -50,6 +53,9 @@ export interface RouterInstanceContext {
   readonly env: Env;
   readonly store: StateStore;
   readonly members: MembersStore;
-  /** The list of shutdown steps. Each component registers its own step when it starts. */
+  /**
+   * Collects the cleanup functions to run on shutdown. Each component registers its own function
+   * when it starts.
+   */
   readonly shutdown: ShutdownCoordinator;
 }

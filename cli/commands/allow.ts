@@ -11,7 +11,10 @@ import { type Command, type CommandContext, joinLines, printResult } from '../co
 import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
-/** How long to wait for other hosts to receive a change and report their status. */
+/**
+ * How long to wait after a rule or route is changed, so that the other hosts can receive the change
+ * and report whether they applied it.
+ */
 const PROPAGATION_DELAY_MS = 1200;
 const NO_RULES = 'There are no rules, so all traffic is allowed.';
 const indented = (lines: readonly string[]): string[] => lines.map((line) => `  ${line}`);
@@ -88,8 +91,8 @@ function enforcementGaps(report: RouterStatusReport): string[] {
 }
 
 /**
- * Asks for confirmation before restricting access to a host, because the rule could cut off an
- * administrator who is logged in to that host over the overlay.
+ * Asks the user to confirm a rule that restricts access to a host. Such a rule could lock out an
+ * administrator who is logged in to that host over the overlay network.
  */
 async function confirmRestriction(
   { restrictedHosts, cutOff }: AllowRuleChangeReply,

@@ -95,8 +95,8 @@ function parseAddedHost(text: string): string {
 }
 
 /**
- * Locates the container's /etc/hosts file. Call this before attaching the container, so that a
- * failure leaves nothing changed.
+ * Locates the container's /etc/hosts file. Call this before attaching the container, so that
+ * nothing has been modified yet if the lookup fails.
  * @throws {CommandFailure} If the target is not a local container.
  */
 async function findHosts(

@@ -46,12 +46,14 @@ export const bugreport: Command = {
 type Section = readonly [title: string, content: string];
 
 /**
- * Collects the output of the main diagnostic commands. This output needs no redaction, because any
- * local user can read it. If a command fails, its section contains the error message.
+ * Collects the output of the main diagnostic commands, one report section per command. This output
+ * needs no redaction, because any local user can read it. If a command fails, its section contains
+ * the error message.
  */
 async function collectRouterSections(context: CommandContext): Promise<Section[]> {
   const { router } = context;
-  // Redact the router's last exit reason, because only root can normally read it.
+  // `weave doctor` prints the error that made the previous router process exit. That text could
+  // contain secrets and is normally readable only by root, so redact it.
   const lastFault = (): string | null => {
     const fault = context.host.inspector.lastFault();
     return fault && redactMessage(fault);

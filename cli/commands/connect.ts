@@ -15,7 +15,8 @@ export const connect: Command = {
       switches: ['replace'],
     });
     const replace = switches.has('replace');
-    // `--replace` with no peers clears the list.
+    // At least one peer is required, except with `--replace`, where no peers means "clear the
+    // list".
     if (peers.length === 0 && !replace) throw new UsageFailure('expected a peer');
     await context.router.connect(peers, { replace });
     printResult(context, '', { connect: peers, replace });

@@ -11,7 +11,10 @@ import { type Command, type CommandContext, printResult } from '../command-inter
 import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { expectNoArgs, expectOneArg, parseCommandArgs } from '../parse-args.js';
 
-/** The pseudo-container that owns records that are not tied to a container. */
+/**
+ * The placeholder container ID under which a DNS record is registered if the user names no
+ * container.
+ */
 const EXTERN = 'weave:extern';
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 
@@ -20,7 +23,9 @@ const isAddress = (arg: string): boolean => IPV4.test(arg) || arg.includes(':');
 interface RecordArgs {
   readonly container: string | null;
   readonly addresses: readonly string[];
-  /** A CNAME or SRV record, given instead of addresses. */
+  /**
+   * The record given with `--cname` or `--srv`, or null if the command is about address records.
+   */
   readonly record: { readonly type: 'CNAME' | 'SRV'; readonly data: string } | null;
   readonly name: string | null;
 }
@@ -57,7 +62,10 @@ async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
   return { container, addresses, record, name };
 }
 
-/** Returns the addresses that were given, or all of the container's addresses by default. */
+/**
+ * Returns the IP addresses given on the command line. If none were given, returns all addresses of
+ * the named container.
+ */
 async function resolveAddresses(
   recordArgs: RecordArgs,
   context: CommandContext,

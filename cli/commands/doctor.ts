@@ -34,7 +34,10 @@ export const doctor: Command = {
   },
 };
 
-/** Counts the faults and skipped checks for the last line. Returns null if there are none. */
+/**
+ * Builds the last line of the `weave doctor` output, which says how many faults were found and how
+ * many checks could not be run. Returns null if both counts are zero.
+ */
 function summarise(findings: readonly DiagnosticFinding[]): string | null {
   const parts = [
     ['fault', 'fault', 'faults'],

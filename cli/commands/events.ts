@@ -7,7 +7,7 @@ import { expectNoArgs } from '../parse-args.js';
 
 /** Formats a Unix timestamp in local time, such as `2026-12-23 06:41`. */
 const formatTime = (seconds: number): string =>
-  // The Swedish locale formats dates in ISO 8601 order.
+  // The Swedish locale ('sv') is used only because it formats dates as YYYY-MM-DD.
   new Date(1000 * seconds).toLocaleString('sv', { dateStyle: 'short', timeStyle: 'short' });
 
 export const events: Command = {

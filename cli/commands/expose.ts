@@ -51,7 +51,10 @@ export const expose: Command = {
   },
 };
 
-/** Registers a DNS name for an exposed address, or prints a warning if DNS is disabled. */
+/**
+ * Registers a DNS name for one of this host's overlay addresses. If DNS is disabled, prints a
+ * warning instead.
+ */
 async function addName(name: string, cidr: string, context: CommandContext): Promise<void> {
   const address = cidr.split('/')[0] as string;
   const record = { container: 'weave:expose', name, data: { address } };

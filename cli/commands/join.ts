@@ -1,7 +1,8 @@
 /**
- * `weave join-token` prints a one-line command that contains a router's address and a token, and
- * `weave join` uses them to join the network. See api/join-exchange.ts. The token is passed on
- * stdin because command-line arguments are visible to all local users.
+ * Implements the two commands that add a host to a network. On an existing host, `weave join-token`
+ * prints a `weave join` command line with that host's address and a token. The user then runs that
+ * line on the new host. The token is passed on stdin because command-line arguments are visible to
+ * all local users. The protocol is in api/join-exchange.ts.
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
@@ -99,8 +100,8 @@ export const join: Command = {
       context,
       "Weave Net is already running on this host; run 'weave stop' first to join another network",
     );
-    // Check the requirements before redeeming the token, so that a single-use token is not wasted
-    // on a host that cannot run a router.
+    // Check that this host can run a router before using the join token. The token may be valid
+    // only once, and would otherwise be wasted.
     checkHostRequirements(context);
     const hasToken = args[0]?.startsWith('-') === false;
     const given = removeOptionFromArgs('token-file', hasToken ? args.slice(1) : args);
@@ -117,15 +118,16 @@ export const join: Command = {
       if (thisHost !== null) context.note(thisHost);
       return exitCode;
     }
-    // The join has not succeeded until the router is connected to a peer.
+    // The router has started but did not connect to any peer in time, so report the join as failed.
     const text = `the router is running, but not connected to ${peer} yet`;
     throw new CommandFailure(EXIT_CODES.timeout, `${text}\n${fault}`);
   },
 };
 
 /**
- * Launches the router after a join. The token has already been used at this point, so on failure
- * the error message explains how to retry without a token.
+ * Starts the router after this host has been admitted to the network. The join token has already
+ * been used at this point. If the start fails, the error message therefore explains how to retry
+ * without a token.
  */
 async function launchJoined(args: readonly string[], context: CommandContext): Promise<number> {
   const hint =
@@ -150,12 +152,13 @@ async function redeemToken(
   context: CommandContext,
 ): Promise<string[]> {
   const { host, note } = context;
-  // Leave out --password-file because that file does not exist yet.
+  // Leave out --password-file for now. The options are validated before the join, but the password
+  // file is only written after the join.
   const known = [...removeOptionFromArgs('password-file', given), peer];
   const request = parseLaunchRequest(known, { ...context, note: () => {} });
   const { password, options } = await host.askToJoin(peer, token, request);
-  // Accept only allowlisted options. Otherwise a malicious router could send an option that exposes
-  // this host.
+  // The remote router sends options for this host to use. Accept only the options on the allowlist,
+  // so that a malicious router cannot weaken this host's security.
   const foreign = Object.keys(options).find(
     (name) => !NETWORK_WIDE_OPTION_NAMES.some((one) => one === name),
   );
@@ -168,16 +171,16 @@ async function redeemToken(
   const args = Object.entries(options)
     .filter(([name]) => findOptionValue(name, given) === null)
     .map(([name, value]) => `--${name}=${value}`);
-  // By default, a router dials peers on the port that it listens on itself. If --port was given,
-  // the peer's port must therefore be specified explicitly.
+  // By default, a router assumes that its peers listen on the same port as it does. If the user
+  // chose a different local port with --port, add the peer's real port to the peer's address.
   const needsPort =
     findOptionValue('port', given) !== null && parseTargetAddress(peer).port === null;
   args.push(
     ...given,
     needsPort ? replaceTargetPort(peer, Number(options.port ?? DEFAULT_MESH_PORT)) : peer,
   );
-  // The network is unencrypted. Clear any existing password, because the other hosts would
-  // otherwise reject this host.
+  // A null password means that the network is unencrypted. Clear any password that is configured on
+  // this host, or the other hosts would reject its connections.
   if (password === null) return ['--password=', ...args];
   const givenPath = findOptionValue('password-file', given);
   const path = givenPath ?? DEFAULT_PASSWORD_PATH;

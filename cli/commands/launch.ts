@@ -1,6 +1,7 @@
 /**
- * `weave launch` starts the router in the background and returns once it responds. It accepts the
- * options of `weaver`, but never passes the password as an argument.
+ * `weave launch` starts the router in the background and returns once the router responds. It
+ * accepts the same options as `weaver`, the router executable. The password is never passed to
+ * `weaver` on the command line.
  * Source: docs/reference/cli.md 4 "launch".
  */
 import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
@@ -15,7 +16,7 @@ import { formatJoinCommand, issueToken } from '../issue-token.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;
-/** How long an interactive launch waits for the first connection. */
+/** How long `weave launch` waits for the first peer connection when it is run on a terminal. */
 const CONNECT_TIMEOUT_MS = 5_000;
 
 export interface RunningRouter {
@@ -44,7 +45,8 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
 export async function findRunningRouter(context: CommandContext): Promise<RunningRouter | null> {
   const router = await findRouter(context);
   if (router !== null) return router;
-  // A Weave Net 2 router does not report its PID, so check its version instead.
+  // The query above also fails if a Weave Net 2 router is running, because that version does not
+  // report its PID. Ask for the version to detect that case.
   const version = await context.router.renderReport('{{.Version}}').catch(() => null);
   if (version === null || Number.parseInt(version, 10) >= 3) return null;
   throw new CommandFailure(
@@ -122,7 +124,8 @@ export async function launchRouter(
     context.stdout(`${formatCommandHelp(launch)}\n${host.checkOptions(request).stdout}`);
     return EXIT_CODES.ok;
   }
-  // Check for root first, because other users cannot tell whether a router is running.
+  // Check for root first. The next step tests whether a router is already running, and that test is
+  // only reliable for root.
   if (!host.isRoot) {
     throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
   }
@@ -172,7 +175,8 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
       );
     }
     const router = await findRouter(context);
-    // Compare PIDs, because the response may come from a router other than the one just started.
+    // Another router may be answering on the same socket, so check that the reply came from the
+    // process that was just started.
     if (router !== null && (launched.pid === null || launched.pid === router.pid)) return router;
     if (host.nowMs() > deadlineMs) {
       throw new CommandFailure(
@@ -184,14 +188,18 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
   }
 }
 
-/** Extracts the options that `weave launch` handles itself. The rest are passed on to `weaver`. */
+/**
+ * Parses the arguments of `weave launch`. The options that the CLI handles itself, such as
+ * `--log-file`, are extracted. All other arguments are kept for the router process.
+ */
 export function parseLaunchRequest(
   args: readonly string[],
   context: CommandContext,
 ): LaunchRequest {
   const options: string[] = [];
   const given = context.env['WEAVE_PASSWORD'] ?? '';
-  // Options take precedence over WEAVE_PASSWORD, as they do in the router.
+  // A password given with --password or --password-file overrides WEAVE_PASSWORD. The router uses
+  // the same order of precedence.
   const hasFile = args.some((arg) => /^--?password-file(=|$)/.test(arg));
   let password = given === '' || hasFile ? null : given;
   let logFile = DEFAULT_LOG_PATH;
@@ -202,7 +210,7 @@ export function parseLaunchRequest(
     if (arg === '--no-restart') {
       isPermanent = false;
     } else if (match === null) {
-      // Weave Net 2 also accepts these options with a single dash.
+      // Convert `-port`, `-tls` and similar to the two-dash form. Weave Net 2 accepted both forms.
       options.push(arg.replace(/^-(?=(port|tls|tlsverify|no-detect-tls)(=|$))/, '--'));
     } else {
       const value = match[2] ?? args[++i];
@@ -217,7 +225,7 @@ export function parseLaunchRequest(
   }
   if (context.socketOption !== null) options.unshift(`--socket=${context.socketOption}`);
   if (password !== '') return { options, password, logFile, isPermanent };
-  // Pass an empty password as an option, because an empty WEAVE_PASSWORD would not override the
-  // password in the config file.
+  // The user asked for an empty password. Pass it as `--password=`, because an empty WEAVE_PASSWORD
+  // variable would not override a password in the config file.
   return { options: ['--password=', ...options], password: null, logFile, isPermanent };
 }

@@ -17,12 +17,13 @@ interface KnownHost {
   /** The host's overlay address, or empty if it has none. */
   readonly address: string;
   readonly hostname: string;
-  /** Fingerprint of the host key, or null for a legacy peer, which has no key. */
+  /** Fingerprint of the host's public key, or null for a Weave Net 2 host, which has no key. */
   readonly fingerprint: string | null;
-  /** Peer name of the host that issued this host's join token. */
+  /** Peer name of the host that issued the token with which this host joined the network. */
   readonly admittedBy: string | null;
   /**
-   * The time at which the host joined, or null if it did not join recently. See `MembershipReport`.
+   * The time at which the host joined the network. It is only set for hosts that joined recently,
+   * and is null for all others.
    */
   readonly newSince: string | null;
   readonly hasLeft: boolean;
@@ -46,7 +47,8 @@ export const remove: Command = {
     const report = await context.router.report();
     const hosts = listHosts(report);
     const gone = switches.has('undo') ? removedHosts(report) : [];
-    // Deduplicate by peer name, because a host that has rejoined is listed once per key.
+    // A host that has rejoined with a new key appears once for each of its keys. Keep only one
+    // entry per peer name.
     const all = [...new Map([...gone, ...hosts].map((host) => [host.peer, host])).values()];
     const removed = [...new Set(positionals.map((query) => findHost(query, all)))];
     if (removed.some(({ peer }) => peer === report.Router.Name)) {
@@ -119,7 +121,10 @@ export const password: Command = {
   },
 };
 
-/** Returns all members, followed by the peers that have no host key. */
+/**
+ * Lists the hosts of the network. The hosts on the membership list come first. They are followed by
+ * the peers that are not on that list because they have no host key (Weave Net 2 peers).
+ */
 function listHosts({ Router, WeaveNet }: RouterStatusReport): readonly KnownHost[] {
   const members = WeaveNet?.Members ?? null;
   if (members === null) {
@@ -192,8 +197,8 @@ function findHost(query: string, hosts: readonly KnownHost[]): KnownHost {
 }
 
 /**
- * Warns that legacy peers will be disconnected, because they cannot receive the new network
- * password. Returns true if the network has any such peers.
+ * Warns that Weave Net 2 peers will be disconnected, because they cannot receive the new network
+ * password. Returns true if a warning was printed.
  */
 function warnAboutLegacyPeers(
   hosts: readonly KnownHost[],
@@ -220,7 +225,8 @@ async function confirm(question: string, { host }: CommandContext): Promise<void
 }
 
 /**
- * Sends the membership change to the router and prints the result.
+ * Asks the router to remove or readmit hosts and to change the network password, then prints the
+ * result.
  * @param done The start of the result message, without a full stop.
  */
 async function change(

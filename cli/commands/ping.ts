@@ -160,7 +160,8 @@ class PingSession {
           buildPingQuery({ peer: neighbour, packetBytes: bytes }),
         );
         if (milliseconds !== null) answers += 1;
-        // Skip the remaining probes of this size if the first two were lost.
+        // If the first two probes of this size were both lost, give up and move on to the next
+        // size.
         else if (index === 1 && answers === 0) break;
         await host.sleep(SWEEP_INTERVAL_MS);
       }
@@ -174,7 +175,8 @@ class PingSession {
   }
 
   /**
-   * Returns the next hop towards a peer. Probes are sent to that neighbouring router.
+   * Returns the directly connected peer through which this host reaches `peer`. Ping probes for a
+   * host can only be sent to a directly connected peer.
    * @throws {CommandFailure} If the peer is unreachable or is this host.
    */
   #nextHop(peer: string | null): string {
@@ -215,7 +217,10 @@ class PingSession {
     return `${what}, through ${between.join(', ')}: ${way}${limit}`;
   }
 
-  /** Explains why no probe was answered, by checking whether the workload's host responds. */
+  /**
+   * Returns advice for the user when no ping was answered. If the target is a workload, this also
+   * pings the workload's host, to find out whether the host or only the workload is down.
+   */
   async #explainNoReply(peer: string | null): Promise<string> {
     const { address } = this.#target;
     if (address === null) return "no reply from the host; run 'weave doctor'";

@@ -1,5 +1,6 @@
 /**
- * `weave ps [NAME...]` lists the attached workloads, starting with this host.
+ * `weave ps [NAME...]` lists the workloads that are attached to the overlay on this host. The first
+ * line shows the host's own overlay addresses.
  * Source: docs/reference/cli.md 5.
  */
 
@@ -38,7 +39,8 @@ export const ps: Command = {
     const chosen = names.map((name) => findAttachments(attachments, name));
     // Like Weave Net 2, print an empty line for a workload that is not attached.
     const text = chosen.map((found, i) => {
-      // Show a container under the name or ID that the user gave.
+      // Label a container's line with the name or ID that the user typed, cut to the length of a
+      // short container ID.
       const given = (names[i] as string).slice(0, SHORT_CONTAINER_ID_LENGTH);
       const isShort = (attachment: WorkloadAttachmentInfo): boolean =>
         attachment.container !== null && !isPod(attachment);

@@ -11,7 +11,10 @@ import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
 
-/** Maps each status view to the part of the report that holds the same data. */
+/**
+ * Maps each argument of `weave status VIEW` to the field of the router's JSON report that contains
+ * the same data. Used for `--output json`.
+ */
 export const STATUS_VIEW_REPORT_FIELDS: ReadonlyMap<string, string> = new Map([
   ['targets', '.Router.Targets'],
   ['connections', '.Router.Connections'],
@@ -65,8 +68,8 @@ export const status: Command = {
       stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
       return EXIT_CODES.ok;
     }
-    // Always request the plain status, because its result determines the exit code. The exit code
-    // must be the same with and without a terminal.
+    // Fetch the plain-text status even if a terminal will show the health summary instead. This
+    // request determines the exit code, which must be the same with and without a terminal.
     const body = await failIfRouterUnreachable(router.statusPage(view));
     const text = view === null ? `\n${body}\n` : body;
     if (host.terminalRows() === null) {
@@ -106,14 +109,14 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
 }
 
 /**
- * Returns a status view as JSON. Avoids parsing the response where possible, to preserve 64-bit
- * integers.
+ * Returns the output of `weave status VIEW` as JSON. The router's response is passed through
+ * unparsed where possible, because `JSON.parse` would round 64-bit integers.
  */
 async function fetchViewAsJson(view: string | null, router: RouterClient): Promise<string> {
   const part = (field: string): Promise<string> => router.renderReport(`{{json ${field}}}`);
   if (view === null) return await part('.');
-  // Request the text view first, so that the command fails if the feature is disabled. The template
-  // output is the same for a disabled feature and an empty list.
+  // Request the text form first, only because it throws if the feature is disabled. The JSON form
+  // cannot show this: it is `null` both for a disabled feature and for an empty list.
   await router.statusPage(view);
   const text = await part(STATUS_VIEW_REPORT_FIELDS.get(view) as string);
   if (text === 'null') return '[]';

@@ -9,8 +9,8 @@ import { findRunningRouter, type RunningRouter } from './launch.js';
 const STOP_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
 /**
- * How long to wait for the router to tell its neighbours that it has transferred its address
- * ranges.
+ * How long `weave reset` waits after the router has handed its IP address ranges to another peer.
+ * The delay gives the router time to announce the transfer before its connections close.
  */
 const LEAVE_DELAY_MS = 500;
 
@@ -43,15 +43,15 @@ export const reset: Command = {
     const router = await findRunningRouter(context);
     const problems: string[] = [];
     if (router !== null) {
-      // Transfer the address ranges to another peer first, because the reset closes all
-      // connections.
+      // Hand this host's IP address ranges to another peer first. That is impossible after the
+      // reset, which closes all connections.
       await context.router.leaveRing();
       await context.host.sleep(LEAVE_DELAY_MS);
       const isCutOff = getMembershipState(await context.router.report()) === 'cut off';
       const dbPrefix = await context.router.reset();
       await stopRouter(router, context);
-      // The router deletes its state files just before it exits, when it can no longer report
-      // errors. Delete them again here to detect any failure.
+      // The router deletes its state files just before it exits, and at that point it cannot report
+      // errors. Repeat the deletion here, so that the user sees any failure.
       problems.push(...context.host.removeFiles(dbPrefix));
       if (isCutOff) {
         context.note(
@@ -63,8 +63,8 @@ export const reset: Command = {
       if (!context.host.isRoot) {
         throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
       }
-      // Succeed without --force if the host is already clean, because scripts often start with a
-      // reset.
+      // No router is running. Require --force only if there is something to clean up, because
+      // scripts often run `weave reset` on a host that is already clean.
       if (!switches.has('force') && context.host.findLeftovers().length > 0) {
         throw new CommandFailure(
           EXIT_CODES.failed,
@@ -108,8 +108,9 @@ async function warnAboutContainers(context: CommandContext): Promise<void> {
 }
 
 /**
- * Asks the router to stop, and kills it if it does not exit in time. The PID is verified first,
- * because any local user could bind the API port and report the PID of an unrelated process.
+ * Asks the router to stop, and kills it if it does not exit in time. The process is only killed if
+ * it really is a router. Any local user could listen on the API port and report the PID of an
+ * unrelated process.
  */
 async function stopRouter(router: RunningRouter, context: CommandContext): Promise<void> {
   const { router: client, host } = context;

@@ -54,7 +54,8 @@ export const top: Command = {
     const count = read('count', isLive ? Number.POSITIVE_INFINITY : 1, 1);
     let before = await router.call(OverviewEndpoints.overview, {});
     let beforeMs = host.nowMs();
-    // Each update computes rates from two consecutive snapshots.
+    // Each screen update fetches the traffic counters, and computes rates from the change since the
+    // previous fetch.
     for (let update = 0; update < count; update++) {
       await host.sleep(1000 * seconds);
       const now = await router.call(OverviewEndpoints.overview, {});
@@ -79,7 +80,10 @@ interface TopView extends Pick<NetworkOverview, 'summary' | 'problems' | 'flows'
 
 const IDLE: ThroughputRates = { sent: 0, received: 0 };
 
-/** Computes the view from two snapshots. Hosts are sorted by severity, then by throughput. */
+/**
+ * Builds the data for one screen update from two consecutive snapshots, taken `seconds` apart. The
+ * least healthy hosts are listed first, and hosts of equal health are sorted by throughput.
+ */
 function compare(before: NetworkOverview, now: NetworkOverview, seconds: number): TopView {
   const rates = computeThroughput(before, now, seconds);
   const weight = ({ level }: TopHost): number => -HEALTH_LEVELS.indexOf(level);
@@ -103,7 +107,8 @@ function compare(before: NetworkOverview, now: NetworkOverview, seconds: number)
 function render({ hosts: [self], problems }: NetworkOverview, view: TopView, rows: number): string {
   const { summary, hosts, drops } = view;
   const names = [self?.address, self?.dnsName].filter((name) => name != null);
-  // Only list local problems here. Problems with other hosts appear in their table rows.
+  // List only this host's own problems (host index 0) above the table. Problems with other hosts
+  // are shown in their table rows.
   const localProblems = problems.filter(({ hosts: [first] }) => first === 0).slice(0, 2);
   const flows = (view.flows ?? []).slice(0, SHOWN_FLOWS);
   const flowLines = view.flows === null ? 0 : flows.length + 2;

@@ -97,8 +97,8 @@ export const trace: Command = {
 };
 
 /**
- * Resolves a name or address and finds the host on which it is located. Addresses are located by
- * sending a probe, so workloads that the router has no record of are found too.
+ * Resolves a name or address, and finds out which host it is on. If the router does not know the
+ * host, the address is pinged and the reply identifies the host.
  */
 async function locate(
   nameOrAddress: string,
@@ -111,8 +111,8 @@ async function locate(
 }
 
 /**
- * Checks whether the local firewall drops the traced packet. This host may be the source or the
- * destination.
+ * Checks whether this host's firewall would drop the packet that `weave trace` is asked about. The
+ * check only applies if the packet's source or destination is on this host.
  */
 async function probeFirewall(
   {
@@ -138,7 +138,8 @@ async function probeFirewall(
     });
     return diagnoseFirewallDrops([trial], verdicts, host.inspector);
   } catch (error) {
-    // Probing the firewall requires root, and some kernels do not support it.
+    // The router refuses the firewall probe if the caller is not root or the kernel lacks support.
+    // Report the check as skipped in that case.
     if (error instanceof ApiResponseError)
       return [createSkippedFinding('packet filter', `not checked: ${error.message}`)];
     throw error;

@@ -30,8 +30,8 @@ import type { DoctorDataSources } from './sources.js';
 const MAX_DENIED_SHOWN = 5;
 
 /**
- * A check that needs a running router.
- * @param refused Findings about packets that the local firewall drops.
+ * A `weave doctor` check that can only be performed while a router is running.
+ * @param refused The results of the firewall probe: one finding per kind of blocked traffic.
  */
 type Check = (
   sources: DoctorDataSources,
@@ -47,10 +47,14 @@ function explainMissingRouter(sources: DoctorDataSources): DiagnosticFinding {
   return createFindingFromFaultCode('fault', 'router', 'no-router', { after });
 }
 
-/** Reports the resources that a previous router left on this host. */
+/**
+ * Reports the interfaces, firewall rules and other resources that a stopped router left on this
+ * host.
+ */
 function checkLeftovers(sources: DoctorDataSources): DiagnosticFinding[] {
   const kinds = [...new Set(sources.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
-  // Do not suggest a reset, because it would remove every workload's interface.
+  // Report leftovers as harmless. Advising `weave reset` would be dangerous, because it removes the
+  // network interface of every workload.
   return kinds === ''
     ? []
     : [
@@ -86,8 +90,9 @@ async function checkIpam(
 }
 
 /**
- * Checks the access rules and IPAM. These checks only read the router's state, and their results
- * are not part of the overview. `weave status` includes them in its health summary.
+ * Checks the `weave allow` rules and IP address allocation (IPAM) for problems. These checks only
+ * read the router's state, so `weave status` runs them too. Their results are not included in the
+ * network overview that the router provides.
  */
 export async function diagnoseServices(
   sources: DoctorDataSources,
@@ -96,7 +101,10 @@ export async function diagnoseServices(
   return [...(await checkRules(sources, report)), ...(await checkIpam(sources, report))];
 }
 
-/** The checks to run when a router is running, keyed by subject. */
+/**
+ * The checks that `weave doctor` performs if a router is running. Each key is the label under which
+ * the check is reported if it cannot be run.
+ */
 const CHECKS: Readonly<Record<string, Check>> = {
   async bridge(sources) {
     const { exists, isUp } = sources.bridge();
@@ -119,14 +127,15 @@ const CHECKS: Readonly<Record<string, Check>> = {
     const notReadyReason = await sources.notReadyReason();
     if (notReadyReason === null)
       return [createOkFinding('router', `${name}(${nickname}) is ready`), ...warnings];
-    // Skip IPAM conflicts here, because `checkIpam` reports them together with a suggested fix.
+    // If the router is not ready because of an IP address conflict, don't report that here.
+    // `checkIpam` reports the conflict together with a suggested fix.
     const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReadyReason.trim()) ?? false;
     return isHostIsolated(report) || isConflict
       ? warnings
       : [createFaultFinding('router', `not ready: ${notReadyReason.trim()}`), ...warnings];
   },
   async hosts(_sources, report, refused) {
-    // If the firewall probe failed, the packet filter check has already reported that.
+    // Ignore a failure of the firewall probe here, because the 'packet filter' check reports it.
     return diagnoseConnections(report, await refused.catch(() => []));
   },
   async 'packet sizes'(sources, { Router: router }) {
@@ -193,7 +202,7 @@ async function probeFirewall(
   return diagnoseFirewallDrops(probes, verdicts, sources);
 }
 
-/** Checks the remote host given on the command line. */
+/** Checks whether a router responds on the remote host named in `weave doctor HOST`. */
 async function checkPeer(
   sources: DoctorDataSources,
   name: string,
@@ -202,14 +211,16 @@ async function checkPeer(
   const about = `host ${name}`;
   const target = parseTargetAddress(name);
   const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
-  // Host names in the Weave domain resolve to overlay addresses, where routers do not accept peers.
+  // A name such as host2.weave.local resolves to an overlay address. Routers do not accept peer
+  // connections on overlay addresses, so a connection test would wrongly fail.
   if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
     return [createOkFinding(about, 'the host is a member of this network')];
   }
   const number = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
   const code = await sources.probePeer(replaceTargetPort(name, number));
   if (code !== null) {
-    // `ip route get` needs an IP address rather than a hostname.
+    // The advice for an unreachable host includes an `ip route get` command, which needs an IP
+    // address rather than a hostname.
     const host = code === 'tcp-ehostunreach' ? address : target.host;
     return [
       createFindingFromFaultCode('fault', about, code, { host, number, membership: 'connected' }),

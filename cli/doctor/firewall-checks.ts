@@ -25,10 +25,13 @@ import { MAX_DATA_PLANE_LANES } from '../../core/limits.js';
 import { getLaneUdpPort } from '../../core/ports.js';
 import type { HostInspector } from '../host-actions.js';
 
-/** A class of traffic, with the rule that allows it in the syntax of each firewall tool. */
+/**
+ * A kind of traffic that the host's firewall should allow. The fields `ufw`, `firewalld`,
+ * `iptables` and `nft` give the rule that allows the traffic, in the syntax of each tool.
+ */
 interface TrafficClass {
   readonly about: string;
-  /** Description of the traffic, for use in a finding. */
+  /** A description of the traffic, which completes the sentence "this host blocks …". */
   readonly what: string;
   readonly ufw: string;
   readonly firewalld: string;
@@ -41,7 +44,10 @@ interface TrafficClass {
 export interface FirewallProbe {
   readonly packet: ProbePacket;
   readonly traffic: TrafficClass;
-  /** The traffic class of the replies, or null if they need no firewall rule of their own. */
+  /**
+   * Describes the reply packets and the firewall rule that allows them. Null if replies need no
+   * separate rule.
+   */
   readonly replyTraffic: TrafficClass | null;
 }
 
@@ -55,7 +61,10 @@ export interface FirewallProbeInputs {
 
 const MAX_HOSTS = 4;
 const MAX_SERVICES = 16;
-/** Documentation addresses, which no real firewall rule should match. Source: RFC 5737, 3849. */
+/**
+ * Addresses that stand in for a host on the internet in firewall probes. They are reserved for
+ * documentation (RFC 5737, RFC 3849), so no real firewall rule should single them out.
+ */
 const EXTERNAL_ADDRESS = { 4: '203.0.113.113', 6: '2001:db8::113' } as const;
 const CLIENT_PORT = 49_152;
 const HTTPS = 443;
@@ -162,7 +171,8 @@ function underlayProbes({
 }
 
 /**
- * Builds a probe for the UDP port of the first blocked lane (additional data plane thread). The
+ * Builds a firewall probe if a connection reports a blocked lane. A lane is an extra packet
+ * forwarding thread with its own UDP port. Only the first blocked lane's port is probed, but the
  * suggested fix opens the ports of all lanes.
  */
 function blockedLanes(
@@ -183,8 +193,8 @@ function blockedLanes(
 }
 
 /**
- * Builds a probe for traffic from another host to this host.
- * @param ports The port to open, or the first and last ports of a range.
+ * Builds a firewall probe for traffic from another host to this host.
+ * @param ports The port that the suggested fix opens, or the first and last port of a range.
  */
 const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallProbe => {
   const { protocol, from, toPort } = packet;
@@ -200,7 +210,7 @@ const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallPro
   return { packet, traffic: trafficClass, replyTraffic: null };
 };
 
-/** Builds a probe for traffic that originates on this host. */
+/** Builds a firewall probe for traffic that originates on this host. */
 const outboundProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, to, toPort } = packet;
   const trafficClass = {
@@ -222,7 +232,7 @@ const outboundProbe = (packet: ProbePacket): FirewallProbe => {
   return { packet, traffic: trafficClass, replyTraffic: replyClass };
 };
 
-/** Builds a probe for connections from the overlay to a service on this host. */
+/** Builds a firewall probe for connections from the overlay network to a service on this host. */
 const serviceProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, toPort } = packet;
   const trafficClass = {
@@ -258,9 +268,8 @@ export interface TracedFlow {
 }
 
 /**
- * Builds the firewall probe for `weave trace`. Returns null if the packet does not pass through
- * this host.
- * @param ownName The local peer name.
+ * Builds the firewall probe for `weave trace`. Returns null if neither the source nor the
+ * destination is on this host, or if either address is unknown.
  */
 export function buildTraceProbe(
   { source, destination, protocol, port }: TracedFlow,
@@ -325,7 +334,8 @@ export function diagnoseFirewallDrops(
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
     const refused = refusal.isReply && replyClass !== null ? replyClass : trafficClass;
     const [by, fix] = explainDrop(refused, refusal, host);
-    // Deduplicate findings, because one command often fixes both IPv4 and IPv6.
+    // Report each combination of traffic and fix only once. The IPv4 and IPv6 probes often lead to
+    // the same fix.
     const key = `${refused.what} ${fix}`;
     if (reported.has(key)) return [];
     reported.add(key);
@@ -372,7 +382,10 @@ function detectFirewall({ chain }: FirewallDrop, host: Firewall): FirewallKind |
   return table === 'filter' && host.hasUfw(family === 'ip' ? 4 : 6) ? 'ufw' : 'iptables';
 }
 
-/** Returns a description of what dropped the packet, and the command that allows it. */
+/**
+ * Explains a dropped probe packet. Returns a description of the rule that dropped it, and a shell
+ * command that would allow the traffic (null if none is known).
+ */
 function explainDrop(
   trafficClass: TrafficClass,
   refusal: FirewallDrop,
@@ -380,7 +393,8 @@ function explainDrop(
 ): readonly [by: string, fix: string | null] {
   const { chain, rule, isRouted } = refusal;
   const firewall = detectFirewall(refusal, host);
-  // Rules cannot match the output interface before the routing decision, so remove that match.
+  // If the packet was dropped before routing, its output interface was not yet known. Remove the
+  // output interface from the suggested rule in that case, or the rule would never match.
   const reachable = (match: string): string =>
     isRouted ? match : match.replace(/ ?(-o weave|oifname "weave") ?/, ' ').trim();
   const { iptables, nft } = trafficClass;

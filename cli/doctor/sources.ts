@@ -1,6 +1,7 @@
 /**
- * The data sources of `weave doctor`. A source throws if its data is unavailable, so that a check
- * is reported as skipped rather than passing by accident.
+ * Provides the functions through which `weave doctor` reads the state of the host and the router.
+ * Each function throws if its data is unavailable. The check is then reported as skipped, and
+ * cannot pass by accident.
  */
 
 import { PacketFilterEndpoints, type ProbePacket } from '../../api/packet-filter.js';
@@ -31,7 +32,10 @@ export function createDoctorDataSources({ host, router }: CommandContext) {
     /** Resolves a hostname to an IPv4 address, or null if it has none. */
     resolve: (name: string) => host.resolve(name),
     probePeer: (peer: string) => host.probePeer(peer),
-    /** Lists the resources left by previous routers, each as `KIND: NAME`. */
+    /**
+     * Lists the resources, such as interfaces, that a stopped router left on this host. Each entry
+     * has the form `KIND: NAME`.
+     */
     leftovers: () => host.findLeftovers(),
   };
 }

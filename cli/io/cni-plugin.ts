@@ -16,7 +16,10 @@ import {
 /** Path of the compiled plugin, dist/cni/plugin/weave-net.js. */
 const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.js', import.meta.url));
 
-/** The plugin's wrapper script. It uses absolute paths because runtimes set their own PATH. */
+/**
+ * The shell script that is installed as the CNI plugin and starts Node.js. It uses absolute paths,
+ * because container runtimes run plugins with their own PATH.
+ */
 const SCRIPT = `#!/bin/sh
 # Written by weave setup.
 exec '${process.execPath}' '${PLUGIN}' "\${0##*/}"
@@ -35,7 +38,10 @@ export const CNI_INSTALL_DIRECTORIES: CniInstallDirectories = {
   configurations: '/etc/cni/net.d',
 };
 
-/** Installs the plugin, and writes a conflist unless one exists. Returns messages for the user. */
+/**
+ * Installs the CNI plugin, and writes its network configuration (.conflist) if that file does not
+ * exist yet. Returns messages for the user.
+ */
 export function installCniPlugin(
   { plugins, configurations }: CniInstallDirectories,
   options: { readonly hairpin: boolean },
@@ -59,8 +65,8 @@ export function installCniPlugin(
 }
 
 /**
- * Replaces a file atomically, because a runtime may read it at any time. Runtimes ignore `.new`
- * files.
+ * Replaces a file atomically, because a container runtime may read it at any time. The temporary
+ * file has the suffix `.new`, which runtimes ignore.
  */
 function replace(path: string, text: string, mode: number): void {
   const temporary = `${path}.new`;

@@ -13,18 +13,25 @@ import {
 } from '../redact-bugreport.js';
 
 const COMMAND_TIMEOUT_MS = 10_000;
-/** Maximum length of one section. Longer content is truncated to its last lines. */
+/**
+ * Maximum number of characters in one section of the bug report. If a section is longer, only its
+ * last lines are kept.
+ */
 const MAX_CHARS = 512 * 1024;
 
 type Redactor = (text: string, interfaces: readonly string[]) => string;
-/** Applies no redaction. Use it for output that only the kernel or the distribution generates. */
+/**
+ * Returns the text unchanged. Use it only for output that cannot contain user-supplied secrets,
+ * such as kernel statistics.
+ */
 const unredacted: Redactor = (text) => text;
 const UNIT = 'weave.service';
 const UNIT_STATE = 'ActiveState,SubState,Result,ExecMainStatus,NRestarts,ActiveEnterTimestamp';
 
 /**
- * The commands to run, each with its redaction function. None of them prints process arguments,
- * environment variables or the keys that `ip xfrm state` would show.
+ * The commands whose output goes into the bug report, each with the function that redacts its
+ * output. Commands that could print secrets are deliberately left out: process listings and `ip
+ * xfrm state`, for example.
  */
 const COMMANDS: readonly (readonly [argv: string, redact: Redactor])[] = [
   ['uname -a', unredacted],
@@ -68,8 +75,9 @@ function output(command: string): string {
 }
 
 /**
- * Collects and redacts all sections.
- * @param host Access to files and commands, which tests replace.
+ * Runs the diagnostic commands and reads the files for the bug report. Returns one redacted section
+ * for each.
+ * @param host Functions that read a file and run a command. Tests pass fakes.
  */
 export function collectHostDiagnostics(
   host = { read, output },

@@ -32,8 +32,8 @@ function readIfExists(path: string): string | null {
 }
 
 /**
- * Returns the socket tables of this network namespace. The IPv6 tables are missing if IPv6 is
- * disabled.
+ * Returns the contents of the kernel's socket tables for the given protocols, such as /proc/net/tcp
+ * and /proc/net/tcp6. The IPv6 files do not exist if IPv6 is disabled.
  * Source: proc_net(5).
  */
 const readSocketTables = (...protocols: readonly string[]): string =>
@@ -54,16 +54,21 @@ export const hostInspector: HostInspector = {
   bridge() {
     const flags = readIfExists(`/sys/class/net/${BRIDGE}/flags`);
     if (flags === null) {
-      // Throw if sysfs is unavailable, rather than wrongly reporting that the bridge is missing.
+      // The bridge's sysfs file is missing. Read the loopback's file as a cross-check: this throws
+      // if sysfs itself is unavailable, in which case the bridge may well exist.
       read('/sys/class/net/lo/flags');
       return { exists: false, isUp: false, mtu: 0 };
     }
-    // Check IFF_UP, because `operstate` also depends on the state of the bridge's ports.
+    // Test the IFF_UP flag (bit 0). The `operstate` file is unsuitable, because it also depends on
+    // the state of the interfaces attached to the bridge.
     const isUp = (Number(flags) & 1) === 1;
     return { exists: true, isUp, mtu: Number(read(`/sys/class/net/${BRIDGE}/mtu`)) };
   },
 
-  /** Looks for state 0A (a listening TCP socket) or 07 (an unconnected UDP socket). */
+  /**
+   * Searches the kernel's socket tables for a socket bound to the mesh port. State 0A is a
+   * listening TCP socket, and state 07 is an unconnected UDP socket.
+   */
   isMeshPortInUse() {
     const hex = DEFAULT_MESH_PORT.toString(16).toUpperCase().padStart(4, '0');
     const local = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} [0-9A-F]+:[0-9A-F]{4} (?:0A|07) `, 'm');
@@ -71,8 +76,8 @@ export const hostInspector: HostInspector = {
   },
 
   /**
-   * Checks the global forwarding sysctl and the bridge's per-interface sysctl. Some network
-   * managers change the latter.
+   * Checks both the global forwarding sysctl and the bridge's own forwarding sysctl, because some
+   * network managers turn forwarding off per interface.
    */
   disabledForwardingSysctl: () =>
     ['net.ipv4.ip_forward', `net.ipv4.conf.${BRIDGE}.forwarding`].find(
@@ -111,8 +116,9 @@ export const hostInspector: HostInspector = {
 };
 
 /**
- * Connects to the mesh port and waits for the router's greeting. Returns null if a router responds,
- * and a fault code otherwise.
+ * Tests whether a router is running on a remote host, by connecting to it and waiting for the
+ * protocol header. Returns null if a router responds. Otherwise returns a code that identifies the
+ * failure.
  * @param peer The remote host, as `HOST[:PORT]`.
  */
 export function probePeer(peer: string): Promise<FaultCode | null> {

@@ -11,14 +11,16 @@ import { closeSync, openSync, readFileSync, readlinkSync, readSync, writeSync } 
 /** Matches join tokens and generated passwords. */
 const SECRET = /weave\d?-[\w-]{32,}/g;
 /**
- * Matches parent programs that never reuse their arguments, so the arguments can safely be
- * overwritten. Any other parent might need its arguments to run this command again.
+ * Matches the parent programs whose command line can safely be overwritten, because they never use
+ * their arguments a second time. Other programs, such as `watch`, may need their arguments to run
+ * this command again.
  */
 const WRAPPERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
 
 export function hideSecretsInProcessArguments(): void {
-  // Assume that `weave join` always involves a secret. The packaged wrapper removes the token from
-  // `argv`, but parent processes may still have it in theirs.
+  // Treat `weave join` as having a secret even if no token is visible in `argv`. The wrapper script
+  // of the installed package removes the token from `argv`, but the token may still be on the
+  // command line of a parent process.
   const mayHaveSecret = process.argv.some((arg) => arg === 'join' || arg.search(SECRET) >= 0);
   process.title = 'weave';
   if (!mayHaveSecret) return;
@@ -31,11 +33,13 @@ export function hideSecretsInProcessArguments(): void {
 }
 
 /**
- * Overwrites the secrets in a process's arguments if that is safe, and returns its parent's PID.
+ * Overwrites any secrets on the command line of the given process, provided that the process is one
+ * of the programs in `WRAPPERS`. Returns the PID of that process's parent.
  */
 function hideProcessSecrets(pid: number): number {
   const stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
-  // Skip the command name, which may contain any character. The remainder starts at field 3.
+  // Skip the first two fields of /proc/PID/stat. The second field is the command name in
+  // parentheses, which may contain spaces. `fields[0]` is therefore field 3 in proc(5).
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   const [parent, start, end] = [4, 48, 49].map((number) => Number(fields[number - 3]));
   if (WRAPPERS.test(readlinkSync(`/proc/${pid}/exe`))) {

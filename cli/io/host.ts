@@ -87,13 +87,13 @@ export function createHostActions(): HostActions {
     inspector: hostInspector,
     probePeer,
     containerHosts: (container, dockerHost = '') => {
-      // Ignore a DOCKER_HOST that is not a Unix socket, because a remote engine has no local
-      // containers.
+      // Use DOCKER_HOST only if it names a Unix socket. A TCP address may belong to a remote Docker
+      // engine, whose containers are not on this host.
       const [, given] = /^unix:\/\/(.+)$/.exec(dockerHost) ?? [];
       const sockets = [...(given === undefined ? [] : [given]), ...DEFAULT_ENGINE_SOCKETS];
       return findContainerHostsFile(container, new Set(sockets), (socket, path) =>
-        // A stopped engine may leave its socket behind, so treat connection errors as
-        // "unavailable".
+        // A stopped container engine may leave its socket file behind, so treat a connection error
+        // as "engine unavailable".
         createHttpTransport([{ kind: 'unix', path: socket }])
           .send({ method: 'GET', path })
           .catch(() => ({ status: ApiErrorStatus.unavailable, body: '' })),
@@ -112,8 +112,8 @@ export function createHostActions(): HostActions {
 }
 
 function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOptions']> {
-  // Add --save-config if the options will be saved. Otherwise `weaver` would warn that the options
-  // override the config file.
+  // If the options are going to be saved to the config file, say so with --save-config. Without
+  // that flag, the check would warn that the options override the config file.
   return runWeaver(
     usesHostConfigFile(request) ? ['--check-config', '--save-config'] : ['--check-config'],
     request,
@@ -131,8 +131,8 @@ function futurePeerName(request: LaunchRequest): PeerName {
 }
 
 /**
- * Runs `weaver` synchronously and captures its output.
- * @param modeOptions Options that make `weaver` print a result and exit.
+ * Runs the router executable (`weaver`) synchronously and captures its output.
+ * @param modeOptions Options that make `weaver` print a result and exit, such as `--check-config`.
  */
 function runWeaver(
   modeOptions: readonly string[],
@@ -208,6 +208,7 @@ async function lookUp(name: string, server: string): Promise<readonly string[]> 
     }
   };
   const [v4, v6] = await Promise.all([ask('resolve4'), ask('resolve6')]);
-  // Prefer IPv4, because scripts expect one address per workload.
+  // Return the IPv6 addresses only if there are no IPv4 addresses, because scripts expect one
+  // address per workload.
   return v4.length > 0 ? v4 : v6;
 }

@@ -31,8 +31,8 @@ export async function readToken(file: string | null): Promise<string> {
 }
 
 /**
- * Joins a network with a newly generated host key, and stores the key on success.
- * @param name The peer name that the local router will use.
+ * Generates a new key pair for this host, and uses the join token to get it admitted to the
+ * network. On success, stores the key and returns the network password and settings.
  * @throws {CommandFailure} If the join is rejected, in which case nothing is changed on this host.
  */
 export async function redeemJoinToken(
@@ -53,7 +53,8 @@ export async function redeemJoinToken(
   const seed = randomBytes(32);
   const secrets = await runJoinExchange(peer, token, { name, hostKey: new HostKey(seed) });
   try {
-    // Delete the member list of any previous network.
+    // If this host belonged to another network before, delete that network's stored membership
+    // list.
     rmSync(`${dbPrefix}${StateFileName.members}`, { force: true });
     storeHostKey(dbPrefix, seed);
   } catch (error) {

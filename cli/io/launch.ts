@@ -30,7 +30,7 @@ import { buildDaemonEnvironment } from './daemon-environment.js';
 import { assertPasswordIsSingleLine, savePassword } from './password-file.js';
 
 const UNIT = 'weave.service';
-/** Unit directories, in systemd's order of precedence. */
+/** The directories that are searched for the systemd unit file, highest precedence first. */
 const UNIT_DIRS = ['/etc/systemd/system', '/lib/systemd/system', '/usr/lib/systemd/system'];
 /** Number of bytes from the end of the log to show if startup fails. */
 const LOG_TAIL_BYTES = 4096;
@@ -185,7 +185,8 @@ export function snapshotFiles(paths: readonly string[]): () => void {
     for (const [i, path] of paths.entries()) {
       const content = before[i] ?? null;
       if (content === null) rmSync(path, { force: true });
-      // Recreate a deleted file with mode 0600, because it may hold the password.
+      // If the file was deleted and has to be recreated, give it mode 0600, because it may contain
+      // the password.
       else if (read(path)?.equals(content) !== true) writeFileSync(path, content, { mode: 0o600 });
     }
   };
@@ -213,7 +214,8 @@ function save({ options, password }: LaunchRequest, program: string): void {
 }
 
 function startService(request: LaunchRequest, restore: () => void): LaunchedRouter {
-  // With `--take-over` the unit is already active, so `start` would do nothing. Reload it instead.
+  // If the service is already running (`weave launch --take-over`), `systemctl start` would do
+  // nothing. Use `systemctl reload` in that case.
   const isRunning = spawnSync('systemctl', ['is-active', '--quiet', UNIT]).status === 0;
   const start = isRunning ? 'reload' : 'start';
   const result = spawnSync('systemctl', [start, UNIT], { encoding: 'utf8' });
@@ -236,7 +238,10 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
   return { pid: null, exited: () => null, notes };
 }
 
-/** Removes the settings that `weave launch` saved, and keeps any that were added by hand. */
+/**
+ * Removes the settings that `weave launch` saved in the config file, and keeps any that were added
+ * by hand. Returns the path of the password file, or null if there is none.
+ */
 export function removeLaunchSettings(): string | null {
   if (!inInitialNamespace()) return null;
   const before = readSettings();

@@ -1,4 +1,7 @@
-/** Chooses the local address that `weave join-token` prints. */
+/**
+ * Chooses the IP address that new hosts should use to reach this host. `weave join-token` prints
+ * this address.
+ */
 import { readFileSync } from 'node:fs';
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
 import { type Ip, isLinkLocal, toIp } from '../../core/ip.js';
@@ -20,7 +23,8 @@ export function detectUnderlayAddress(): Ip | null {
     try {
       return readFileSync(`/proc/net/${name}`, 'utf8');
     } catch {
-      // Continue without this table, and fall back to any usable address.
+      // Treat an unreadable file as empty. An address can still be chosen without the routing
+      // tables.
       return '';
     }
   };

@@ -21,9 +21,9 @@ export function savePassword(password: string, path: string): void {
 }
 
 /**
- * Rejects a password that contains a line break. Such a password cannot be stored in a file,
- * because trailing line breaks are stripped on reading. Kubernetes Secrets that were created from a
- * file often end with a line break.
+ * Rejects a password that contains a line break. Such a password would not survive being saved,
+ * because trailing line breaks are stripped when the password file is read. This typically affects
+ * passwords from a Kubernetes Secret that was created from a file.
  * @throws {CommandFailure} If the password contains a line break.
  */
 export function assertPasswordIsSingleLine(password: string): void {

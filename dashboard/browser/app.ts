@@ -1,6 +1,6 @@
 /**
- * The dashboard's browser entry point. It polls the router for the overview every few seconds and
- * renders it.
+ * The entry point of the dashboard's browser code. It fetches the network's status from the router
+ * every few seconds and renders it.
  */
 import { HEALTH_LEVELS } from '../../api/host-health.js';
 import {
@@ -62,7 +62,10 @@ const map = createSvgElement('svg', {
 const matrix = new RttMatrix(showPair);
 mapContainer.append(map, matrix.canvas);
 let overview: NetworkOverview | null = null;
-/** The selected host's peer name, or its address if the name is unknown. */
+/**
+ * Identifies the host that the user has selected, by peer name. The host's address is used if its
+ * peer name is unknown. Null if no host is selected.
+ */
 let chosen: string | null = null;
 let rates: ReadonlyMap<string | null, ThroughputRates> = new Map();
 let lastMs = 0;
@@ -141,7 +144,8 @@ const hasRecovered = ({ name, level }: HostStatusSummary): boolean =>
   level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((one) => one && one !== 'ok');
 
 /**
- * Returns a host's sort priority. Unhealthy hosts come first, because long tables are truncated.
+ * Returns a host's sort priority in the host table; higher values are listed first. Unhealthy hosts
+ * get the highest values, so that they stay visible when the table is truncated.
  */
 const rankOf = (host: HostStatusSummary, index: number): number =>
   4 * HEALTH_LEVELS.indexOf(host.level) +
@@ -159,7 +163,8 @@ function countVersions(hosts: readonly HostStatusSummary[]): (readonly [string, 
 
 function showPair(from: number, to: number): void {
   const names = [from, to].map((at) => overview?.hosts[at]?.nickname ?? '');
-  // Nicknames are untrusted, and the user will paste this command into a shell.
+  // Offer the `weave trace` command only if both nicknames are free of shell metacharacters.
+  // Nicknames come from other hosts, and the user will paste the command into a shell.
   const isPlain = from !== to && names.every((name) => /^\w[\w.-]*$/.test(name));
   const trace = isPlain
     ? [createHtmlElement('p', {}, createCopyButton(`weave trace ${names.join(' ')}`, 'code'))]
@@ -312,7 +317,8 @@ async function refresh(): Promise<void> {
     const nowMs = performance.now();
     const [, ...others] = next.hosts;
     const isNew = others.some(({ name }) => name !== null && !(name in history.hosts));
-    // The history can be large, so it is fetched less often than the overview.
+    // The per-minute history can be large, so fetch it only once a minute. Fetch it every ten
+    // seconds while a host has no history yet.
     if (overview === null || nowMs - historyMs > HISTORY_INTERVAL_MS / (isNew ? 6 : 1)) {
       history = await fetchJson(OverviewEndpoints.history);
       historyMs = nowMs;

@@ -38,8 +38,8 @@ export function createSvgElement(
 }
 
 /**
- * Creates a button that copies an address or a command when clicked. The click handler is in
- * app.ts.
+ * Creates a button that shows `text` and copies it to the clipboard when clicked. The click handler
+ * is in app.ts.
  */
 export const createCopyButton = (text: string, tag = 'span'): HTMLElement =>
   createHtmlElement(

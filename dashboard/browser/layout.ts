@@ -21,7 +21,10 @@ export interface MapLayout {
   readonly places: readonly MapHostPosition[];
 }
 
-/** Maximum number of hosts on the map. Larger networks are shown as a matrix. */
+/**
+ * Maximum number of hosts that are drawn as a map. For larger networks, the dashboard shows a
+ * matrix of round-trip times instead.
+ */
 export const MAX_MAP_HOSTS = 12;
 /** The distance between a host's marker and its label. */
 export const LABEL_GAP_PX = 13;

@@ -45,7 +45,7 @@ export function truncateToWidth(text: string, pixels: number, font = FONT): stri
 
 export interface NetworkMapViewState {
   readonly width: number;
-  /** The index of the selected host, or null. */
+  /** The index of the selected host in the overview's host list, or null if no host is selected. */
   readonly chosen: number | null;
   /** The indexes of the hosts that match the search, or null if the search box is empty. */
   readonly found: ReadonlySet<number> | null;
@@ -63,7 +63,8 @@ export function drawNetworkMap(
   const longest = Math.max(...texts.map((text) => widthOf(text)));
   const wanted = Math.min(Math.max(longest + LABEL_GAP_PX, MIN_NAME_PX), MAX_NAME_PX);
   const names = Math.min(wanted, 0.3 * width);
-  // With a single host, reserve a position for the "next host" placeholder.
+  // Lay out at least two positions. If there is only one host, the second position shows a
+  // placeholder labelled "next host".
   const count = Math.max(2, hosts.length);
   const { top, height, places } = computeMapLayout(count, width, names);
   map.setAttribute('viewBox', `${-width / 2} ${top} ${width} ${height}`);
@@ -77,7 +78,8 @@ export function drawNetworkMap(
         role: 'option',
         'data-key': `map-${host.name ?? host.nickname}`,
         'data-host': index,
-        // The map is a single tab stop. The arrow keys move between hosts.
+        // Only one host on the map can be reached with the Tab key. The arrow keys then move the
+        // focus between hosts.
         tabindex: index === (chosen ?? 0) ? 0 : -1,
         'aria-selected': `${index === chosen}`,
         'aria-label': `${host.nickname}, ${shortStatus(host)}`,
@@ -151,7 +153,8 @@ function linesOf(
     if (from === 0 || to === 0) direct.add(from + to);
     const { sent = 0, received = 0 } = rates.get(hosts[from + to]?.name ?? null) ?? {};
     const load = from === 0 || to === 0 ? sent + received : 0;
-    // The line gets one pixel wider for each factor of ten, starting at 10 kbit/s.
+    // The line width shows the traffic on a logarithmic scale: 1 px below 10 kbit/s, 2 px from 10
+    // kbit/s, 3 px from 100 kbit/s, and so on.
     const width = 1 + Math.max(0, Math.floor(Math.log10(load + 1) - 3));
     const isChosen = from === chosen || to === chosen;
     (kind === 'works' ? working : failing).push(

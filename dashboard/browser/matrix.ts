@@ -16,9 +16,12 @@ const MAX_NAMED = 50;
 const MAX_HIGHLIGHTED = 12;
 const NAME_PX = 88;
 const LINE_PX = 14;
-/** The minimum size of a problem marker, so that a single problem is visible among 300 hosts. */
+/**
+ * The minimum size of a cell that marks a problem. Such cells are enlarged so that they remain
+ * visible in a matrix of 300 hosts.
+ */
 const MIN_FAULT_PX = 6;
-/** The minimum cell size at which gaps are drawn between cells. */
+/** Gaps are drawn between the matrix cells only if each cell is at least this many pixels wide. */
 const GAP_FROM_PX = 6;
 /** The right margin, which leaves room for the markers in the last column. */
 const EDGE_PX = 3;
@@ -36,7 +39,7 @@ export class RttMatrix {
   readonly #onPair: (from: number, to: number) => void;
   #overview: NetworkOverview | null = null;
   #state: RttMatrixState = { width: 0, chosen: null, found: null, distances: null };
-  /** Host indexes in display order. */
+  /** The order of the rows and columns. Each element is an index into the overview's host list. */
   #order: readonly number[] = [];
   #orderedBy: unknown;
   /** The selected cell, as [row, column]. */
@@ -48,7 +51,7 @@ export class RttMatrix {
     const { canvas } = this;
     canvas.id = 'matrix';
     canvas.tabIndex = 0;
-    // This role makes screen readers pass the arrow keys through to the canvas.
+    // The ARIA role "application" makes screen readers pass the arrow keys through to the canvas.
     canvas.setAttribute('role', 'application');
     canvas.addEventListener('click', (event) => this.#moveTo(this.#placeAt(event)));
     canvas.addEventListener('mousemove', (event) => {
@@ -224,8 +227,8 @@ export class RttMatrix {
 }
 
 /**
- * Maps an RTT from 0.1 ms to 300 ms to an opacity, as in the legend. The curve keeps typical values
- * pale so that outliers stand out.
+ * Converts an RTT to the opacity of a matrix cell, on a scale from 0.1 ms (pale) to 300 ms
+ * (opaque). The curve keeps typical values pale so that outliers stand out.
  */
 const shadeOf = (milliseconds: number): number =>
   Math.min(1, 0.1 + 0.9 * Math.max(0, Math.log10(10 * milliseconds) / 3.5) ** 3);
@@ -233,7 +236,10 @@ const shadeOf = (milliseconds: number): number =>
 const keyOf = (from: number, to: number, count: number): number =>
   Math.min(from, to) * count + Math.max(from, to);
 
-/** Returns the matrix keys (see `keyOf`) of all degraded connections. */
+/**
+ * Returns the pairs of hosts whose connection is degraded. Each pair is encoded as one number by
+ * `keyOf`.
+ */
 function degradedLinks({ hosts, links }: NetworkOverview): ReadonlySet<number> {
   const states = new Set<number>();
   for (let at = 0; at < links.length; at += 3) {
@@ -247,8 +253,8 @@ function degradedLinks({ hosts, links }: NetworkOverview): ReadonlySet<number> {
 }
 
 /**
- * Orders hosts with a greedy nearest-neighbour walk by RTT, so that hosts at the same site are
- * adjacent in the matrix. Ties keep the input order.
+ * Orders the hosts so that hosts at the same site are adjacent in the matrix. Starting from the
+ * local host, it repeatedly appends the remaining host with the lowest RTT to the previous one.
  * @param distance Returns the RTT between two hosts, or null if it is unknown.
  * @returns Host indexes, starting with the local host.
  */

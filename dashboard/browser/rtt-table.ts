@@ -9,16 +9,21 @@ import {
 } from '../../api/overview.js';
 
 /**
- * A host counts as slow if its median RTT is above SLOW_FROM_MS and is more than this many times
- * the 90th percentile of all hosts.
+ * The threshold for marking a host as slow. A slow host's median RTT must exceed SLOW_FACTOR times
+ * the 90th percentile of all hosts' median RTTs. It must also exceed SLOW_FROM_MS.
  */
 const SLOW_FACTOR = 2;
 const SLOW_FROM_MS = 10;
 
 export class RttTable {
-  /** The encoded RTT records of the other hosts, by peer name. */
+  /**
+   * The RTT measurements that the other hosts have published, keyed by peer name. The values are
+   * still encoded; see `decodeRoundTripTimes`.
+   */
   records: NetworkHistory['roundTrips'] = {};
-  /** The median RTT of each slow host, by host index, slowest first. */
+  /**
+   * Maps the index of each slow host to its median RTT in milliseconds. The slowest host is first.
+   */
   slow: ReadonlyMap<number, number> = new Map();
   #published = new Map<string, ReadonlyMap<string, number>>();
   #hosts: readonly HostStatusSummary[] = [];
@@ -31,8 +36,8 @@ export class RttTable {
     }
     this.records = encodedRecords;
     this.#hosts = hosts;
-    // Use the measurements of all hosts, because in a large network this router has few direct
-    // connections.
+    // Compute each host's median RTT to all other hosts. The local router's own measurements are
+    // not enough, because in a large network it is directly connected to only a few hosts.
     const medians = hosts.flatMap((_, host): [number, number][] => {
       const median = quantile(
         0.5,

@@ -88,8 +88,8 @@ const statusIcon = (level: HealthLevel, state = ''): Node =>
   );
 
 /**
- * Creates a button that selects a host. `keyPrefix` distinguishes several buttons for the same
- * host, so that keyboard focus can be restored.
+ * Creates a button that selects a host. A host can have several buttons on the page, so each needs
+ * its own `keyPrefix`. The key is used to restore keyboard focus after the page is redrawn.
  */
 export function createHostButton(
   host: HostStatusSummary | undefined,
@@ -102,7 +102,10 @@ export function createHostButton(
   return createHtmlElement('button', attributes, host.nickname);
 }
 
-/** Creates a row of the host table. The version is shown only if it differs from `usualVersion`. */
+/**
+ * Creates a row of the host table. The host's router version is shown only if it differs from
+ * `usualVersion`, the most common version in the network.
+ */
 export function renderHostRow(
   host: HostStatusSummary,
   index: number,
@@ -132,7 +135,7 @@ export function renderHostRow(
   );
 }
 
-/** Formats an uptime using only its largest unit. */
+/** Formats an uptime using only its largest unit, for example days without the remaining hours. */
 const uptimeText = (seconds: number): string =>
   formatDuration(1000 * seconds)
     .split(' ', 2)
@@ -146,8 +149,8 @@ export function renderProblemItem(
   hosts: readonly (Node | string)[],
 ): HTMLElement {
   const title = createHtmlElement('strong', {}, ...hosts, ':');
-  // The suggested fix is either prose with quoted commands or a bare command. Quote a bare command
-  // so that it gets a copy button.
+  // Text in single quotes is rendered as a button that copies the command. If the suggested fix
+  // contains no quotes, the whole fix is a command, so wrap it in quotes.
   const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;
   const fixElements =
     quoted === null ? [] : [createHtmlElement('p', { class: 'fix' }, ...withCode(quoted))];

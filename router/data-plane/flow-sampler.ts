@@ -15,8 +15,8 @@ const READ_INTERVAL_MS = 100;
 const TARGET_SAMPLES = 50;
 const SHOWN_FLOWS = 20;
 /**
- * The number of read intervals to wait before reopening a device. The router recreates a deleted
- * device within seconds.
+ * If a network interface cannot be sampled, the sampler waits this many read intervals
+ * (READ_INTERVAL_MS) before trying again. The router recreates a deleted interface within seconds.
  */
 const REOPEN_AFTER = 20;
 
@@ -25,7 +25,10 @@ interface Source {
   /** The sampling socket, or null while the device is unavailable. */
   samples: FrameSamplingSocket | null;
   oneOf: number;
-  /** The number of intervals spent waiting to reopen the device. */
+  /**
+   * The number of read intervals that have passed without a sampling socket. At REOPEN_AFTER, the
+   * sampler tries to open the socket again.
+   */
   idle: number;
   /** The reason why the device cannot be sampled, or null if sampling works. */
   fault: string | null;
@@ -34,7 +37,7 @@ interface Source {
 export class FlowSampler {
   readonly #env: Env;
   readonly #sources: readonly Source[];
-  /** The sampling state, or null while sampling is disabled. */
+  /** The flow table and the timer that fills it, or null while sampling is disabled. */
   #running: { readonly table: FlowTable; readonly timer: NodeJS.Timeout } | null = null;
 
   /**
@@ -87,8 +90,8 @@ export class FlowSampler {
         else if (count < TARGET_SAMPLES / 4 && oneOf > 1) source.oneOf /= 2;
         if (source.oneOf !== oneOf) source.samples.setSamplingRate(source.oneOf);
       } catch {
-        // The device is down or was deleted. Other code logs this, so just close the socket and
-        // retry later.
+        // The interface is down or was deleted, which is logged elsewhere. Close the socket now,
+        // and try to reopen it later.
         this.#close(source);
       }
     }

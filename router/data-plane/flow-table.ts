@@ -1,11 +1,14 @@
 /** Aggregates sampled frames into flows, and estimates the byte rate of each flow. */
 import { ipFromBytes } from '../../core/ip.js';
 
-/** The length of a flow measurement period. Reports show the most recent complete period. */
+/**
+ * Flow rates are measured over consecutive periods of this length. The rates that are reported are
+ * those of the last complete period.
+ */
 export const FLOW_MEASUREMENT_PERIOD_MS = 5_000;
 /**
- * Maximum number of flows tracked per period. The busiest flows are likely to be sampled before the
- * table fills up.
+ * Maximum number of flows tracked in one measurement period. Further flows are ignored. This rarely
+ * hides a busy flow, because busy flows tend to be sampled before the table fills up.
  */
 const MAX_FLOWS = 4096;
 
@@ -24,8 +27,8 @@ export interface Flow {
   readonly source: string;
   readonly destination: string;
   /**
-   * The protocol and port, such as `tcp/80`. The lower of the two ports is used, because it is
-   * usually the server's.
+   * The protocol and port, such as `tcp/80`. The port is the lower of the source and destination
+   * ports, because that is usually the server's port.
    */
   readonly service: string;
   readonly bytesPerSecond: number;
@@ -99,6 +102,7 @@ function parseHead(head: Uint8Array): Counted | null {
     source: address(isIpv4 ? 12 : 8),
     destination: address(isIpv4 ? 16 : 24),
     service: serviceOf(view, protocol, hasPorts ? at + headerBytes : head.length),
+    // Take the frame length from the IP header, because only the start of the frame was captured.
     // For a GSO frame, this is the total length before segmentation.
     bytes: ETHERNET_BYTES + (isIpv4 ? view.getUint16(at + 2) : 40 + view.getUint16(at + 4)),
   };

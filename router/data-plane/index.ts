@@ -37,7 +37,7 @@ import {
 import type { DataPlaneState } from './state.js';
 import { updateDataPlaneWarnings } from './warnings.js';
 
-/** The part of the run context that the data plane uses. */
+/** The router's configuration and shared services, as far as the data plane needs them. */
 export interface DataPlaneContext {
   readonly config: RouterConfig;
   readonly hasPassword: boolean;
@@ -45,8 +45,8 @@ export interface DataPlaneContext {
   readonly env: Env;
   readonly store: StoredState<DataPlaneState>;
   /**
-   * The list of shutdown steps. Each component registers its step as it starts, so that it is
-   * cleaned up even if a later component fails to start.
+   * Collects the cleanup functions to run on shutdown. Each component registers its function as
+   * soon as it has started, so it is cleaned up even if a later component fails to start.
    */
   readonly shutdown: ShutdownCoordinator;
 }
@@ -55,11 +55,11 @@ export interface DataPlaneFeatureDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
   /**
-   * Creates the bridge. This callback runs while the data plane threads start, and the threads wait
-   * for it before they open the TAP device.
+   * Creates the bridge. To save time, this callback runs in parallel with the startup of the data
+   * plane threads. The threads wait for it to finish before they open the TAP device.
    */
   readonly prepareHost: () => Promise<void>;
-  /** Called if the data plane fails, since the router cannot work without it. */
+  /** Called if the data plane fails permanently. The router must then exit. */
   readonly onEnd: (fault: string) => void;
 }
 
@@ -69,8 +69,8 @@ export interface DataPlaneFeature extends RouterFeature {
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
   /**
-   * Returns the status of the worker threads, or null if they do not respond. Calls that are made
-   * in the same tick share one request.
+   * Returns the status of the forwarding threads, or null if they do not respond. Concurrent calls
+   * share a single request to the threads.
    */
   readonly status: () => Promise<OverlayStatus | null>;
   /**
@@ -79,15 +79,18 @@ export interface DataPlaneFeature extends RouterFeature {
    */
   updateWarnings(status: OverlayStatus | null, mesh: MeshStatus): void;
   /**
-   * Returns the data plane's input to the report: the value returned by `status()`, combined with
-   * the kernel's counters.
+   * Gathers the data for the data plane's section of the status report. It combines `status`, which
+   * must come from `status()`, with the kernel's forwarding counters.
    */
   reportInput(status: OverlayStatus | null): DataPlaneReportInput;
-  /** Returns whether a probe frame passes through the TAP device. */
+  /**
+   * Tests the TAP device by sending a frame through it. Returns true if the data plane received a
+   * frame.
+   */
   probeDevice(): Promise<boolean>;
   /**
-   * Starts flow sampling if it is enabled. It is called late in startup, so that it doesn't delay
-   * traffic.
+   * Starts flow sampling if `--sample-flows` is set. Call this late in startup, so that it does not
+   * delay the forwarding of traffic.
    */
   startSampling(): void;
   /** Stores which kernel self-tests have passed, so that the next start can skip them. */
@@ -131,8 +134,8 @@ export async function startDataPlane(
 }
 
 /**
- * Starts the forwarding threads. If another router is using the bridge, this function throws
- * without modifying the host.
+ * Starts the forwarding threads. If another router process is already using the bridge, this
+ * function throws without modifying the host.
  */
 async function startOverlay(
   context: DataPlaneContext,
@@ -224,9 +227,9 @@ async function startKernelForwarding(
 }
 
 /**
- * Creates the flow sampler. With kernel forwarding, it samples both the VXLAN device and the TAP
- * device. Only frames sent to the router are sampled on the TAP device, so that no frame is counted
- * twice.
+ * Creates the flow sampler. If kernel forwarding is enabled, traffic is sampled on both the VXLAN
+ * device and the TAP device. On the TAP device, only frames going from the bridge to the router are
+ * then sampled, so that no frame is counted twice.
  */
 function createFlowSampler({ overlay }: KernelForwarding, env: Env): FlowSampler {
   const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: overlay !== null };

@@ -1,6 +1,7 @@
 /**
- * Decides at startup whether unencrypted connections can use kernel forwarding (fastdp). It then
- * either sets up kernel forwarding or removes the device that a previous run left behind.
+ * Decides at startup whether the kernel can forward the frames of unencrypted connections (fastdp).
+ * If it can, kernel forwarding is set up. If not, any VXLAN device left by a previous router
+ * process is removed.
  */
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
@@ -20,16 +21,21 @@ export interface KernelForwardingOptions {
   readonly enabled: boolean;
   readonly hasPassword: boolean;
   /**
-   * Whether trusted subnets are configured. Traffic within them is unencrypted even with a
-   * password.
+   * Whether `--trusted-subnets` is set. Traffic between hosts in those subnets is sent unencrypted
+   * even if the network has a password.
    */
   readonly hasTrustedSubnets: boolean;
-  /** Whether the self-test has already passed on the running kernel. */
+  /**
+   * Whether the kernel forwarding self-test has already passed since the host booted. If so, the
+   * test is skipped.
+   */
   readonly isTested: boolean;
 }
 
 export interface KernelForwarding {
-  /** The kernel overlay, or null if all frames are forwarded in userspace. */
+  /**
+   * The object that controls kernel forwarding, or null if all frames are forwarded in userspace.
+   */
   readonly overlay: KernelOverlay | null;
   /** A short, human-readable reason why kernel forwarding is enabled or disabled. */
   readonly reason: string;
@@ -44,8 +50,9 @@ export function openKernelForwarding(
   let reason = disabledReason(options);
   if (reason === null) {
     try {
-      // If a network password is set, don't reuse the kernel forwarding entries of the previous
-      // run. Some of those connections may now require encryption.
+      // The kernel may still hold forwarding entries from the previous router process. Don't keep
+      // them if a network password is set, because they could send unencrypted frames to a peer
+      // that now requires encryption.
       const mayInherit = !options.hasPassword;
       const overlay = KernelOverlay.open({ ...options, mayInherit }, log);
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });

@@ -1,6 +1,7 @@
 /**
- * Caches the results of the kernel self-tests, which take a tenth of the CPU time at startup. The
- * tests run again after a reboot, a router upgrade or a test failure.
+ * At startup, the router tests whether the kernel's offloads and forwarding features work. These
+ * tests take about 10% of the startup CPU time, so this file remembers which tests have passed. A
+ * test runs again after a reboot, after a router upgrade, or if it failed last time.
  */
 
 import { release } from 'node:os';
@@ -24,7 +25,10 @@ export class KernelSelfTestCache {
     return this.#store.state.passedSelfTests.includes(this.#record(test));
   }
 
-  /** Returns the cache entries to store for the kernel self-tests that have passed. */
+  /**
+   * Returns one string for each kernel self-test that has passed, for saving in `state.json`. The
+   * string includes the router version, kernel release and boot ID.
+   */
   records(isPassed: Readonly<Record<KernelSelfTestName, boolean>>): string[] {
     return KERNEL_TESTS.filter((test) => isPassed[test]).map((test) => this.#record(test));
   }

@@ -11,7 +11,10 @@ const ATTEMPTS = 50;
 const POLL_MS = 20;
 const NO_ADDRESS = 0;
 
-/** Sends a probe frame, and returns whether the data plane received any frame within a second. */
+/**
+ * Tests the TAP device by sending a frame through it. Returns true if the data plane receives any
+ * frame from the device within about a second.
+ */
 export async function probeDevice(overlay: SleeveOverlay): Promise<boolean> {
   try {
     const before = (await overlay.status()).framesCaptured;

@@ -1,6 +1,6 @@
 /**
- * Builds the data plane's section of the report: frame counters, kernel forwarding and sampled
- * flows.
+ * Builds the data plane's section of the router's status report (`weave report`): frame counters,
+ * the state of kernel forwarding, and sampled flows.
  */
 
 import type { V3ReportSection } from '../../api/report.js';
@@ -26,12 +26,21 @@ export type OverlayStatus = Awaited<ReturnType<SleeveOverlay['status']>>;
 
 export interface DataPlaneReportInput {
   readonly tapName: string;
-  /** The counters of the threads and the kernel, or null if the data plane does not respond. */
+  /**
+   * The combined traffic counters of the forwarding threads and the kernel, or null if the data
+   * plane does not respond.
+   */
   readonly dataPlane: DataPlaneStatus | null;
-  /** The state of each offload. The list is empty if the data plane does not respond. */
+  /**
+   * Whether each offload feature, such as GSO, is enabled, and why. The list is empty if the data
+   * plane does not respond.
+   */
   readonly offloads?: readonly OffloadState[];
   readonly kernel?: KernelReportInput | null;
-  /** Debugging data by name, for `Router.OverlayDiagnostics.sleeve`. */
+  /**
+   * Free-form debugging data, which appears in the status report as
+   * `Router.OverlayDiagnostics.sleeve`.
+   */
   readonly diagnostics: Readonly<Record<string, unknown>>;
 }
 
@@ -109,8 +118,8 @@ export function buildKernelForwardingReport(
 }
 
 /**
- * Returns the reason why a connection does not use kernel forwarding (fastdp). Returns null if the
- * connection uses fastdp or has not chosen a transport yet.
+ * Explains why a connection's frames are forwarded in userspace rather than by the kernel (fastdp).
+ * Returns null if the connection does use fastdp, or if its transport has not been chosen yet.
  */
 export function explainFastdpUnavailable(
   { overlay, overlayFault }: ConnectionStatus,

@@ -17,7 +17,8 @@ export function updateDataPlaneWarnings(
   const notResponding = 'the data plane is not responding; see the router log';
   health.set('data plane', dataPlane === null ? notResponding : null);
   if (dataPlane === null) return;
-  // Offloads that the user disabled don't count as failed.
+  // Warn only about offloads that failed. An offload that the user disabled is not marked as
+  // failed.
   const failed = dataPlane.offloads.filter(({ failed }) => failed);
   health.set(
     'offloads',
@@ -25,7 +26,8 @@ export function updateDataPlaneWarnings(
   );
   const who = (name: PeerName): string =>
     `${formatPeerName(name)}(${peers.find((peer) => peer.name === name)?.nickname ?? ''})`;
-  // Frames for a duplicate MAC address are delivered to either host unpredictably.
+  // Warn about any MAC address that is in use on two hosts, because frames for that address may be
+  // delivered to either host.
   health.set(
     'hardware addresses',
     dataPlane.contestedMacs.map(

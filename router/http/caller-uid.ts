@@ -3,8 +3,8 @@ import type { Socket } from 'node:net';
 import { findTcpSocketOwnerUid } from '../../sys/netlink/socket-owner.js';
 
 /**
- * Returns the UID that owns the client's socket, or null if the client is remote or has already
- * closed it.
+ * Returns the UID of the local process at the other end of a TCP connection. Returns null if the
+ * client is on another host or has already closed its socket.
  */
 export function lookUpClientUid(socket: Socket): number | null {
   const { remoteAddress, remotePort, localAddress, localPort } = socket;

@@ -8,8 +8,8 @@ export interface CrossSiteCheckHeaders {
   readonly origin?: string | undefined;
   readonly fetchSite?: string | undefined;
   /**
-   * Whether the request is a top-level navigation, such as a clicked link. The referring page
-   * cannot read the response to such a request.
+   * Whether the request is a top-level browser navigation, such as a click on a link. Such requests
+   * are safe to allow, because the page that contains the link cannot read the response.
    */
   readonly isNavigation?: boolean;
 }
@@ -20,9 +20,10 @@ export type CrossSiteRejection = {
 };
 
 /**
- * Returns the reason for rejecting a request, or null if it is allowed.
- * @param checkHost Whether to check the Host header. Pass false where domain names are legitimate:
- *   on Unix sockets, and on read-only listeners that are exposed to the network.
+ * Checks whether a request may have been sent by a page on another website. Returns null if the
+ * request is allowed, or otherwise the reason for rejecting it.
+ * @param checkHost Whether to reject domain names in the Host header. Pass false for Unix sockets,
+ *   and for read-only listeners that are exposed to the network.
  */
 export function checkCrossSiteRequest(
   headers: CrossSiteCheckHeaders,

@@ -1,6 +1,6 @@
 /**
- * The entry point of the HTTP server. The server is imported on demand, so that loading it doesn't
- * delay the first connections to peers.
+ * The entry point of the router's HTTP API. The server code is imported only when the API is
+ * started, so that loading it does not delay the first connections to peers.
  */
 import type { Env } from '../../core/env.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
@@ -20,7 +20,8 @@ export interface ApiContext {
 export interface Api {
   readonly counters: ApiRejectionCounters;
   /**
-   * Returns an error message if clients cannot reach one of the API listeners, or null otherwise.
+   * Checks that the API is still reachable. Returns null if it is, or an error message if, for
+   * example, its Unix socket was deleted.
    */
   fault(): string | null;
   /** Opens the API listeners and arranges for them to be closed on shutdown. */

@@ -1,6 +1,7 @@
 /**
- * Limits the number of requests that are blocked waiting for an IP address. This keeps API
- * connections free for other requests, such as diagnostics.
+ * Limits the number of API requests that can be blocked at the same time, for example while waiting
+ * for an IP address. Without the limit, they could use up all API connections, and commands such as
+ * `weave status` would fail.
  */
 import { MAX_WAITING_REQUESTS } from '../../api/limits.js';
 import { RequestError } from '../../core/errors.js';
@@ -9,9 +10,9 @@ export class BlockingRequestLimiter {
   #count = 0;
 
   /**
-   * Runs a request that may block.
-   * @throws {RequestError} `too-many-waiting` if the limit is reached. `work` is not called in that
-   *   case.
+   * Runs the handler of a request that may block, provided that the limit has not been reached.
+   * @throws {RequestError} With code `too-many-waiting` if too many requests are already blocked.
+   *   `work` is not called in that case.
    */
   async run<T>(work: () => Promise<T>): Promise<T> {
     if (this.#count >= MAX_WAITING_REQUESTS) {

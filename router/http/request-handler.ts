@@ -31,18 +31,21 @@ import { isRequestAllowed, ROOT_REQUIRED_MESSAGE } from './root-only.js';
 const ROUTER_UID = process.getuid?.() ?? 0;
 
 export interface ApiServerDeps {
-  /** The routes of all features, for all listeners. */
+  /** All HTTP routes of the router. Each listener serves a subset of them. */
   readonly routes: readonly Route[];
   readonly counters: ApiRejectionCounters;
   /**
-   * A function that returns the UID of a TCP client, or null if the client is unknown or remote. If
-   * no function is given, any client may make changes.
+   * Returns the UID of a TCP client, or null if the client is unknown or on another host. The UID
+   * is used to allow changes only by root. If this field is null, any client may make changes.
    */
   readonly lookUpClientUid: ((socket: HttpMessage['socket']) => number | null) | null;
   readonly log: Logger;
 }
 
-/** Returns the routes that one kind of listener serves. */
+/**
+ * Returns the routes to serve on the given kind of listener (control, status or metrics). A route
+ * that names no listeners is served only on the control API.
+ */
 export const selectRoutesForListener = (kind: ListenerKind, routes: readonly Route[]): Route[] =>
   routes.filter(({ listeners = ['control'] }) => listeners.includes(kind));
 
@@ -52,7 +55,8 @@ export interface RequestAccessChecks {
   /** Looks up the UID of a TCP client. If it is null or absent, the UID is not checked. */
   readonly lookUpClientUid?: ApiServerDeps['lookUpClientUid'];
   /**
-   * The control socket path to advertise in each response, or null if there is no control socket.
+   * The path of the router's Unix socket, which is sent to clients in a response header. Null if
+   * the socket is disabled.
    */
   readonly socketPath?: string | null;
 }
@@ -86,7 +90,10 @@ export function createApiHandler(
   });
 }
 
-/** Wraps a route's handler in the checks that the route requires. */
+/**
+ * Wraps a route's handler so that it rejects unknown request parameters and, if the route can
+ * block, counts towards the limit on blocked requests.
+ */
 function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
   const { parameters, mayBlock = false, handle } = route;
   return {
@@ -101,8 +108,8 @@ function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
 }
 
 /**
- * Parses a form body (Weave Net 2 routes) or a JSON body (newer routes). Other content types are
- * ignored.
+ * Parses a request body according to its content type. The Weave Net 2 endpoints take URL-encoded
+ * forms, and newer endpoints take JSON. Returns null for any other content type.
  */
 function parseBody(text: string, type: string): unknown {
   if (type.startsWith('application/x-www-form-urlencoded')) return new URLSearchParams(text);
@@ -144,8 +151,9 @@ function createRequestFilter(
 }
 
 /**
- * Matches Docker API paths, so that a misdirected Docker client gets a helpful error. Weave Net 2
- * served its Docker proxy on the socket path that is now the control socket.
+ * Matches the paths of Docker API requests, so that a Docker client that connects here by mistake
+ * gets a helpful error. The mistake is likely, because Weave Net 2 served its Docker proxy on the
+ * socket path that the control API now uses.
  */
 const DOCKER_PATH = /^\/(v1\.\d+\/|(_ping|version|session|grpc)$)/;
 const NOT_DOCKER =
@@ -166,13 +174,17 @@ function sendError(
     counters.reject('failed');
     log.error('API request failed', { path, code: errorCode(error), error: errorText(error) });
   }
-  // Only a WeaveError is safe to show. Other errors may contain internal details.
+  // Send the client only the message of a `WeaveError`, which is written for users. The messages of
+  // other errors may reveal internal details.
   const text =
     error instanceof WeaveError ? errorText(error) : 'internal error; see the router log';
   sendText(reply, status, `${text}\n`);
 }
 
-/** HTTP status codes for well-formed requests that IPAM rejects. */
+/**
+ * Maps the codes of certain IP address allocation (IPAM) errors to the HTTP status that the API
+ * returns for them.
+ */
 const ALLOCATOR_STATUS: Readonly<Record<string, number>> = {
   'ipam-too-many-requests': 503,
   'ipam-take-over-refused': 409,

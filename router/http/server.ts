@@ -17,7 +17,10 @@ import {
 } from './request-handler.js';
 
 export interface ApiServerOptions {
-  /** The listen addresses. Null disables a listener. */
+  /**
+   * The TCP address of the control API. For this field and the ones below, null disables the
+   * listener.
+   */
   readonly http: ListenAddress | null;
   readonly status: ListenAddress | null;
   readonly metrics: ListenAddress | null;
@@ -50,9 +53,10 @@ export class ApiServer {
 
   /**
    * Opens all listeners.
-   * @param openListener Opens one listener, either immediately or on a later retry. If it throws,
-   *   all listeners are closed.
-   * @throws {WeaveError} `listen-failed`
+   * @param openListener A wrapper that is called for each listener and decides what to do if the
+   *   listener cannot be opened, such as retrying later. If the wrapper throws, all listeners are
+   *   closed.
+   * @throws {WeaveError} With code `listen-failed` if a listener cannot be opened.
    */
   async start(openListener: ListenerOpener = (_option, open) => open()): Promise<void> {
     const { http, socketPath, status, metrics, policyMetrics = null } = this.#options;

@@ -7,7 +7,10 @@ import type { OptionName, RouterOptionValues } from './option-table.js';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
 
-/** Returns the listen address of each option, or null for a disabled listener. */
+/**
+ * Maps each option that opens a listening socket to the address that it would listen on. The
+ * address is null if that listener is disabled.
+ */
 const listenersOf = (
   values: RouterOptionValues,
 ): { [name in OptionName]?: ListenAddress | null } => ({
@@ -24,8 +27,8 @@ const listenersOf = (
 });
 
 /**
- * Returns a description of the port or socket that both addresses use, or null if they don't
- * conflict.
+ * Checks whether two listen addresses conflict. Returns null if they don't. Otherwise returns the
+ * port or socket path that both use, formatted for an error message.
  */
 function shared(a: ListenAddress | null, b: ListenAddress | null): string | null {
   if (a?.kind === 'unix' && b?.kind === 'unix') return a.path === b.path ? a.path : null;
@@ -46,8 +49,9 @@ export function findListenerConflicts(values: RouterOptionValues): ConfigError[]
 }
 
 /**
- * Returns how many additional data plane threads (lanes) can be given a UDP port. Counting stops at
- * the first port that is used by the DNS server or is above 65535.
+ * Returns the maximum number of extra forwarding threads (lanes) that the port settings allow. Each
+ * thread needs its own UDP port, which is derived from `--port`. That port must not be the DNS
+ * server's port and must not exceed 65535.
  */
 export function countAvailableDataPlaneThreadPorts(values: RouterOptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;

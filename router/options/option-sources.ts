@@ -27,9 +27,10 @@ export function suggestSimilarOption(name: string, dashes: '--' | ''): string {
 }
 
 /**
- * Parses the command line. Options are written `--name value` or `--name=value`, and boolean flags
- * `--x`, `--x=true` or `--x=false`. `-H` has a single dash. `--` ends the options, and all other
- * arguments are peers. If an option is repeated, the last value wins.
+ * Parses the router's command line. An option is written as `--name value` or `--name=value`. A
+ * boolean flag is written as `--name`, `--name=true` or `--name=false`. The `-H` option has a
+ * single dash. Arguments that are not options, and all arguments after `--`, are peer addresses. If
+ * an option is repeated, the last value wins.
  */
 export function parseCommandLineSettings(argv: readonly string[]): Settings {
   const settings: OptionSetting[] = [];
@@ -109,14 +110,15 @@ export function parseConfigFileSettings(text: string, path: string): Settings {
   const fail = (field: string, message: string): void => {
     errors.push(new ConfigError(field, message));
   };
-  // Load the YAML library only when there is a file, because it costs about 9 MB and 0.1 s.
+  // Load the YAML library only when there is a file to parse, because loading it takes about 0.1 s
+  // and 9 MB of memory.
   const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
   let root: unknown = null;
   try {
     root = yaml.parse(text, { maxAliasCount: 0 });
   } catch (error) {
-    // Keep only the first line of the parser error, which gives the position. The remaining lines
-    // quote the file's contents.
+    // Keep only the first line of the parser's error, which gives the position. The remaining lines
+    // quote the file's contents, which should not end up in the log.
     const message =
       error instanceof yaml.YAMLParseError
         ? error.message.split('\n')[0]?.replace(/:$/, '')

@@ -64,7 +64,10 @@ const ciphers = createOptionSchema(
   },
 );
 
-/** Parses the local addresses. At most one IPv4 and one IPv6 address are allowed. */
+/**
+ * Parses the value of `--host`, the local addresses on which to accept peer connections. At most
+ * one IPv4 address and one IPv6 address are allowed.
+ */
 const localAddresses = createOptionSchema(
   'an IPv4 address, an IPv6 address (not link-local), or both separated by a comma',
   (value) => {
@@ -117,7 +120,8 @@ const hosts = {
     localAddresses,
     'local addresses for peer connections, at most one IPv4 and one IPv6 (default: all)',
   ),
-  // The maximum is 65534, because the Weave Net 2 data path also uses the port after this one.
+  // The highest allowed port is 65534, because kernel forwarding (fastdp) uses UDP port `--port` +
+  // 1, as in Weave Net 2.
   port: valueOption(
     integerInRange(1, 65534),
     'port for peer connections (TCP for control, UDP for data)',

@@ -1,7 +1,7 @@
 /**
- * Makes a rough, conservative estimate of a password's entropy. There is no dictionary: runs of
- * letters are assumed to be words, and runs of digits to be dates or numbers. Generated passwords
- * pass the check.
+ * Makes a rough, conservative estimate of a password's entropy, without using a dictionary.
+ * Consecutive letters are assumed to form a word, and consecutive digits a date or number, so both
+ * count for little. The passwords that the router generates are rated as strong.
  */
 
 /**
@@ -9,17 +9,20 @@
  * rented cluster can make 2^64 guesses in weeks.
  */
 const STRONG_BITS = 64;
-/** Runs of at least this many letters or digits are treated as a word or a date. */
+/**
+ * A sequence of at least this many consecutive letters or digits is assumed to be a word or a date,
+ * and is credited with only WORD_BITS of entropy per character.
+ */
 const WORD_LENGTH = 4;
 const WORD_BITS = 2;
 const LETTER_BITS = 4.7;
 const DIGIT_BITS = 3.3;
 const SYMBOL_BITS = 5;
-/** The entropy of a word separator, such as a space or a hyphen. */
+/** The entropy, in bits, that is credited for a word separator such as a space or a hyphen. */
 const SEPARATOR_BITS = 1;
 /**
- * The maximum entropy credited per distinct character. It limits the estimate for passwords that
- * repeat a few characters.
+ * The entropy estimate is capped at this many bits times the number of distinct characters in the
+ * password. The cap stops a long password such as `a1a1a1…` from being rated as strong.
  */
 const BITS_PER_DISTINCT_CHARACTER = 6;
 

@@ -17,8 +17,8 @@ import { ConfigError } from '../../core/errors.js';
 export const PASSWORD_ENV_VAR_NAME = 'WEAVE_PASSWORD';
 export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';
 /**
- * The maximum password length. A longer file is probably not a password, and the password must fit
- * into a 64 KiB join message.
+ * The maximum password length in bytes. A larger file is probably not a password file. The password
+ * must also fit into the message that is sent to a joining host, which is limited to 64 KiB.
  */
 const MAX_PASSWORD_BYTES = 10 * 1024;
 
@@ -29,7 +29,8 @@ export type FileReadResult =
 export type FileReader = (path: string) => FileReadResult;
 
 /**
- * The setting that supplies the password. `value` is either the password or the path of its file.
+ * Describes where the network password comes from. If `kind` is `text`, `value` is the password
+ * itself. Otherwise `value` is the path of the file that contains the password.
  */
 export interface PasswordSource {
   readonly field: string;
@@ -44,8 +45,8 @@ export interface PasswordSource {
 export interface LoadedPassword {
   readonly password: Uint8Array | null;
   /**
-   * The path of the password file, or null if there is none. If the file is empty, the router
-   * generates a password on its first start.
+   * The path of the password file, or null if the password did not come from a file that the router
+   * can update. If the file is empty, the router generates a password on its first start.
    */
   readonly file: string | null;
   readonly warnings: readonly string[];
@@ -55,10 +56,11 @@ const VISIBLE =
   '--password: the password was briefly visible to all local users in the process list; use --password-file or WEAVE_PASSWORD instead';
 
 /**
- * Reads and validates the password.
+ * Reads and validates the network password.
  * @param source The setting that supplies the password, or null if none was given.
- * @throws {ConfigError} If the password is invalid, or its file is missing or empty. The router
- *   must not fall back to running unencrypted. Only the default file may be empty.
+ * @throws {ConfigError} If the password is invalid, or if its file is missing or empty. These are
+ *   errors so that the router never falls back to running unencrypted. As an exception, the default
+ *   password file may be empty, because the router then generates a password.
  */
 export function readPassword(source: PasswordSource | null, readFile: FileReader): LoadedPassword {
   if (source === null) return { password: null, file: null, warnings: [] };
@@ -100,7 +102,8 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
   }
   const open = (reading.mode & 0o077) !== 0;
   const warnings = open ? [`${source.value} is readable by other users; set its mode to 0600`] : [];
-  // Stray whitespace from an editor or a paste would make the password differ between hosts.
+  // Warn about leading or trailing whitespace. It is usually accidental, and makes this host's
+  // password differ from the password on the other hosts.
   if (line !== line.trim()) {
     warnings.push(
       `the password in ${source.value} begins or ends with whitespace, which is treated as part of the password`,

@@ -66,8 +66,8 @@ function buildConfig(
 ) {
   return Object.freeze({
     /**
-     * Local addresses for peer connections, at most one per address family. Empty means all
-     * addresses.
+     * The local addresses on which to accept peer connections: at most one IPv4 and one IPv6
+     * address. If the list is empty, the router listens on all addresses.
      */
     host: Object.freeze(values.host),
     port: values.port,
@@ -76,12 +76,15 @@ function buildConfig(
     /** The peer name, or null to choose one automatically. See peers/choose-peer-name.ts. */
     name: values.name,
     nickname: values.nickname === '' ? hostName : values.nickname,
-    /** Whether the nickname is updated when the hostname changes. */
+    /**
+     * Whether the router's nickname is updated when the hostname changes. This is the case unless
+     * `--nickname` is set.
+     */
     followsHostName: values.nickname === '',
     trustedSubnets: Object.freeze(values['trusted-subnets']),
     /** The ciphers allowed for data traffic, in order of preference. The list is never empty. */
     ciphers: Object.freeze(values.cipher),
-    /** The data path features that the user disabled. */
+    /** The optional data plane features that the user turned off with `--disable`. */
     disabled: Object.freeze(values.disable),
     /** The number of additional forwarding threads, or null to choose it from the CPU count. */
     lanes: values.lanes === 'auto' ? null : Number(values.lanes),
@@ -94,8 +97,8 @@ function buildConfig(
     ...buildNetworkPolicyConfig(values),
     discovery: !values['no-discovery'],
     /**
-     * Whether to request a NAT-PMP port mapping. A mapping exposes the mesh port to hosts outside
-     * the NAT.
+     * Whether to ask the NAT gateway, using NAT-PMP, to forward the router's port to this host.
+     * This makes the router reachable from outside the NAT.
      */
     mapsPorts: !values['no-port-mapping'] && !values['no-discovery'],
     /** Whether to announce this router and discover others on the local network. */
@@ -108,20 +111,27 @@ function buildConfig(
     /** Maximum number of peer connections, or 0 for no limit. */
     connLimit: values['conn-limit'],
     /**
-     * The largest network, in hosts, in which every host connects to every other host (`--eager`).
+     * In a network with up to this many hosts, every host connects directly to every other host. In
+     * larger networks, hosts connect on demand. Set with `--eager`.
      */
     eager: values.eager,
     /** The configured peers, each as `host[:port]`. */
     peers: Object.freeze([...peers]),
     http: values['http-addr'],
-    /** The clients that may make changes through the TCP control API. */
+    /**
+     * Who may make changes through the TCP control API: `root` (only root on this host) or `any`
+     * (any client).
+     */
     httpChanges: values['http-changes'],
     status: values['status-addr'],
     metrics: values['metrics-addr'],
     /** The path of the root-only control socket, or null if it is disabled. */
     socketPath: values.socket === '' ? null : values.socket,
     ...buildHostConfig(values),
-    /** The names of Docker bridges, in addition to the default ones. */
+    /**
+     * The names of additional Docker bridges, from `--docker-bridge`. Docker's default bridge names
+     * are always recognised.
+     */
     dockerBridges: Object.freeze(values['docker-bridge']),
     dbPrefix: values['db-prefix'],
     hostRoot: values['host-root'],
@@ -142,8 +152,8 @@ function buildConfig(
 export interface LoadedConfig {
   readonly config: RouterConfig;
   /**
-   * The secret network password. If it is null and `passwordFile` is set, a password has yet to be
-   * generated. If both are null, encryption is disabled.
+   * The network password, which must never be logged. If it is null but `passwordFile` is set, the
+   * router has yet to generate a password. If both are null, encryption is disabled.
    */
   readonly password: Uint8Array | null;
   /**
@@ -162,7 +172,10 @@ export interface LoadedConfig {
    * and the peers are omitted.
    */
   readonly args: readonly string[];
-  /** The values of all options except the password, for detecting changes on reload. */
+  /**
+   * The parsed values of all options except the password. A configuration reload compares them with
+   * the new values to find out what changed.
+   */
   readonly options: Readonly<Record<string, unknown>>;
 }
 
@@ -175,7 +188,10 @@ export interface ConfigInput {
   readonly version: string;
 }
 
-/** The action that main.ts must take, as determined by the options. */
+/**
+ * What the `weaver` process should do, according to its options: run the router, print the peer
+ * name, save the configuration, or print a message and exit.
+ */
 export type StartupAction =
   | { readonly kind: 'run'; readonly loaded: LoadedConfig }
   | { readonly kind: 'print-peer-name'; readonly loaded: LoadedConfig }
@@ -316,7 +332,10 @@ function peerError(peer: string, problem: string, argv: Settings, file: Settings
   return new ConfigFault(field, `${problem}${hint}`);
 }
 
-/** Reads the configuration file. A missing file is an error only if the user specified its path. */
+/**
+ * Reads the configuration file. A missing file is an error only if the user gave its path
+ * explicitly. The default file is optional.
+ */
 function readConfigFile(input: ConfigInput, settings: readonly OptionSetting[]): Settings {
   const none = { settings: [], peers: [], errors: [], unknownFlag: null };
   const { asked, path, reading } = findConfigFile(input, settings);
@@ -376,7 +395,8 @@ function checkAbsentOptions(settings: readonly OptionSetting[], errors: ConfigEr
   const warnings = new Map<string, string>();
   for (const { option, value, field } of settings) {
     const absent = unsupportedOptions.get(option);
-    // An empty value or a false flag is the same as omitting the option.
+    // Don't complain about an unsupported option that is empty or set to false, because that is the
+    // same as omitting it.
     if (absent === undefined || value === '' || (absent.switch && value === 'false')) continue;
     if (absent.refuse) errors.push(new ConfigFault(field, absent.message));
     else warnings.set(option, `${field}: ${absent.message}`);
@@ -416,8 +436,10 @@ function loadIpam(
 }
 
 /**
- * Returns the password source with the highest precedence, or null if no password is configured and
- * the default file does not exist. Within one source, `password` overrides `password-file`.
+ * Finds the setting that supplies the password. The command line takes precedence over the
+ * environment, and the environment over the configuration file. Within each of these, `password`
+ * overrides `password-file`. Returns null if no password is configured and the default password
+ * file does not exist.
  */
 function passwordSource(
   file: readonly OptionSetting[],
@@ -430,7 +452,7 @@ function passwordSource(
     if (text !== undefined) return { field: text.field, kind: 'text', value: text.value };
     const path = sourceSettings.findLast((setting) => setting.option === 'password-file');
     if (path === undefined) continue;
-    // An empty path explicitly disables encryption.
+    // An empty `password-file` value is treated as an empty password, which disables encryption.
     return { field: path.field, kind: path.value === '' ? 'text' : 'file', value: path.value };
   }
   const isPresent = (file: string): boolean => {

@@ -48,8 +48,9 @@ export function mergeSettingsIntoYaml(
   };
   for (const { option, value } of settings) {
     if (TRANSIENT_OPTIONS.has(option)) continue;
-    // A non-empty password was rejected earlier, so this password is empty. Save it as an empty
-    // `password-file`, which disables encryption.
+    // The configuration file never contains a password, and the caller has already rejected
+    // non-empty ones. This option is therefore `--password=`, which disables encryption. Save it as
+    // an empty `password-file`, which has the same effect.
     if (option === 'password') set('password-file', '');
     else set(option, plain(value));
   }

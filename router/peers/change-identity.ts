@@ -1,6 +1,7 @@
 /**
- * Gives this host a new identity after it loses a peer name conflict, which typically happens when
- * a disk is cloned. See mesh/peer/duplicate-peer-name.ts.
+ * Gives this host a new identity when another host turns out to have the same peer name and gets to
+ * keep it. This typically happens after a disk is cloned. The rule that decides which host keeps
+ * the name is in mesh/peer/duplicate-peer-name.ts.
  */
 import { rmSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';
@@ -14,11 +15,11 @@ import type { PeersState } from './state.js';
 
 export interface ReplaceIdentityOptions {
   readonly dbPrefix: string;
-  /** The peer name to give up, or null if none was chosen yet. */
+  /** The peer name that this host must stop using, or null if it had not chosen a name yet. */
   readonly former: PeerName | null;
   /**
-   * Whether the peer name was set with `--name`. If so, the next start with that name fails with an
-   * error that explains how to fix the conflict.
+   * Whether the duplicate peer name was set explicitly with `--name`. In that case the router
+   * refuses to start with the same name again, and tells the user how to fix the conflict.
    */
   readonly isOption: boolean;
   readonly holder: PeerNameOwner;
@@ -40,8 +41,8 @@ export async function replacePeerIdentity(
   const former = name === null ? '' : formatPeerName(name);
   const peerName = formatPeerName(toLocallyAdministeredPeerName(random.bytes(6)));
   const described = describePeerNameOwner(holder);
-  // Store the new name last. If the process is interrupted before then, the next start detects the
-  // name conflict again.
+  // Delete the old state before storing the new name. If the process dies in between, the next
+  // start still has the old name, detects the conflict again and repeats these steps.
   forgetPeer(dbPrefix);
   store.update({
     peerName,

@@ -1,11 +1,14 @@
 /**
- * Chooses this router's peer name from the first available source: `--name`, the previous run, the
- * MAC address of an existing bridge (which preserves the name on upgrade from Weave Net 2), the
- * machine ID, or a random value.
+ * Chooses this router's peer name. The first of these sources that is available is used:
  *
- * Weave Net 2 checks the bridge before the stored name. That order is avoided because other
- * software can change the bridge's MAC address, and every name change strands the peer's IPAM
- * ranges.
+ *   1. The `--name` option.
+ *   2. The name that the router stored when it last ran.
+ *   3. The MAC address of an existing bridge. This keeps the name on upgrade from Weave Net 2.
+ *   4. A hash of the machine ID.
+ *   5. A random value.
+ *
+ * Weave Net 2 prefers the bridge's MAC address to the stored name. That is unsafe, because other
+ * software can change the MAC address. A peer whose name changes loses its IP address ranges.
  * Source: docs/reference/cli.md 6 "Peer name".
  */
 import { WeaveError } from '../../core/errors.js';
@@ -23,7 +26,7 @@ export interface PeerNameInput {
   readonly option: PeerName | null;
   /** The bridge's MAC address, or null if the bridge does not exist yet. */
   readonly bridgeMac: string | null;
-  /** The peer name stored by the previous run, or null. */
+  /** The peer name that the router stored when it last ran, or null on first start. */
   readonly stored: string | null;
   readonly systemIds: SystemIds;
 }

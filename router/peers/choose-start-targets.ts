@@ -1,5 +1,6 @@
 /**
- * Chooses the peers to dial at startup: either the configured peers or the previous run's targets.
+ * Chooses the peers to connect to at startup: either the peers in the configuration, or the list
+ * that the router had when it last stopped.
  * Source: docs/reference/cli.md 4 "launch", 6 "restart.sentinel".
  */
 
@@ -9,8 +10,8 @@ export interface InitialPeerSelectionInput {
   /** Whether `--resume` is set. */
   readonly resume: boolean;
   /**
-   * The peers that were configured for the previous run, and the connection targets at the time
-   * that run stopped.
+   * The peer lists saved by the previous router process. `given` is the list that it was configured
+   * with. `targets` is the same list after any `weave connect` and `weave forget` commands.
    */
   readonly stored: {
     readonly given: readonly string[];
@@ -19,18 +20,18 @@ export interface InitialPeerSelectionInput {
 }
 
 /**
- * Returns the peers to dial at startup. If the configured peers are unchanged, earlier `weave
- * connect` and `weave forget` commands stay in effect. Weave Net 2 discarded these changes after
- * `weave stop`.
+ * Returns the peers to connect to at startup. If the configured peers are the same as at the last
+ * start, the saved list is used. Changes made with `weave connect` and `weave forget` therefore
+ * survive a restart, which they did not in Weave Net 2.
  */
 export function chooseInitialPeers(input: InitialPeerSelectionInput): readonly string[] {
   return shouldReuseStoredPeers(input) ? input.stored.targets : input.given;
 }
 
 /**
- * Returns whether the router should reuse the previous run's connection targets. If the configured
- * peers have changed, the host may have been moved to another mesh and must not dial its old
- * neighbours.
+ * Returns whether to reconnect to the peers that were saved when the router last stopped. They are
+ * reused if `--resume` is set or the configured peers are unchanged. A changed configuration may
+ * mean that the host was moved to another network, so the old peers must not be contacted.
  */
 export function shouldReuseStoredPeers({
   given,

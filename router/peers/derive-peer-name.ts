@@ -1,6 +1,6 @@
 /**
- * Derives a stable peer name from the machine's identifiers, using the same algorithm as Weave Net
- * 2.
+ * Derives a stable peer name from the machine ID and the hardware UUID. The algorithm is the same
+ * as in Weave Net 2.
  * Source: docs/reference/cli.md 6 "Peer name", docs/reference/wire-protocol.md 4.1.
  */
 import { createHash } from 'node:crypto';
@@ -11,8 +11,8 @@ import { type PeerName, peerNameFromBytes } from '../../core/peer-name.js';
 const SALT = '9oBJ0Jmip-';
 
 /**
- * The machine's identifiers as raw file contents, including the newline. A missing identifier is
- * empty.
+ * The values that identify this machine. The IDs are the raw contents of their files, including the
+ * trailing newline. An ID is empty if its file is missing.
  */
 export interface SystemIds {
   /** The contents of /etc/machine-id or /var/lib/dbus/machine-id. */
@@ -26,7 +26,10 @@ export interface SystemIds {
   readonly hostName: string;
 }
 
-/** The machine ID values found in images that have never been booted. Source: machine-id(5). */
+/**
+ * The contents of /etc/machine-id that mean that no ID has been assigned yet, as in an image that
+ * has never been booted. Source: machine-id(5).
+ */
 const UNSET = ['', 'uninitialized'];
 
 /**

@@ -16,11 +16,12 @@ export interface LanDiscoveryOptions {
   readonly name: PeerName;
   readonly port: number;
   /**
-   * The secret pre-shared key that authenticates announcements, or null if there is no password.
+   * The pre-shared key with which discovery announcements are authenticated, or null if the network
+   * has no password. It must be kept secret.
    */
   readonly psk: Uint8Array | null;
   readonly bridge: string;
-  /** The value of `--docker-bridge`. */
+  /** The names of additional Docker bridges (`--docker-bridge`). Discovery does not run on them. */
   readonly dockerBridges: readonly string[];
 }
 
@@ -102,8 +103,9 @@ export class LanDiscovery {
 }
 
 /**
- * Returns whether an interface faces workloads. Discovery skips these interfaces, because a
- * container could otherwise announce itself and join a mesh that has no password.
+ * Returns whether workloads, such as containers, can send packets on this interface. LAN discovery
+ * skips such interfaces. Otherwise a container could pose as a router and join a network that has
+ * no password.
  */
 export const isWorkloadInterface = (
   interfaceName: string,

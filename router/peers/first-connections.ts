@@ -8,8 +8,9 @@ const LIMIT_MS = 500;
 const IN_PROGRESS = new Set(['waiting', 'connecting', 'pending']);
 
 /**
- * Waits until no connection attempt is in progress, or until the time limit expires.
- * @param dialled Resolves once the connection attempts have started.
+ * Waits until the initial connection attempts have succeeded or failed, but no longer than
+ * LIMIT_MS.
+ * @param dialled A promise that resolves once the connection attempts have started.
  */
 export async function waitForInitialConnections(
   dialled: Promise<void>,

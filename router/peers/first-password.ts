@@ -1,7 +1,7 @@
 /**
  * Generates the password for a new network. The package installs an empty password file, and the
- * router fills it in on its first start. Hosts created from the same disk image therefore get
- * different passwords.
+ * router fills it in on its first start. Generating the password this late ensures that hosts
+ * created from the same disk image get different passwords.
  */
 import { existsSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';
@@ -13,9 +13,10 @@ import type { Random } from '../../core/random.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**
- * Returns the configuration with a newly generated password if the password file is empty.
- * @throws {WeaveError} `password-missing` if this host is meant to be in an existing network, or if
- *   the file cannot be written.
+ * If the password file is empty, generates a network password, saves it in that file, and returns
+ * the configuration with the new password. Otherwise returns the configuration unchanged.
+ * @throws {WeaveError} With code `password-missing` if the file cannot be written, or if this host
+ *   is meant to be part of an existing network and so needs that network's password.
  */
 export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): LoadedConfig {
   const { config, password, passwordFile } = loaded;

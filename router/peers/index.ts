@@ -1,6 +1,7 @@
 /**
- * The entry point for peer management. The mesh, membership and the peer commands (such as `weave
- * connect`) are three separate features, because they start at different times.
+ * The entry point for peer management. It provides three features: the connections to peers, the
+ * list of network members, and the API for commands such as `weave connect`. They are created
+ * separately because they start at different stages of the router's startup.
  */
 import type { RouterFeature } from '../../api/feature.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
@@ -30,18 +31,21 @@ const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
 export interface Peers extends RouterFeature {
   readonly peering: PeerConnectionService;
-  /** The member list, or null if the network has no password. */
+  /** The list of hosts that are members of the network, or null if the network has no password. */
   readonly members: NetworkMembership | null;
   readonly routerInfo: RouterInfoExchange;
   readonly join: JoinService;
   /**
-   * Updates the mesh's health warnings and returns the mesh status. The status includes connection
-   * targets whose hostnames are not resolved yet.
+   * Updates the health warnings about peer connections, and returns the status of the mesh. The
+   * returned status also lists configured peers whose hostnames have not been resolved yet.
    */
   checkMesh(): MeshStatus;
 }
 
-/** Creates the mesh. Nothing is sent until `peering.start()` is called. */
+/**
+ * Creates the components that connect this router to its peers. No sockets are opened until
+ * `peering.start()` is called.
+ */
 export function createPeers(context: PeersContext, deps: PeerConnectionServiceDeps): Peers {
   const { config, env, store, version } = context;
   const { name, host, hostDeps } = deps;

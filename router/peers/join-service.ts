@@ -31,8 +31,8 @@ import { AcceptRateLimiter } from '../../mesh/peer/accept-gate.js';
 import { type IssuedJoinToken, type JoinTokenLimits, JoinTokenRegistry } from './join-tokens.js';
 
 /**
- * The timeout for a whole join exchange. Together with the accept rate, it limits the number of
- * concurrent joins.
+ * The time limit for a client to complete the join protocol. Because new attempts are also
+ * rate-limited, this timeout bounds the number of joins in progress.
  */
 const EXCHANGE_TIMEOUT_MS = 10_000;
 
@@ -65,7 +65,10 @@ export interface JoinServiceDeps {
 
 interface Waiting {
   readonly connection: JoinClientConnection;
-  /** Starts the exchange. `early` holds the bytes that the client has already sent. */
+  /**
+   * Starts the join protocol on this connection. `early` holds the bytes that the client sent while
+   * it was waiting.
+   */
   readonly start: (early: Uint8Array) => void;
 }
 
@@ -82,8 +85,8 @@ export class JoinService {
    */
   readonly #rateLimiter = new AcceptRateLimiter();
   /**
-   * Connections waiting to be accepted, by connection ID. BOUNDED by the queue size of the accept
-   * rate limiter.
+   * Join connections that the rate limiter has not let through yet, by connection ID. BOUNDED by
+   * the size of the rate limiter's queue.
    */
   readonly #waiting = new Map<number, Waiting>();
   #nextConnId = 0;
@@ -105,14 +108,18 @@ export class JoinService {
     return { 'hosts-joined-by-token': this.#joined, 'join-attempts-refused': this.#refused };
   }
 
-  /** The handler that the mesh runner calls for join connections. */
+  /**
+   * The handler for join requests. They arrive on the same TCP port as peer connections and are
+   * recognised by their first bytes, `JOIN_GREETING`.
+   */
   get protocol(): JoinProtocol {
     return { greeting: JOIN_GREETING, open: (connection) => this.#open(connection) };
   }
 
   /**
-   * Issues a token and stores it on disk.
-   * @throws {RequestError} If the token cannot be stored, because it would be lost on restart.
+   * Issues a join token and stores it on disk.
+   * @throws {RequestError} If the token cannot be stored. Such a token is not handed out, because
+   *   it would stop working when the router restarts.
    */
   issue(limits: JoinTokenLimits): { token: string; expiresMs: number } {
     const { members } = this.#deps;
@@ -169,7 +176,10 @@ export class JoinService {
     };
   }
 
-  /** Starts the exchange for as many waiting connections as the rate limit allows. */
+  /**
+   * Starts the join protocol on as many waiting connections as the rate limit allows, and sets a
+   * timer for the rest.
+   */
   #admit(): void {
     const nowMs = this.#deps.env.clock.nowMs();
     if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
@@ -189,7 +199,10 @@ export class JoinService {
     this.#acceptTimer = setTimeout(() => this.#admit(), Math.ceil(next.atMs - nowMs)).unref();
   }
 
-  /** Creates the exchange for a connection, and returns the handler for its incoming bytes. */
+  /**
+   * Starts the server side of the join protocol for a connection. Returns the function that handles
+   * the bytes received on that connection.
+   */
   #receive(connection: JoinClientConnection): (chunk: Uint8Array) => void {
     const { clock, random } = this.#deps.env;
     const { remoteAddr } = connection;
@@ -231,8 +244,9 @@ export class JoinService {
   }
 
   /**
-   * Admits a host to the network. The token's use count is saved first, so that a crash cannot let
-   * the token be used too often.
+   * Admits a host that has presented a valid join token, and returns the network password and
+   * settings for it. The use of the token is saved to disk first, so that a crash cannot allow more
+   * joins than the token permits.
    */
   #admitHost(
     id: Uint8Array,
@@ -241,7 +255,8 @@ export class JoinService {
   ): ReturnType<JoinTokenIssuer['admit']> {
     const { members } = this.#deps;
     const { log } = this.#deps.env;
-    // Check the token again, because it may have expired or been used since the first message.
+    // Check the token again. Since the client's first message, the token may have expired or been
+    // used up by another host.
     const refusal = this.#find(id);
     if (typeof refusal === 'number') return refusal;
     const tokens = this.#load();

@@ -12,9 +12,9 @@ export const MAX_JOIN_TOKENS = 1000;
 /** How long an expired token is kept, so that it is rejected as expired rather than as unknown. */
 const RETENTION_MS = 7 * 86_400_000;
 /**
- * The maximum amount by which the current time may precede a token's issue time. A larger
- * difference means that the clock is wrong, for example after booting without an RTC battery.
- * Tokens are then rejected, because they may have expired.
+ * A token is rejected if the system clock shows a time more than this long before the token was
+ * issued. The clock must then be wrong, for example after booting without an RTC battery, so there
+ * is no way to tell whether the token has expired.
  */
 const MAX_STEP_MS = 10 * 60_000;
 
@@ -29,8 +29,9 @@ export interface IssuedJoinToken {
   /** The number of remaining uses, or null for unlimited. */
   readonly usesLeft: number | null;
   /**
-   * The ID of the network password at the time the token was issued. Changing the password revokes
-   * the token, because a removed host may know the token.
+   * Identifies the network password that was current when the token was issued. The token is only
+   * accepted while that password is in use. Removing a host changes the password, and so revokes
+   * any tokens that the removed host may know.
    */
   readonly passwordId: string;
 }

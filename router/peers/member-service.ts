@@ -49,8 +49,9 @@ export class MemberService {
   }
 
   /**
-   * Removes or readmits members and rotates the password.
-   * @throws {RequestError} `member-invalid`, `left-out`
+   * Removes hosts from the network or readmits them, and changes the network password.
+   * @throws {RequestError} With code `member-invalid` if a peer name is malformed or is this host's
+   *   own name, or with code `left-out` if the other hosts refuse connections from this host.
    */
   async change({ remove, back = [] }: ChangeMembersRequest): Promise<ChangeMembersReply> {
     const { members, mesh } = this.#deps;
@@ -63,7 +64,8 @@ export class MemberService {
     }
     for (const name of names) this.#rejectClusterNode(formatPeerName(name));
     assertNotRejectedByNetwork(mesh.status());
-    // Save the nicknames now, before the removed hosts disappear from the topology.
+    // Look up the nicknames now for use in the reply. After the removal, the removed hosts
+    // disappear from the topology together with their nicknames.
     const known = this.#nicknames();
     const left = members
       .list()
@@ -102,9 +104,13 @@ export class MemberService {
     };
   }
 
-  /** Saves nicknames and retries pending address releases. Call it periodically. */
+  /**
+   * Performs periodic maintenance: saves the members' nicknames, and tries again to release any IP
+   * addresses that removed hosts still own.
+   */
   async check(): Promise<void> {
-    // Save the nicknames while their hosts are still in the topology.
+    // This call is made for its side effect: it saves each member's nickname on disk while the
+    // member is still online.
     this.#nicknames();
     await this.#releasePending();
   }
@@ -117,13 +123,13 @@ export class MemberService {
     const { members, mesh, ipam } = this.#deps;
     const self = mesh.status().name;
     const list = members.list();
-    // A readmitted host is listed twice, once with its old key and once with its new key. Don't
-    // release the addresses of such a host.
+    // A host that was removed and has rejoined appears twice in the list: as removed under its old
+    // key, and as a member under its new key. Don't release the addresses of such a host.
     const present = new Set(list.flatMap(({ name, isMember }) => (isMember ? name : [])));
     const removed = list.filter(({ name, removedBy }) => removedBy === self && !present.has(name));
     const names = new Set(removed.map(({ name }) => name));
     for (const { peer } of ipam?.runner.status().owners ?? []) {
-      // Ignore failures, because the next check retries.
+      // Ignore failures, because `check` runs periodically and will try again.
       if (names.has(peer)) await this.#remove(formatPeerName(peer)).catch(() => {});
     }
   }
@@ -182,7 +188,8 @@ export class MemberService {
   }
 
   /**
-   * Takes over a peer's address ranges, and returns the number of addresses taken over.
+   * Transfers a removed peer's IP address ranges to this host, and returns the number of addresses
+   * transferred.
    * @throws {RequestError} If other hosts can still reach the peer.
    */
   async #remove(peer: string): Promise<number> {
@@ -191,8 +198,9 @@ export class MemberService {
   }
 
   /**
-   * Retries `#remove` until a timeout. Returns the number of released addresses, or a message
-   * explaining the delay.
+   * Tries to take over a removed peer's IP addresses, retrying for up to RELEASE_TIMEOUT_MS.
+   * Returns the number of addresses on success. On timeout, returns a message that tells the user
+   * when the addresses will be released.
    */
   async #release(peer: string): Promise<number | string> {
     const { clock } = this.#deps.env;

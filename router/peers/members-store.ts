@@ -18,8 +18,8 @@ import { NetworkMembership, type StoredMembershipState } from '../../mesh/member
 import { loadOrCreateHostKey } from './own-host-key.js';
 
 /**
- * The member count above which a warning asks the user to remove unused hosts. Once the network
- * reaches MAX_PEERS members, no more hosts can join.
+ * If the network has more members than this, the router warns the user to remove unused hosts. The
+ * warning comes ahead of the hard limit, MAX_PEERS, at which no more hosts can join.
  */
 const MANY_MEMBERS = 9_000;
 const MEMBER_LIMIT_WARNING = `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}; remove hosts that no longer exist with: weave remove HOST...`;
@@ -39,9 +39,15 @@ export interface MembersStoreOptions {
 }
 
 export class MembersStore {
-  /** The file to which password changes are written, or null if there is none. */
+  /**
+   * The path of the password file, which is rewritten whenever the network password changes. Null
+   * if the password did not come from a writable file.
+   */
   readonly passwordFile: string | null;
-  /** The member list. It is null before `open` is called, and if there is no password. */
+  /**
+   * The list of the network's members. It is null until `open` is called, and stays null if the
+   * network has no password.
+   */
   members: NetworkMembership | null = null;
   readonly #dbPrefix: string;
   readonly #env: Env;
@@ -66,8 +72,8 @@ export class MembersStore {
   }
 
   /**
-   * Loads the member list, or returns null if there is no password. Call it once no other router is
-   * using the state.
+   * Loads the list of the network's members from disk and returns it. Returns null if the network
+   * has no password. Call this once no other router process is using the state files.
    */
   open(name: PeerName): NetworkMembership | null {
     if (this.#password === null) return null;
@@ -87,7 +93,10 @@ export class MembersStore {
     return this.members;
   }
 
-  /** The latest known network password, which is secret, or null if the network has none. */
+  /**
+   * The most recent network password that this host knows, or null if the network has no password.
+   * It must never be logged.
+   */
   get password(): Uint8Array | null {
     return this.#password;
   }
@@ -114,8 +123,9 @@ export class MembersStore {
   }
 
   /**
-   * Writes the latest network password to the password file. The file is needed if this host loses
-   * its state, and for configuring Weave Net 2 peers.
+   * Writes the latest network password to the password file. The file must stay current so that
+   * this host can reconnect if it loses its other state. Administrators also copy the password from
+   * this file to Weave Net 2 hosts.
    */
   #syncPasswordFile(): void {
     const newest = this.members?.password() ?? null;

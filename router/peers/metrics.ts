@@ -9,7 +9,10 @@ import {
   samplesByLabel,
 } from '../../core/metrics.js';
 
-/** Matches the control plane counters for completed handshakes, and captures the result. */
+/**
+ * Matches the names of the counters for handshake outcomes. The capture group is the outcome, which
+ * becomes the metric's `result` label.
+ */
 const HANDSHAKE = /^handshakes?-(.+)$/;
 const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 
@@ -80,21 +83,24 @@ export const peerMetrics: readonly MetricFamily<RouterStatusReport>[] = [
 ];
 
 /**
- * Returns both an encrypted and an unencrypted sample for a connection, because alerts compare the
- * two series.
+ * Returns two `weave_connections` samples for a connection: one labelled as encrypted and one as
+ * unencrypted. One sample has the value 1 and the other 0. Both series must always exist, because
+ * alerting rules compare them.
  */
 function connectionSamples({
   Attrs: attributes,
   State: state,
 }: ConnectionStatusReport): MetricSample[] {
-  // Export only the states that existing Weave Net 2 dashboards know.
+  // Skip connection states that Weave Net 2 did not have, so that existing monitoring dashboards
+  // see no unexpected label values.
   if (!STATES.includes(state)) return [];
   // Only established and pending connections have a transport (sleeve or fastdp).
   const live = state === 'established' || state === 'pending';
   const name = live ? attributes?.['name'] : undefined;
   const type = typeof name === 'string' ? name : 'unknown';
   const encrypted = attributes?.['encrypted'] === true;
-  // Keep the labels in alphabetical order, because scripts match series as text.
+  // Keep the labels in alphabetical order, because existing scripts search the metrics output for
+  // the exact label string.
   return [
     [{ encryption: 'yes', state, type }, encrypted ? 1 : 0],
     [{ encryption: '', state, type }, encrypted ? 0 : 1],

@@ -1,6 +1,6 @@
 /**
- * Errors and warnings for a host that lost a peer name conflict. See
- * mesh/peer/duplicate-peer-name.ts.
+ * Builds the errors and warnings for a host that had to give up its peer name because another host
+ * has the same name. The conflict is detected in mesh/peer/duplicate-peer-name.ts.
  */
 import { WeaveError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -13,8 +13,8 @@ import type { PeersState } from './state.js';
 const SHOWN_MS = 24 * 3_600_000;
 
 /**
- * Formats the host that kept a disputed peer name, for example `"web1" (192.0.2.7)`. The address is
- * included because cloned hosts have the same hostname.
+ * Describes the other host that has the same peer name, for example `"web1" (192.0.2.7)`. The IP
+ * address is included because cloned hosts usually have the same hostname too.
  */
 export function describePeerNameOwner({ nickname, address }: PeerNameOwner): string {
   const host = parseTargetHost(address);
@@ -29,9 +29,9 @@ export function createPeerNameConflictError(nameOwner: PeerNameOwner): WeaveErro
 }
 
 /**
- * Throws if `--name` specifies a peer name that this host gave up after a conflict. Without this
- * check, the host could reclaim the name while the other host is restarting.
- * @throws {WeaveError} `name-taken`
+ * Refuses a `--name` value that this host previously gave up because another host had the same peer
+ * name. Without this check, this host could take the name back while the other host is restarting.
+ * @throws {WeaveError} With code `name-taken`.
  */
 export function assertNoPeerNameConflict(
   configuredName: PeerName | null,

@@ -1,19 +1,22 @@
 /**
- * Detects changes to the host's addresses, routes and links, so that peers are redialled
- * immediately instead of after the backoff. The netlink socket is polled, because Node's event loop
- * cannot wait on it.
+ * Detects changes to the host's addresses, routes and interfaces. After a change, the router
+ * reconnects to its peers immediately instead of waiting for the retry backoff. The netlink socket
+ * is polled, because Node's event loop cannot wait on it.
  */
 import { RouteChangeMonitor } from '../../sys/netlink/route-events.js';
 import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
 
 /**
- * The minimum number of polls between two `onChange` calls. Network changes come in bursts, and
- * each call redials all connection targets.
+ * Rate-limits `onChange`: after each call, this many polls must pass before the next call. Network
+ * changes come in bursts, and each call makes the router try to reconnect to all its peers.
  */
 const PAUSE_ROUNDS = 3;
 
 export interface HostNetworkChangeWatcherDeps {
-  /** Called after a change, with the addresses that were removed from the host. */
+  /**
+   * Called when the host's network has changed. `lost` holds the IP addresses that the host no
+   * longer has, and may be empty.
+   */
   readonly onChange: (lost: ReadonlySet<string>) => void;
 }
 
@@ -40,9 +43,10 @@ export class HostNetworkChangeWatcher {
   }
 
   /**
-   * Polls for changes. If netlink is unavailable, the router still works but reconnects more slowly
-   * after an outage.
-   * @throws {SysError} For example if no file descriptor is free. The next poll retries.
+   * Checks for network changes and calls `onChange` if there were any. A failure is not fatal:
+   * without this check, the router only takes longer to reconnect after an outage.
+   * @throws {SysError} If netlink cannot be read, for example because no file descriptor is free.
+   *   The next poll tries again.
    */
   poll(): void {
     const lost = this.#lostAddresses();
@@ -50,8 +54,9 @@ export class HostNetworkChangeWatcher {
   }
 
   /**
-   * Returns the removed addresses, or null if nothing changed or the notification is being
-   * rate-limited.
+   * Checks for network changes. If `onChange` should be called now, returns the set of IP addresses
+   * that the host has lost, which may be empty. Returns null if nothing changed, or if the previous
+   * notification was too recent.
    */
   #lostAddresses(): ReadonlySet<string> | null {
     try {

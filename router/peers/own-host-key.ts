@@ -15,8 +15,8 @@ export function loadOrCreateHostKey(
     if (stored !== null) return new HostKey(stored);
     storeHostKey(dbPrefix, fresh);
   } catch (error) {
-    // The router still works without a stored key, but it joins as a new member after each
-    // restart.
+    // Continue with a key that exists only in memory. The router still works, but it will have a
+    // different key after each restart, so other hosts will see it as a new member.
     log.warn('cannot store the host key', { error: errorText(error) });
   }
   return new HostKey(fresh);

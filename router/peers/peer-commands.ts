@@ -45,10 +45,11 @@ export class PeerCommands {
   }
 
   /**
-   * Adds all targets that are valid and can be resolved.
-   * @param peers The targets, each as `host[:port]`.
-   * @param replace Whether to forget all previous targets, even if `peers` is empty.
-   * @returns An error message for each invalid entry. The valid entries are still added.
+   * Implements `weave connect`: adds peers to the list of peers that the router connects to.
+   * @param peers The peers, each as `host[:port]`.
+   * @param replace Whether to clear the existing list first, even if `peers` is empty.
+   * @returns An error message for each peer that is invalid or cannot be resolved. The other peers
+   *   are still added.
    */
   async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
     const { mesh, unresolved } = this.#deps;
@@ -69,9 +70,9 @@ export class PeerCommands {
   }
 
   /**
-   * Resolves a target.
-   * @throws {RequestError} If the target is an overlay address, because the mesh cannot run over
-   *   itself.
+   * Resolves a peer's `host[:port]` to IP addresses.
+   * @throws {RequestError} If the peer only has addresses inside the overlay network. Routers must
+   *   connect to each other over the underlay.
    */
   async #resolve(text: string): Promise<ResolvedTarget> {
     const item = await resolveTarget(text);
@@ -85,9 +86,9 @@ export class PeerCommands {
   }
 
   /**
-   * Removes connection targets.
-   * @param peers Targets as they were passed to `connect`, or the addresses of offline hosts.
-   * @returns The entries that matched nothing.
+   * Implements `weave forget`: removes peers from the list of peers that the router connects to.
+   * @param peers The peers as they were passed to `connect`, or the addresses of offline hosts.
+   * @returns The entries of `peers` that were not on the list.
    */
   async forget(peers: readonly string[]): Promise<readonly string[]> {
     const { unresolved, mesh, store } = this.#deps;
@@ -95,8 +96,8 @@ export class PeerCommands {
     const dialled = connections.flatMap(({ address }) => [address, parseEndpointIp(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...dialled]);
     mesh.forget(peers);
-    // The user may have removed a hostname target by giving its IP address. Stop resolving those
-    // hostnames too.
+    // A peer that was added by hostname can be forgotten by its IP address. Find the hostnames that
+    // were removed in this way, and stop their periodic DNS lookups too.
     const left = new Set(mesh.status().targets);
     unresolved.forget([...peers, ...named.filter((text) => !left.has(text))]);
     await store.flush();

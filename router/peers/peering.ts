@@ -35,8 +35,8 @@ import { VmCloneDetector } from './vm-clone-detector.js';
 /** The number of possible short peer IDs. A short ID is 12 bits long. */
 const SHORT_IDS = 4096;
 /**
- * How long to wait at startup for the first peer connection, and then for peers to send their
- * records.
+ * Time limits for the initial sync at startup. The router waits up to FIRST_CONNECTION_WAIT_MS for
+ * its first peer connection, and then up to RECORDS_WAIT_MS for peers to send their state.
  */
 const FIRST_CONNECTION_WAIT_MS = 10_000;
 const RECORDS_WAIT_MS = 2000;
@@ -52,14 +52,17 @@ export function buildHandshakeFeatures({
   };
 }
 
-/** The part of the run context that the peer features use. */
+/** The router's configuration and shared services, as far as peer management needs them. */
 export interface PeersContext {
   readonly config: RouterConfig;
   readonly version: string;
   readonly env: Env;
   readonly store: StoredState<PeersState>;
   readonly members: MembersStore;
-  /** The list of shutdown steps. Each component registers its own step when it starts. */
+  /**
+   * Collects the cleanup functions to run on shutdown. Each component registers its own function
+   * when it starts.
+   */
   readonly shutdown: ShutdownCoordinator;
 }
 
@@ -78,7 +81,10 @@ export class PeerConnectionService {
   readonly unresolved: PeerHostnameResolver;
   /** The peers to dial at startup, each as `host[:port]`. */
   readonly targets: readonly string[];
-  /** Resolves once the initial targets have been resolved and dialled. */
+  /**
+   * A promise that resolves once the hostnames of the initial peers have been looked up and the
+   * connection attempts have started.
+   */
   connected: Promise<void> = Promise.resolve();
   readonly #context: PeersContext;
   readonly #deps: PeerConnectionServiceDeps;
@@ -100,15 +106,19 @@ export class PeerConnectionService {
     context.shutdown.add('target resolver', () => this.unresolved.stop());
   }
 
-  /** Returns the number of connection targets that the user specified, excluding this host. */
+  /**
+   * Returns the number of peers that the user told this router to connect to. Entries that turned
+   * out to be this host itself are not counted.
+   */
   targetCount(): number {
     if (!this.#isConnecting) return this.targets.length;
     return this.mesh.targetCount() + this.unresolved.texts.length;
   }
 
   /**
-   * Returns whether the initial sync is considered complete. This is the case once peers have had
-   * enough time to send their records, or immediately if no peers are expected.
+   * Returns whether the router has waited long enough after startup to have received the network's
+   * current state from its peers. The answer is based on timeouts only. If the router has no peers
+   * to connect to, there is no wait.
    */
   isInitialSyncDone(): boolean {
     const nowMs = this.#context.env.clock.nowMs();
@@ -139,8 +149,8 @@ export class PeerConnectionService {
   }
 
   /**
-   * Dials the initial targets. Resolves once the reachable ones are connected, or after a short
-   * timeout.
+   * Starts connecting to the initial peers. The returned promise resolves once the reachable peers
+   * are connected, or after a short timeout.
    */
   async connect(): Promise<void> {
     this.connected = this.#dialInitialTargets();
@@ -148,8 +158,8 @@ export class PeerConnectionService {
   }
 
   /**
-   * Stores this run's peer name and connection targets. Call this once the router has started
-   * successfully.
+   * Saves the peer name and the list of peers to connect to, for use at the next start. Call this
+   * once the router has started successfully.
    */
   storeRun(): void {
     const { config, store } = this.#context;
@@ -188,14 +198,15 @@ export class PeerConnectionService {
     const { shutdown, env } = this.#context;
     const watch = new HostNetworkChangeWatcher({
       onChange: (lost) => {
-        // Update the routes first, so that peers are dialled and probed over the correct path.
+        // Check the host's routes before reconnecting, so that the new connections and probes use
+        // the correct path.
         this.#deps.host.routes.check();
         this.runner.handleNetworkChange(lost);
         this.unresolved.retryNow();
       },
     });
-    // Record the current routes, so that the router can still use them if the user later replaces
-    // them.
+    // Take an initial snapshot of the host's routes. If the user later replaces a route, the router
+    // can still use the original route to reach its peers.
     this.#deps.host.routes.check();
     env.scheduler.every(1000, 'host addresses and routes', () => watch.poll(), true);
     shutdown.add('network watcher', () => watch.close());
@@ -206,8 +217,8 @@ export class PeerConnectionService {
    * tracking and NAT-PMP.
    */
   watchHost(): void {
-    // Reading the hardware clock takes a few milliseconds, so this is not done earlier in
-    // startup.
+    // VM clone detection reads the hardware clock, which takes a few milliseconds. It is started
+    // only now so that it does not delay the first traffic.
     this.#watchForCloning();
     this.#watchName();
     this.#mapPorts();
@@ -226,7 +237,9 @@ export class PeerConnectionService {
   }
 
   /**
-   * Starts watching for VM cloning, because a clone must not reuse the original VM's connections.
+   * Starts checking whether this VM has been cloned while running. A clone must drop its
+   * connections, because it would otherwise use the same encryption keys and nonces as the original
+   * VM.
    */
   #watchForCloning(): void {
     const { shutdown, env } = this.#context;
@@ -238,8 +251,8 @@ export class PeerConnectionService {
   }
 
   /**
-   * Starts NAT-PMP port mapping. It is skipped if the network has no password, because any host on
-   * the Internet could then join.
+   * Starts asking the NAT gateway to forward the router's port (NAT-PMP). This is skipped if the
+   * network has no password, because any host on the internet could then join through that port.
    */
   #mapPorts(): void {
     const { config, env } = this.#context;
@@ -284,8 +297,8 @@ export class PeerConnectionService {
         name,
         nickname: config.nickname,
         uid: random.uint64() || 1n,
-        // Reuse the previous run's short peer ID, because kernel forwarding may still be sending
-        // frames that carry that ID.
+        // Keep the 12-bit short peer ID of the previous router process, if there was one. The
+        // kernel continues to forward frames during a restart, and tags them with that ID.
         shortId: fastdp?.inheritedShortId ?? randomBelow(random, SHORT_IDS),
         port: config.port,
         members,

@@ -17,8 +17,10 @@ export interface PingDeps {
 }
 
 /**
- * Sends one probe to a peer or an address, and returns the result.
- * @throws {RequestError} `ping-invalid`, `no-neighbour`
+ * Sends one ping probe to a directly connected peer or to an overlay IP address, and returns the
+ * result.
+ * @throws {RequestError} With code `ping-invalid` if the target is malformed, or with code
+ *   `no-neighbour` if this router has no connection to the peer.
  */
 export async function pingTarget(target: PingTarget, deps: PingDeps): Promise<PingReply> {
   return 'peer' in target

@@ -1,9 +1,14 @@
 /**
- * Asks the NAT gateway to forward the mesh ports to this host, so that peers can connect directly.
- * Source: RFC 6886 (NAT-PMP).
+ * Asks the NAT gateway to forward the router's TCP and UDP port to this host, so that peers can
+ * connect directly. The protocol is NAT-PMP (RFC 6886). Its messages have the following fields, in
+ * order. Sizes are in bytes, and integers are big-endian.
  *
- *   request   0 ‖ op (1 UDP, 2 TCP) ‖ 0 u16 ‖ internal port u16 ‖ external port u16 ‖ lifetime u32
- *   response  0 ‖ 128 + op ‖ result u16 ‖ epoch u32 ‖ internal u16 ‖ external u16 ‖ lifetime u32
+ *   request   version = 0 (1), opcode (1), reserved (2), internal port (2), external port (2),
+ *             lifetime in seconds (4)
+ *   response  version = 0 (1), 128 + opcode (1), result code (2), gateway uptime in seconds (4),
+ *             internal port (2), external port (2), lifetime in seconds (4)
+ *
+ * The opcode is 1 for UDP and 2 for TCP.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { DgramAsPromised } from 'dgram-as-promised';
@@ -24,7 +29,10 @@ const WAITS_MS = [250, 500, 1_000];
  * the router usually restarts soon afterwards.
  */
 const LIFETIME_SECONDS = 3600;
-/** The renewal interval. It is short because a gateway loses its mappings when it restarts. */
+/**
+ * How often the port mapping is renewed. The interval is much shorter than the mapping's lifetime,
+ * because a NAT gateway loses its mappings when it restarts.
+ */
 const RENEW_MS = 5 * 60_000;
 
 export interface NatPmpPortMapperDeps {
@@ -61,7 +69,8 @@ export class NatPmpPortMapper {
     this.#dueAtMs = clock.nowMs() + RENEW_MS;
     const ports = await Promise.all([this.#map(router, 'tcp'), this.#map(router, 'udp')]);
     const isMapped = ports.every((port) => port === this.#port);
-    // Peers only dial the mesh port, so a mapping to a different external port is useless.
+    // Delete the mappings unless both TCP and UDP got the requested external port. Peers only try
+    // that port number, so a mapping to any other port is useless.
     if (!isMapped) await this.#unmap(router, ports);
     if (isMapped && !this.#isMapped) {
       const text = 'NAT-PMP port mapping established';
@@ -78,8 +87,8 @@ export class NatPmpPortMapper {
   }
 
   /**
-   * Requests a mapping. Returns the external port, or null if the gateway refuses or does not
-   * respond.
+   * Sends a NAT-PMP request to the gateway at address `router`. A lifetime of 0 seconds deletes the
+   * mapping. Returns the external port, or null if the gateway refuses or does not respond.
    */
   async #map(router: Ip, protocol: Protocol, seconds = LIFETIME_SECONDS): Promise<number | null> {
     const operation = PROTOCOLS[protocol];
@@ -97,7 +106,7 @@ export class NatPmpPortMapper {
     });
     for (const waitMs of WAITS_MS) {
       if (port !== undefined) break;
-      // A send error is treated like a timeout.
+      // Ignore send errors. They have the same effect as a request that gets no response.
       socket.send(bytes, PORT, router, () => {});
       await delay(waitMs, undefined, { ref: false });
     }
@@ -107,8 +116,9 @@ export class NatPmpPortMapper {
 }
 
 /**
- * Returns the external port from a response. The result is null if the gateway refused, and
- * undefined if the datagram is not a response to this request.
+ * Parses a NAT-PMP response and returns the external port that the gateway assigned. Returns null
+ * if the gateway refused the request. Returns undefined if the datagram is not a response to the
+ * given operation.
  */
 function parseResponse(response: Uint8Array, operation: number): number | null | undefined {
   if (

@@ -14,7 +14,7 @@ import type { PeersState } from './state.js';
 export interface PeerRemovalResult {
   /** The number of addresses that this host took over. */
   readonly addresses: number;
-  /** Whether the peer was one of this host's connection targets. */
+  /** Whether the removed peer was on the list of peers that this router was told to connect to. */
   readonly wasTarget: boolean;
 }
 
@@ -26,15 +26,18 @@ export interface RemovePeerDeps {
 }
 
 /**
- * Removes a peer, which is given by peer name or nickname.
- * @throws {RequestError} `ipam-take-over-refused`
+ * Takes over the IP address ranges of a dead peer, and stops connecting to it. The peer can be
+ * given by peer name or nickname.
+ * @throws {RequestError} With code `ipam-take-over-refused` if it is not safe to take over the
+ *   ranges.
  */
 export async function removePeer(
   nameOrNickname: string,
   options: PeerRemovalOptions,
   { ipam, mesh, store }: RemovePeerDeps,
 ): Promise<PeerRemovalResult> {
-  // Resolve the nickname first, because IPAM forgets it once the peer's ranges are transferred.
+  // Convert the nickname to a peer name first. IPAM forgets the nickname as soon as the peer's
+  // address ranges have been transferred.
   const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === nameOrNickname);
   const peer =
     owner?.peer ?? (canParse(parsePeerName)(nameOrNickname) ? parsePeerName(nameOrNickname) : null);

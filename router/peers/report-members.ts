@@ -1,4 +1,7 @@
-/** Builds the membership section of the report. */
+/**
+ * Builds the section of the router's status report that lists current and removed members of the
+ * network.
+ */
 import type { MembershipReport } from '../../api/report.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';

@@ -1,9 +1,10 @@
 /**
- * Publishes this router's version, its start time and any bridge ports that are part of a
- * forwarding loop. It also collects the same information from other routers. The format in the
- * record store is:
+ * Publishes this router's version, its start time, and the names of any bridge ports that are part
+ * of a forwarding loop. It also collects the same information from other routers.
  *
- *   start time u48 (Unix seconds) ‖ space-separated UTF-8 strings: version, then port names
+ * Each router publishes one record in the replicated record store. The record begins with the start
+ * time in Unix seconds, as a 6-byte big-endian integer. The rest is UTF-8 text: the version
+ * followed by the bridge port names, separated by spaces.
  */
 import type { V3ReportSection } from '../../api/report.js';
 import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
@@ -15,8 +16,8 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.j
 const MAX_TEXT_CHARS = 40;
 const MAX_PORTS = 4;
 /**
- * The start time is republished if the wall clock steps by more than this, for example on the first
- * NTP sync.
+ * If the system clock is adjusted by more than this many seconds, the router publishes its start
+ * time again. This happens, for example, at the first NTP sync after boot.
  */
 const CLOCK_STEP_S = 60;
 
@@ -33,7 +34,10 @@ export class RouterInfoExchange {
   readonly #clock: Clock;
   readonly #startedMs: number;
   #localInfo: RouterInfo;
-  /** The records of other routers. BOUNDED by the number of hosts in the topology. */
+  /**
+   * The information received from other routers, by peer name. BOUNDED by the number of hosts in
+   * the topology.
+   */
   readonly #others = new Map<PeerName, RouterInfo>();
 
   constructor(self: PeerName, version: string, records: RecordPubSub, clock: Clock) {
@@ -68,8 +72,8 @@ export class RouterInfoExchange {
   }
 
   /**
-   * Republishes the local record if the start time or the list of looped bridge ports has changed.
-   * Call this periodically.
+   * Publishes this router's information to its peers if it has changed. Call this periodically.
+   * @param ports The names of the local bridge ports that are part of a forwarding loop.
    */
   publish(ports: readonly string[]): void {
     const localInfo = this.#localInfo;

@@ -116,7 +116,10 @@ function pingTarget({ peer, address, bytes }: PingQuery): PingTarget {
   );
 }
 
-/** Returns the routes for leaving and for removing a peer. They also work when IPAM is disabled. */
+/**
+ * Returns the HTTP routes with which this host leaves the network (`weave reset`) or removes
+ * another peer (`weave rmpeer`). Both work even if IPAM is disabled.
+ */
 function peerRemovalRoutes(peers: PeerCommandHandlers): Route[] {
   return [
     {

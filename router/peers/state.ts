@@ -8,7 +8,10 @@ import { truncateForErrorMessage } from '../../core/text.js';
 export const peersStateSchema = z.object({
   /** The local peer name, in MAC address format. */
   peerName: z.string().nullable().default(null),
-  /** The connection targets, as the user entered them. */
+  /**
+   * The peers that the router connects to, as `host[:port]` in the form that the user entered. The
+   * list includes changes made with `weave connect` and `weave forget`.
+   */
   targets: z.array(z.string()).default([]),
   /** The peers from the command line or the configuration file at the last start. */
   configuredTargets: z.array(z.string()).default([]),
@@ -19,7 +22,10 @@ export const peersStateSchema = z.object({
    * forgets offline hosts.
    */
   memberNicknames: z.record(z.string(), z.string()).default({}),
-  /** The most recent peer name conflict that this host lost, or null if there has been none. */
+  /**
+   * Details of the last time that this host had to give up its peer name because another host had
+   * the same name. Null if that has never happened.
+   */
   nameConflict: z
     .object({
       /** The old peer name, in MAC address format. */
@@ -36,10 +42,10 @@ export const peersStateSchema = z.object({
 export type PeersState = z.infer<typeof peersStateSchema>;
 
 /**
- * Returns the stored state without any names or addresses that cannot be parsed, for example after
- * a manual edit.
- * @param isReadable Runs a validation function. If the function throws, it logs a warning and
- *   returns false.
+ * Removes invalid peer names and addresses from the stored state. They can result from editing the
+ * state file by hand.
+ * @param isReadable Runs the given validation function. If that function throws, `isReadable` logs
+ *   a warning and returns false.
  */
 export function sanitizePeersState(
   { peerName, neighbours }: PeersState,
@@ -52,7 +58,7 @@ export function sanitizePeersState(
 }
 
 /**
- * Validates a stored neighbour.
+ * Checks that an entry in the stored list of previously connected peers is well-formed.
  * @throws {DecodeError} If its name or address is invalid.
  */
 function checkNeighbour({ name, address }: PeersState['neighbours'][number]): void {

@@ -17,8 +17,9 @@ function firstOf(paths: readonly string[]): Uint8Array {
 }
 
 /**
- * Reads the identifiers. `hostRoot` is the mount point of the host's root file system, or empty for
- * `/`.
+ * Reads the machine ID, the hardware UUID and the hostname.
+ * @param hostRoot Where the host's root file system is mounted if the router runs in a container.
+ *   Otherwise it is empty.
  */
 export function readSystemIds(hostRoot: string): SystemIds {
   return {

@@ -18,9 +18,12 @@ const LOOKUP_WAIT_MS = 500;
 
 export interface PeerHostnameResolverDeps {
   readonly log: Logger;
-  /** Called when a target resolves after `add` has returned, and whenever its addresses change. */
+  /**
+   * Called with a peer's IP addresses if its hostname resolves only after `add` has returned. It is
+   * called again whenever those addresses change.
+   */
   readonly onResolved: (item: ResolvedTarget) => void;
-  /** Resolves a target. The default is the system resolver. */
+  /** Resolves a peer's `host[:port]` to IP addresses. By default, the system resolver is used. */
   readonly resolve?: (text: string) => Promise<ResolvedTarget>;
 }
 
@@ -33,13 +36,16 @@ export class PeerHostnameResolver {
   readonly #deps: PeerHostnameResolverDeps;
   readonly #resolve: (text: string) => Promise<ResolvedTarget>;
   /**
-   * The last error of each unresolved target, or null before the first attempt. BOUNDED by the
-   * number of targets.
+   * The peers whose hostnames have not been resolved yet. Each value is the last lookup error, or
+   * null before the first attempt. BOUNDED by the number of configured peers.
    */
   readonly #waiting = new Map<string, Failure | null>();
-  /** The addresses of each resolved hostname target. BOUNDED by the number of targets. */
+  /**
+   * The current IP addresses (space-separated) of each peer whose hostname has been resolved.
+   * BOUNDED by the number of configured peers.
+   */
   readonly #resolved = new Map<string, string>();
-  /** The targets with a lookup in progress. BOUNDED by the number of targets. */
+  /** The peers for which a DNS lookup is in progress. BOUNDED by the number of configured peers. */
   readonly #inProgress = new Set<string>();
   #timer: NodeJS.Timeout | null = null;
   #retryAtMs = 0;
@@ -54,7 +60,10 @@ export class PeerHostnameResolver {
     return [...this.#waiting.keys()];
   }
 
-  /** Returns a connection status entry for each unresolved target. */
+  /**
+   * Returns an entry for `weave status connections` for each peer whose hostname has not been
+   * resolved yet.
+   */
   connections(): readonly ConnectionStatus[] {
     return [...this.#waiting].map(([text, lastError]) => ({
       state: lastError === null ? 'waiting' : 'failed',
@@ -75,8 +84,8 @@ export class PeerHostnameResolver {
   }
 
   /**
-   * Adds targets and returns those that resolve promptly. The rest are reported later through
-   * `onResolved`.
+   * Starts resolving the given peers (`host[:port]`), and returns those that resolve within
+   * LOOKUP_WAIT_MS. The others are reported later through the `onResolved` callback.
    */
   async add(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
     for (const text of texts) this.#waiting.set(text, null);
@@ -85,7 +94,10 @@ export class PeerHostnameResolver {
     return items;
   }
 
-  /** Starts periodic lookups for targets that the caller has already resolved. */
+  /**
+   * Starts watching peers that the caller has already resolved. Their hostnames are looked up
+   * periodically to detect address changes.
+   */
   track(items: readonly ResolvedTarget[]): void {
     for (const item of items) this.#recordAddresses(item);
     if (this.#timer === null) this.#schedule(this.#retryMs);
@@ -111,7 +123,8 @@ export class PeerHostnameResolver {
   }
 
   /**
-   * Looks up all targets concurrently, because each lookup can take 30 s if the DNS server is down.
+   * Looks up the given peers and returns those that resolve quickly. The lookups run concurrently,
+   * because each one can take 30 s if the DNS server is down.
    */
   async #attempt(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
     const items: ResolvedTarget[] = [];
@@ -132,13 +145,17 @@ export class PeerHostnameResolver {
     return items;
   }
 
-  /** Resolves one target. Returns null if the lookup fails or the addresses are unchanged. */
+  /**
+   * Looks up one peer's hostname. Returns the result only if it is new: either the first successful
+   * lookup or a change of address. Returns null in all other cases, including failure.
+   */
   async #lookUp(text: string): Promise<ResolvedTarget | null> {
     if (this.#inProgress.has(text)) return null;
     this.#inProgress.add(text);
     try {
       const item = await this.#resolve(text);
-      // The target may have been removed during the lookup.
+      // Use the result only if the peer is still waiting to be resolved or its addresses have
+      // changed. Neither is true if the peer was removed during the lookup.
       const isNew = this.#waiting.delete(text) || this.#hasMoved(item);
       if (!isNew) return null;
       this.#recordAddresses(item);

@@ -17,7 +17,10 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { KernelLog } from '../../sys/kernel-log.js';
 
-/** The number of polls between reads of the hardware clock. Each read takes up to a millisecond. */
+/**
+ * The hardware clock (RTC) is read only once in this many polls, because each read takes up to a
+ * millisecond.
+ */
 const ROUNDS_PER_READING = 4;
 /**
  * The smallest clock jump that indicates a suspended or cloned VM. Routine NTP corrections are
@@ -25,7 +28,8 @@ const ROUNDS_PER_READING = 4;
  */
 const JUMP_MS = 5_000;
 /**
- * The kernel's log message for a VM fork. Source: drivers/char/random.c, `add_vmfork_randomness`.
+ * The message that the kernel logs when the VM generation ID changes, which means that the VM was
+ * cloned or restored. Source: drivers/char/random.c, `add_vmfork_randomness`.
  */
 const VM_FORK_MESSAGE = 'random: crng reseeded due to virtual machine fork';
 /** Maximum number of kernel log messages read per poll. */
@@ -55,13 +59,15 @@ const machine: CloneDetectionSources = {
 interface Detector {
   readonly text: string;
   /**
-   * Returns the length of the pause detected since the last call: 0 for none, or `Infinity` if the
-   * length is unknown. Throws if the detector has failed permanently.
+   * Returns for how long the VM appears to have been paused since the previous call. The result is
+   * 0 if there was no pause, and `Infinity` if the VM was paused for an unknown time. Throws if the
+   * detector has failed permanently.
    */
   readonly pauseMs: () => number;
   /**
-   * The length of a pause that another detector has already reported, or 0 if there is none. This
-   * detector is expected to see the same pause later, and must not report it again.
+   * Prevents one VM pause from being reported twice. When another detector reports a pause, the
+   * length of that pause is stored here, and this detector ignores a later pause of the same
+   * length. The value is 0 if there is nothing to ignore.
    */
   awaitedMs: number;
 }
@@ -83,8 +89,8 @@ export class VmCloneDetector {
     let round = 0;
     this.#add('VM generation ID changed', () => this.#watchLog());
     this.#add('hardware clock jumped forward', () => {
-      // Ignore a jump to the system time. It means that the kernel or hwclock(8) has set the
-      // hardware clock, not that the VM was paused.
+      // If the hardware clock jumps but then matches the system clock, ignore the jump. The kernel
+      // or hwclock(8) has set the hardware clock, and the VM was not paused.
       const isSet = (ms: number): boolean => Math.abs(ms - clock.wallMs()) < JUMP_MS;
       const pauseMs = this.#watchClock(hardwareMs, isSet);
       return () => (++round % ROUNDS_PER_READING === 0 ? pauseMs() : 0);
@@ -153,9 +159,11 @@ export class VmCloneDetector {
   }
 
   /**
-   * Returns a function that reports how far a clock has jumped ahead of the monotonic clock.
-   * @param isSet Returns whether a reading was set from another clock, in which case the jump is
-   *   ignored.
+   * Starts watching a clock for forward jumps. The returned function reports how many milliseconds
+   * the clock has gained on the monotonic clock since the previous call, or 0 if there was no
+   * suspicious jump.
+   * @param isSet Given a clock reading, returns true if the clock was merely set from another
+   *   clock. Such a jump is ignored.
    */
   #watchClock(readMs: () => number, isSet = (_ms: number): boolean => false): () => number {
     const { clock } = this.#deps.env;
@@ -165,8 +173,8 @@ export class VmCloneDetector {
       const ms = readMs();
       const offsetMs = ms - clock.nowMs();
       const jumpMs = offsetMs - beforeMs;
-      // Ignore a jump back to the highest offset seen so far. Such jumps occur when two time
-      // daemons compete, or when a daemon corrects a stalled clock.
+      // Ignore a forward jump that only undoes an earlier backward jump. This happens when two time
+      // daemons compete, or when a daemon corrects a clock that had stalled.
       const isReturn = Math.abs(offsetMs - furthestMs) < JUMP_MS;
       beforeMs = offsetMs;
       furthestMs = Math.max(furthestMs, offsetMs);
@@ -176,9 +184,10 @@ export class VmCloneDetector {
 }
 
 /**
- * Returns whether another detector has already reported this pause. A change of the VM generation
- * ID is always treated as new. Until the kernel reseeds its random number generator, both copies of
- * the VM generate the same keys.
+ * Returns whether another detector has already reported this VM pause. A change of the VM
+ * generation ID (`pauseMs` is Infinity) is always reported again. Any keys generated before that
+ * event may be identical in both copies of the VM, because the kernel had not yet reseeded its
+ * random number generator.
  */
 const isAlreadyReported = ({ awaitedMs }: Detector, pauseMs: number): boolean =>
   pauseMs < Number.POSITIVE_INFINITY &&

@@ -58,8 +58,8 @@ export function updateForwardingLoopWarning(
 }
 
 /**
- * Returns a warning if an unreachable peer's underlay address is inside an overlay network, or null
- * otherwise.
+ * Detects peers that cannot be reached because their underlay address falls inside the overlay's
+ * address range. Returns a warning about the first such peer, or null if there is none.
  */
 export function findUnderlayOverlapWarning(
   { connections }: MeshStatus,
@@ -88,8 +88,9 @@ export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'co
 
 /**
  * Throws if the other hosts refuse connections from this host. Call this before issuing a join
- * token or removing a member, because the change could not reach the rest of the network.
- * @throws {RequestError} `left-out`
+ * token or removing a member, because an isolated host could not tell the rest of the network about
+ * the change.
+ * @throws {RequestError} With code `left-out`.
  */
 export function assertNotRejectedByNetwork(status: Pick<MeshStatus, 'connections'>): void {
   const refusal = findNetworkRejectionReason(status);

@@ -12,8 +12,8 @@ export interface UnredactedInvocation {
 }
 
 /**
- * Moves the password from the command-line arguments to the environment before a child process is
- * started. Otherwise any local user could read the password in the process list.
+ * Returns the arguments and environment for a child process, with the password moved from the
+ * arguments to the environment. Any local user could read a password in the arguments.
  */
 export function movePasswordToEnvironment({
   argv,
@@ -32,10 +32,10 @@ export function movePasswordToEnvironment({
 }
 
 /**
- * Overwrites the argument memory by setting the process title, redacts process.argv, and removes
- * the password from the environment.
+ * Hides the password from other processes. It overwrites the command line by setting the process
+ * title, redacts `process.argv`, and removes the password from the environment.
  * @param title The name that process listings will show, such as `weaver`.
- * @returns The original values, which the caller should keep no longer than necessary.
+ * @returns The original arguments and environment, which still contain the secrets.
  */
 export function concealSecrets(title: string): UnredactedInvocation {
   const given = { argv: process.argv.slice(2), env: { ...process.env } };

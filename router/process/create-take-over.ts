@@ -1,6 +1,7 @@
 /**
- * Creates the `RouterHandover` object, which performs the handover from a running router. The dry run and
- * the probe connections use the new router's settings.
+ * Creates the `RouterHandover` object, with which this process replaces a running router. It
+ * supplies the two checks that precede the handover, a dry run and test connections to peers. Both
+ * checks use the settings of this process.
  */
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { HostFeature } from '../../host/index.js';
@@ -11,7 +12,8 @@ import type { RouterDeps, RouterInstanceContext } from '../run-context.js';
 import { RouterHandover } from './take-over.js';
 
 /**
- * The router run that is starting. Both fields change during startup, so they are read on demand.
+ * The router instance that is starting up. Both fields are reassigned during startup, so read them
+ * when needed instead of keeping a copy.
  */
 interface StartingRun {
   readonly context: RouterInstanceContext;
@@ -32,7 +34,10 @@ export function createRouterHandover(
   });
 }
 
-/** Returns the reason why this router would fail to start, or null if the dry run succeeds. */
+/**
+ * Tests the new settings by starting a temporary, isolated router. Returns null if that router
+ * becomes ready. Otherwise returns a message that explains the failure.
+ */
 async function tryDryRun(
   { context, host }: StartingRun,
   processEnv: RouterDeps['processEnv'],
@@ -52,8 +57,8 @@ async function tryDryRun(
 }
 
 /**
- * Returns the configured peers, or an empty list if this run reuses the old router's connection
- * targets.
+ * Returns the configured peers if they replace the peer list of the running router. Returns an
+ * empty list if this process will keep using the running router's peers.
  */
 function newPeers({ config, store }: RouterInstanceContext): readonly string[] {
   const { peers: given, resume } = config;
@@ -69,8 +74,8 @@ function buildProbeOptions({ config, members }: RouterInstanceContext): Handshak
     addresses: config.host,
     password,
     extraFeatures: buildHandshakeFeatures(config),
-    // Don't require a common cipher if trusted subnets are configured, because traffic within them
-    // is not encrypted.
+    // The probe normally checks that the peer supports one of the configured ciphers. Skip that
+    // check if traffic may be unencrypted anyway: without a password, or within trusted subnets.
     ciphers: password !== null && config.trustedSubnets.length === 0 ? config.ciphers : null,
   };
 }

@@ -1,7 +1,7 @@
 /**
- * Performs a dry run before a handover. It starts a second router with the same settings in a
- * private network namespace, using a copy of the stored state, and waits until that router is
- * ready.
+ * Tests the new settings before this process replaces a running router. The test, called a dry run,
+ * starts a temporary router in a private network namespace with a copy of the stored state. It
+ * passes if that router becomes ready.
  *
  * This catches failures while the old router is still forwarding: a missing capability or device, a
  * listen address that the host doesn't have, unreadable state, or a full disk.
@@ -28,8 +28,8 @@ const TIMEOUT_MS = 60_000;
 const POLL_MS = 100;
 
 /**
- * Options that keep the dry run from contacting peers or container engines and from changing the
- * host.
+ * Command-line options that isolate the temporary router of a dry run. They stop it from contacting
+ * peers or container engines, and from changing the host.
  */
 const ISOLATION_OPTIONS = [
   ...['--take-over=false', '--resume=false', '--no-expose=true', '--host-root=', '--docker-api='],
@@ -49,7 +49,10 @@ export interface DryRunOptions {
   readonly env: Readonly<Record<string, string | undefined>>;
 }
 
-/** Performs the dry run. Returns the reason why it failed, or null on success. */
+/**
+ * Starts a temporary router with the given settings, waits for it to become ready, and kills it.
+ * Returns null on success, or a message that explains the failure.
+ */
 export async function dryRunRouter(options: DryRunOptions): Promise<string | null> {
   const directory = `${options.dbPrefix}${DRY_RUN_DIRECTORY}`;
   const socketPath = `${options.socketPath}.dry-run`;
@@ -84,8 +87,9 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
 }
 
 /**
- * The state files that are not copied for the dry run. With the workload registry, the dry run
- * would reattach real workloads. The exit reason file belongs to the real router.
+ * The state files that are not copied for a dry run. If the temporary router had the list of
+ * workloads, it would take over their real network interfaces. The file with the last exit reason
+ * is left out because it describes the real router.
  */
 const NOT_COPIED = [StateFileName.workloads, StateFileName.fault, DRY_RUN_DIRECTORY];
 
@@ -99,8 +103,9 @@ function copyState(dbPrefix: string, directory: string): void {
 }
 
 /**
- * Starts the router in a temporary network namespace. The host's addresses are added to it so that
- * listeners can bind.
+ * Starts the temporary router for a dry run in a new network namespace. The host's IP addresses are
+ * added to that namespace's loopback interface, so that the router can bind to its configured
+ * listen addresses.
  */
 function spawnIsolated(
   { args, password, env }: DryRunOptions,
@@ -113,7 +118,8 @@ function spawnIsolated(
   return withNewNetns(() => {
     addLoopbackAddresses(addresses);
     return spawn(process.execPath, [...argv, ...ISOLATION_OPTIONS, ...pathOptions], {
-      // If this process is killed, the IPC channel closes and the child exits. See signals.ts.
+      // The IPC channel exists only so that the child notices if this process is killed. The child
+      // then exits (see signals.ts).
       stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
       env: { ...others, [PASSWORD_ENV_VAR_NAME]: password === null ? '' : fromUtf8(password) },
     });

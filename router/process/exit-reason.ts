@@ -1,14 +1,17 @@
 /**
- * Records why the last router on this host exited, so that `weave doctor` doesn't have to find and
- * parse its log. At startup the file is written with the reason "killed or crashed". An orderly
- * exit overwrites it with the real reason.
+ * Saves the reason why the router last exited in a file, so that `weave doctor` does not have to
+ * find and parse the log. At startup, the router writes "killed or crashed" as the reason, because
+ * it could not write anything after a crash. A controlled exit replaces this with the real reason.
  */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { type RouterExitRecord, StateFileName } from '../../api/host-resources.js';
 
 const KILLED = 'it was killed or crashed, or the host lost power';
-/** The index of `starttime` among the fields after the process name. Source: proc_pid_stat(5). */
+/**
+ * The zero-based index of `starttime` in /proc/PID/stat, counting from the first field after the
+ * process name. Source: proc_pid_stat(5).
+ */
 const START_TIME_FIELD = 19;
 
 /**
@@ -34,24 +37,24 @@ export class ExitReasonRecorder {
   }
 
   /**
-   * Records that this process is starting. The exit reason file is left unchanged if it belongs to
-   * another running router.
+   * Writes "killed or crashed" as a provisional exit reason when this process starts. The file is
+   * left unchanged if another router process wrote it and is still running.
    */
   starting(): void {
     this.ended(KILLED);
   }
 
   /**
-   * Takes ownership of the exit reason file. Call this once this process has become the host's
-   * router.
+   * Writes "killed or crashed" as a provisional exit reason, even if another process wrote the file
+   * before. Call this once this process has become the host's active router.
    */
   running(): void {
     this.#write(KILLED);
   }
 
   /**
-   * Records the reason for the exit. If the reason is null, the stop was requested and the file is
-   * deleted instead.
+   * Saves the error that is causing the router to exit. Pass null for a stop that the user
+   * requested, in which case the file is deleted.
    */
   ended(fault: string | null): void {
     if (this.#isOwnedByOtherProcess()) return;

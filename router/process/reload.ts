@@ -1,7 +1,8 @@
 /**
- * Reloads the configuration at runtime. The log level, log format, peers and flow sampling change
- * immediately. For other settings, a new process takes over if the router runs under a service
- * manager. Otherwise a restart is needed, and the log and `weave status` list the pending settings.
+ * Reloads the configuration on SIGHUP. Changes to the log level, the log format, the peers and flow
+ * sampling take effect immediately. Any other change needs a new router process. Under systemd,
+ * that process is started automatically and takes over. Without systemd, the user must restart the
+ * router, and `weave status` lists the settings that are waiting for the restart.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
@@ -13,8 +14,8 @@ import type { LoadedConfig, StartupAction } from '../options/router-config.js';
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);
 
 /**
- * The options that cannot be changed through a handover. The new process uses them to find the old
- * process and its state.
+ * The options that need a full stop and start to change. A new router process cannot take over with
+ * different values, because it uses these options to find the old process and its state.
  */
 const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 
@@ -24,19 +25,25 @@ export interface ConfigReloaderDeps {
   readonly log: Logger;
   readonly health: HealthTracker;
   /**
-   * Starts a new router process to replace this one. Returns false if no service manager is
-   * available for the handover.
+   * Starts a new router process to replace this one. Returns false, without starting anything, if
+   * the router is not running under systemd.
    */
   readonly replace: () => boolean;
   readonly setLog: (config: LoadedConfig['config']) => void;
   readonly router: {
-    /** Updates the connection targets to match the configured peer list. */
+    /**
+     * Updates the list of peers that the router connects to, after the configured peers have
+     * changed.
+     */
     setPeers(peers: readonly string[]): Promise<void>;
     /** Enables or disables flow sampling. */
     sampleFlows(enabled: boolean): void;
     /** Returns whether `password` is the current network password or a previous one. */
     isOwnPassword(password: Uint8Array): boolean;
-    /** Notifies the service manager that a reload has started (false) or finished (true). */
+    /**
+     * Tells systemd that a configuration reload has started (`isFinished` is false) or has
+     * finished.
+     */
     reloading(isFinished: boolean): void;
   };
 }
@@ -57,12 +64,18 @@ export class ConfigReloader {
     });
   }
 
-  /** Allows reloads to proceed. Call this once the router is ready. */
+  /**
+   * Enables configuration reloads. Call this once the router is ready. Any reload that was
+   * requested earlier is delayed until then.
+   */
   allow(): void {
     this.#allow();
   }
 
-  /** Reloads the configuration after any earlier reloads have finished. Never rejects. */
+  /**
+   * Reloads the configuration, after waiting for any earlier reloads to finish. Errors are logged,
+   * so the returned promise never rejects.
+   */
   run(): Promise<void> {
     const { log, router } = this.#deps;
     this.#last = this.#last.then(async () => {

@@ -7,7 +7,8 @@ import { type Route, sendText } from '../../core/io/route-helpers.js';
 
 export interface RouterLifecycleHandlers {
   /**
-   * Removes the bridge, interfaces and rules. The client must then stop the process.
+   * Implements `weave reset`: removes the bridge, the workloads' interfaces and the firewall rules.
+   * The API client must then send a separate request to stop the router.
    * @returns The path prefix of the state files, which are deleted when the process stops.
    */
   reset(): Promise<string>;
@@ -28,8 +29,8 @@ export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route
 ];
 
 /**
- * Creates a route that triggers a shutdown. The shutdown starts after the response has been sent,
- * because it closes the client's connection.
+ * Creates an HTTP route that shuts the router down. The response is sent first, because the
+ * shutdown closes the client's connection.
  */
 const shutdownRoute = (path: string, shutDown: () => void): Route => ({
   method: 'POST',

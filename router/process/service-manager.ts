@@ -9,15 +9,18 @@ import { sdNotify } from '../../sys/sd-notify.js';
 import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/readiness.js';
 
 /**
- * The systemd watchdog message. The watchdog timer keeps running during a handover, so both the old
- * and the new router send this message.
+ * The message that resets systemd's watchdog timer. The timer keeps running while a new router
+ * process replaces an old one, so both processes send this message.
  */
 const ALIVE = 'WATCHDOG=1';
 
 export interface ServiceManagerOptions {
   /** The value of NOTIFY_SOCKET. It is undefined or empty if there is no service manager. */
   readonly socketPath: string | undefined;
-  /** The value of WATCHDOG_USEC. */
+  /**
+   * The value of the WATCHDOG_USEC environment variable: systemd's watchdog timeout in
+   * microseconds.
+   */
   readonly watchdogMicros: string | undefined;
 }
 
@@ -47,14 +50,17 @@ export class ServiceManager {
     this.#timer.unref();
   }
 
-  /** Reports that a reload has started (false) or finished (true). */
+  /**
+   * Tells systemd that a configuration reload has started (`isFinished` is false) or has finished.
+   */
   reloading(isFinished: boolean): void {
     const micros = process.hrtime.bigint() / 1000n;
     this.#notify(isFinished ? 'READY=1' : `RELOADING=1\nMONOTONIC_USEC=${micros}`);
   }
 
   /**
-   * Reports that another process is now the service's main process, and stops the watchdog pings.
+   * Tells systemd that the process with this PID is now the service's main process, and stops
+   * sending watchdog messages.
    */
   replacedBy(pid: number): void {
     this.#notify(`${ALIVE}\nMAINPID=${pid}`);
@@ -63,7 +69,9 @@ export class ServiceManager {
   }
 
   /**
-   * Prepares for an in-process restart, after which a new `ServiceManager` sends the notifications.
+   * Call this before the router restarts within the same process. It stops this object's watchdog
+   * messages and suppresses its "stopping" notification. The restarted router creates a new
+   * `ServiceManager`.
    */
   restarting(): void {
     this.#notify(ALIVE);

@@ -2,7 +2,11 @@
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 
-/** Installs the handlers. On SIGTERM or SIGINT, the shutdown waits until `mayEnd` resolves. */
+/**
+ * Installs the handlers for signals and uncaught errors.
+ * @param end Shuts the router down with the given exit code.
+ * @param mayEnd Called on SIGTERM or SIGINT. The shutdown is delayed until its promise resolves.
+ */
 export function handleSignals(
   log: Logger,
   end: (code: number, why?: string) => void,
@@ -30,8 +34,8 @@ export function handleSignals(
   // can reach it.
   process.on('SIGUSR1', describeState);
   process.on('SIGPIPE', () => {});
-  // Exit if this process is a dry run and its parent has been killed. Only dry runs have an IPC
-  // channel.
+  // The temporary router of a dry run (see dry-run.ts) has an IPC channel to its parent process.
+  // Exit if that channel closes, because the parent has died. A normal router has no such channel.
   process.once('disconnect', () => process.exit(1));
   const onUncaughtError = (error: unknown): void => {
     const stack = error instanceof Error ? error.stack : undefined;

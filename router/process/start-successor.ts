@@ -1,8 +1,10 @@
 /**
- * Applies an upgrade or a configuration change with minimal downtime. On reload, the router spawns
- * a successor process with `--take-over` if another version was installed or a changed setting
- * requires a restart. When the successor requests the handover, the router tells the service
- * manager the successor's PID. If the successor fails to start, the current process keeps running.
+ * Applies an upgrade or a configuration change with minimal downtime, by starting a new router
+ * process (the successor) with `--take-over`. This happens on reload, if another version has been
+ * installed or a changed setting requires a restart.
+ *
+ * When the successor asks to take over, this process tells systemd the successor's PID. If the
+ * successor fails to start, this process keeps running.
  * Source: sd_notify(3), MAINPID.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
@@ -10,7 +12,10 @@ import type { Logger } from '../../core/log.js';
 import { movePasswordToEnvironment, type UnredactedInvocation } from './conceal-secrets.js';
 
 export interface ReplacementRouterProcessDeps {
-  /** The script path, arguments and environment with which this process was started. */
+  /**
+   * The path of the script that this process is running. The replacement process runs the same
+   * path, with the arguments and environment in `given`.
+   */
   readonly program: string;
   readonly given: UnredactedInvocation;
   readonly running: string;
@@ -23,8 +28,8 @@ export class ReplacementRouterProcess {
   readonly #deps: ReplacementRouterProcessDeps;
   #process: ChildProcess | null = null;
   /**
-   * Whether another reload was requested after the successor process started. If so, the successor
-   * may have read outdated settings.
+   * Whether another reload was requested after the replacement process was started. If so, that
+   * process may have read outdated settings and must reload them.
    */
   #isOutdated = false;
 
@@ -32,25 +37,26 @@ export class ReplacementRouterProcess {
     this.#deps = deps;
   }
 
-  /** The successor's PID, or null if no successor is starting. */
+  /** The PID of the replacement process, or null if none is starting. */
   get pid(): number | null {
     return this.#process?.pid ?? null;
   }
 
   /**
-   * Prepares for the handover. Returns the successor's PID, or null if the handover was requested
-   * by a process that this router did not start.
+   * Call this when another process asks to take over from this router. Returns the PID of the
+   * replacement process that this object started, or null if it did not start one.
    */
   takesOver(): number | null {
-    // The successor has installed its SIGHUP handler by now, so it can be told to reload.
+    // If the configuration changed again while the new process was starting, tell it to reload. It
+    // has installed its SIGHUP handler by now, so the signal will not kill it.
     if (this.#isOutdated) this.#process?.kill('SIGHUP');
     this.#isOutdated = false;
     return this.#process?.pid ?? null;
   }
 
   /**
-   * Starts a successor if a different version is installed. Returns whether a successor is
-   * starting.
+   * Checks whether the version installed on disk differs from the running version. If so, starts a
+   * new router process to replace this one. Returns true if a new process is starting.
    */
   upgrade(): boolean {
     const { running, installed, log } = this.#deps;
@@ -67,8 +73,8 @@ export class ReplacementRouterProcess {
   }
 
   /**
-   * Starts a successor. Returns false if there is no service manager to notify of the new main
-   * process.
+   * Starts a new router process that will replace this one. Returns false, without starting
+   * anything, if the router is not running under systemd.
    */
   start(): boolean {
     const { program, given, log } = this.#deps;

@@ -1,8 +1,9 @@
 /**
- * Implements `--take-over`, which replaces a running router with minimal downtime. A wrong setting
- * must not disconnect the host, so the new router first performs a dry run (dry-run.ts) and probes
- * the old router's neighbours. It requests the handover only if both checks succeed. The old router
- * then saves its state and exits, which releases the state lock.
+ * Implements `--take-over`, with which a new router process replaces a running one with minimal
+ * downtime. A wrong setting must not disconnect the host, so the new process makes two checks
+ * first. It starts a temporary, isolated router (dry-run.ts), and it makes test connections to the
+ * old router's peers. Only if both checks pass does it ask the old router to hand over. The old
+ * router then saves its state and exits, which releases the lock on the state files.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createHttpTransport } from '../../api/io/http-transport.js';
@@ -16,27 +17,28 @@ import { StateLock } from '../../host/index.js';
 import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
 
 /**
- * How long a normal start waits for the state lock. A router that is shutting down may still hold
- * the lock.
+ * How long a router that is started without `--take-over` waits for the lock on the state files. A
+ * previous router that is still shutting down may hold the lock.
  */
 const ORDINARY_WAIT_MS = 2_000;
 /**
- * How long a handover waits for the state lock. This is longer than the old router's shutdown
- * timeout.
+ * How long the new router waits for the old router to release the lock on the state files. This
+ * must be longer than the old router's shutdown timeout.
  */
 const TAKE_OVER_WAIT_MS = 15_000;
 /**
- * How long to keep probing a neighbour that rejects the connection. After a cluster-wide password
- * change, routers with the old password keep running for 20 s.
+ * How long the new router retries its test connection to a peer that rejects it, before giving up
+ * on the takeover. The wait covers a cluster-wide password change, during which routers with the
+ * old password keep running for 20 s.
  */
 const REFUSED_LIMIT_MS = 25_000;
 /**
- * How long to keep probing a neighbour that does not respond. If the neighbour is dead, the running
- * router disconnects from it within a minute.
+ * How long the new router retries its test connection to a peer that does not respond. If that peer
+ * is dead, the old router drops it within a minute, and it then no longer blocks the takeover.
  */
 const SILENT_LIMIT_MS = 75_000;
 const PROBE_INTERVAL_MS = 2_000;
-/** Maximum number of neighbours to probe. */
+/** Maximum number of the old router's peers to which the new router makes test connections. */
 const MAX_PROBED = 16;
 
 export interface RouterHandoverOptions {
@@ -45,7 +47,7 @@ export interface RouterHandoverOptions {
   /** The running router's control socket, or null if the socket is disabled. */
   readonly socketPath: string | null;
   readonly dbPrefix: string;
-  /** The mesh port on which routers listen. */
+  /** The port on which the new router will listen for peer connections (`--port`). */
   readonly port: number;
 }
 
@@ -60,11 +62,14 @@ const addressesOf = (given: readonly string[], localPort: number): readonly Neig
 export interface RouterHandoverDeps {
   readonly env: Env;
   /**
-   * Performs a dry run in a private network namespace. Returns the reason for a failure, or null on
-   * success.
+   * Tests the new settings by starting a temporary router in a private network namespace. Returns
+   * null on success, or a message that explains the failure.
    */
   readonly dryRun: () => Promise<string | null>;
-  /** Returns the configured peers, or an empty list if the running router has the same peers. */
+  /**
+   * Returns the configured peers if they differ from those of the running router. Otherwise returns
+   * an empty list.
+   */
   readonly newPeers: () => readonly string[];
   /** Probes the router at `ip:port` to check whether it would accept a connection. */
   readonly probe: (address: string) => Promise<HandshakeProbeResult>;
@@ -74,8 +79,9 @@ interface Neighbour {
   /** The `ip:port` on which the neighbour is assumed to listen. */
   readonly address: string;
   /**
-   * Whether the neighbour is expected to accept connections. This is the case if it is a configured
-   * peer, or if the running router connected to it outbound.
+   * Whether this peer should be reachable by an outgoing connection. That is true if it is a
+   * configured peer or if the running router dialled it. A peer that only connected inbound may be
+   * behind NAT.
    */
   readonly isDialable: boolean;
 }
@@ -97,13 +103,18 @@ export class RouterHandover {
   }
 
   /**
-   * Acquires the state lock. Call it before reading any state. With `--take-over`, it returns even
-   * if the running router still holds the lock.
-   * @throws {WeaveError} `state-in-use`, `state-elsewhere`, `state-unwritable`
+   * Acquires the lock on the state files. Call this before reading any state. With `--take-over`,
+   * it returns without the lock if the running router still holds it, and `finish` acquires it
+   * later.
+   * @throws {WeaveError} With code `state-in-use` if another process holds the lock,
+   *   `state-elsewhere` if a router with a different state directory is running, or
+   *   `state-unwritable` if the lock file cannot be created.
    */
   async begin(): Promise<void> {
     const hasLock = this.#lock.tryAcquire();
-    // The socket may belong to another program, so only a valid report counts as another router.
+    // Even though the lock was free, a router with a different state directory may be running. Ask
+    // on the control socket. Only a valid status report counts, because the socket could belong to
+    // an unrelated program.
     const other = hasLock ? await this.#running?.report().catch(() => null) : null;
     if (other?.Router !== undefined) {
       const text =
@@ -115,17 +126,20 @@ export class RouterHandover {
   }
 
   /**
-   * Whether the old router still holds the state lock. It keeps forwarding traffic until `finish`
-   * is called.
+   * Whether an old router process is still running and holds the lock on the state files. That
+   * process keeps forwarding traffic until `finish` is called.
    */
   get isPending(): boolean {
     return !this.#lock.tryAcquire();
   }
 
   /**
-   * Performs the handover. Call this once the new router is ready to forward traffic. Resolves when
-   * this process holds the state lock.
-   * @throws {WeaveError} `state-in-use`, `state-unwritable`, `hand-over-refused`, `trial-failed`
+   * Replaces the running router, if there is one: checks the new settings, asks that router to
+   * exit, and waits for the lock on the state files. Call this once this process is ready to
+   * forward traffic.
+   * @throws {WeaveError} With code `trial-failed` if the checks fail, `hand-over-refused` if the
+   *   running router does not agree to exit, or `state-in-use` or `state-unwritable` if the lock
+   *   cannot be acquired.
    */
   async finish(): Promise<void> {
     const { log } = this.#deps.env;
@@ -155,8 +169,9 @@ export class RouterHandover {
   }
 
   /**
-   * Probes the neighbours until they accept this router or the running router exits.
-   * @throws {WeaveError} `trial-failed`
+   * Checks that the running router's peers would accept connections made with the new settings. It
+   * retries until they do, or until the running router exits.
+   * @throws {WeaveError} With code `trial-failed` if the time limit is reached first.
    */
   async #awaitAcceptance(running: RouterClient): Promise<void> {
     const { newPeers, probe } = this.#deps;
@@ -190,8 +205,8 @@ export class RouterHandover {
   }
 
   /**
-   * Returns the running router's neighbours and mesh port. The list is empty if the router does not
-   * respond.
+   * Asks the running router for its directly connected peers and its listening port. If the router
+   * does not respond, the list of peers is empty.
    */
   async #peeringOf(running: RouterClient): Promise<{
     readonly neighbours: readonly Neighbour[];
@@ -222,8 +237,10 @@ interface Blocker {
 }
 
 /**
- * Probes the neighbours. Returns the problem that blocks the handover, or null if there is none.
- * @param accepted The addresses that have already accepted a probe. This function adds to the set.
+ * Makes a test connection to each peer, to check that it would accept the new router. Returns null
+ * if the takeover can proceed. Otherwise returns the reason why it cannot.
+ * @param accepted The addresses that have already accepted a test connection. They are not tested
+ *   again, and newly successful addresses are added.
  */
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
@@ -244,15 +261,15 @@ async function probeNeighbours(
     else if (isDialable) timeout = toBlocker('no response', SILENT_LIMIT_MS);
   };
   await Promise.all(open.map(ask));
-  // A neighbour that does not respond may simply be down. Timeouts only block the handover if no
-  // neighbour accepted a probe.
+  // A single peer that does not respond may simply be down. Treat timeouts as a reason to delay the
+  // takeover only if no peer at all accepted a test connection.
   const isIsolated = !neighbours.some(({ address }) => accepted.has(address));
   return refusal ?? (isIsolated ? timeout : null);
 }
 
 /**
- * Asks the running router to hand over. Returns false if the connection is refused, for example
- * because the running router is already stopping.
+ * Asks the running router to exit so that this process can replace it. Returns false if its API
+ * refuses the connection, for example because it is already stopping.
  */
 async function requestHandOver(running: RouterClient): Promise<boolean> {
   try {

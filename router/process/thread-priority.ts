@@ -1,8 +1,8 @@
 /**
- * Raises the scheduling priority of the control thread, and of the router relative to other
- * processes. The control thread does little work, but heartbeats and API calls depend on it, and a
- * busy data plane could otherwise starve it. On a loaded host, this also makes startup four times
- * faster.
+ * Raises the scheduling priority of the router's main (control) thread, and of the whole router
+ * relative to other processes. The main thread does little work, but it handles heartbeats and API
+ * calls, so busy forwarding threads must not starve it. On a loaded host, the higher priority also
+ * makes startup four times faster.
  */
 import type { Logger } from '../../core/log.js';
 import { setAutogroupNice, setThreadNice } from '../../sys/scheduling.js';

@@ -4,8 +4,9 @@ import type { Cipher } from '../../mesh/peer/negotiate-cipher.js';
 import { loadAegis } from '../../sys/crypto/load-aead.js';
 
 /**
- * Returns the supported ciphers from `accepted`.
- * @throws {WeaveError} If none is supported.
+ * Returns the ciphers in `accepted` that this host can use. Only AEGIS-256 can be unavailable,
+ * because it needs a native library and AES instructions.
+ * @throws {WeaveError} If none of the ciphers can be used.
  */
 export function filterSupportedCiphers(
   accepted: readonly Cipher[],

@@ -1,11 +1,17 @@
-/** The entry point for the report, the status output, the metrics and the health probes. */
+/**
+ * The entry point for the router's monitoring features: the JSON status report (`weave report`),
+ * the text output of `weave status`, the Prometheus metrics and the health probes.
+ */
 import type { RouterFeature } from '../../api/feature.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
 
 export interface Reporting extends RouterFeature {
   readonly reporter: Reporter;
-  /** Looks up an endpoint by IP address, or by the name of a host, pod or other workload. */
+  /**
+   * Finds the overlay address and host of a target given to a command such as `weave ping`. The
+   * target is an IP address, or the name of a host, pod or other workload.
+   */
   findEndpoint(name: string): Promise<ResolvedEndpoint>;
 }
 

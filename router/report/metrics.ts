@@ -1,7 +1,8 @@
 /**
- * Generates the Prometheus metrics from the report on each scrape. The names, labels and units of
- * Weave Net 2 are preserved, because dashboards and alerts depend on them. Metrics of disabled
- * services are omitted, since a value of 0 for `weave_ips`, for example, would trigger an alert.
+ * Generates the Prometheus metrics from the router's status report on each scrape. Metric names,
+ * labels and units are the same as in Weave Net 2, because existing dashboards and alerts depend on
+ * them. The metrics of a disabled service are omitted rather than set to 0, which could trigger an
+ * alert.
  * Source: docs/reference/metrics.md 2, 4.
  */
 import type { RouterStatusReport, V3ReportSection } from '../../api/report.js';

@@ -16,7 +16,8 @@ const RESOLUTION_MS = 250;
 export function startProcessStatsMonitor(): () => ProcessStats {
   const delays = monitorEventLoopDelay({ resolution: RESOLUTION_MS });
   delays.enable();
-  // Each sample includes the timer interval, so subtract it.
+  // Node.js records the full time between two timer ticks. Subtract the timer's interval to get the
+  // actual delay.
   const seconds = (nanoseconds: number): number =>
     delays.count === 0 ? 0 : Math.max(0, nanoseconds / 1e9 - RESOLUTION_MS / 1e3);
   const startSeconds = Math.round(Date.now() / 1e3 - process.uptime());

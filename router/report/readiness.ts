@@ -1,7 +1,8 @@
 /**
- * Implements the `/readyz` and `/livez` health probes. An established connection proves that the
- * data path works, because it depends on heartbeats sent over that path. A host without peers sends
- * a probe frame through the TAP device instead.
+ * Implements the `/readyz` and `/livez` health probes. Readiness requires evidence that frames can
+ * be forwarded. One established peer connection is enough, because a connection is only established
+ * while heartbeats pass over the data path. A host without peers sends a test frame through its TAP
+ * device instead.
  */
 import { describeFault, type FaultCode, toFaultCode } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';
@@ -19,15 +20,21 @@ export interface ReadinessDeps {
   readonly mesh: () => Pick<MeshStatus, 'name' | 'peers' | 'connections'>;
   readonly loopAgeMs: () => number;
   /**
-   * Returns the reason why network policies are not enforced, or null if they are enforced or
-   * disabled.
+   * Checks that Kubernetes network policies are being enforced. Returns null if they are, or if the
+   * feature is disabled. Otherwise returns a description of the problem.
    */
   readonly policyProblem: () => string | null;
-  /** Returns the reason why local clients cannot reach the API socket, or null if they can. */
+  /**
+   * Checks that local clients can reach the API socket. Returns null if they can, or otherwise a
+   * description of the problem.
+   */
   readonly socketFault: () => string | null;
-  /** Returns a description of an IP address conflict with another host, or null. */
+  /**
+   * Returns a description of an IP address conflict with another host, or null if there is no
+   * conflict.
+   */
   readonly addressFault: () => string | null;
-  /** Returns whether a probe frame reaches the data plane through the TAP device. */
+  /** Sends a test frame through the TAP device, and returns whether the data plane received it. */
   readonly probeDevice: () => Promise<boolean>;
 }
 
@@ -38,8 +45,9 @@ export interface ReadinessDeps {
 export const DATA_PLANE_STALL_TIMEOUT_MS = 10_000;
 
 /**
- * Connection errors caused by a network password mismatch. They show that the peer is running but
- * that this host cannot join it.
+ * The error codes for connections that failed because the two hosts have different network
+ * passwords. Such an error makes this host not ready, because its peer is running but cannot be
+ * joined.
  */
 const PASSWORD_MISMATCH: ReadonlySet<FaultCode> = new Set([
   ...(['wrong-password', 'password-only-ours', 'password-only-theirs'] as const),
@@ -48,7 +56,10 @@ const IN_PROGRESS = new Set(['pending', 'connecting', 'waiting']);
 
 export class Readiness {
   readonly #deps: ReadinessDeps;
-  /** The probe in progress, which concurrent requests share. */
+  /**
+   * The result of the TAP device test that is currently running, or null if none is. Concurrent
+   * readiness requests share one test.
+   */
   #probe: Promise<boolean> | null = null;
 
   constructor(deps: ReadinessDeps) {
@@ -65,7 +76,10 @@ export class Readiness {
     return { ok: false, text: `the data plane ${text}` };
   }
 
-  /** Checks whether the router can serve its own host, regardless of the state of its peers. */
+  /**
+   * Performs the readiness checks that don't involve peers: the data plane responds, startup has
+   * finished, the API socket exists, and network policies are enforced.
+   */
   checkLocal(): HealthProbeResult {
     const live = this.live();
     if (!live.ok) return live;

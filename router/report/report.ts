@@ -1,7 +1,8 @@
 /**
- * Builds the report, from which the status output, templates and metrics are generated. The keys
- * and their order match Weave Net 2, and all new keys are under `WeaveNet`. Strings from peers are
- * sanitised with `escapeUnprintable`, because the report is shown in terminals.
+ * Builds the router's status report, which is the JSON document that `weave report` prints. The
+ * output of `weave status` and the metrics are generated from it. Its keys and their order match
+ * Weave Net 2, and all new keys are under `WeaveNet`. Strings from peers are passed through
+ * `escapeUnprintable`, because the report is shown in terminals.
  * Source: docs/reference/http-api.md 7 (connection states), 8.
  */
 import type { ReportSection } from '../../api/feature.js';
@@ -29,7 +30,9 @@ import {
 } from '../data-plane/report.js';
 
 export interface ReportInput extends DataPlaneReportInput {
-  /** The report sections of the started features. */
+  /**
+   * The parts of the status report that the individual features, such as DNS and IPAM, contribute.
+   */
   readonly sections?: readonly ReportSection[];
   readonly ready: boolean;
   readonly version: string;
@@ -41,7 +44,7 @@ export interface ReportInput extends DataPlaneReportInput {
   readonly health: readonly string[];
 }
 
-/** The zero value of Go's `time.Time`. */
+/** The zero value of Go's `time.Time`, which Weave Net 2 used in its report to mean "never". */
 const NEVER = '0001-01-01T00:00:00Z';
 
 export function buildReport(input: ReportInput): RouterStatusReport {
@@ -59,7 +62,10 @@ export function buildReport(input: ReportInput): RouterStatusReport {
   };
 }
 
-/** Merges the given field of every feature's report section into a single object. */
+/**
+ * Each feature contributes a `ReportSection` to the status report. This function takes one field,
+ * `part`, from all of those sections and merges the values into a single object.
+ */
 function merged<Part extends keyof ReportSection>(
   { sections = [] }: ReportInput,
   part: Part,
@@ -68,8 +74,8 @@ function merged<Part extends keyof ReportSection>(
 }
 
 /**
- * Builds the `Router` section. Routes are computed lazily, because large meshes have many and most
- * views don't show them.
+ * Builds the `Router` section of the status report. The routing tables are computed only when
+ * accessed, because they are large in a large mesh and most callers don't need them.
  */
 function buildRouter(input: ReportInput): MeshRouterReport {
   const { mesh, dataPlane } = input;
@@ -114,7 +120,8 @@ function buildRouter(input: ReportInput): MeshRouterReport {
 }
 
 /**
- * Builds a peer's entry. Its connections are computed lazily, because most views don't show them.
+ * Builds one peer's entry in the status report. Its list of connections is computed only when
+ * accessed, because most callers don't need it.
  */
 function buildPeer(peer: PeerStatus): PeerStatusReport {
   let connections: PeerStatusReport['Connections'] | undefined;
@@ -138,8 +145,8 @@ function buildPeer(peer: PeerStatus): PeerStatusReport {
 }
 
 /**
- * Returns the unicast routes. As in Weave Net 2, they include a route to the local peer via the
- * all-zero peer name.
+ * Returns the unicast routing table for the status report. For compatibility with Weave Net 2, it
+ * includes a route to the local peer, whose next hop is the all-zero peer name.
  */
 function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }[] {
   const routes = mesh.routes.unicast.map((route) => ({
@@ -152,8 +159,8 @@ function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }
 }
 
 /**
- * Returns the broadcast routes. Formatted peer names are cached, because in a star topology of n
- * peers the hub lists about n² next hops.
+ * Returns the broadcast routing table for the status report. Each peer name is formatted only once,
+ * because the table can have about n² entries for n peers.
  */
 function broadcastRoutes(mesh: MeshStatus): MeshRouterReport['BroadcastRoutes'] {
   const texts = new Map<PeerName, string>();
@@ -209,9 +216,10 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
 }
 
 /**
- * Returns whether a connection's data traffic is encrypted. In trusted subnets, data can be
- * unencrypted even though the control connection is encrypted. The transport only reports its
- * encryption once it knows the MTU, so the state of the control connection is used until then.
+ * Returns whether the frames that a connection carries are encrypted. This can differ from the
+ * connection's TCP control channel: within trusted subnets, only the control channel is encrypted.
+ * The data path does not report its encryption until it has found the MTU, so the control channel's
+ * state is used until then.
  */
 function isDataEncrypted(connection: ConnectionStatus): boolean {
   const { encrypted, mtu } = connection.attributes;

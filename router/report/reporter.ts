@@ -1,4 +1,7 @@
-/** Collects the state of all features for the report, the metrics and the health probes. */
+/**
+ * Collects the state of all of the router's features for the status report, the metrics and the
+ * health probes.
+ */
 import type { RouterFeature } from '../../api/feature.js';
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
 import type { RouterStatusReport } from '../../api/report.js';
@@ -24,11 +27,14 @@ export interface ReporterContext {
 }
 
 export interface ReportSources {
-  /** All features. The list is read for each report, because features may be added later. */
+  /**
+   * All of the router's running features. The array is still growing when it is passed in, so it is
+   * read again for each report.
+   */
   readonly features: readonly RouterFeature[];
   /**
-   * The data plane. It is passed separately because several report keys combine its status with
-   * that of the mesh.
+   * The data plane. It is also in `features`, but is needed directly because parts of the status
+   * report combine its status with the status of the peer connections.
    */
   readonly dataPlane: DataPlaneFeature;
   readonly peers: Peers;
@@ -44,15 +50,15 @@ export class Reporter {
   readonly #sources: ReportSources;
   readonly #measureProcess = startProcessStatsMonitor();
   /**
-   * Builds the report. Concurrent calls share a single result, so that local users cannot overload
-   * the router with requests.
+   * Builds the status report. Concurrent calls share a single result, so that local users cannot
+   * overload the router with requests.
    */
   readonly report = singleFlight(() => this.#makeReport());
   /** Returns the metrics in the Prometheus text format, version 0.0.4. */
   readonly metrics = singleFlight(() => this.#makeMetrics());
   /**
-   * Returns the metrics from a short-lived cache. The metrics listener uses this because remote
-   * clients can reach it.
+   * Returns the metrics from a short-lived cache. It serves `--metrics-addr`, where the cache stops
+   * remote clients from overloading the router.
    */
   readonly publicMetrics: () => Promise<string>;
   /** The `/readyz` and `/livez` health probes. */
@@ -66,7 +72,8 @@ export class Reporter {
     this.#context = context;
     this.#sources = sources;
     this.ready = isReady;
-    // Check periodically, so that warnings are logged even if no client requests a report.
+    // Update the health warnings periodically, so that problems are logged even if no client asks
+    // for the router's status.
     scheduler.every(REVIEW_INTERVAL_MS, 'router health', () => this.#review());
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new Readiness({
@@ -83,8 +90,8 @@ export class Reporter {
   async #makeReport(): Promise<RouterStatusReport> {
     const { config, version, env } = this.#context;
     const { features, dataPlane, api } = this.#sources;
-    // Start the health review and the feature reports in the same tick, so that they share a single
-    // `dataPlane.status` call.
+    // Both calls below ask the forwarding threads for their status. Start them together, so that
+    // the two requests are merged into one.
     const [{ status, mesh }, sections] = await Promise.all([
       this.#review(),
       Promise.all(features.map(async (feature) => feature.report?.() ?? {})),

@@ -98,8 +98,8 @@ function statusRoutes(reporter: ReportProvider): Route[] {
 }
 
 /**
- * Wraps a renderer so that it runs only once per report object, even if several requests share that
- * report.
+ * Wraps a function that renders the status report as text, and caches its result for each report
+ * object. Concurrent requests share one report object, so the text is rendered only once.
  */
 function memoisePerReport<Text>(
   render: (report: RouterStatusReport) => Text,
@@ -119,8 +119,9 @@ const views = [...statusViewRenderers].map(
 );
 
 /**
- * Serves the report as JSON if the Accept header is exactly `application/json`. Otherwise a
- * template is required.
+ * Handles `GET /report`. If the Accept header is exactly `application/json`, it sends the whole
+ * status report as JSON. Otherwise the request must have a `format` parameter with a template, and
+ * the rendered template is sent.
  */
 async function report(reporter: ReportProvider, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept === 'application/json') {
@@ -142,8 +143,8 @@ export interface EndpointLookupSources {
 type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
 
 /**
- * Returns a function that looks up an endpoint by IP address, or by the name of a host, pod or
- * other workload.
+ * Creates the function that finds the overlay address and host of a target given to a command such
+ * as `weave ping`. The target is an IP address, or the name of a host, pod or other workload.
  */
 export function createEndpointResolver(sources: EndpointLookupSources): FindEndpoint {
   return async (name) => {

@@ -22,8 +22,8 @@ import type {
 import { buildMulticastStatusRows } from '../../multicast/index.js';
 
 /**
- * The renderers by view name, which is the last path segment. A renderer returns null if its
- * service is disabled.
+ * Maps each argument of `weave status VIEW` to the function that renders that view as text. A
+ * function returns null if the service that it describes is disabled.
  */
 export const statusViewRenderers: ReadonlyMap<
   string,
@@ -89,7 +89,7 @@ function podsBlock({
   ];
 }
 
-/** Maximum number of hosts listed. `weave status dns` shows them all. */
+/** Maximum number of hosts listed by `weave status`. The full list is in `weave status dns`. */
 const MAX_HOST_ROWS = 20;
 
 /** Returns the rows that list the overlay address and DNS name of each host. */
@@ -176,8 +176,9 @@ function ipamBlock(ipam: IpamStatusReport, report: RouterStatusReport): string[]
 }
 
 /**
- * Returns the IPAM status line. If the report contains no IPAM summary, the line is computed with
- * the Weave Net 2 logic, which treats every peer in the topology as reachable.
+ * Returns the IPAM status line for `weave status`. The line normally comes from the IPAM summary in
+ * the report. If there is no summary, the line is computed as in Weave Net 2, which treats every
+ * peer in the topology as reachable.
  */
 function ipamStatus(ipam: IpamStatusReport, report: RouterStatusReport): string {
   const own = report.WeaveNet?.Ipam?.Summary;
@@ -222,7 +223,10 @@ function renderTargets(report: RouterStatusReport): string {
   return lines(listOf(report.Router.Targets));
 }
 
-/** Maximum number of relayed peers listed. In a large network, most peers are relayed. */
+/**
+ * Maximum number of indirectly reached peers that `weave status connections` lists. In a large
+ * network, most peers are reached through other hosts.
+ */
 const MAX_RELAYED_ROWS = 20;
 
 const arrow = (outbound: boolean): string => (outbound ? '->' : '<-');
@@ -245,7 +249,8 @@ function renderConnections(report: RouterStatusReport): string {
       .join(' ');
     const { Address: address, State: state, Info: info } = connection;
     const start = `${arrow(connection.Outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
-    // `WeaveNet.Connections` has the same order as `Router.Connections`.
+    // `WeaveNet.Connections` holds additional details for each entry of `Router.Connections`, at
+    // the same index.
     const extra = report.WeaveNet?.Connections[index];
     const fastdpReason = extra?.FastdpFault ?? null;
     const measured = roundTripText(extra?.RoundTrip ?? null);
@@ -255,7 +260,10 @@ function renderConnections(report: RouterStatusReport): string {
   return lines([...rows, ...relayedRows(report)]);
 }
 
-/** Returns the rows for reachable peers that have no direct control connection to this host. */
+/**
+ * Returns the rows of `weave status connections` for peers that are reachable but have no TCP
+ * connection to this host. Their traffic is relayed by another peer or uses NAT traversal.
+ */
 function relayedRows({ Router: router, WeaveNet: own }: RouterStatusReport): string[] {
   const isEstablished = (index: number): boolean =>
     router.Connections?.[index]?.State === 'established';
@@ -300,7 +308,10 @@ function renderPeers(report: RouterStatusReport): string {
   return lines(rows);
 }
 
-/** Lists the members, with this host first and removed hosts last. */
+/**
+ * Renders `weave status members`, with this host first and removed hosts last. Returns null if the
+ * network has no password, and therefore no member list.
+ */
 function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport): string | null {
   const members = extras?.Members ?? null;
   if (members === null) return null;
@@ -330,8 +341,8 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
       return line(host, host.Peer === router.Name ? 'this host' : text);
     }),
     ...members.Removed.map((host) => {
-      // If a current member has the same peer name, the removed host was readmitted or replaced,
-      // and only its old key was removed.
+      // If a current member has the same peer name, this host has rejoined or was replaced. Label
+      // the entry as a former key, so that the host does not appear to be removed.
       const isBack = members.Hosts.some(({ Peer }) => Peer === host.Peer);
       return line(host, `${isBack ? 'former key, ' : ''}removed by ${who(host.RemovedBy)}`);
     }),
@@ -365,7 +376,10 @@ function renderDns(report: RouterStatusReport): string | null {
   return lines(rows);
 }
 
-/** Lists each peer that owns address ranges, with the local peer first. */
+/**
+ * Renders `weave status ipam`: one line for each peer that owns IP address ranges, with the local
+ * peer first. Returns null if IPAM is disabled.
+ */
 function renderIpam(report: RouterStatusReport): string | null {
   const ipam = report.IPAM;
   if (ipam == null) return null;

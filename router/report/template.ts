@@ -17,15 +17,19 @@ interface Action {
   readonly verb: 'print' | 'json' | 'len' | 'range';
   /** The field path, such as `.` or `.Router.Peers`. */
   readonly field: string;
-  /** The nodes between a `range` and its `end`. */
+  /**
+   * For a `range` action, the template nodes between `{{range}}` and `{{end}}`. It is empty for
+   * other actions.
+   */
   readonly body: Node[];
 }
 
 type Node = string | Action;
 
 /**
- * Evaluates a template against the report.
- * @throws {RequestError} `template-invalid`, with a summary of the supported syntax.
+ * Evaluates a `weave report -f` template against the router's status report.
+ * @throws {RequestError} With code `template-invalid` if the template cannot be evaluated. The
+ *   message lists the supported syntax.
  */
 export function renderReportTemplate(template: string, report: unknown): string {
   if (template.length > MAX_TEMPLATE_CHARS) {
@@ -44,7 +48,10 @@ function templateError(why: string): RequestError {
 
 function parse(template: string): Node[] {
   const root: Node[] = [];
-  /** The stack of open blocks, with the innermost last. */
+  /**
+   * The node lists of the template and of each `{{range}}` that has not been closed yet. New nodes
+   * are appended to the last list.
+   */
   const blocks = [root];
   const [first = '', ...rest] = template.split('{{');
   root.push(first);

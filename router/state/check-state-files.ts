@@ -1,10 +1,10 @@
 /**
- * Checks all state files before any of them is loaded. Files written by a newer router version are
- * left untouched.
+ * Checks all state files before any of them is loaded. If a newer version of the router wrote one
+ * of the files, the router refuses to start and changes nothing.
  *
  * State files must be regular files. Reading a pipe or a device could block the process or exhaust
- * its memory. A path can also be a directory, which container engines create if a bind-mounted file
- * is missing.
+ * its memory. A path may also turn out to be a directory, because container engines create one when
+ * a bind-mounted file is missing.
  */
 import { closeSync, lstatSync, openSync, readSync, statSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';
@@ -13,10 +13,10 @@ import { checkStateVersion } from '../../core/io/durable-file.js';
 import { renameToBackup } from '../../core/io/move-aside.js';
 import type { Logger } from '../../core/log.js';
 
-/** The maximum file size, about ten times the state of a network with 10,000 hosts. */
+/** The maximum size of a state file. It is about ten times the size needed for 10,000 hosts. */
 const MAX_BYTES = 256 * 1024 * 1024;
 
-/** Matches the schema version in the first line of a snapshot or journal file. */
+/** Matches the format version number in the first line of a JSON state file or journal. */
 const VERSION = /"schema":(\d+)/;
 const FIRST_BYTES = 64;
 

@@ -91,7 +91,10 @@ export class StateStore implements StoredState<RouterState> {
     }
   }
 
-  /** Reads the state without side effects, for read-only commands. */
+  /**
+   * Returns the state that is on disk, without modifying any file or this store. It is meant for
+   * read-only commands such as `--print-peer-name`.
+   */
   peek(): RouterState {
     return this.#file.peek() ?? EMPTY;
   }

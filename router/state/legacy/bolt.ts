@@ -2,16 +2,22 @@
  * Reads a bucket from a BoltDB file, the database format of Weave Net 2. All offsets are checked,
  * so that a corrupt file causes an error instead of an out-of-bounds read or an infinite loop.
  *
- *   file    fixed-size pages; pages 0 and 1 hold the meta records, and the newest valid one is used
- *   page    0 id u64 | 8 flags u16 | 10 count u16 | 12 overflow u32 (pages that follow) | 16 body
- *   meta    0 magic | 4 version | 8 page size | 12 flags | 16 root bucket | 32 free list u64
- *           40 pages u64 | 48 transaction u64 | 56 FNV-1a of the preceding 56 bytes, u64
- *   branch  element: 0 pos | 4 key size | 8 page u64        pos is relative to the element
- *   leaf    element: 0 flags | 4 pos | 8 key size | 12 value size; flag 1: the value is a bucket
- *   bucket  0 root page u64 | 8 sequence u64; if the root is 0, an inline page follows
+ * The file consists of fixed-size pages. Pages 0 and 1 each hold a meta record, and the newest
+ * valid one is used. The table below gives each field's byte offset within its structure, followed
+ * by its name. Fields are 32-bit integers unless another type is shown.
  *
- * Integers are in host byte order, which is little-endian on the platforms that this import
- * supports.
+ *   page header     0 page ID (u64), 8 flags (u16), 10 element count (u16),
+ *                   12 number of overflow pages that follow, 16 start of the page's body
+ *   meta record     0 magic, 4 version, 8 page size, 12 flags, 16 root bucket (a bucket header),
+ *                   32 free list page (u64), 40 page count (u64), 48 transaction ID (u64),
+ *                   56 FNV-1a hash of the preceding 56 bytes (u64)
+ *   branch element  0 key position, 4 key size, 8 child page (u64)
+ *   leaf element    0 flags, 4 key position, 8 key size, 12 value size
+ *   bucket header   0 root page (u64), 8 sequence number (u64)
+ *
+ * A key position is relative to the start of its element. If a leaf element has flag 1 set, its
+ * value is a bucket. If a bucket's root page is 0, the bucket's only page follows the header
+ * inline. Integers are in host byte order, which is little-endian on all supported platforms.
  * Source: boltdb/bolt, page.go, db.go, bucket.go (layout only).
  */
 import { fromUtf8 } from '../../../core/bytes.js';
@@ -141,8 +147,8 @@ class BoltReader {
 function newestMeta(file: Uint8Array): Meta {
   const first = readMeta(file, 0);
   const metas: Meta[] = first === null ? [] : [first];
-  // Try every page size, because the second record's offset is unknown if the first record is
-  // corrupt.
+  // The second meta record is on page 1, so its offset depends on the page size. The page size is
+  // unknown if the first meta record is corrupt, so try every possible size.
   for (let bytes = MIN_PAGE_BYTES; bytes <= MAX_PAGE_BYTES; bytes *= 2) {
     const meta = readMeta(file, bytes);
     if (meta !== null && meta.pageBytes === bytes) metas.push(meta);

@@ -1,8 +1,8 @@
 /**
- * Decodes the state of a Weave Net 2 router from its database file.
+ * Decodes the state of a Weave Net 2 router from its BoltDB file. All values are in the bucket
+ * `top`. The keys that are read are `version`, `peername`, `ring`, `ownedAddresses` and
+ * `directPeers`.
  * Source: docs/reference/ipam.md 11.
- *
- *   bucket `top`:  version | peername | ring | ownedAddresses | directPeers | flag:…
  */
 import { DecodeError } from '../../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
@@ -25,16 +25,21 @@ const VERSION = 1;
 
 export interface LegacyRouterState {
   readonly peer: PeerName;
-  /** The IPAM ring, or null if IPAM was disabled. */
+  /**
+   * The IPAM ring, which records the peer that owns each IP address range. Null if IPAM was
+   * disabled.
+   */
   readonly ring: RingState | null;
   readonly owned: readonly LegacyAllocation[];
-  /** The connection targets. */
+  /** The peers that the Weave Net 2 router was told to connect to, as `host[:port]`. */
   readonly targets: readonly string[];
 }
 
 /**
- * Decodes a whole database file. Returns null if no router has stored its state in it.
- * @throws {DecodeError} `bolt-damaged`, `migration-version`, `migration-mixed` or a gob error code.
+ * Decodes the contents of a Weave Net 2 database file. Returns null if the database contains no
+ * router state.
+ * @throws {DecodeError} If the file is corrupt, has an unsupported version, or contains data from
+ *   two different peers.
  */
 export function readLegacyRouterState(file: Uint8Array): LegacyRouterState | null {
   const values = readBoltBucket(file, BUCKET);

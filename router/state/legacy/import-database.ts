@@ -1,11 +1,10 @@
 /**
- * Imports the Weave Net 2 database on first start: the peer name, the IPAM ring, the allocations
- * and the connection targets. The database is never modified, so that users can roll back.
+ * Imports the Weave Net 2 database on first start: the peer name, the IPAM ring, the allocated
+ * addresses and the list of peers. The database is never modified, so that users can roll back.
  *
- *   PREFIXdata.db | PREFIX-netdata.db ──> PREFIXipam.json, then PREFIXstate.json
- *
- * Writing state.json marks the import as complete. An interrupted import is repeated on the next
- * start.
+ * The database is PREFIXdata.db or PREFIX-netdata.db, where PREFIX is the value of `--db-prefix`.
+ * The import writes PREFIXipam.json first and PREFIXstate.json last. If the import is interrupted,
+ * state.json is missing, so the next start repeats the import.
  */
 
 import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
@@ -28,15 +27,20 @@ const MAX_FILE_BYTES = 256 * 2 ** 20;
 
 export interface LegacyImportOptions {
   readonly dbPrefix: string;
-  /** The value of `--name`. A database that belongs to another peer is not imported. */
+  /**
+   * The peer name given with `--name`, or null if the option is not set. If the name is set, the
+   * database is only imported if it contains the same name.
+   */
   readonly name: PeerName | null;
   /** The value of `--ipalloc-range`, or null if IPAM is disabled. */
   readonly universe: Cidr | null;
 }
 
 /**
- * Imports the database, unless there is none or this router already has stored state.
- * @throws {WeaveError} `migration-damaged`, `migration-in-use` or `state-unwritable`.
+ * Imports the Weave Net 2 database. Does nothing if there is no such database, or if this router
+ * already has a state file.
+ * @throws {WeaveError} If the database is corrupt, if a Weave Net 2 router is still using it, or if
+ *   the imported state cannot be written.
  */
 export async function importLegacyDatabase(
   options: LegacyImportOptions,
@@ -57,9 +61,10 @@ export async function importLegacyDatabase(
     return;
   }
   const addresses = await importAddresses(state, { dbPrefix, universe }, { random, log });
-  // The router dials the imported targets unless other peers are configured. Storing an empty
-  // `exposures` list prevents the host from getting an automatic overlay address, as in Weave Net
-  // 2. Addresses on an existing bridge are still adopted (host/routes/exposures.ts).
+  // With an empty `configuredTargets`, the router connects to the imported peers unless the user
+  // configures others. The empty `exposures` list stops the router from giving this host an overlay
+  // address automatically, which Weave Net 2 did not do either. Addresses that are already on the
+  // bridge are still kept (host/routes/exposures.ts).
   store.update({
     peerName: peer,
     targets: [...state.targets],
@@ -74,7 +79,10 @@ export async function importLegacyDatabase(
   log.info('imported the Weave Net 2 database', fields);
 }
 
-/** Imports the ring and the allocations, and returns the number of imported addresses. */
+/**
+ * Imports the IPAM ring (which peer owns which address range) and this host's allocated addresses.
+ * Returns the number of allocated addresses that were imported.
+ */
 async function importAddresses(
   { peer, ring, owned }: LegacyRouterState,
   { dbPrefix, universe }: Pick<LegacyImportOptions, 'dbPrefix' | 'universe'>,
