@@ -54,11 +54,19 @@ import { isDataUnencrypted } from './peer/trusted-subnets.js';
 export interface SessionAdmissionMeshView {
   readonly shortId: () => number | null;
   readonly nickname: () => string;
-  /** Whether the peer is in the topology or is a remembered neighbour. */
+  /**
+   * Returns whether the peer is in the mesh topology, or is a former neighbour that this router has
+   * saved.
+   */
   readonly isKnown: (name: PeerName) => boolean;
-  /** Whether the topology has no room for this peer. */
+  /**
+   * Returns whether the table of known peers has reached its size limit and cannot add this peer.
+   */
   readonly isTopologyFull: (name: PeerName) => boolean;
-  /** Whether the peer has few links or no other path into the mesh. */
+  /**
+   * Returns whether the peer depends on a connection to this router, because it has few connections
+   * or no other path into the mesh.
+   */
   readonly needsLink: (name: PeerName, uid: bigint) => boolean;
   /** Returns the peer's UID in the topology, or undefined if the UID is unknown. */
   readonly uidOf: (name: PeerName) => bigint | undefined;
@@ -78,7 +86,7 @@ const NEW_PASSWORD = createLocalCloseReason(
   'the network password has changed; set the new password on this Weave Net 2 peer',
 );
 
-/** Close codes that mean the remote kernel has confirmed that the connection is closed. */
+/** Connection close codes which show that the remote host closed or reset the TCP connection. */
 const CLOSED_BY_PEER: ReadonlySet<string> = new Set(['closed-by-peer', 'socket-econnreset']);
 
 export interface AdmissionControlDeps {
@@ -86,9 +94,12 @@ export interface AdmissionControlDeps {
   readonly view: SessionAdmissionMeshView;
   readonly names: PeerNameConflictResolver;
   readonly counters: MeshCounters;
-  /** Asks the owner of this object to call `flush` soon. */
+  /**
+   * Called when membership messages are waiting to be sent. The callback must arrange for `flush`
+   * to be called soon.
+   */
   readonly onPending: () => void;
-  /** Asks the owner of this object to save the membership state to disk. */
+  /** Called when the membership state has changed and must be saved to disk. */
   readonly onMembersChanged: () => void;
   /** Called when the network password changes, which may mean that hosts were removed. */
   readonly onNewPassword: (nowMs: number) => void;
@@ -99,7 +110,7 @@ export interface AdmissionControlDeps {
     nowMs: number,
   ) => void;
   readonly close: (session: Session, reason: CloseReason, nowMs: number) => void;
-  /** Processes the pending actions of a session's connection. */
+  /** Performs the actions that a session's connection has queued, such as writing or closing. */
   readonly drain: (session: Session, nowMs: number) => void;
   /** Probes an existing session for liveness when its peer opens a second connection. */
   readonly probe: (existing: Session | undefined, nowMs: number) => void;
@@ -148,7 +159,10 @@ export class AdmissionControl {
     return exchange;
   }
 
-  /** Sends membership updates to neighbours. Must be called after every input. */
+  /**
+   * Sends pending membership updates to neighbours. Call this after handling any message,
+   * connection event or timer.
+   */
   flush(nowMs: number): void {
     this.#exchange?.settle(nowMs);
     for (const session of this.#unflushed) {
@@ -158,8 +172,8 @@ export class AdmissionControl {
   }
 
   /**
-   * Starts admission for a session that has completed its handshake. The name check runs first, so
-   * that a clone of a running host receives no membership data.
+   * Starts the admission checks for a session that has completed its handshake. The check for a
+   * duplicate peer name runs first, so that a clone of a running host receives no membership data.
    */
   beginAdmission(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
     if (!this.#waitForNameCheck(introduction, nowMs))
@@ -197,8 +211,8 @@ export class AdmissionControl {
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       this.#deps.counters.add('members-failed');
-      // The caller is already polling this session's actions, so it will notice that the connection
-      // has closed.
+      // There is no need to process the connection's queued actions here. The caller does that
+      // next, and will then see that the connection has closed.
       session.connection.close(closeReasonFromError(error), nowMs);
     }
   }
@@ -272,8 +286,8 @@ export class AdmissionControl {
             : describeExisting(existing, introduction, session, this.#options.maxVersion >= 3),
         connectionCount: this.#deps.table.admittedCount,
         connLimit,
-        // `needsLink` requires up-to-date routes, which are expensive, so only call it at the
-        // connection limit.
+        // `needsLink` may recalculate the routes, which is expensive. Its result only matters once
+        // the connection limit is reached, so skip the call until then.
         needsLink:
           connLimit > 0 &&
           this.#deps.table.admittedCount >= connLimit &&
@@ -310,8 +324,9 @@ export class AdmissionControl {
   }
 
   /**
-   * Starts a name check if another host with the same peer name may still be alive. Returns true if
-   * the new peer must wait for the result (see duplicate-peer-name.ts).
+   * Checks whether a connecting peer has the same name as another host that may still be running.
+   * If so, this method asks the other host whether it is alive (see duplicate-peer-name.ts).
+   * Returns true if the connecting peer must wait for the reply.
    */
   #waitForNameCheck(newcomer: PeerHandshakeInfo, nowMs: number): boolean {
     const { name, uid } = newcomer;
@@ -349,8 +364,8 @@ export class AdmissionControl {
   }
 
   /**
-   * Resumes admission for a waiting peer after the previous owner of its name has gone or released
-   * the name.
+   * Resumes admission for a peer that was waiting because another host used its peer name. Called
+   * once the other host has stopped or has given up the name.
    */
   resumeAfterNameCheck(uid: bigint, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
@@ -363,7 +378,7 @@ export class AdmissionControl {
     }
   }
 
-  /** Returns the sessions that are waiting for a name check. */
+  /** Returns the sessions whose admission is waiting for the duplicate peer name check. */
   #waiting(): [Session, PeerHandshakeInfo][] {
     return [...this.#deps.table.all()].flatMap((session): [Session, PeerHandshakeInfo][] => {
       const { isAwaitingAdmission, isCheckingMembership, introduction } = session.connection;
@@ -374,8 +389,9 @@ export class AdmissionControl {
   }
 
   /**
-   * Handles a name check that timed out. The previous owner is presumed dead, unless it is a legacy
-   * peer, because legacy peers never reply.
+   * Handles a timeout while asking the current owner of a peer name whether it is alive. Normally
+   * the owner is presumed dead, and the waiting peer may take the name. Weave Net 2 peers never
+   * answer this query, so if the owner runs Weave Net 2, the waiting peer is refused instead.
    */
   #handleUnanswered(uid: bigint, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
@@ -409,8 +425,9 @@ export class AdmissionControl {
   }
 
   /**
-   * Updates the name checks when a session ends. If the peer closed the connection, its process has
-   * probably exited, so a restarted router on that host does not have to wait.
+   * Updates the duplicate peer name checks when a session ends. If the remote host closed the
+   * connection, its router has probably exited. A restarted router with the same name can then be
+   * admitted without waiting.
    */
   handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
     const { names } = this.#deps;

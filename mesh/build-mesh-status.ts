@@ -35,7 +35,10 @@ export interface MeshStatusSources {
   readonly gossip: Gossip;
   readonly overlays: TransportSelector;
   readonly direct: readonly DirectLinkStatus[];
-  /** Why traffic is being held (see `Mesh.dataHold`), or null if no link is held. */
+  /**
+   * A message that explains why data traffic to some peers is paused (see `Mesh.dataHold`), or null
+   * if no traffic is paused.
+   */
   readonly dataHold: string | null;
   readonly counters: MeshCounters;
   readonly nowMs: number;
@@ -80,8 +83,8 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
 }
 
 /**
- * Lists all peers, starting with this router. Links are computed lazily, because a large mesh can
- * have a million of them.
+ * Returns the status of every peer, starting with this router. Each peer's list of connections is
+ * computed on first access, because a large mesh can have a million connections.
  */
 function peerStatuses({ table }: Topology): PeerStatus[] {
   return [...table.peers.values()].map((entry) => {
@@ -145,8 +148,8 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
 }
 
 /**
- * Error codes that prove the remote router is running, even if it last announced that it had
- * stopped.
+ * Matches the error codes with which a remote router refuses a connection. A refusal proves that
+ * the router is running, even if it last announced that it had stopped.
  */
 const REFUSAL_CODES = /^(password-only-|wrong-password$|version-mismatch$)/;
 
@@ -185,7 +188,8 @@ function targetStatus(
 }
 
 /**
- * Returns the reason why a peer is expected to be unreachable, or null if it should be reachable.
+ * Checks whether a peer has announced that it stopped or left the network. If so, returns an error
+ * that says which. Otherwise returns null.
  */
 function expectedAbsenceReason(
   peer: PeerName,

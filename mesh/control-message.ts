@@ -23,8 +23,8 @@ export const CONTROL_TAG = {
   /** Carries the membership exchange (see members/). Only protocol 3 uses this tag. */
   members: 8,
   /**
-   * Reports that another host already uses the initiator's peer name (see
-   * peer/duplicate-peer-name.ts). Only v3 peers use this tag.
+   * Tells a connecting peer that another host already uses its peer name (see
+   * peer/duplicate-peer-name.ts). Weave Net 2 peers do not use this tag.
    */
   nameTaken: 9,
   /**
@@ -38,7 +38,8 @@ export const CONTROL_TAG = {
 export type GossipMessage = {
   readonly channel: string;
   /**
-   * The sending neighbour for plain gossip, or the originating peer for broadcasts and unicasts.
+   * The peer that the message is from. For a broadcast or unicast, this is the peer that created
+   * the message. For plain gossip, it is the neighbour that sent the message.
    */
   readonly source: PeerName;
   readonly payload: Uint8Array;
@@ -55,8 +56,8 @@ export const GOSSIP_TAGS = {
 
 export interface OverlayControlMessage {
   /**
-   * Index into the list of transports that both peers support. It is always 0 if the peer did not
-   * announce any transports.
+   * Selects the data transport (such as fastdp or sleeve) that the message is for. The value is an
+   * index into the list of transports that both peers support, or 0 if the peer announced none.
    */
   readonly forwarderIndex: number;
   readonly subTag: number;
@@ -76,7 +77,8 @@ export function encodeGossip({
 }
 
 /**
- * Decodes a message with tag 4, 5 or 6. The returned payload is a view of the input.
+ * Decodes the payload of a gossip, unicast or broadcast control message. The payload in the result
+ * shares memory with `bytes`.
  * @throws {DecodeError} If the message is malformed or a peer name exceeds 48 bits.
  */
 export function decodeGossip(tag: number, bytes: Uint8Array): GossipMessage {
@@ -93,17 +95,17 @@ export function decodeGossip(tag: number, bytes: Uint8Array): GossipMessage {
   return { kind, ...head, payload: decoder.next(gob.bytes) };
 }
 
-/** The arguments of `Connection.send`. */
+/** A control message's tag and payload, ready to be passed to `Connection.send`. */
 export interface TaggedControlMessage {
   readonly tag: number;
   readonly payload: Uint8Array;
 }
 
 /**
- * Encodes a control message for a transport such as sleeve. A wrong `oldStyle` value or an
- * out-of-range index crashes Weave Net 2 routers.
- * @param oldStyle Whether the peer omitted the `Overlays` feature. The sub-tag (1 to 3) then
- *   replaces the tag.
+ * Encodes a control message for a data transport such as sleeve. Take care: a wrong `oldStyle`
+ * value or an out-of-range transport index crashes Weave Net 2 routers.
+ * @param oldStyle Whether the peer's handshake lacked the `Overlays` feature. Such peers expect the
+ *   message's sub-tag (1 to 3) to be sent as the tag.
  */
 export function encodeOverlayControl(
   message: OverlayControlMessage,
@@ -115,9 +117,13 @@ export function encodeOverlayControl(
 }
 
 /**
- * Decodes a transport control message (tag 1, 2, 3 or 7). If the peer announced its transports, the
- * tag is ignored, as in Weave Net 2. Returns null if the message is shorter than two bytes, or if
- * it has tag 7 although the peer announced no transports.
+ * Decodes a control message for a data transport such as sleeve. Returns null if the message is
+ * invalid.
+ *
+ * Normally the payload starts with a one-byte transport index and a one-byte sub-tag, and `tag` is
+ * ignored, as in Weave Net 2.
+ * @param oldStyle Whether the peer's handshake lacked the `Overlays` feature. Such peers omit those
+ *   two bytes and send the sub-tag as the tag.
  */
 export function decodeOverlayControl(
   tag: number,

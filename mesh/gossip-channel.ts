@@ -18,17 +18,21 @@ export interface GossipData {
   /** Encodes a compact form for neighbours that support digests and can request missing state. */
   encodeShort?(): Iterable<Uint8Array>;
   /**
-   * Whether neighbours probably have most of this data already. If so, digests are compared instead
-   * of sending the data.
+   * Whether this is a large update that neighbours probably have most of already. Such data is not
+   * sent to neighbours that support digests. The two routers compare digests instead.
    */
   readonly isBulk?: boolean;
-  /** Returns the data minus whatever came from this neighbour, or null if nothing remains. */
+  /**
+   * Returns the part of this data that was not received from the given neighbour, or null if all of
+   * it was.
+   */
   newTo?(neighbour: PeerName): GossipData | null;
   /** Merges this data with other data from the same channel. May modify and return `this`. */
   merge(other: GossipData): GossipData;
   /**
-   * Approximate memory used while the data is queued, or undefined if it is always small. When the
-   * global limit is exceeded, the connections with the largest queues drop their oldest data.
+   * The approximate number of bytes of memory that the data uses while it is queued. Leave this
+   * undefined for data that is always small. The gossip layer uses it to limit the total size of
+   * its send queues.
    */
   readonly heldBytes?: number;
 }
@@ -36,8 +40,9 @@ export interface GossipData {
 /** State that is split into independent parts, which neighbours can compare by digest. */
 export interface DigestComparableState {
   /**
-   * Returns a uniformly distributed 64-bit digest of each part, keyed by a 48-bit number such as a
-   * peer name. Peers with identical parts have identical digests. Empty parts are omitted.
+   * Returns a 64-bit hash of each non-empty part of the state. The map key is a 48-bit number that
+   * identifies the part, such as a peer name. Hashes must be uniformly distributed, and equal parts
+   * must have equal hashes on all peers.
    */
   digests(): ReadonlyMap<number, bigint>;
   /** Returns the data for the given parts, or null if there is nothing to send. */
@@ -48,11 +53,12 @@ export interface GossipChannel {
   /** The channel name on the wire, such as `IPallocation`. */
   readonly name: string;
   /**
-   * Merges the payload into the local state. Returns the new information for relaying to other
-   * neighbours, or null if there was none.
-   * @throws {DecodeError | ProtocolError} If the payload is invalid. The message is counted and
-   *   dropped. Except on the topology channel, the connection stays open, because the neighbour may
-   *   only have relayed the message.
+   * Merges received gossip into the local state. Returns the information that was new, which is
+   * then relayed to other neighbours, or null if nothing was new.
+   * @throws {DecodeError | ProtocolError} If the payload is invalid. The message is then counted
+   *   and dropped. The connection stays open, because the neighbour may only have relayed the
+   *   message. The exception is the topology channel, where an invalid message closes the
+   *   connection.
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null;
   /**
@@ -69,7 +75,10 @@ export interface GossipChannel {
   readonly cut?: (payload: Uint8Array) => Iterable<Uint8Array>;
   /** Returns the complete state, for periodic gossip and new connections. */
   completeState(): GossipData | null;
-  /** The state's parts, for digest comparison. If undefined, the complete state is always sent. */
+  /**
+   * Gives access to the channel's state in separately hashed parts, so that neighbours can exchange
+   * only the parts that differ. If this is undefined, the complete state is always sent.
+   */
   readonly parts?: DigestComparableState | undefined;
   /**
    * Whether the channel initiates digest comparisons with new neighbours itself, instead of leaving
@@ -102,12 +111,15 @@ export const NOOP_GOSSIP_SENDER: GossipSender = {
 
 /** A gossip sender with the additional operations that the topology channel needs. */
 export interface TopologyGossipSender extends GossipSender {
-  /** Sends data to one neighbour, even if its data path is not established yet. */
+  /**
+   * Sends data to one neighbour over its control connection. This works even before data traffic
+   * can flow to that neighbour.
+   */
   neighbour(peer: PeerName, data: GossipData): void;
   /**
-   * Sends data to random neighbours. Bulk data is not sent to neighbours that support digests.
-   * Instead, digests are compared with at most `count` of those neighbours, which avoids duplicate
-   * transfers.
+   * Sends data to random neighbours, with a limit for bulk data (see `GossipData.isBulk`).
+   * Neighbours that support digests are not sent bulk data. Instead, this router compares digests
+   * with at most `count` of them, which avoids duplicate transfers.
    */
   spreadLimited(data: GossipData, count: number): void;
   /**

@@ -1,4 +1,7 @@
-/** Types for the mesh's options and inputs, and for the actions that its runner performs. */
+/**
+ * Types for configuring the mesh state machine, and for the I/O actions that it asks its caller to
+ * perform.
+ */
 import type { Clock } from '../core/clock.js';
 import type { Cidr, Ip } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
@@ -16,7 +19,10 @@ import type { Cipher } from './peer/negotiate-cipher.js';
 export interface MeshOptions {
   readonly name: PeerName;
   readonly nickname: string;
-  /** A random non-zero ID that identifies this run of the router. */
+  /**
+   * A random non-zero ID that changes every time the router starts. Peers use it to detect
+   * restarts.
+   */
   readonly uid: bigint;
   /**
    * A random 12-bit ID that identifies this peer in VXLAN headers. It is null only in tests that
@@ -39,20 +45,32 @@ export interface MeshOptions {
    */
   readonly eager?: number;
   readonly trustedSubnets: readonly Cidr[];
-  /** Whether an address belongs to the overlay and so must not be used to reach a peer. */
+  /**
+   * Returns whether an IP address is in the overlay network. Such addresses are never used to
+   * connect to a peer.
+   */
   readonly isOverlayAddress?: ((ip: Ip) => boolean) | undefined;
   /** Accepted data plane ciphers, in order of preference. Must not be empty. */
   readonly ciphers: readonly Cipher[];
-  /** Additional feature map entries. Routers ignore keys that they do not recognise. */
+  /**
+   * Additional key-value pairs to send in the handshake's feature map. Routers ignore keys that
+   * they do not recognise.
+   */
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
 
 export interface MeshDeps {
   readonly random: Random;
-  /** Overrides the members' host keys, for simulations without a password. */
+  /**
+   * The host keys to use instead of those in `MeshOptions.members`. Simulations set this to have
+   * host keys in a network without a password.
+   */
   readonly keys?: MemberKeyring;
   readonly isSigned?: SignatureVerifier;
-  /** Clock for timing expensive work (see RouteScheduler). Inputs carry their own timestamps. */
+  /**
+   * The clock for measuring how long expensive work takes (see RouteScheduler). Protocol timers use
+   * the `nowMs` argument of each method instead.
+   */
   readonly clock?: Clock;
   /**
    * The overlay transports in order of preference, such as fastdp before sleeve. Must not be empty.
@@ -68,7 +86,10 @@ export interface NewTcpConnection {
   readonly connId: number;
   readonly remoteAddr: string;
   readonly localAddr: string;
-  /** The target key from the `dial` action, for outbound connections. Defaults to `remoteAddr`. */
+  /**
+   * For an outbound connection, the `target` value of the `dial` action that opened it. Defaults to
+   * `remoteAddr`.
+   */
   readonly target?: string;
   /** Other local IPv4 and IPv6 addresses to advertise to the peer, which may pass them on. */
   readonly ownAddresses?: readonly Ip[];
@@ -76,7 +97,10 @@ export interface NewTcpConnection {
 
 export type MeshAction =
   | DialAction
-  /** Writes to a socket. If the socket blocks, call `handleBlocked` before polling again. */
+  /**
+   * Asks the caller to write bytes to a socket. If the socket blocks, the caller must call
+   * `handleBlocked` before it calls `pollAction` again.
+   */
   | { readonly type: 'write'; readonly connId: number; readonly bytes: Uint8Array }
   /**
    * Closes a socket. A graceful close flushes pending writes first; otherwise the connection is
@@ -89,11 +113,11 @@ export type MeshAction =
       readonly graceful: boolean;
     }
   /**
-   * Checks that the peer acknowledges outstanding data within a few seconds. If it does not, the
-   * runner calls `handleSocketClosed`.
+   * Asks the caller to check that the peer acknowledges outstanding TCP data within a few seconds.
+   * If the peer does not, the caller closes the socket and calls `handleSocketClosed`.
    */
   | { readonly type: 'probe'; readonly connId: number }
-  /** Asks the runner to persist `members.state()`. */
+  /** Asks the caller to save the membership state (`members.state()`) to disk. */
   | { readonly type: 'members-changed' }
   /**
    * Reports that this router has lost its peer name to another host. All sessions are closed, and
@@ -101,8 +125,8 @@ export type MeshAction =
    */
   | { readonly type: 'name-lost'; readonly holder: PeerNameOwner }
   /**
-   * Asks the runner to persist the configured peers, as the user typed them, and the known
-   * neighbours.
+   * Asks the caller to save the configured peer addresses, as the user typed them, and the list of
+   * known neighbours to disk.
    */
   | {
       readonly type: 'targets-changed';

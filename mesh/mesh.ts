@@ -57,8 +57,8 @@ import { Topology } from './topology/topology.js';
 import { TopologyVersionLimits } from './topology/version-limits.js';
 
 /**
- * Delay before resynchronising after a peer name is released, so that all hosts have seen the
- * release.
+ * When a peer name passes to a new host key, this router waits this long before it resynchronises
+ * with its neighbours. The delay gives all hosts time to accept the new key.
  */
 const RELEASE_DELAY_MS = 1_000;
 
@@ -69,15 +69,16 @@ const INTERNAL_ERROR = createLocalCloseReason(
 
 export class Mesh {
   /**
-   * Called when actions become available outside a call from the runner, such as after an overlay
-   * transport event.
+   * Called when new actions are queued asynchronously, for example by an event from a data
+   * transport. The callback must arrange for `handlePending` and then `pollAction` to be called.
    */
   onPending: () => void = () => {};
   /** The replicated store of the records that each host publishes about itself. */
   readonly records: RecordStore;
   /**
-   * Returns the reason why traffic to newly connected peers must be blocked for now, or null if
-   * traffic may flow. Call `onPending` whenever the result changes.
+   * A callback that can delay data traffic to newly connected peers. It returns a message that
+   * explains the delay, or null if traffic may flow. The code that sets this callback must call
+   * `onPending` whenever the result changes.
    */
   dataHold: () => string | null = () => null;
   readonly #options: MeshOptions;
@@ -108,16 +109,19 @@ export class Mesh {
   readonly #peerGoneListeners: ((name: PeerName) => void)[] = [];
   readonly #peersChangedListeners: (() => void)[] = [];
   /**
-   * Actions not yet polled. BOUNDED by the actions of one input, because the runner polls after
-   * each input.
+   * Actions that are waiting to be returned by `pollAction`. BOUNDED by the actions that a single
+   * event produces, because the caller polls after every event.
    */
   #actions: MeshAction[] = [];
   #nextAction = 0;
   #gossipAtMs: number | null = null;
-  /** The number of released peer names at the last resynchronisation. */
+  /** The value of `NetworkMembership.releasedNames` when a resynchronisation was last scheduled. */
   #releasedNames = 0;
   #stopping = false;
-  /** Timestamp of the last input, which `pollAction` uses as the current time. */
+  /**
+   * The `nowMs` argument of the most recent call. Methods without that argument, such as
+   * `pollAction`, use it as the current time.
+   */
   #nowMs = 0;
 
   constructor(options: MeshOptions, deps: MeshDeps) {
@@ -284,7 +288,7 @@ export class Mesh {
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
-  /** Returns whether the peer is present, or else the reason for its absence. */
+  /** Returns the peer's state: present, or one of the possible reasons for its absence. */
   peerState(peer: PeerName): PeerState {
     return this.#peerStates.stateOf(peer);
   }
@@ -303,7 +307,10 @@ export class Mesh {
     return this.#peerStates.hasLeftPermanently(peer);
   }
 
-  /** Returns true if another host may have this peer name, and so may own the same resources. */
+  /**
+   * Returns true if another host might be using this router's peer name. Both hosts could then
+   * claim the same resources, such as IP address ranges.
+   */
   mayHaveNameConflict(nowMs: number): boolean {
     return this.#names.isInDoubt(this.#sessions.table.legacySessions().length > 0, nowMs);
   }
@@ -332,7 +339,7 @@ export class Mesh {
     return this.#topology.routes.routes;
   }
 
-  /** Starts the timers. Call once, before the first input. */
+  /** Starts the mesh's timers. Call this once, before passing any event to the mesh. */
   start(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
@@ -348,8 +355,8 @@ export class Mesh {
   }
 
   /**
-   * Registers a listener for peer and route changes. It is called while an input is being
-   * processed.
+   * Registers a listener that is called when the set of peers or the routes change. The listener
+   * runs synchronously, while the mesh is still processing the event that caused the change.
    */
   onPeersChanged(listener: () => void): void {
     this.#peersChangedListeners.push(listener);
@@ -385,7 +392,10 @@ export class Mesh {
     this.#sessions.handleBytes(connId, chunk, nowMs);
   }
 
-  /** Releases an inbound connection whose socket has been taken over by the join protocol. */
+  /**
+   * Discards the session for an inbound connection that turned out to be a `weave join` client. The
+   * join protocol takes over the socket.
+   */
   handleJoinClient(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.handleJoinClient(connId, nowMs);
@@ -408,7 +418,10 @@ export class Mesh {
     this.#sessions.handleSocketClosed(connId, error, nowMs);
   }
 
-  /** Marks a socket as blocked, so that its gossip is held back and merged until it is writable. */
+  /**
+   * Records that a socket cannot accept more data. Gossip for that socket is queued and merged
+   * until `handleWritable` is called.
+   */
   handleBlocked(connId: number): void {
     const session = this.#sessions.table.get(connId);
     if (session !== undefined) session.blocked = true;
@@ -458,8 +471,8 @@ export class Mesh {
   }
 
   /**
-   * Returns the next action, or null if there is none. After every input, call this until it
-   * returns null.
+   * Returns the next I/O action for the caller to perform, or null if there is none. After passing
+   * any event to the mesh, call this repeatedly until it returns null.
    */
   pollAction(): MeshAction | null {
     for (;;) {
@@ -485,8 +498,9 @@ export class Mesh {
   }
 
   /**
-   * Removes configured peers, leaving existing connections open. If a peer is absent, other hosts
-   * stop dialling it too, unless they have it configured themselves.
+   * Removes addresses from the list of configured peers, but leaves existing connections open. If a
+   * removed peer is not currently in the mesh, other hosts also stop dialling it, unless it is in
+   * their own configuration.
    */
   forget(texts: readonly string[], nowMs: number): void {
     this.#nowMs = nowMs;
@@ -508,8 +522,8 @@ export class Mesh {
   }
 
   /**
-   * Restores the neighbours from the previous run, which are dialled if gossip does not mention
-   * them. Call before `start`.
+   * Restores the list of neighbours that was saved before the router restarted. Those neighbours
+   * are dialled unless they appear in the topology. Call this before `start`.
    */
   rememberNeighbours(peers: readonly KnownPeer[]): void {
     this.#neighbours.dialer.remember(peers);
@@ -614,8 +628,8 @@ export class Mesh {
   }
 
   /**
-   * Brings the next gossip round forward after a peer name has passed to a new host key. Records
-   * signed with that key were rejected until now and must be fetched again.
+   * Schedules an early state synchronisation if a peer name has passed to a new host key. Data
+   * signed with the new key has been rejected until now, so it must be fetched again.
    */
   #compareAfterRelease(): void {
     const count = this.#options.members?.releasedNames ?? 0;

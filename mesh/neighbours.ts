@@ -39,7 +39,10 @@ export class NeighbourManager {
   readonly dialer: Dialer;
   readonly #self: PeerName;
   readonly #deps: NeighbourManagerDeps;
-  /** The value of `#targetsKey` when the targets were last saved. */
+  /**
+   * A fingerprint of the configured peers and known neighbours as they were last saved (see
+   * `#targetsKey`).
+   */
   #savedTargets = '';
 
   constructor(options: MeshOptions, deps: NeighbourManagerDeps) {
@@ -117,7 +120,8 @@ export class NeighbourManager {
   needsLink(name: PeerName, uid: bigint): boolean {
     const { topology, canReach, chosen } = this.#deps;
     const entry = topology.peers.get(name);
-    // A different UID means that the peer has restarted, so its links in the table are stale.
+    // Accept a peer that is unknown, unreachable or has restarted. A different UID indicates a
+    // restart, which means that the peer's connections in the topology are out of date.
     if (entry === undefined || entry.uid !== uid || !canReach(name)) return true;
     const others = entry.connections.size - (entry.connections.has(this.#self) ? 1 : 0);
     return chosen.isNeedy(name, others, topology.peers);
@@ -157,7 +161,10 @@ export class NeighbourManager {
     return earliestTimeout(this.dialer.nextTimeout(), this.#deps.chosen.nextTimeout());
   }
 
-  /** Closes connections that neither end needs, if a review is due. */
+  /**
+   * Closes the connections that neither end needs any more. Does nothing until the next periodic
+   * check is due.
+   */
   review(nowMs: number): void {
     const { chosen, sessions, topology, count } = this.#deps;
     if (nowMs < (chosen.nextTimeout()?.atMs ?? Infinity)) return;
@@ -169,7 +176,8 @@ export class NeighbourManager {
       count('links-unused');
       sessions.close(session, UNUSED, nowMs);
     }
-    // In a partial mesh, the set of selected peers changes over time, so refresh the dial targets.
+    // In a large network, this router connects to only some peers, and that selection changes over
+    // time. Refresh the dial targets to follow it.
     if (topology.peers.size > chosen.eager) this.dialer.refresh(nowMs);
   }
 

@@ -23,8 +23,9 @@ import {
 } from './overlay.js';
 
 /**
- * The sub-tags that can be sent to a peer that announces no transports. For such a peer, the
- * sub-tag is used as the message tag.
+ * The transport control message types that can be sent to a peer that announced no transports. Such
+ * a peer understands only the three sleeve messages, and expects their type as the control message
+ * tag.
  */
 const OLD_STYLE_TAGS: ReadonlySet<number> = new Set([1, 2, 3]);
 
@@ -35,7 +36,10 @@ export type TransportSelectorAction =
       readonly tag: number;
       readonly payload: Uint8Array;
     }
-  /** An overlay transport has started working, either for the first time or after `held`. */
+  /**
+   * A transport has started working for this connection, either for the first time or after an
+   * outage.
+   */
   | { readonly type: 'established'; readonly connId: number; readonly overlay: string }
   /** No overlay transport currently works in both directions. The transports keep retrying. */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
@@ -54,9 +58,12 @@ export type TransportSelectorAction =
       readonly code: string;
       readonly reason: string;
     }
-  /** All overlay transports are ready to decrypt with this epoch's key. */
+  /**
+   * Every transport of the connection has installed the new session key for this epoch, and can
+   * decrypt with it.
+   */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
-  /** The neighbour has reported this host's observed address (see `OverlayEvent`). */
+  /** The neighbour has reported the source address from which it receives this host's datagrams. */
   | Extract<OverlayEvent, { type: 'seen' }>
   | OverlayPeerEvent;
 
@@ -79,9 +86,9 @@ export interface SelectedTransport {
 }
 
 /**
- * Burst size of the per-peer rate limit on transport control messages. The sustained rate is one
- * message per 10 ms, and path MTU discovery needs only a tenth of that. The limit stops a peer from
- * filling the data plane thread's queue.
+ * The burst size of the per-peer rate limit on transport control messages. The limit stops a peer
+ * from filling the data plane thread's queue. After a burst, one message is allowed every 10 ms,
+ * which is ten times what path MTU discovery needs.
  */
 export const OVERLAY_CONTROL_MESSAGE_BURST = 256;
 const CONTROL_INTERVAL_MS = 10;
@@ -95,7 +102,7 @@ interface Candidate {
    * retrying.
    */
   state: 'prepared' | 'established' | 'held' | 'failed';
-  /** Why the overlay transport is held or has failed. */
+  /** A message that explains why the transport has failed or is temporarily not working. */
   fault: string;
   attributes: OverlayAttributes;
   /** Whether the transport has not yet acknowledged the key passed to `renewKey`. */
@@ -114,8 +121,8 @@ interface ConnectionOverlays {
   /** Whether datagrams are encrypted. */
   readonly hasKey: boolean;
   /**
-   * The epoch of the key being installed in the overlay transports, or null if no rekey is in
-   * progress.
+   * The sequence number (epoch) of the new session key that the transports are installing, or null
+   * if no rekey is in progress.
    */
   newEpoch: number | null;
   established: boolean;
@@ -125,9 +132,11 @@ interface ConnectionOverlays {
 }
 
 /**
- * Returns the overlay transports that both ends support, in local preference order. In Weave Net 2
- * each end numbers transports by its own list, so all routers must use the order `fastdp sleeve`
- * (wire-protocol.md C1).
+ * Returns the data transports that both ends support, in this router's order of preference.
+ *
+ * All routers must list their transports in the same order, `fastdp sleeve`. Control messages
+ * identify a transport by its index, and each Weave Net 2 router computes that index from its own
+ * list (wire-protocol.md C1).
  * @param peerOverlays The peer's transports, or null if it announced none, which implies sleeve.
  */
 export function findSharedTransports(
@@ -145,8 +154,8 @@ export class TransportSelector {
   /** Overlay transport state by connection ID. BOUNDED by the number of admitted connections. */
   readonly #connections = new Map<number, ConnectionOverlays>();
   /**
-   * Actions not yet polled. BOUNDED by the events of one overlay transport call, because the owner
-   * polls after every input.
+   * Actions that are waiting to be returned by `pollAction`. BOUNDED by the events that one call to
+   * a transport produces, because the caller polls after every event.
    */
   readonly #actions: TransportSelectorAction[] = [];
   readonly #onPending: () => void;
@@ -238,9 +247,9 @@ export class TransportSelector {
   }
 
   /**
-   * Forwards a message with tag 1, 2, 3 or 7 to its overlay transport. If transports were
-   * announced, the tag is ignored (wire-protocol.md C3). A message for an unknown transport, which
-   * would crash Weave Net 2, is counted and dropped (C2).
+   * Passes a control message from the peer to the transport that it is addressed to. A message for
+   * an unknown transport is counted and dropped, whereas Weave Net 2 would crash (wire-protocol.md
+   * C2). The tag only matters if the peer announced no transports (wire-protocol.md C3).
    */
   handleControl(connId: number, tag: number, payload: Uint8Array, nowMs: number): void {
     const connection = this.#connections.get(connId);
@@ -477,8 +486,9 @@ function selectOverlay(all: readonly Candidate[]): Candidate | undefined {
 }
 
 /**
- * Returns status attributes with the number of working lanes (additional data plane threads) and
- * the names of the blocked lanes.
+ * Returns status attributes for a connection's lanes. A lane is an additional data plane thread
+ * that carries a share of the traffic. The attributes give the number of working lanes and the
+ * names of the blocked lanes.
  */
 function laneAttributes(candidates: readonly Candidate[]): OverlayAttributes {
   const namesOf = (wanted: Candidate['state']): string[] =>

@@ -22,7 +22,10 @@ export interface OverlayConnectionParams {
   readonly connId: number;
   readonly localPeer: PeerName;
   readonly remotePeer: PeerName;
-  /** The XOR of both ends' connection IDs, which authenticates heartbeats. */
+  /**
+   * An ID for the connection that both ends share. It is the XOR of the random IDs that they
+   * exchanged in the handshake. Heartbeats include it to prove that they belong to this connection.
+   */
   readonly connectionUid: bigint;
   /**
    * Whether this router opened the TCP connection. The flag is included in nonces, so that the two
@@ -36,18 +39,22 @@ export interface OverlayConnectionParams {
   readonly localIp: string;
   readonly remoteIp: string;
   /**
-   * The peer's UDP port, or null for inbound connections, which learn the port from a heartbeat.
+   * The peer's UDP port. It is null for an inbound connection, where the port is learned from the
+   * peer's first heartbeat.
    */
   readonly remotePort: number | null;
   /** The peer's alternative IPv4 and IPv6 endpoints, which are all probed until one responds. */
   readonly alternativeEndpoints?: readonly Endpoint[];
-  /** Whether this is a hole-punched link, which has no TCP connection. */
+  /**
+   * Whether this is a UDP-only link that was opened by NAT hole punching and has no TCP connection.
+   */
   readonly isDirect?: boolean;
   /** The cipher that both ends agreed on. */
   readonly cipher: DataCipher;
   /**
-   * Whether the peer is a v3 peer that accepts frames with partial transport checksums. Defaults to
-   * false. Always true for ciphers that Weave Net 2 does not support.
+   * Whether the peer accepts frames whose TCP or UDP checksum has not been completed (checksum
+   * offload). Defaults to false, because Weave Net 2 peers do not. It is always true for ciphers
+   * that Weave Net 2 does not support.
    */
   readonly partialChecksums?: boolean;
   /**
@@ -69,11 +76,15 @@ export interface OverlayConnectionParams {
 export interface ForwardingTables {
   /** All peers in the topology. Frames from or to other peers are dropped. */
   readonly peers: ReadonlySet<PeerName>;
-  /** The next hop for each destination peer, over established links. This router has no entry. */
+  /**
+   * Maps each destination peer to the next hop towards it. Only established links are used. There
+   * is no entry for this router itself.
+   */
   readonly unicast: ReadonlyMap<PeerName, PeerName>;
   /**
-   * Peers that receive unicast frames directly, overriding `unicast`. Broadcast and multicast
-   * traffic still follows the topology, which does not include these links.
+   * Peers to which unicast frames are sent directly, regardless of the next hop in `unicast`. An
+   * example is a peer reached by NAT hole punching. Broadcast and multicast frames do not use these
+   * links, because they are not in the topology.
    */
   readonly direct?: ReadonlySet<PeerName>;
   /**
@@ -81,7 +92,10 @@ export interface ForwardingTables {
    * links.
    */
   readonly broadcast: ReadonlyMap<PeerName, readonly PeerName[]>;
-  /** The short IDs that may appear in VXLAN headers, by peer, including this router. */
+  /**
+   * Maps each peer, including this router, to the 12-bit short ID that identifies it in VXLAN
+   * headers.
+   */
   readonly shortIds?: ReadonlyMap<PeerName, number>;
   /**
    * The peers that are reached through relays and must only be sent end-to-end encrypted frames.
@@ -97,8 +111,8 @@ export interface EndToEndKey {
   /** A number from 0 to 255 that identifies the key in frames. */
   readonly epoch: number;
   /**
-   * Whether the peer is known to have the key. If not, this host sends with the key only after it
-   * has received a frame encrypted with it.
+   * Whether the peer is known to have installed this key. If false, this host does not encrypt with
+   * the key until it has received a frame that the peer encrypted with it.
    */
   readonly isReady: boolean;
 }
@@ -133,8 +147,8 @@ export type OverlayEvent =
   /** Acknowledges `renewKey`: the overlay transport can now decrypt with this epoch's key. */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /**
-   * The path to the neighbour may be down or its MTU may have shrunk. Triggers `testPath` on the
-   * overlay transports.
+   * The path to the neighbour may be down, or its MTU may have shrunk. In response, the mesh calls
+   * `testPath` on all transports of the connection.
    */
   | { readonly type: 'path-in-doubt'; readonly connId: number }
   /**
@@ -177,8 +191,8 @@ export interface OverlayTransport {
   /** The overlay transport's name in the `Overlays` feature, such as `sleeve`. */
   readonly name: string;
   /**
-   * Whether the overlay transport carries only some frames, so that the connection also needs a
-   * full transport.
+   * Whether this transport can carry only some of a connection's frames. A partial transport is not
+   * enough to establish a connection or keep it open.
    */
   readonly isPartial?: boolean;
   /**
@@ -191,7 +205,10 @@ export interface OverlayTransport {
    * `confirm` is called.
    */
   prepare(peering: OverlayConnectionParams): void;
-  /** Signals that the connection is in the topology, so heartbeats may start. */
+  /**
+   * Notifies the transport that the connection has been added to the topology. The transport may
+   * now send heartbeats and accept datagrams from the peer.
+   */
   confirm(connId: number): void;
   /**
    * Handles a control message that the peer's overlay transport sent over TCP. The content is
@@ -222,12 +239,16 @@ export interface OverlayTransport {
   /** Sets the MTU of the relayed path to the peer. It applies until the next key is installed. */
   setPairMtu?(peer: PeerName, mtu: number): void;
   /**
-   * Sets the next hop for each peer that receives the source's broadcasts through this router. The
+   * Tells the transport how to relay multicast frames that originate at `source`. `branches` maps
+   * each peer that receives those frames through this router to the next hop towards it. The
    * mapping is valid until the forwarding tables change.
    */
   setBranches?(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void;
   /** Forgets the MAC addresses of a peer that has been removed from the topology. */
   forgetPeer(peer: PeerName): void;
-  /** The callback for all events. It is set once, before any method is called. */
+  /**
+   * The callback through which the transport reports events. The mesh sets it once, before it calls
+   * any method.
+   */
   onEvent: (event: OverlayEvent) => void;
 }

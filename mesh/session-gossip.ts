@@ -20,8 +20,8 @@ import type { SessionManager } from './sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 
 /**
- * Channels whose messages a neighbour always validates before relaying. An invalid message on these
- * channels closes the session.
+ * Gossip channels on which an invalid message closes the session. Routers never pass on these
+ * channels' messages without validating them, so the neighbour itself must be at fault.
  */
 const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGEST_CHANNEL_NAME]);
 
@@ -43,8 +43,8 @@ export class SessionGossipAdapter {
   }
 
   /**
-   * Registers a channel that may send at any time. The returned sender wakes the runner after each
-   * message.
+   * Registers a gossip channel for a component that may send outside the mesh's own event handling.
+   * The returned sender calls `onPending` after each message, so that the message is sent promptly.
    */
   register(channel: PartialGossipChannel): GossipSender {
     const { gossip, onPending } = this.#deps;

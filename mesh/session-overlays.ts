@@ -27,11 +27,14 @@ export interface SessionTransportManagerDeps {
   readonly sessions: SessionManager;
   readonly topology: Topology;
   /**
-   * Returns the reason why traffic must be blocked for now, or null if it may flow (see
-   * `Mesh.dataHold`).
+   * Returns a message that explains why data traffic to newly connected peers must wait, or null if
+   * it may flow (see `Mesh.dataHold`).
    */
   readonly dataHold: () => string | null;
-  /** Called when a neighbour reports this host's observed address. */
+  /**
+   * Called when a neighbour reports the source address from which it receives this host's
+   * datagrams.
+   */
   readonly onSeen: (nowMs: number) => void;
 }
 
@@ -39,8 +42,9 @@ export class SessionTransportManager {
   readonly #options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>;
   readonly #deps: SessionTransportManagerDeps;
   /**
-   * The working transport of each connection that `dataHold` is blocking, by connection ID. BOUNDED
-   * by the number of sessions.
+   * Connections that are ready for data traffic but are being delayed by the `dataHold` callback.
+   * Maps each connection ID to the name of its working transport. BOUNDED by the number of
+   * sessions.
    */
   readonly #withheld = new Map<number, string>();
 
@@ -52,7 +56,10 @@ export class SessionTransportManager {
     this.#deps = deps;
   }
 
-  /** The reason why working links are being blocked, or null if no link is blocked. */
+  /**
+   * A message that explains why data traffic on some working connections is being delayed, or null
+   * if none is delayed.
+   */
   get dataHold(): string | null {
     return this.#withheld.size === 0 ? null : this.#deps.dataHold();
   }
@@ -125,7 +132,9 @@ export class SessionTransportManager {
     }
   }
 
-  /** Establishes the blocked links once `dataHold` allows traffic again. */
+  /**
+   * Marks the delayed connections as established once the `dataHold` callback allows data traffic.
+   */
   settle(nowMs: number): void {
     if (this.#withheld.size === 0 || this.#deps.dataHold() !== null) return;
     for (const [connId, overlay] of this.#withheld) {

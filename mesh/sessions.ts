@@ -76,20 +76,23 @@ export interface SessionManagerDeps {
   readonly log: RateLimitedLog;
   readonly view: SessionAdmissionMeshView;
   readonly names: PeerNameConflictResolver;
-  /** Asks the owner of this object to call `admission.flush` soon. */
+  /**
+   * Called when membership messages are waiting to be sent. The callback must arrange for
+   * `admission.flush` to be called soon.
+   */
   readonly onPending: () => void;
-  /** Asks the owner of this object to save the membership state to disk. */
+  /** Called when the membership state has changed and must be saved to disk. */
   readonly onMembersChanged: () => void;
   /** Called when the network password changes, which may mean that hosts were removed. */
   readonly onNewPassword: (nowMs: number) => void;
-  /** Receives socket actions: write, close and probe. */
+  /** Called when a socket needs to be written to, closed or checked for liveness. */
   readonly onAction: (action: MeshAction) => void;
   /** Called when a peer is admitted. Messages can be sent to the peer after this returns. */
   readonly onAdmitted: (session: AdmittedSession, cipher: DataCipher, nowMs: number) => void;
   readonly onMessage: (session: Session, tag: number, payload: Uint8Array, nowMs: number) => void;
   /**
-   * Receives rekey actions (see rekeying.ts). The owner must call `handleKeyReady` after
-   * `renew-key`.
+   * Called when a session's data key is being replaced (see rekeying.ts). For a `renew-key` action,
+   * the callback must install the new key and call `handleKeyReady` once that is done.
    */
   readonly onKey: (session: Session, action: RekeyAction) => void;
   /**
@@ -189,7 +192,10 @@ export class SessionManager {
     this.#drain(session, nowMs);
   }
 
-  /** Releases an inbound connection whose socket has been taken over by the join protocol. */
+  /**
+   * Discards the session for an inbound connection that turned out to be a `weave join` client. The
+   * join protocol takes over the socket.
+   */
   handleJoinClient(connId: number, nowMs: number): void {
     this.#gate.remove(connId);
     const session = this.table.get(connId);
@@ -213,7 +219,10 @@ export class SessionManager {
     }
   }
 
-  /** Returns the next timeout. `lastInputMs` is the time of the mesh's most recent input. */
+  /**
+   * Returns the next timer deadline, or null if there is none.
+   * @param lastInputMs The time of the most recent event, which is used as the current time.
+   */
   nextTimeout(lastInputMs: number): TimerDeadline | null {
     const next = earliestTimeout(this.#gate.nextTimeout(lastInputMs), this.table.nextTimeout());
     return earliestTimeout(next, this.admission.nextTimeout());
@@ -244,7 +253,8 @@ export class SessionManager {
   /** Marks the session as not carrying data in both directions. The session stays open. */
   handleHeld(session: AdmittedSession, reason: string, nowMs: number): void {
     session.established = false;
-    // `reason` suggests blocked ports, which is misleading if data has flowed before.
+    // If data has flowed on this session before, report a different message. The given `reason`
+    // suggests that a firewall blocks the UDP ports, which would then be misleading.
     session.lastFault =
       session.establishedMs === null
         ? { code: 'no-datagrams', text: reason }
@@ -336,8 +346,8 @@ export class SessionManager {
           ...(membersDigest === '' ? {} : { [MEMBERSHIP_DIGEST_FEATURE_KEY]: membersDigest }),
           ...buildAddressesFeature(socket.ownAddresses ?? [], this.#options.port),
         },
-        // Only announce open connections with protocol 3. Otherwise this router must behave like
-        // Weave Net 2.
+        // List the open connections in the handshake only if protocol 3 is enabled. With a lower
+        // maximum version, this router must send the same features as Weave Net 2.
         ...(outbound && maxVersion === 3 ? { latestFeatures: () => this.#connections() } : {}),
       },
       { random },
@@ -380,7 +390,10 @@ export class SessionManager {
     );
   }
 
-  /** Performs a session's pending actions. Must be called after every input to the session. */
+  /**
+   * Performs the actions that a session's connection has queued. Call this after every call that
+   * may change the connection.
+   */
   #drain(session: Session, nowMs: number): void {
     const { counters, onAction, onMessage, onKey } = this.#deps;
     for (;;) {
@@ -422,8 +435,8 @@ export class SessionManager {
   }
 
   /**
-   * Admits a session, in the order given in wire-protocol.md 3.12. `#drain` keeps polling the
-   * session afterwards.
+   * Registers a session that has passed the admission checks. The steps follow the order in
+   * wire-protocol.md 3.12. The caller must process the session's queued actions afterwards.
    */
   #admit(
     session: Session,
@@ -436,8 +449,8 @@ export class SessionManager {
     counters.add('handshakes-ok');
     if (!session.outbound) this.#gate.refundToken(session.remoteAddr, nowMs);
     const admitted = this.table.admit(session, introduction);
-    // Close the replaced session only now. The new session is already in the table, so the peer
-    // stays in the topology.
+    // Close the old session with this peer only after the new one is in the table. In the opposite
+    // order, the peer would briefly drop out of the topology.
     if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
     session.lastFault = this.#lastEnds.get(introduction.name) ?? null;
     this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
@@ -450,7 +463,8 @@ export class SessionManager {
   }
 
   /**
-   * Handles a `nameTaken` message, which is only accepted on sessions that were never established.
+   * Handles a message in which the peer says that another host already has this router's peer name.
+   * The message is ignored if the session has ever carried data.
    */
   #handleRefusal(session: Session, payload: Uint8Array, nowMs: number): void {
     if (session.establishedMs !== null) return;
@@ -472,7 +486,8 @@ export class SessionManager {
       type: 'close',
       connId: session.connId,
       code: reason.code,
-      // Reset the connection after cloning, because any buffered data may be stale.
+      // If this VM has been cloned, reset the connection instead of flushing it, because any
+      // buffered data may be stale.
       graceful: reason.byUs && reason !== MACHINE_CLONED,
     });
     counters.add(`connections-ended-${reason.code}`);

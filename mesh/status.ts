@@ -55,7 +55,8 @@ export interface ConnectionStatus {
   /** A sentence that explains why this overlay transport is in use. */
   readonly overlayReason: string | null;
   /**
-   * Why the preferred overlay transport is not in use, or null if it is or there is no transport.
+   * A message that explains why the preferred transport is not being used. It is null if the
+   * preferred transport is in use, or if the connection has no transport.
    */
   readonly overlayFault: string | null;
   readonly attributes: OverlayAttributes;

@@ -35,11 +35,15 @@ import { hashNumbers } from '../../core/crypto/digest.js';
 import { DecodeError } from '../../core/errors.js';
 import type { DigestComparableState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
-/** Feature map key whose value is a space-separated list of supported digest protocol versions. */
+/**
+ * The handshake feature in which a router lists the digest protocol versions that it supports,
+ * separated by spaces.
+ */
 export const DIGEST_SYNC_FEATURE_KEY = 'Digests';
 /**
- * The digest protocol version, which also covers the format in topology/changes-codec.ts. Peers
- * without this version receive complete states.
+ * The version of the digest comparison protocol. It also covers the encoding of topology changes in
+ * topology/changes-codec.ts. Peers that do not support this version are sent complete states
+ * instead of digests.
  */
 export const DIGEST_PROTOCOL_VERSION = '4';
 /** The gossip channel that carries digest messages. */
@@ -49,18 +53,22 @@ const STEPS = ['compare', 'ask', 'want', 'whole', 'others'] as const;
 type Step = (typeof STEPS)[number];
 
 /**
- * Target number of state parts per bucket. A mismatch transfers all digests in the bucket, so the
- * number of buckets grows with the state.
+ * The desired number of state parts in each hash bucket. When a bucket's checksum differs between
+ * two peers, all digests in that bucket are sent. The number of buckets therefore grows with the
+ * state, to keep each bucket small.
  */
 const PARTS_PER_BUCKET = 16;
 const MAX_BUCKETS = 1024;
-/** Maximum size of a digest message, about three times the size needed for MAX_PEERS parts. */
+/**
+ * Maximum size of a digest message. This is about three times the size of a message that lists one
+ * digest for every peer in the largest supported mesh.
+ */
 export const MAX_DIGEST_MESSAGE_BYTES = 512 * 1024;
 /** Maximum number of channels compared in one message. */
 const MAX_BATCHED_COMPARES = 16;
 /**
- * Maximum number of state parts that one pending message requests. Any remaining parts are found by
- * the next comparison.
+ * Maximum number of state parts to request in one queued message. Parts beyond this limit are
+ * requested after the next digest comparison.
  */
 const MAX_WANTED = 65_536;
 const NO_PARTS: DigestComparableState = { digests: () => new Map(), stateOf: () => null };
@@ -68,9 +76,12 @@ const NO_PARTS: DigestComparableState = { digests: () => new Map(), stateOf: () 
 interface Message {
   readonly step: Step;
   readonly channel: PartialGossipChannel | string;
-  /** The number of buckets. */
+  /** The number of hash buckets into which the digests are grouped. */
   readonly count: number;
-  /** Bucket numbers for `ask`, or the keys of the requested parts for `want`. */
+  /**
+   * In an `ask` message, the numbers of the buckets that differ. In a `want` message, the keys of
+   * the requested state parts.
+   */
   readonly chosen: ReadonlySet<number>;
   /** Names of the channels that have already been compared. */
   readonly done?: readonly string[];
@@ -81,7 +92,10 @@ interface Message {
  * current.
  */
 class PendingDigests implements GossipData {
-  /** Messages by step and channel. BOUNDED by the reply rate limit in gossip.ts. */
+  /**
+   * The queued messages, keyed by message type and channel name. BOUNDED by the rate limit on
+   * digest replies in gossip.ts.
+   */
   readonly #messages: ReadonlyMap<string, Message>;
 
   constructor(messages: ReadonlyMap<string, Message>) {
@@ -89,8 +103,8 @@ class PendingDigests implements GossipData {
   }
 
   /**
-   * Encodes the messages. Initial `compare` steps share one payload, because they rarely need a
-   * reply.
+   * Encodes the queued messages. The `compare` messages that start a comparison are batched into
+   * one payload. Every other message gets its own payload.
    */
   *encode(): Iterable<Uint8Array> {
     const all = [...this.#messages.values()];
@@ -139,7 +153,7 @@ export const createDigestCompareMessage = (channel: PartialGossipChannel, count 
 export const createCompareRemainingChannelsMessage = (done: readonly string[]): GossipData =>
   toGossipData({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
 
-/** Creates a `want` message, which requests parts that are known to differ at the neighbour. */
+/** Creates a `want` message, which asks a neighbour to send the state parts with the given keys. */
 export const createStatePartsRequest = (
   channel: PartialGossipChannel,
   keys: ReadonlySet<number>,
@@ -197,8 +211,8 @@ function respondToStep(
   const chosen = new Set<number>();
   if (channel?.parts === undefined) {
     reader.bytes(step === 'compare' ? 8 * count : reader.remaining);
-    // Request the complete state, because this router may be the only path to peers that use the
-    // channel.
+    // This router has no digests for the channel, so request the complete state. It may have to
+    // relay that state to peers that use the channel and have no other path.
     return { ...nothing, reply: toGossipData({ step: 'whole', channel: name, count, chosen }) };
   }
   const localDigests = channel.parts.digests();
@@ -220,8 +234,8 @@ function respondToStep(
   const wanted = new Set<number>();
   for (const [key, digest] of remoteDigests) {
     if (localDigests.get(key) !== digest) wanted.add(key);
-    // Also send parts that have no local digest. They may have been deleted, and the neighbour may
-    // have missed the deletion.
+    // If only the neighbour has this part, the part may have been deleted here. Ask the channel for
+    // it too, so that the neighbour learns of the deletion.
     if (!localDigests.has(key)) lacking.add(key);
   }
   const state = lacking.size === 0 ? null : channel.parts.stateOf(lacking);

@@ -36,7 +36,10 @@ interface OutgoingHead {
 interface Encoding {
   readonly head: OutgoingHead;
   readonly payloads: Iterator<Uint8Array>;
-  /** The memory that counts towards the queue's size until the last payload has been sent. */
+  /**
+   * The size of the data in bytes. It counts towards the size of the send queue until the last
+   * payload has been sent.
+   */
   readonly heldBytes: number;
 }
 
@@ -61,7 +64,7 @@ export class GossipSendQueue {
   readonly #unicasts: GossipMessage[] = [];
   #unicastBytes = 0;
   #unicastsInARow = 0;
-  /** Approximate memory used by the slots of all channels. */
+  /** The approximate number of bytes used by queued gossip and broadcasts on all channels. */
   #slotBytes = 0;
   /** The data currently being sent, which is encoded incrementally. */
   #encoding: Encoding | null = null;
@@ -114,8 +117,8 @@ export class GossipSendQueue {
   }
 
   /**
-   * Returns the next message to send, or null if there is none. A slot is emptied when its encoding
-   * starts, and later updates go into a new slot.
+   * Returns the next message to send, or null if the queue is empty. Updates that arrive while
+   * earlier data is being sent are queued separately, and are not merged into that data.
    */
   next(): GossipMessage | null {
     const slotMessage = this.#unicastsInARow < UNICASTS_PER_TURN ? null : this.#nextFromSlots();
@@ -170,7 +173,10 @@ export class GossipSendQueue {
     }
   }
 
-  /** Starts encoding the next non-empty slot. Returns false if all slots are empty. */
+  /**
+   * Takes the next queued gossip or broadcast and starts encoding it. Returns false if no channel
+   * has anything queued.
+   */
   #encodeSlot(): boolean {
     const found: [string, ChannelSlots] | undefined = this.#channels.entries().next().value;
     if (found === undefined) return false;

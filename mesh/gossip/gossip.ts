@@ -21,8 +21,8 @@ import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-message
 import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './surrogate-channel.js';
 
 /**
- * Maximum number of unknown gossip channels that this router relays. Real networks have at most two
- * unknown channels.
+ * Maximum number of gossip channels that this router relays for other peers without implementing
+ * them itself. In practice, a network has at most two such channels.
  */
 export const MAX_RELAY_ONLY_CHANNELS = 32;
 /** Maximum length of a channel name. Messages with longer names are dropped. */
@@ -32,23 +32,29 @@ export const MAX_PENDING_GOSSIP_BYTES = 256 * 1024 * 1024;
 /** How often the complete state of all channels is sent to random neighbours. */
 export const GOSSIP_INTERVAL_MS = 30_000;
 /**
- * Number of neighbours with which digests are compared in each gossip round. Those neighbours relay
- * any new state to the rest of the mesh.
+ * Number of neighbours with which this router compares digests during each periodic state
+ * synchronisation. Those neighbours relay any new state to the rest of the mesh.
  */
 const COMPARED_NEIGHBOURS = 4;
 /** Per-neighbour rate limit on digest replies, which can be as large as the complete state. */
 const DIGEST_REPLY_RATE = { capacity: 64, refillMs: 100 } as const;
 /**
- * Space reserved in a maximum-size frame for the tag, peer names, gob types and authentication tag.
+ * The number of bytes to allow for a gossip message's overhead when checking it against the maximum
+ * frame size. The overhead consists of the message tag, peer names, gob type information and
+ * authentication tag.
  */
 const ENVELOPE_BYTES = 1024;
 
-/** Routes for gossip, which use all connections whether or not their data path is established. */
+/**
+ * Routing lookups for gossip. Gossip may use any control connection, even one over which data
+ * traffic cannot flow yet.
+ */
 export interface GossipRoutes {
   /**
    * Returns the next hop to the peer, or undefined if there is no route.
-   * @param isOwn Whether the message originates here, in which case established links are
-   *   preferred. Relays do not apply this preference, because it could create loops.
+   * @param isOwn Whether this router created the message. If so, fully established connections are
+   *   preferred. Relayed messages do not get this preference, because it could create routing
+   *   loops.
    */
   unicastHop(destination: PeerName, isOwn?: boolean): PeerName | undefined;
   /** Returns the neighbours to which this router relays broadcasts from `source`. */
@@ -64,7 +70,10 @@ export interface GossipOptions {
 export interface GossipDeps {
   /** Returns the current routes, recalculating them if the topology has changed. */
   routes(): GossipRoutes;
-  /** Returns the neighbours that have few other links and might therefore miss random gossip. */
+  /**
+   * Returns the neighbours that have few connections. Gossip is always sent to them, because they
+   * could easily be missed when recipients are chosen at random.
+   */
   fewLinked(): readonly PeerName[];
   /** Returns the ID of the admitted connection to a neighbour. */
   connectionTo(peer: PeerName): number | undefined;
@@ -77,13 +86,22 @@ export class Gossip {
   readonly #deps: GossipDeps;
   /** Registered channels by name. BOUNDED by the number of components that use gossip. */
   readonly #channels = new Map<string, PartialGossipChannel>();
-  /** Relay-only channels by name. BOUNDED by MAX_RELAY_ONLY_CHANNELS. */
+  /**
+   * Channels that this router relays but does not implement, keyed by name. BOUNDED by
+   * MAX_RELAY_ONLY_CHANNELS.
+   */
   readonly #surrogates = new Map<string, RelayOnlyGossipChannel>();
   /** Outgoing queues by connection ID. BOUNDED by the number of admitted connections. */
   readonly #slots = new Map<number, GossipSendQueue>();
-  /** Reply rate limiters for the connections that support digests. BOUNDED like #slots. */
+  /**
+   * Rate limiters for digest replies, keyed by connection ID. Only connections that support digests
+   * have an entry. BOUNDED by the number of admitted connections.
+   */
   readonly #comparing = new Map<number, TokenBucket>();
-  /** Connections with pending data. BOUNDED like #slots. */
+  /**
+   * IDs of the connections that have gossip waiting to be sent. BOUNDED by the number of admitted
+   * connections.
+   */
   readonly #pending = new Set<number>();
   readonly #large = new LargeMessageQueue();
   readonly #counters = {
@@ -241,7 +259,8 @@ export class Gossip {
 
   #dispatch(connId: number, message: GossipMessage, nowMs: number): void {
     const { channel, source, payload } = message;
-    // Every pending message contains the name of its channel, so its length must be limited.
+    // Limit the length of channel names. Every queued message stores its channel name, so long
+    // names could be used to waste memory.
     if (channel.length > MAX_CHANNEL_NAME_LENGTH) {
       this.#counters['gossip-channel-name-too-long']++;
       return;
@@ -359,8 +378,9 @@ export class Gossip {
   }
 
   /**
-   * Queues data for random neighbours and for neighbours with few links.
-   * @param maxCompared For bulk data, the maximum number of neighbours to compare digests with.
+   * Queues data for random neighbours, and for all neighbours that have few connections.
+   * @param maxCompared The maximum number of digest comparisons to start. For bulk data, a
+   *   comparison replaces sending the data to a neighbour that supports digests.
    */
   #spreadGossip(
     name: string,
@@ -429,14 +449,16 @@ export class Gossip {
   }
 
   /**
-   * Returns the registered channel with this name, or else a relay-only (surrogate) channel.
-   * Returns undefined if there are too many relay-only channels.
+   * Returns the registered channel with this name. For an unregistered name, returns a channel that
+   * only relays messages, and creates it if necessary. Returns undefined if MAX_RELAY_ONLY_CHANNELS
+   * has been reached.
    */
   #channel(name: string, nowMs: number): PartialGossipChannel | undefined {
     const channel = this.#channels.get(name);
     if (channel !== undefined) return channel;
     if (this.#surrogates.size >= MAX_RELAY_ONLY_CHANNELS && !this.#surrogates.has(name)) {
-      // Evict idle relay-only channels, whose duplicate detection state has already expired.
+      // Make room by removing idle relay-only channels. This is safe, because the hashes that they
+      // keep for duplicate detection have expired.
       for (const { name: other, usedMs } of this.#surrogates.values()) {
         if (nowMs - usedMs > RELAY_DEDUP_WINDOW_MS) this.#surrogates.delete(other);
       }

@@ -55,9 +55,11 @@ export class LargeMessageQueue {
   }
 
   /**
-   * Picks the next connection in round-robin order. The returned `read` function yields the next
-   * chunk of that connection's message, or null at the end. It throws DecodeError if the rest of
-   * the message is malformed.
+   * Selects the next connection with a queued message, in round-robin order. Returns null if no
+   * message is queued.
+   *
+   * Call `read` on the result to get the next chunk of the message. `read` returns null after the
+   * last chunk, and throws DecodeError if the rest of the message is malformed.
    */
   next(): {
     readonly connId: number;

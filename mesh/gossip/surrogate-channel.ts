@@ -9,20 +9,27 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /**
- * How long a payload's hash is remembered for duplicate detection. Peers resend their complete
- * state every 30 s, and those repeats must be relayed.
+ * How long the hash of a relayed payload is remembered for duplicate detection. It must not be
+ * longer, because peers resend their complete state every 30 seconds and those repeats must be
+ * relayed.
  */
 export const RELAY_DEDUP_WINDOW_MS = 30_000;
 /** Maximum number of payload hashes remembered. The oldest are evicted first. */
 export const MAX_SEEN_PAYLOAD_HASHES = 4096;
-/** Maximum total size of the payloads in one pending slot. The oldest are dropped first. */
+/**
+ * Maximum total size of the payloads that are merged into one entry of a neighbour's send queue.
+ * The oldest payloads are dropped first.
+ */
 export const MAX_SURROGATE_PENDING_BYTES = 16 * 1024 * 1024;
-/** Maximum number of payloads in one pending slot. The oldest are dropped first. */
+/**
+ * Maximum number of payloads that are merged into one entry of a neighbour's send queue. The oldest
+ * payloads are dropped first.
+ */
 export const MAX_PENDING_RELAY_PAYLOADS = 256;
 
 /**
- * A list of opaque payloads, which cannot be merged into one. BOUNDED by MAX_PENDING_BYTES and
- * MAX_PENDING_RELAY_PAYLOADS.
+ * Gossip payloads that this router relays without parsing. They cannot be combined, so they are
+ * kept as a list. BOUNDED by MAX_SURROGATE_PENDING_BYTES and MAX_PENDING_RELAY_PAYLOADS.
  */
 export class OpaqueGossipData implements GossipData {
   readonly #payloads: Uint8Array[];
@@ -41,7 +48,10 @@ export class OpaqueGossipData implements GossipData {
     return this.#bytes;
   }
 
-  /** Returns a new list, because several neighbours' queues may share both inputs. */
+  /**
+   * Concatenates the two payload lists into a new object. Neither list is modified, because the
+   * send queues of other neighbours may refer to them.
+   */
   merge(other: GossipData): OpaqueGossipData {
     const merged = new OpaqueGossipData(new Uint8Array(0));
     merged.#payloads.pop();

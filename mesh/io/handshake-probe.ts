@@ -83,8 +83,9 @@ export function probeHandshake(
       socket.destroySoon();
       resolve(answer);
     };
-    // With `--max-protocol-version 2`, both ends may wait for the other's password proof until the
-    // timeout. Treat that as success, because the router responded and did not refuse the probe.
+    // With `--max-protocol-version 2`, each end may wait for the other to prove the password until
+    // the probe times out. So if a protocol version was agreed, count the timeout as success: the
+    // router responded and did not refuse the probe.
     const giveUp = (): void => end({ type: handshake.version === null ? 'silent' : 'accepted' });
     const timer = setTimeout(giveUp, LIMIT_MS);
     socket.once('connect', () => {

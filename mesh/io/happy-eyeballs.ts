@@ -9,7 +9,10 @@ import type { Socket } from 'node:net';
 
 export const CONNECTION_ATTEMPT_DELAY_MS = 250;
 
-/** Ranks errors by how much they reveal about the remote host. Unlisted errors rank highest. */
+/**
+ * Ranks connection errors by how informative they are. When all attempts fail, the error with the
+ * highest rank is reported. Errors that are not listed here have the highest rank.
+ */
 const ERROR_RANKS: Readonly<Record<string, number>> = {
   // These errors are local: this host has no address or route in that family.
   ENETUNREACH: 0,
@@ -71,7 +74,8 @@ export class HappyEyeballs {
     this.#next += 1;
     const socket = open(address);
     const fail = (error: Error): void => this.#handleFailure(socket, error, address);
-    // The error listener stays attached, but does nothing once the attempt has ended.
+    // Keep this listener for the life of the socket. It ignores errors that occur after the
+    // connection attempt has ended.
     socket.on('error', fail);
     this.#attempts.set(
       socket,

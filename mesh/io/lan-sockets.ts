@@ -19,7 +19,10 @@ const LAN_PORT = 6785;
 
 export interface LanDiscoverySocketsDeps {
   readonly onDatagram: (bytes: Uint8Array, source: Ip) => void;
-  /** Whether an interface belongs to the overlay and must not be used for discovery. */
+  /**
+   * Returns whether a network interface is part of the overlay. Such interfaces are not used for
+   * discovery.
+   */
   readonly isExcluded: (interfaceName: string) => boolean;
   readonly log: Logger;
 }
@@ -112,7 +115,8 @@ export class LanDiscoverySockets {
     const sender = createSocket(isIpv6(ip) ? 'udp6' : 'udp4');
     sender.on('error', (error) => {
       this.#logFailure('failed to send multicast discovery announcement', error, ip);
-      // Close the failed socket. The next announcement creates a new one.
+      // Close the failed socket, unless it has already been replaced. A new socket is created when
+      // the next announcement is sent.
       if (this.#senders.get(ip) !== sender) return;
       this.#senders.delete(ip);
       sender.close();

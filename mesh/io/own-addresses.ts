@@ -13,8 +13,9 @@ import {
 import { sourceAddress } from '../../sys/udp/udp-pair.js';
 
 /**
- * Addresses from the documentation ranges (RFC 5737, RFC 3849), which are used to look up the
- * source address of the default route.
+ * One IPv4 and one IPv6 address from the ranges reserved for documentation (RFC 5737, RFC 3849).
+ * They normally match only the default route, so a route lookup for them yields that route's source
+ * address.
  */
 const DEFAULT_ROUTE_PROBES = ['192.0.2.1', '2001:db8::1'].map(parseIp);
 
@@ -35,8 +36,9 @@ export function listInterfaceAddresses(): LocalIpv6Address[] {
 }
 
 /**
- * Returns the addresses to advertise on a connection: those of the connection's interface, and the
- * source addresses of the default routes. Other addresses may belong to container networks.
+ * Returns the local addresses to advertise to the peer on a connection. These are the addresses of
+ * the connection's network interface, plus the source addresses of the default routes. Other local
+ * addresses are left out, because they may belong to container networks.
  * @param configured The addresses from `--host`, which take precedence if there are any.
  * @param local The local address of the connection.
  */

@@ -25,7 +25,10 @@ export interface MeshRunnerDeps {
   readonly tcp: TcpTransport;
   readonly clock: Clock;
   readonly log: Logger;
-  /** Called after the mesh has stopped because this router lost its peer name to another host. */
+  /**
+   * Called when another host turns out to own this router's peer name. The mesh has already stopped
+   * by then.
+   */
   readonly onNameLost: (holder: PeerNameOwner) => void;
   readonly onMembersChanged: () => void;
   /** Called when the configured peers or known neighbours change and should be persisted. */
@@ -62,7 +65,10 @@ export class MeshRunner {
   readonly #silent = new Map<number, string>();
   /** Join clients by connection ID. BOUNDED by the join protocol's own connection limit. */
   readonly #joinClients = new Map<number, JoinClientHandler>();
-  /** Additional counter sources. BOUNDED by the number of router components. */
+  /**
+   * Functions that return other components' counters for the mesh status. BOUNDED by the number of
+   * components that call `addCounters`.
+   */
   readonly #moreCounters: (() => Readonly<Record<string, number>>)[] = [];
   #timer: NodeJS.Timeout | null = null;
   #pumping = false;
@@ -165,7 +171,10 @@ export class MeshRunner {
     return this.#deps.mesh.hasLeftPermanently(peer);
   }
 
-  /** Registers a second protocol on the mesh port, selected by its greeting. Call at most once. */
+  /**
+   * Lets `weave join` clients connect to the mesh's TCP port. Their connections are recognised by
+   * the first bytes that they send. Call this at most once.
+   */
   acceptJoinClients(protocol: JoinProtocol): void {
     this.#joinProtocol = protocol;
   }
@@ -215,8 +224,9 @@ export class MeshRunner {
   }
 
   /**
-   * Hands an inbound connection to the join protocol if its first chunk starts with that protocol's
-   * greeting. Returns null otherwise.
+   * Checks whether a new inbound connection is from a `weave join` client, by comparing its first
+   * bytes with the join protocol's greeting. Returns the handler for the client, or null for any
+   * other connection.
    */
   #detectJoinClient(connId: number, chunk: Uint8Array): JoinClientHandler | null {
     const remoteAddr = this.#silent.get(connId);
@@ -239,7 +249,10 @@ export class MeshRunner {
     return client;
   }
 
-  /** Schedules a single poll of the mesh for later in this event loop iteration. */
+  /**
+   * Schedules the mesh's pending work to run later in this event loop iteration. Repeated calls
+   * schedule it only once.
+   */
   #schedule(): void {
     if (this.#scheduled || this.#pumping) return;
     this.#scheduled = true;
@@ -249,12 +262,15 @@ export class MeshRunner {
     });
   }
 
-  /** Passes one input to the mesh and performs all resulting actions. */
+  /**
+   * Calls `input`, which delivers an event to the mesh state machine, and then performs all the
+   * actions that the mesh has queued.
+   */
   #run(input: () => void): void {
     if (this.#stopped) return;
     input();
-    // An action such as a failed write can trigger another input while the loop below is already
-    // running.
+    // This method can be re-entered, for example when a failed write closes a socket. The outer
+    // call is then already performing actions, and will pick up the new ones.
     if (this.#pumping) return;
     this.#pumping = true;
     try {
@@ -309,9 +325,9 @@ export class MeshRunner {
     if (next === null) return;
     const sleepMs = Math.min(Math.max(0, next.atMs - clock.nowMs()), MAX_SLEEP_MS);
     const handleTimeout = (): void => this.#run(() => mesh.handleTimeout(clock.nowMs()));
-    // Round up, because a timer that fires early would have to be set again. setImmediate lets
-    // pending socket data be read first, so that peers do not appear dead after this process has
-    // stalled.
+    // Round the delay up, because a timer that fires early would have to be set again. Use
+    // setImmediate so that pending socket data is read before timeouts are checked. Otherwise,
+    // healthy peers would appear dead after this process has stalled.
     this.#timer = setTimeout(() => setImmediate(handleTimeout), Math.ceil(sleepMs));
   }
 }

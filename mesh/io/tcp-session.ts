@@ -12,21 +12,28 @@ import { getUnacknowledgedBytes, readTcpAckState } from '../../sys/tcp-queue.js'
  * still reading.
  */
 const SLICE_BYTES = 64 * 1024;
-/** How long one peer's input may be processed before yielding to the event loop. */
+/** How long to process data from one socket before yielding to the event loop. */
 const TIME_SLICE_MS = 5;
-/** Number of bytes processed between checks of the time budget. */
+/**
+ * Received data is processed in pieces of this many bytes. After each piece, the elapsed time is
+ * checked against TIME_SLICE_MS.
+ */
 const PIECE_BYTES = 4096;
 /**
- * Maximum size of the write queue. It has room for the largest message plus the messages that are
- * sent regardless of backpressure.
+ * Maximum size of a socket's write queue. The connection is closed if the queue grows beyond it.
+ * The limit leaves room for the largest message, plus the messages that are sent even while the
+ * socket is blocked.
  */
 export const MAX_WRITE_QUEUE_BYTES = 32 * 1024 * 1024;
 /** A blocked socket that accepts no data for this long is closed. */
 export const WRITE_STALL_TIMEOUT_MS = 60_000;
-/** Number of unacknowledged retransmissions after which a probed connection is considered dead. */
+/**
+ * A liveness check declares a connection dead after this many unacknowledged TCP retransmissions.
+ */
 const MAX_RETRANSMISSIONS = 2;
 /**
- * How long a probed peer may go without acknowledging data, even if there were few retransmissions.
+ * The final liveness check declares a connection dead if the peer has acknowledged no data for this
+ * long, regardless of the number of retransmissions.
  */
 const SILENT_MS = 5_000;
 /** How long a clean close may take before the socket is destroyed. */
@@ -51,7 +58,7 @@ export class TcpSession {
   readonly #socket: Socket;
   readonly #options: TcpSessionOptions;
   readonly #events: TcpSessionEvents;
-  /** Data not yet passed to the socket. BOUNDED by MAX_PENDING_BYTES. */
+  /** Data that has not been passed to the socket yet. BOUNDED by MAX_WRITE_QUEUE_BYTES. */
   readonly #queue: Uint8Array[] = [];
   #queuedBytes = 0;
   #socketFull = false;
@@ -74,8 +81,8 @@ export class TcpSession {
   }
 
   /**
-   * Whether writes are pending. While they are, gossip should be held back so that updates can
-   * merge.
+   * Whether the socket has a backlog of unwritten data. While this is true, the caller should delay
+   * gossip so that queued updates can be merged.
    */
   get blocked(): boolean {
     return this.#socketFull || this.#queue.length > 0;
@@ -108,7 +115,8 @@ export class TcpSession {
       this.#socket.resetAndDestroy();
       return;
     }
-    // Remaining input must be read and discarded: unread bytes would turn the close into a reset.
+    // Keep reading and discarding incoming data. If a socket is closed with unread data, the kernel
+    // resets the connection instead of closing it cleanly.
     this.#socket.resume();
     this.#closeTimer = setTimeout(() => this.#socket.destroy(), CLOSE_GRACE_MS);
     this.#fill();

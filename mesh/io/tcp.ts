@@ -24,13 +24,13 @@ import { createListenError, describeDialFailure, type SocketFailure } from './so
 import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
 
 /**
- * Idle time before the kernel sends TCP keepalive probes. Heartbeats are twice as frequent, so
- * probes are only sent when heartbeats stop.
+ * Idle time before the kernel sends TCP keepalive probes. The mesh's own heartbeats are sent twice
+ * as often, so keepalive probes are only sent if the heartbeats stop.
  */
 const KEEPALIVE_MS = 60_000;
 /** TCP connect timeout. The kernel sends four SYNs within this time. */
 export const CONNECT_TIMEOUT_MS = 10_000;
-/** Interval between checks for whether a probed peer has acknowledged the outstanding data. */
+/** How often `probe` checks whether the peer has acknowledged the outstanding TCP data. */
 const PROBE_MS = 1_500;
 const PROBES = 8;
 /** The listen(2) backlog. */
@@ -65,7 +65,7 @@ export interface TcpEndpoints {
   readonly connId: number;
   readonly localAddr: string;
   readonly remoteAddr: string;
-  /** The dialer's target key for an outbound connection (see `DialAction`). */
+  /** For an outbound connection, the key that identifies the dialled target (see `DialAction`). */
   readonly target?: string;
   /** Local addresses to advertise to the peer. */
   readonly ownAddresses: readonly Ip[];
@@ -186,10 +186,10 @@ export class TcpTransport {
   }
 
   /**
-   * Returns the source address for a connection, or null to let the kernel choose. For IPv6 the
-   * address is always explicit, because the kernel might choose a temporary address.
-   * @throws {WeaveError} With code `ENETUNREACH`, or `EAFNOSUPPORT` if only the other family is
-   *   configured.
+   * Returns the source address for an outbound connection, or null to let the kernel choose. An
+   * IPv6 source address is always chosen here, because the kernel might pick a temporary address.
+   * @throws {WeaveError} With code `ENETUNREACH` if there is no route, or `EAFNOSUPPORT` if no
+   *   configured local address is in the remote address's family.
    */
   #localIpFor(remoteIp: Ip): Ip | null {
     const { addresses } = this.#options;
@@ -200,8 +200,8 @@ export class TcpTransport {
   }
 
   /**
-   * Writes to a connection. Returns false if the socket is now blocked, in which case `onWritable`
-   * follows.
+   * Queues bytes for sending on a connection. Returns false if the socket is now blocked. In that
+   * case, `onWritable` is called once the backlog has been written.
    */
   write(connId: number, bytes: Uint8Array): boolean {
     const session = this.#sessions.get(connId);
@@ -215,7 +215,8 @@ export class TcpTransport {
   }
 
   /**
-   * Aborts all dial attempts, which would otherwise keep using their old source address and route.
+   * Aborts all connection attempts in progress. Call this after a network change, because the
+   * attempts would otherwise keep using the old source address and route.
    */
   abortDials(): void {
     for (const attempt of [...this.#dialling]) attempt.giveUp();

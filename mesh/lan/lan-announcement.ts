@@ -34,8 +34,8 @@ export interface LanAnnouncement {
 }
 
 /**
- * Derives the secret 32-byte HMAC key from the network's PSK, which is null if there is no
- * password.
+ * Derives the secret 32-byte HMAC key for announcements from the network's pre-shared key. If the
+ * network has no password, `psk` is null and the key is all zeros.
  */
 export function deriveLanAnnouncementKey(psk: Uint8Array | null): Uint8Array {
   if (psk === null || psk.length === 0) return new Uint8Array(KEY_BYTES);

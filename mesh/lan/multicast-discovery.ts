@@ -27,7 +27,7 @@ export interface MulticastDiscoveryDeps {
 export type MulticastDiscoveryAction =
   | { readonly type: 'announce'; readonly bytes: Uint8Array }
   | { readonly type: 'connect'; readonly item: ResolvedTarget }
-  /** Removes the dial target with this `text`. */
+  /** Asks the caller to stop dialling the target that `text` identifies. */
   | { readonly type: 'forget'; readonly text: string };
 
 /**
@@ -45,8 +45,8 @@ const FIRST_COUNT = 3;
 /** How long a silent neighbour is remembered. This tolerates three lost announcements in a row. */
 const EXPIRY_MS = 3.5 * INTERVAL_MS;
 /**
- * How long copies of one announcement are accepted from the sender's other addresses. Later copies
- * are treated as replays.
+ * A router sends the same announcement from each of its addresses. Copies that arrive within this
+ * time are accepted as additional addresses of the sender. Later copies are treated as replays.
  */
 const SAME_WITHIN_MS = 1_000;
 /** Maximum number of neighbours remembered. On a larger network, gossip finds the rest. */
@@ -65,7 +65,10 @@ interface Neighbour {
   heardMs: number;
   /** Source addresses of the announcements, usually one per family. BOUNDED by MAX_IPS. */
   ips: readonly Ip[];
-  /** The dial target for this neighbour, or null once the neighbour is in the mesh. */
+  /**
+   * The string that identifies this neighbour in the dialer's list of targets. It is null if the
+   * neighbour is already in the mesh and need not be dialled.
+   */
   text: string | null;
 }
 
@@ -120,7 +123,10 @@ export class MulticastDiscovery {
     this.#expire(nowMs);
   }
 
-  /** Processes a received announcement. A copy arrives from each of the sender's addresses. */
+  /**
+   * Processes a received announcement. The same announcement arrives several times, once from each
+   * of the sender's addresses.
+   */
   handleDatagram(bytes: Uint8Array, source: Ip, nowMs: number): void {
     if (!this.#withinRateLimit(nowMs)) return;
     let announcement: ReturnType<typeof decodeLanAnnouncement>;
@@ -162,8 +168,8 @@ export class MulticastDiscovery {
     if (neighbour.text !== null && neighbour.text !== text) this.#forget(neighbour);
     if (text === null || (neighbour.text === text && !isAdditionalAddress)) return;
     neighbour.text = text;
-    // Omit the port if it equals the local port. The dialer then treats an inbound connection from
-    // that host as sufficient.
+    // Omit the port if it equals this router's own port. For a target without a port, the dialer
+    // does not dial if that host has already connected to this router.
     const isLocalPort = port === this.#options.port;
     this.#actions.push({ type: 'connect', item: { text, ips, port: isLocalPort ? null : port } });
   }

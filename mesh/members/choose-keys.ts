@@ -6,22 +6,24 @@ export interface TrustedKeySelection {
   /** The trusted identity for each peer name. */
   readonly byName: Map<PeerName, MemberIdentity>;
   /**
-   * Identities that are still trusted although another key for the same name has a higher
-   * generation.
+   * Trusted identities whose peer name is also claimed by another key with a higher generation
+   * number. They remain trusted for now.
    */
   readonly challenged: readonly MemberIdentity[];
   /**
-   * The highest generation of any other key that claims the local peer name, or -1 if there is
-   * none.
+   * The highest generation number among the other keys that claim this host's peer name, or -1 if
+   * no other key claims the name.
    */
   readonly rivalTurn: number;
 }
 
 /**
- * Selects the trusted key for each peer name. The candidates are the key with the highest
- * generation and the currently trusted key, and the candidate that this host learned first wins. A
- * reinstalled host is therefore accepted eventually, but no member can take the name of a running
- * host by claiming a high generation.
+ * Selects which key to trust for each peer name, since several keys may claim the same name.
+ *
+ * There are at most two candidates: the currently trusted key, and the key with the highest
+ * generation number. The candidate that this host learned first wins. A member therefore cannot
+ * take a running host's name just by claiming a high generation. A reinstalled host is accepted
+ * once its old key has been dropped from `currentKeys`.
  * @param members All member identities by host ID, in the order in which they were learned.
  * @param currentKeys The currently trusted identity for each peer name.
  */

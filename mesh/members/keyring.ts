@@ -6,8 +6,8 @@ export interface MemberKeyring {
   /** The local host's key pair. */
   readonly hostKey: HostKey;
   /**
-   * Returns a peer's 64-byte public key, or null for a legacy peer or a peer whose identity has not
-   * arrived yet.
+   * Returns a peer's 64-byte public key. Returns null if the peer runs Weave Net 2, which has no
+   * host keys, or if its key has not been received yet.
    */
   keyOf(name: PeerName): Uint8Array | null;
 }

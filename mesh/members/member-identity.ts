@@ -1,14 +1,17 @@
 /**
- * Defines the record that the network keeps for each member, and its encoding:
+ * Defines the record that the network keeps for each member host. A record has three parts, which
+ * are encoded in this order (sizes are in bytes):
  *
- *   identity        name 6 ‖ public key 64 ‖ key generation u48 ‖ name of the admitting host 6
- *   admission tag   16 bytes, or all zeros if there is no tag
- *   vote            version u48 ‖ count u8, list aliases 8 each ‖ signature 64 (version 0: no vote)
+ *   identity        name 6 ‖ public key 64 ‖ key generation 6 ‖ name of the admitting host 6
+ *   admission tag   16, all zeros if there is no tag
+ *   vote            version 6 ‖ count 1 ‖ count × list alias 8 ‖ signature 64
  *
- * Identities are not signed. The admission tag is a MAC over the host ID, which commits to the name
- * and the key. It proves that a host that knows the membership list's secret admitted this member.
- * Listed members need no tag. A vote is a host's signed statement of which membership list it uses.
- * Votes resolve conflicts between two lists.
+ * The identity is not signed. The admission tag is a MAC over the host ID, which is a hash of the
+ * name and the key. The tag proves that the member was admitted by a host that knows the membership
+ * list's secret. Members that are on the list need no tag.
+ *
+ * A vote is a host's signed statement of which membership list it uses. Votes resolve conflicts
+ * between two lists. A missing vote is encoded as version 0 with no further fields.
  */
 import { createHmac } from 'node:crypto';
 import { ByteReader, ByteWriter, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
@@ -24,7 +27,10 @@ import type { SignatureVerifier } from './keyring.js';
 
 const ADMISSION_TAG_BYTES = 16;
 const LIST_ALIAS_BYTES = 8;
-/** Maximum number of membership lists in a vote: the host's current list and its predecessors. */
+/**
+ * Maximum number of membership lists that a host's vote can name. A vote names the list that the
+ * host currently uses, followed by the lists that it used before.
+ */
 export const MAX_LISTS_PER_VOTE = 4;
 const ADMISSION_TAG_LABEL = encodeUtf8('weave-net 3 let in');
 const VOTE_LABEL = 'weave-net 3 vote';
@@ -34,8 +40,8 @@ export interface MemberIdentity {
   readonly name: PeerName;
   readonly publicKey: Uint8Array;
   /**
-   * The key generation, which orders several keys that claim the same peer name. A host increments
-   * its generation to show that it is still running.
+   * A counter that decides between several keys that claim the same peer name. When another key
+   * claims its name, a host raises this counter to show that it is still running.
    */
   readonly turn: number;
   /**
@@ -43,7 +49,10 @@ export interface MemberIdentity {
    * network password. This field is not authenticated.
    */
   readonly letInBy: PeerName;
-  /** The host ID (see `computeHostId`) in hex. It is derived, so it is not encoded. */
+  /**
+   * The host ID in hex (see `computeHostId`). It is not serialised, because it can be computed from
+   * the name and the public key.
+   */
   readonly id: string;
 }
 
@@ -51,7 +60,7 @@ export interface MembershipVote {
   /** The version of the vote. It starts at 1 and increases with every change. */
   readonly version: number;
   /**
-   * Aliases of the membership lists that the host has adopted, newest first. BOUNDED by
+   * Short identifiers of the membership lists that the host has adopted, newest first. BOUNDED by
    * MAX_LISTS_PER_VOTE.
    */
   readonly follows: readonly string[];
@@ -60,7 +69,10 @@ export interface MembershipVote {
 
 export interface MemberRecord {
   readonly card: MemberIdentity;
-  /** The admission tag (see `markOf`), or an empty string if there is none. */
+  /**
+   * The MAC that proves that this host was admitted to the network (see `computeAdmissionTag`), or
+   * an empty string if the host has none.
+   */
   readonly mark: string;
   readonly vote: MembershipVote | null;
 }

@@ -49,18 +49,21 @@ const RETRY_MS = 30_000;
 /** Minimum interval between two digest announcements. */
 const DIGEST_PAUSE_MS = 200;
 /**
- * How often the reachable member with the lowest peer name adds recently joined hosts to the
- * membership list.
+ * How often recently joined hosts are added to the signed membership list. Only one host does this:
+ * the reachable member with the lowest peer name.
  */
 const LIST_UPDATE_INTERVAL_MS = 3600_000;
 /** Per-neighbour rate limit, applied separately to requests and responses. */
 const RATE_LIMIT = { capacity: 20, refillMs: 50 };
 /**
- * Minimum interval between increments of the local key generation while another key claims the
- * local peer name.
+ * When another key claims this host's peer name, the host defends the name by raising its key
+ * generation number. This is the minimum interval between two such increases.
  */
 const GENERATION_INTERVAL_MS = 2_000;
-/** How long a host has to defend its name by announcing a higher key generation. */
+/**
+ * When another key claims a host's peer name, the host has this long to announce a higher key
+ * generation number. Otherwise it loses the name.
+ */
 const NAME_DEFENCE_TIMEOUT_MS = 5_000;
 
 /** The handshake feature that carries the digest of the sender's membership state. */
@@ -94,17 +97,23 @@ interface Neighbour {
   readonly connId: number;
   /** The neighbour's member record. The handshake has authenticated its name and key. */
   self: MemberRecord;
-  /** The state of the admission exchange, or null once the session has started. */
+  /**
+   * The progress of the membership check for this neighbour. It is null after the neighbour has
+   * passed the check and its session has started.
+   */
   admission: AdmissionExchange | null;
   /** The digest of the neighbour's membership state. */
   digest: string;
   sentDigest: string;
-  /** The version of the local vote that was last sent to the neighbour. */
+  /** The version of this host's membership vote that was last sent to the neighbour. */
   sentVoteVersion: number;
   /** The time at which the last request was sent to the neighbour. */
   askedMs: number;
   settledDigest: string;
-  /** The cursor at which the neighbour's last response ended (see `MembershipRequest.after`). */
+  /**
+   * The pagination cursor for the next request to this neighbour, or 0 to start from the beginning
+   * (see `MembershipRequest.after`).
+   */
   after: number;
   readonly requests: TokenBucket;
   readonly responses: TokenBucket;
@@ -116,7 +125,10 @@ interface AdmissionExchange {
   ask: MembershipRequest | null;
   hasResponded: boolean;
   hasReceivedResponse: boolean;
-  /** Whether the peer has already refused this host once, before it received the local state. */
+  /**
+   * Whether the peer has refused this host once already. The first refusal is not final, because
+   * the peer may not have seen this host's membership state yet.
+   */
   isRefused: boolean;
 }
 
@@ -125,7 +137,10 @@ export class MembershipExchange {
   /** Neighbours by connection ID. BOUNDED by the number of sessions. */
   readonly #neighbours = new Map<number, Neighbour>();
   #hasChanged = false;
-  /** Whether there has been any input since the last call to `settle`. */
+  /**
+   * Whether a message, connection event or membership change has occurred since `settle` was last
+   * called.
+   */
   #isDue = false;
   /** The neighbour whose response is pending, or null if there is none. */
   #asked: Neighbour | null = null;
@@ -133,14 +148,15 @@ export class MembershipExchange {
   #lastDigestMs = Number.NEGATIVE_INFINITY;
   #listAtMs = Number.NEGATIVE_INFINITY;
   /**
-   * The time at which to increment the local key generation, or Infinity if no other key claims the
-   * local peer name.
+   * The time at which this host will next raise its key generation number to defend its peer name.
+   * It is Infinity if no other key claims the name.
    */
   #claimAtMs = Number.POSITIVE_INFINITY;
   #isNameDisputed = false;
   /**
-   * Trusted keys that a higher key generation has challenged, each with the time at which it loses
-   * its name. BOUNDED by the number of members.
+   * Peer names that are disputed, because a key with a higher generation number claims them. Each
+   * entry holds the currently trusted identity and the time at which it will lose the name. BOUNDED
+   * by the number of members.
    */
   #challenges = new Map<PeerName, { readonly trusted: MemberIdentity; readonly endMs: number }>();
   #nextMs = Number.POSITIVE_INFINITY;
@@ -228,8 +244,8 @@ export class MembershipExchange {
   }
 
   /**
-   * Sends any messages that are due. Call it after each input and at the time that `nextTimeout`
-   * returns.
+   * Runs expired timers and sends any membership messages that are due. Call this after every
+   * message, connection event or membership change, and at the time that `nextTimeout` returns.
    */
   settle(nowMs: number): void {
     if (!this.#isDue && nowMs < this.#nextMs) return;
@@ -295,8 +311,8 @@ export class MembershipExchange {
   }
 
   /**
-   * Continues the admission exchange with a peer that this host accepts.
-   * @param theirs The reason that the peer gave if it has just refused this host, otherwise null.
+   * Continues the membership check after this host has recognised the peer as a member.
+   * @param theirs If the peer has just refused this host, the reason that it gave. Otherwise null.
    */
   #accept(
     from: Neighbour,
@@ -321,9 +337,9 @@ export class MembershipExchange {
   }
 
   /**
-   * Continues the admission exchange with a peer that this host refuses.
-   * @param context.isLast Whether the peer has already sent all its state and is still not a
-   *   member.
+   * Continues the membership check when this host does not recognise the peer as a member.
+   * @param context.isLast Whether the peer has already sent its membership state, so that no
+   *   further message can change the result.
    */
   #refuse(
     from: Neighbour,
@@ -381,8 +397,9 @@ export class MembershipExchange {
   }
 
   /**
-   * Releases the name of each challenged key whose host has not announced a higher generation in
-   * time.
+   * Stops trusting keys that failed to defend their peer name. When another key claims a name with
+   * a higher generation number, the current owner must announce an even higher one within
+   * NAME_DEFENCE_TIMEOUT_MS.
    */
   #expireChallenges(nowMs: number): void {
     const { members } = this.#deps;
@@ -403,8 +420,9 @@ export class MembershipExchange {
   }
 
   /**
-   * Defends the local peer name by incrementing the key generation. The first increment is
-   * immediate, because the competing key usually belongs to an earlier installation of this host.
+   * Defends this host's peer name against another key that claims it, by raising the local key's
+   * generation number. The first increase happens immediately, because the other key usually
+   * belongs to an earlier installation of this host.
    */
   #keepName(nowMs: number): void {
     const waitMs = this.#isNameDisputed ? GENERATION_INTERVAL_MS : 0;
@@ -516,8 +534,8 @@ export class MembershipExchange {
       return { kind: 'tell', hasMore: true, roster, hosts: members.supportingVotes() };
     }
     const own = computeMemberBucketDigests(members.hosts(), parts.length);
-    // Omit the local record during admission. The peer adds it itself once it has admitted this
-    // host.
+    // During the membership check, leave this host's own record out of the response. The peer adds
+    // that record itself once it has admitted this host.
     const isIntroduced = to.admission === null;
     const { id: localId } = members.own.card;
     const differing = [...members.hosts().values()].filter(({ card: { id } }) => {

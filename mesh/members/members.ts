@@ -58,20 +58,22 @@ import {
 import type { MembershipRefusalReason } from './messages.js';
 
 /**
- * Maximum number of votes that decide between two conflicting membership lists. The voters with the
- * lowest host IDs are used, so that every host counts the same votes.
+ * When two membership lists conflict, hosts choose between them by counting signed votes. This is
+ * the maximum number of votes counted. The voters with the lowest host IDs are used, so that every
+ * host counts the same votes.
  */
 export const MAX_DECIDING_VOTES = 11;
-/** How long after joining a host is added to the membership list. */
+/** How long a new host must have been a member before it is added to the signed membership list. */
 const LISTING_DELAY_MS = 24 * 3600_000;
 /**
- * Maximum increase in the number from one membership list to the next. The limit prevents a single
- * host from exhausting the numbers.
+ * The maximum amount by which a received membership list's sequence number may exceed that of the
+ * current list. Without this limit, one host could use up the whole range of sequence numbers.
  */
 const MAX_NUMBER_STEP = 2 ** 16;
 /**
- * Maximum increase in a key generation per message. The limit prevents a member from exhausting the
- * generations.
+ * The maximum amount by which a received key generation number may exceed that of the currently
+ * trusted key. Without this limit, a member could jump to the highest possible number, which no
+ * other key could then exceed.
  */
 const MAX_GENERATION_STEP = 2 ** 16;
 const MAX_GENERATION = 2 ** 48 - 1;
@@ -90,8 +92,9 @@ export interface MemberSummary {
    */
   readonly letInBy: PeerName | null;
   /**
-   * The wall-clock time at which this member was first seen. It is null for the local host, for
-   * listed members and for members that joined with a token from the local host.
+   * The wall-clock time at which a recently joined member was first seen. It is null if the member
+   * does not count as new. That applies to this host, to hosts on the signed membership list, and
+   * to hosts that joined with a token from this host.
    */
   readonly newSinceMs: number | null;
   /** The host that removed this host, or null if it is still a member. */
@@ -121,7 +124,8 @@ interface StoredHost {
   readonly record: string;
   readonly seenMs: number;
   /**
-   * The number of the membership list at which this host became known (see `Members.#knownSince`).
+   * The sequence number of the membership list from which this host counts as known (see
+   * `NetworkMembership.#knownSince`).
    */
   readonly since: number;
 }
@@ -131,8 +135,8 @@ export interface MembershipOptions {
   readonly hostKey: HostKey;
   readonly password: NetworkPassword;
   /**
-   * The state saved by the previous run. Its membership list is ignored if it belongs to a
-   * different network password.
+   * The membership state that the router saved before it last stopped. The saved membership list is
+   * ignored if it belongs to a different network password.
    */
   readonly state?: StoredMembershipState | null;
 }
@@ -149,7 +153,7 @@ export interface MembershipDeps {
 
 /** A membership update that one host sends to another. */
 export interface MembershipUpdate {
-  /** The membership list as encoded by `signMembershipList`, or null if the receiver already has it. */
+  /** The encoded, signed membership list, or null if the receiver already has it. */
   readonly roster: Uint8Array | null;
   readonly hosts: readonly MemberRecord[];
 }
@@ -171,11 +175,14 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   readonly door: Uint8Array;
   /** Whether no saved membership state was available at startup. */
   readonly isNew: boolean;
-  /** Counts how often a peer name was released to a new key because its previous host was gone. */
+  /**
+   * The number of times that a peer name has been handed over to a new host key since the router
+   * started.
+   */
   releasedNames = 0;
   /** Counts changes to member keys and admission tags. */
   keyChanges = 0;
-  /** Called when the result of `state()` has changed. The owner sets this callback. */
+  /** A callback that is invoked whenever the membership state changes and needs to be saved. */
   onChanged: () => void = () => {};
   readonly #deps: MembershipDeps;
   readonly #password: NetworkPassword;
@@ -184,9 +191,12 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** All members, including this host, by host ID. BOUNDED by MAX_PEERS. */
   readonly #hosts = new Map<string, KnownMemberRecord>();
   /**
-   * Maps each host ID to the number of the membership list that was current when the host became
-   * known, plus one if the host was not on that list. Entries for removed hosts are kept, because
-   * an attacker may have removed them. BOUNDED by 2 × MAX_PEERS.
+   * Records how long each host has been known, which decides whether it may vote on conflicting
+   * membership lists. The key is the host ID. The value is the sequence number of the list that was
+   * current when the host was first seen, plus one if the host was not on that list.
+   *
+   * Entries for removed hosts are kept, because an attacker may have removed them. BOUNDED by 2 ×
+   * MAX_PEERS.
    */
   readonly #knownSince = new Map<string, number>();
   /**
@@ -195,8 +205,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    */
   readonly #tokenJoinerIds: Set<string>;
   /**
-   * The alias of the last membership list that this host wrote to remove hosts or change the
-   * network password.
+   * The short identifier of the last membership list that this host created to remove hosts or
+   * change the password. It is null if this host has created none since the router started.
    */
   #lastWrittenAlias: string | null = null;
   #cachedView: DerivedState | null = null;
@@ -244,14 +254,18 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Whether peers might trust another key for the local peer name. That key may belong to an
-   * earlier installation or to another member.
+   * Whether another key claims this host's peer name with an equal or higher generation number, so
+   * that peers might trust that key instead. The other key may belong to an earlier installation of
+   * this host, or to another member.
    */
   get isChallenged(): boolean {
     return this.#view.rivalTurn >= this.#self.turn && this.#self.turn < MAX_GENERATION;
   }
 
-  /** Defends the local peer name, if it is challenged, by announcing a higher key generation. */
+  /**
+   * If another key claims this host's peer name, raises the local key's generation number above the
+   * other key's, so that peers keep trusting the local key.
+   */
   keepName(): void {
     if (!this.isChallenged) return;
     this.#self = { ...this.#self, turn: nextGeneration(this.#view.rivalTurn) };
@@ -260,16 +274,16 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * The trusted identities that a higher key generation has challenged. Their hosts must respond
-   * soon to keep their names.
+   * The trusted identities whose peer name is also claimed by a key with a higher generation
+   * number. Each of these hosts must soon raise its own generation number, or it loses the name.
    */
   get challenged(): readonly MemberIdentity[] {
     return this.#view.challenged;
   }
 
   /**
-   * Releases a peer name whose host is gone, so that the key with the highest generation becomes
-   * trusted.
+   * Stops trusting the current key for a peer name, because its host is gone. Of the keys that
+   * claim the name, the one with the highest generation number is then trusted.
    */
   releaseName(name: PeerName): void {
     if (!this.#trustedKeys.delete(name)) return;
@@ -343,8 +357,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Returns whether the given membership list ID belongs to a host that knows only an outdated
-   * network password.
+   * Returns whether a peer knows only an outdated network password.
+   * @param id The ID of the membership list that the peer uses.
    */
   isOutdated(id: string): boolean {
     return [...this.#list.replaced.keys()].some((tag) => computeInitialListId(tag) === id);
@@ -363,7 +377,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     for (const id of this.#tokenJoinerIds) if (!this.isMember(id)) this.#tokenJoinerIds.delete(id);
     this.#tokenJoinerIds.add(card.id);
     this.#admit(card);
-    // A clone of this host uses the same peer name until its router starts, so defend the name.
+    // The joining host may be a clone of this host, which has the same peer name until its router
+    // starts. Make sure that this host keeps the name.
     this.keepName();
     this.onChanged();
   }
@@ -479,8 +494,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Returns the reason for refusing a host, or null if the host may connect. The caller must have
-   * authenticated the host's key.
+   * Checks whether a host may connect as a member. Returns null if it may, or otherwise the reason
+   * for refusing it. The caller must have authenticated the host's key.
    */
   refusalOf({ card: { id }, mark }: MemberRecord): MembershipRefusalReason | null {
     if (this.isMember(id) || mark === computeAdmissionTag(this.#list.secret, id)) return null;
@@ -493,7 +508,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const trusted = this.#view.byName.get(card.name);
     if (trusted?.id === card.id || this.refusalOf(host) !== null) return;
     this.#admit({ ...card, turn: Math.max(card.turn, nextGeneration(trusted?.turn ?? -1)) });
-    // If the host with the previous key were still running, it would have defended its name.
+    // Stop trusting the previous key for this peer name. If its host were still running, the
+    // duplicate name check would have refused this session.
     this.releaseName(card.name);
     this.onChanged();
   }
@@ -518,7 +534,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Returns the encoded membership list, or null if the peer does not need it.
+   * Returns the encoded membership list to send to a peer. Returns null if the peer already has
+   * this list, or if the network still uses its initial, empty list.
    * @param known The ID of the list that the peer uses.
    */
   rosterBeyond(known: string): Uint8Array | null {
@@ -531,8 +548,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Returns the records whose votes a peer needs to choose between its membership list and the
-   * local list.
+   * Returns the records of other members that voted for this host's membership list. A peer with a
+   * conflicting list counts these votes to decide which list to use.
    */
   supportingVotes(): readonly MemberRecord[] {
     const others = [...this.#hosts.values()].filter(
@@ -556,7 +573,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       if (roster !== null)
         this.#evaluateList(decodeMembershipList(roster, this.#deps.isSigned), records);
       if (from !== null && this.refusalOf(from) !== null) return;
-      // A sender that is not a member yet is added only when its session starts.
+      // Skip the sender's own record if the sender is not a member yet. That record is added when
+      // the sender's session starts.
       const shouldMerge = ({ card }: MemberRecord): boolean =>
         card.id !== from?.card.id || this.isMember(card.id);
       for (const record of records.filter(shouldMerge)) this.#add(record);
@@ -567,8 +585,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Returns the record, with its vote removed if the vote is already known or has an invalid
-   * signature.
+   * Checks the vote in a received member record. Returns the record unchanged if the vote is new
+   * and correctly signed. Otherwise returns the record without its vote.
    */
   #verifyVote(host: MemberRecord): MemberRecord {
     const { card, vote } = host;
@@ -594,17 +612,18 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     else {
       const first = this.#hasMoreVotes(received, records) ? received : local;
       const second = first === local ? received : local;
-      // Merge the lists only if the losing list's author is on the winning list. Otherwise, a
-      // removed host may have written it.
+      // Merge the two membership lists only if the author of the losing list is a member of the
+      // winning list. Otherwise the losing list may have been written by a removed host, so it is
+      // discarded.
       if (first.members.has(second.author)) this.#write(mergeMembershipLists(first, second));
       else if (first === received) this.#adoptList(received);
     }
   }
 
   /**
-   * Returns whether the received membership list has more votes than the local list. Only hosts
-   * that were already known at the two lists' last common ancestor may vote, so an attacker gains
-   * no votes by creating keys.
+   * Decides between two conflicting membership lists, and returns whether the received list wins
+   * the vote. Votes are counted from hosts that were already known before the two lists diverged.
+   * An attacker therefore cannot gain votes by creating new keys.
    */
   #hasMoreVotes(received: MembershipList, records: readonly MemberRecord[]): boolean {
     const local = this.#list;
@@ -649,8 +668,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       } else if (host.mark !== computeAdmissionTag(roster.secret, id)) this.#hosts.delete(id);
     }
     for (const card of tokenJoiners) {
-      // Readmit hosts that joined with a local token, because the list's author may not know them
-      // yet. Skip any that may have been removed.
+      // Readmit the hosts that joined with a token from this host, because the author of the new
+      // membership list may not have known about them. Skip hosts that may have been removed
+      // deliberately.
       const isLost = roster.removed.has(card.id) || !hasAllRemovalsSince(number, roster.removed);
       if (!this.isMember(card.id) && !isLost) this.#admit(card);
     }
@@ -659,8 +679,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Updates the local vote to name the current membership list.
-   * @param last The previous local vote.
+   * Updates this host's vote, which is its signed statement of the membership list that it uses.
+   * @param last This host's previous vote, or null if there is none.
    */
   #vote(last: MembershipVote | null): void {
     const before = last?.follows ?? [];
@@ -751,8 +771,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 const nextGeneration = (turn: number): number => Math.min(turn + 1, MAX_GENERATION);
 
 /**
- * Returns the secret of a network password. A user-chosen password has no separate secret, so one
- * is derived from the PSK, which is equally hard to guess.
+ * Returns the secret part of a network password. A password that the user chose has no separate
+ * secret part. In that case the secret is derived from the pre-shared key, which is just as hard to
+ * guess.
  */
 const getPasswordSecret = ({ secret, psk: door }: NetworkPassword): Uint8Array =>
   secret ??

@@ -51,7 +51,7 @@ const TAG_LABEL = encodeUtf8('weave-net 3 replaced');
 export interface RemovedMember {
   readonly name: PeerName;
   readonly by: PeerName;
-  /** The number of the membership list that removed the host. */
+  /** The sequence number of the membership list that removed the host. */
   readonly number: number;
 }
 
@@ -62,7 +62,10 @@ export interface MembershipListContent {
    */
   readonly number: number;
   readonly secret: Uint8Array;
-  /** The numbers of the lists that this list replaces, by tag. */
+  /**
+   * The earlier lists that this list replaces. Maps each earlier list's `tag` to its sequence
+   * number.
+   */
   readonly replaced: ReadonlyMap<string, number>;
   /** The members' peer names, by host ID. */
   readonly members: ReadonlyMap<string, PeerName>;
@@ -73,14 +76,17 @@ export interface MembershipListContent {
 export interface MembershipList extends MembershipListContent {
   /** A hash of the list's content, as 32 hex digits. It is not secret. */
   readonly id: string;
-  /** A value of 32 hex digits that can only be computed from the list's secret. */
+  /**
+   * A value derived from the list's secret, as 32 hex digits. A later list includes this tag to
+   * prove that its author knew the secret.
+   */
   readonly tag: string;
   /**
-   * A hash of the tag (16 hex digits), which identifies the list in messages that non-members might
-   * read.
+   * A short public identifier for the list, for use in messages that non-members might read. It is
+   * a hash of `tag`, as 16 hex digits.
    */
   readonly alias: string;
-  /** The aliases of this list and of all lists that it replaces. */
+  /** The short identifiers (see `alias`) of this list and of all the lists that it replaces. */
   readonly aliases: ReadonlySet<string>;
   /** The ID of the host that wrote the list, or an empty string for the network's initial list. */
   readonly author: string;
@@ -177,8 +183,8 @@ export const supersedesMembershipList = (a: MembershipList, b: MembershipList): 
   a.number > b.number && (a.replaced.has(b.tag) || a.tag === b.tag);
 
 /**
- * Returns the number of the last common ancestor of two membership lists, which may be one of the
- * two.
+ * Returns the sequence number of the most recent list from which both membership lists descend. If
+ * one list descends from the other, the result is the older list's number.
  */
 export function findCommonAncestorNumber(a: MembershipList, b: MembershipList): number {
   if (a.tag === b.tag) return Math.min(a.number, b.number);
@@ -187,8 +193,8 @@ export function findCommonAncestorNumber(a: MembershipList, b: MembershipList): 
 }
 
 /**
- * Returns whether a vote supports the given list. It does if the voter has adopted that list, or
- * currently uses a list that it replaces.
+ * Returns whether a host's vote counts in favour of the given membership list. It counts if the
+ * host has adopted that list, or if the host currently uses a predecessor of that list.
  */
 export const isVoteForList = (vote: MembershipVote, { alias, aliases }: MembershipList): boolean =>
   vote.follows.includes(alias) || aliases.has(vote.follows[0] ?? '');
@@ -206,8 +212,9 @@ export function mergeMembershipLists(
   const others = [...second.removed].filter(([, { by }]) => names.has(by));
   const removed = new Map([...first.removed, ...others]);
   const members = new Map([...first.members].filter(([id]) => !removed.has(id)));
-  // Include the members in the new secret. A host that knows both old secrets may be excluded by
-  // only one of the two merge orders, and the two results must not share a secret.
+  // Mix the member IDs into the new secret. Merging the same two lists in the opposite order can
+  // give a different set of members. The two results must have different secrets, because a host
+  // may be excluded from only one of them.
   const secrets = [toHex(first.secret), toHex(second.secret)].sort();
   const joined = createHash('sha256').update('weave-net 3 joined').update(secrets.join());
   joined.update([...members.keys()].sort().join());
@@ -220,7 +227,10 @@ export function mergeMembershipLists(
   };
 }
 
-/** Returns the `replaced` map for a successor of the given list. */
+/**
+ * Returns the tags and sequence numbers of the given membership list and all its predecessors. A
+ * new list that replaces the given list stores the result in its `replaced` field.
+ */
 export const listSupersededTags = ({
   replaced,
   tag,
@@ -228,8 +238,8 @@ export const listSupersededTags = ({
 }: MembershipList): ReadonlyMap<string, number> => new Map([...replaced, [tag, number]]);
 
 /**
- * Returns whether `removed` still contains every host that was removed after the list with the
- * given number.
+ * Returns whether `removed` is complete for all membership lists after the given sequence number.
+ * It may be incomplete, because a list keeps only the last MAX_REMOVED_HOSTS removals.
  */
 export const hasAllRemovalsSince = (
   number: number,
@@ -260,8 +270,8 @@ function complete(
 }
 
 /**
- * Returns the ID of the initial membership list for a tag. A host uses that list while it knows
- * only the network password.
+ * Computes the ID of the empty, initial membership list that has the given tag. A host uses such a
+ * list while it knows the network password but has not received a signed list.
  */
 export const computeInitialListId = (tag: string): string => shortHash(fromHex(tag));
 

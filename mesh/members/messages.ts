@@ -41,11 +41,15 @@ export interface MembershipRequest {
   /** The ID of the membership list that the sender uses. */
   readonly roster: string;
   /**
-   * The host ID prefix (see `placeOf`) at which the response should start, or 0 to start at the
-   * beginning.
+   * The pagination cursor. The response starts at the first host whose ID prefix (see
+   * `parseHostIdPrefix`) is at least this value. The first request uses 0.
    */
   readonly after: number;
-  /** The bucket digests of the sender's member records (see `computeMemberBucketDigests`). */
+  /**
+   * The sender's member records, summarised as one digest per hash bucket (see
+   * `computeMemberBucketDigests`). The receiver replies with its records from the buckets that
+   * differ.
+   */
   readonly parts: readonly bigint[];
 }
 
@@ -53,7 +57,7 @@ export interface MembershipResponse {
   readonly kind: 'tell';
   /** Whether more records remain that did not fit in this message. */
   readonly hasMore: boolean;
-  /** The membership list as encoded by `signMembershipList`, or null if the receiver already has it. */
+  /** The encoded, signed membership list, or null if the receiver already has it. */
   readonly roster: Uint8Array | null;
   readonly hosts: readonly MemberRecord[];
 }

@@ -1,8 +1,13 @@
 /**
- * NAT traversal candidates: the endpoints at which a host may be directly reachable. Two hosts swap
- * their candidates during the pair key exchange (pair-key-exchange.ts):
+ * NAT traversal candidates are the IP addresses and ports at which a host may be directly
+ * reachable. Two hosts exchange their candidates during the end-to-end key exchange
+ * (pair-key-exchange.ts).
  *
- *   count u8, then for each: flags u8 (1: observed, 2: IPv6) ‖ address 4 or 16 ‖ port u16be
+ * A list of candidates is encoded as a one-byte count, followed by these fields for each candidate:
+ *
+ *   flags    1 byte (1: observed by a neighbour, 2: IPv6)
+ *   address  4 or 16 bytes
+ *   port     2 bytes, big-endian
  */
 import type { ByteReader } from '../../core/bytes.js';
 import { ByteWriter } from '../../core/bytes.js';
@@ -21,7 +26,10 @@ import {
 } from '../../core/ip.js';
 
 export interface NatCandidate extends Endpoint {
-  /** Whether this is a reflexive address that a neighbour observed, rather than a local address. */
+  /**
+   * Whether a neighbour saw this as the source address of the host's datagrams (a reflexive
+   * address). If false, it is the address of a local interface.
+   */
   readonly isObserved: boolean;
 }
 
@@ -39,7 +47,10 @@ const NON_UNICAST_RANGES = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127',
   parseCidr,
 );
 
-/** This host's local and observed address on one connection to a neighbour. */
+/**
+ * This host's address on a connection to a neighbour, both as it is configured locally and as the
+ * neighbour sees it. The two differ if there is a NAT in between.
+ */
 export interface AddressObservation {
   /** The local address of the connection. */
   readonly local: Ip;
@@ -48,8 +59,9 @@ export interface AddressObservation {
 }
 
 /**
- * Returns this host's candidates, observed addresses first.
- * @param port The router's port, which NATs usually preserve when they can.
+ * Returns the endpoints at which other hosts may be able to reach this host directly. Addresses
+ * that neighbours have observed come first, followed by local addresses.
+ * @param port The router's UDP port, which is combined with each local address.
  */
 export function listLocalNatCandidates(
   port: number,
@@ -153,8 +165,8 @@ function isValidRemote({ ip, port }: Endpoint, isOverlayAddress: (ip: Ip) => boo
 }
 
 /**
- * Returns true if neighbours observe different ports on one address, which indicates a symmetric
- * NAT.
+ * Returns true if different neighbours see this host at the same IP address but with different
+ * source ports. That indicates a symmetric NAT.
  */
 export function isSymmetricNat(candidates: readonly NatCandidate[]): boolean {
   const seen = candidates.filter(({ isObserved }) => isObserved);

@@ -42,7 +42,10 @@ const MAC_BYTES = 16;
 const HEAD_BYTES = 7;
 const SECRETS_INFO = encodeUtf8('weave-net 3 direct link');
 const SECRET_BYTES = { session: 32, uid: 8, mac: 32 } as const;
-/** How long to wait for the peer's "go" message before starting anyway. */
+/**
+ * The host that initiated the key exchange sends a "go" message to start hole punching. The other
+ * host waits this long for that message before it starts anyway.
+ */
 const GO_MS = 1_500;
 /** Timeout for a hole punching attempt. Nearly all successful attempts complete within a second. */
 const TRY_MS = 3_000;
@@ -51,7 +54,10 @@ const TRY_MS = 3_000;
  * have expired.
  */
 const RETRY_MS = 35_000;
-/** After this many failed attempts with the same candidates, wait an hour before trying again. */
+/**
+ * After this many failed hole punching attempts with the same addresses, no further attempt is made
+ * for BACKOFF_MS.
+ */
 const MAX_FAILURES = 3;
 const BACKOFF_MS = 3600_000;
 /** Interval between rekeys of an open link. */
@@ -62,10 +68,13 @@ const UNUSED_MS = 5 * 60_000;
 const KEY_REQUEST_INTERVAL_MS = 1_000;
 const MAX_PAIRS = 200;
 /**
- * Per-peer and global rate limits on hole punching attempts. Each attempt sends a few dozen
- * datagrams, possibly to a third party. A successful attempt to a single address does not count.
- * The global burst is large enough for a full mesh (`--eager`), because both ends of a pair must be
- * able to try at the same time.
+ * Rate limits on hole punching attempts: ATTEMPTS for each peer, and ALL_ATTEMPTS for all peers
+ * together. Limits are needed because each attempt sends a few dozen datagrams to addresses that
+ * the peer chose, which may belong to a third party. A successful attempt to a single address is
+ * not counted.
+ *
+ * The overall burst is large enough to try every peer of a full mesh (`--eager`) at once. Hole
+ * punching only works if both hosts try at the same time, so attempts should not be delayed.
  */
 const ATTEMPTS = { capacity: 3, refillMs: 30_000 };
 const ALL_ATTEMPTS = { capacity: 50, refillMs: 200 };
@@ -84,15 +93,16 @@ interface Link {
   readonly isSingleAddress: boolean;
   state: 'waiting' | 'trying' | 'open';
   /**
-   * The deadline for the current state, at which the link starts hole punching, times out or
-   * rekeys.
+   * The time of the link's next timer. Depending on `state`, the timer starts hole punching
+   * (`waiting`), abandons the attempt (`trying`) or renews the key (`open`).
    */
   dueAtMs: number;
   /** Sequence numbers of the last control messages sent and received. */
   sent: number;
   received: number;
   /**
-   * The epoch of a new key that the peer has not yet confirmed, or null if no rekey is in progress.
+   * The sequence number (epoch) of a new key that the peer has not confirmed yet, or null if no
+   * rekey is in progress.
    */
   newEpoch: number | null;
 }
@@ -102,9 +112,15 @@ interface Pair {
   /** The time at which traffic with this peer was last seen. */
   activeMs: number;
   failures: number;
-  /** End of the backoff period. Until then, only changed candidates trigger another attempt. */
+  /**
+   * The time at which the backoff after repeated failures ends. Before then, hole punching is only
+   * retried if either host's candidate addresses change.
+   */
   backoffUntilMs: number;
-  /** The serialised local and remote candidates of the last attempt. */
+  /**
+   * The candidate addresses of this host and of the peer in the last hole punching attempt. They
+   * are stored as JSON so that changes are easy to detect.
+   */
   ours: string;
   theirs: string;
   /** The time at which to request the next key, or null to wait until traffic requires a key. */
@@ -131,13 +147,22 @@ export interface HolePunchManagerDeps {
     TransportSelector,
     'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey'
   >;
-  /** Requests a new pair key from the peer. */
+  /**
+   * Starts a new end-to-end key exchange with the peer. Its completion triggers a hole punching
+   * attempt or a rekey.
+   */
   readonly want: (peer: PeerName, nowMs: number) => void;
-  /** Returns this host's current candidates. */
+  /** Returns the IP addresses and ports at which this host may currently be reachable. */
   readonly candidates: () => readonly NatCandidate[];
-  /** Whether there is a regular session with the peer, which makes a direct link unnecessary. */
+  /**
+   * Returns whether this router has a TCP session with the peer. If it has, hole punching is
+   * unnecessary.
+   */
   readonly hasSession: (peer: PeerName) => boolean;
-  /** Whether an address belongs to the overlay, which must not be tunnelled over itself. */
+  /**
+   * Returns whether an IP address is in the overlay network. Such addresses are never probed,
+   * because the overlay must not be tunnelled through itself.
+   */
   readonly isOverlayAddress: (ip: Ip) => boolean;
   /** Called when the set of open links changes. */
   readonly onChange: () => void;
@@ -150,13 +175,16 @@ export class HolePunchManager implements PartialGossipChannel {
   sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #self: PeerName;
   readonly #deps: HolePunchManagerDeps;
-  /** State by peer, least recently used first. BOUNDED by MAX_PAIRS. */
+  /** The hole punching state for each peer, least recently used first. BOUNDED by MAX_PAIRS. */
   readonly #pairs = new Map<PeerName, Pair>();
   /** Links by connection ID. BOUNDED by MAX_PAIRS. */
   readonly #links = new Map<number, Link>();
   readonly #attempts = new TokenBucket(ALL_ATTEMPTS, 0);
   readonly #addressChanges = new TokenBucket(ADDRESS_CHANGE_RATE, 0);
-  /** Direct links use negative connection IDs, because sessions use positive ones. */
+  /**
+   * The connection ID for the next hole-punched link. These IDs are negative, so that they cannot
+   * clash with the positive IDs of TCP sessions.
+   */
   #nextId = -1;
 
   constructor(self: PeerName, deps: HolePunchManagerDeps) {
@@ -195,8 +223,8 @@ export class HolePunchManager implements PartialGossipChannel {
       return;
     }
     if (JSON.stringify(this.#deps.candidates()) !== JSON.stringify(ours)) {
-      // The local candidates have changed since the key request, so repeat the exchange to send the
-      // new ones.
+      // This host's candidate addresses changed during the key exchange. Repeat the exchange, so
+      // that the peer receives the new addresses.
       pair.requestAtMs = nowMs;
       return;
     }
@@ -426,7 +454,8 @@ export class HolePunchManager implements PartialGossipChannel {
   /** Handles the peer closing the link. */
   #handleEnd(link: Link, nowMs: number): void {
     this.#fail(link, nowMs);
-    // Do not reconnect. The peer will request a new key if it wants another link.
+    // The peer closed a working link deliberately, so cancel the retry that `#fail` scheduled. The
+    // peer will start a new key exchange if it wants another link.
     const pair = this.#pairs.get(link.peer);
     if (link.state === 'open' && pair !== undefined) pair.requestAtMs = null;
   }
@@ -489,7 +518,10 @@ function deriveSecrets(key: Uint8Array) {
   return { sessionKey, connectionUid, macKey };
 }
 
-/** Converts the epoch of an end-to-end key to the direct link's key number, which starts at 1. */
+/**
+ * Converts the epoch of an end-to-end key to the key number that the data transport uses. Epochs
+ * start at a random value and wrap at 256, whereas the link's first key is number 1.
+ */
 const keyNumber = (link: Link, epoch: number): number => 1 + ((epoch - link.epoch) & 0xff);
 
 /** Computes a message's MAC. The sender's name is included to prevent reflection attacks. */

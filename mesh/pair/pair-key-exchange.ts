@@ -43,8 +43,8 @@ const REQUEST_LIFETIME_MS = 30_000;
 /** A request is retransmitted every second for this long, and then with exponential backoff. */
 const FAST_RETRY_PERIOD_MS = 4_000;
 /**
- * How long to suppress local key requests after responding to the peer's request, because that
- * exchange already yields a key.
+ * After answering a peer's key request, this host sends no request of its own to that peer for this
+ * long. The answered request already gives both hosts a key.
  */
 const RESPONSE_HOLDOFF_MS = 1_000;
 /** The lowest MTU accepted from a relay, which is the IPv6 minimum (RFC 8200). */
@@ -59,7 +59,10 @@ const MAX_PEERS = 1024;
  * than per peer, because the source of a message can be spoofed.
  */
 const HANDSHAKE_RATE = { capacity: 200, refillMs: 5 };
-/** Per-peer rate limit on responses to authenticated requests, which take 0.8 ms each. */
+/**
+ * Per-peer rate limit on answering authenticated key requests. Each response takes about 0.8 ms of
+ * CPU time.
+ */
 const RESPONSE_RATE = { capacity: 4, refillMs: 1_000 };
 
 /** The next hop for each destination peer. */
@@ -77,7 +80,7 @@ interface KeyRequest {
 /** The result of a completed end-to-end key exchange with a peer. */
 export interface EndToEndKeyExchangeResult {
   readonly peer: PeerName;
-  /** The shared secret for a direct link. */
+  /** The secret from which the keys for a hole-punched link to the peer are derived. */
   readonly linkKey: Uint8Array;
   readonly epoch: number;
   readonly cipher: EndToEndKey['cipher'];
@@ -98,7 +101,10 @@ interface Exchange {
     readonly response: Uint8Array;
     readonly atMs: number;
   } | null;
-  /** The epoch of the last key. The next response uses the following epoch. */
+  /**
+   * The sequence number (epoch) of the last key agreed with this peer. When this host answers a
+   * request, the new key gets the next number, modulo 256.
+   */
   epoch: number;
   readonly answers: TokenBucket;
 }
@@ -158,8 +164,9 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
   }
 
   /**
-   * Retransmits recent responses whose route has changed. After a one-way path failure, a request
-   * may arrive through a relay while the response is still sent over the broken path.
+   * Resends recent key exchange responses to peers whose next hop has changed. If a path fails in
+   * one direction, the peer's request may arrive through a relay while the response is lost on the
+   * failed path.
    */
   handleRoutes(before: NextHops, now: NextHops, nowMs: number): void {
     for (const [peer, { answered }] of this.#exchanges) {
@@ -203,7 +210,8 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     } else if (kind === KIND.mtu) {
       const mtu = Math.max(reader.u16be(), MIN_MTU);
       const destination = reader.u48be() as PeerName;
-      // This message is unauthenticated, but a forged one can only reduce throughput.
+      // The MTU report is not authenticated. That is acceptable, because a forged report can only
+      // reduce throughput.
       if (this.#exchanges.has(destination)) this.#deps.onMtu(destination, mtu);
     } else {
       throw new DecodeError(
@@ -269,8 +277,8 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     exchange.epoch = epoch;
     exchange.answered = { request: request.slice(), response, atMs: nowMs };
     count('pair-requests-answered');
-    // Install the key first, because encrypted frames may arrive as soon as the peer has the
-    // response.
+    // Install the key before sending the response, because encrypted frames may arrive as soon as
+    // the peer receives it.
     onKey(peer, { cipher, key: noise.export(KeyPurpose.data), epoch, isReady: false });
     this.sender.unicast(peer, response);
     const linkKey = noise.export(KeyPurpose.directLink);

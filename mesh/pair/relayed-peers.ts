@@ -30,7 +30,10 @@ export interface RelayedPeerManagerDeps {
 }
 
 export class RelayedPeerManager {
-  /** The pair key exchange, or null if the network has no password and therefore no host keys. */
+  /**
+   * Negotiates end-to-end keys with peers whose traffic is relayed. It is null if the network has
+   * no password, because hosts then have no keys.
+   */
   readonly pairing: EndToEndKeyExchange | null;
   /** The hole punching state, or null if there is no password or discovery is disabled. */
   readonly direct: HolePunchManager | null;
@@ -83,8 +86,9 @@ export class RelayedPeerManager {
   }
 
   /**
-   * Handles a peer leaving the topology, which may only mean that a relay has failed. Returns true
-   * if a direct link remains, in which case `onUnlinked` is called when that link closes.
+   * Checks whether a peer that has left the topology still has a hole-punched link. That can happen
+   * when only the relay between the two hosts has failed. If so, this method returns true, and
+   * `onUnlinked` is called later when the link closes.
    */
   linger(peer: PeerName): boolean {
     const isLinked = this.direct?.open.has(peer) === true;
@@ -159,8 +163,8 @@ export class RelayedPeerManager {
   }
 
   /**
-   * Returns the neighbours that were established before but now have no route. They are still sent
-   * frames directly, because an unreliable path is better than none.
+   * Returns the neighbours whose connection once worked but that now have no route. Frames are
+   * still sent to them directly, because an unreliable path is better than none.
    */
   #neighboursWithoutRoute(unicast: ReadonlyMap<PeerName, PeerName>): readonly PeerName[] {
     return [...this.#deps.sessions.admitted()]

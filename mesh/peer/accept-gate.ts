@@ -21,8 +21,9 @@ export const ACCEPT_INTERVAL_MS = 50;
 export const MAX_QUEUED_CONNECTIONS = 500;
 
 /**
- * Maximum number of bytes buffered per queued connection. Before it waits for a reply, a router
- * sends 7 bytes and a `weave join` client sends 1,264.
+ * Maximum number of bytes to buffer for a connection that is waiting for the rate limiter.
+ * Legitimate clients send less than this before they wait for a reply: 7 bytes for a router, and
+ * 1,264 bytes for `weave join`.
  */
 export const MAX_QUEUED_CONNECTION_BUFFER_BYTES = 2048;
 
@@ -30,11 +31,15 @@ export const MAX_QUEUED_CONNECTION_BUFFER_BYTES = 2048;
 const MAX_SERVED = 1_024;
 
 /**
- * Minimum interval between rate limit token refunds to one host. Without a network password every
- * client is admitted, so unlimited refunds would defeat the rate limit.
+ * When a connection is admitted, its rate limit token is returned to the bucket. Each source host
+ * gets at most one such refund in this interval. In a network without a password every client is
+ * admitted, so unlimited refunds would defeat the rate limit.
  */
 const REFUND_INTERVAL_MS = 60_000;
-/** Maximum number of hosts tracked for refunds. Further hosts get no refund. */
+/**
+ * Maximum number of source hosts whose recent rate limit refunds are tracked. While the table is
+ * full, other hosts get no refund.
+ */
 const MAX_REFUNDED = 4_096;
 
 export interface InboundConnection {
@@ -71,8 +76,9 @@ export class AcceptRateLimiter {
   }
 
   /**
-   * Queues a connection. If the queue overflows, returns the connection to reject. That is the
-   * oldest connection from the busiest source, so that a flood only displaces its own connections.
+   * Queues an inbound connection. Returns null if the queue had room. Otherwise, returns a
+   * connection that the caller must reject: the oldest one from the source with the most queued
+   * connections. A flood from one source therefore displaces only that source's connections.
    */
   add(caller: InboundConnection): InboundConnection | null {
     this.#waiting.push({ caller, early: new Uint8Array(0) });

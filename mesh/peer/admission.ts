@@ -22,8 +22,8 @@ export interface AdmissionRequest {
   readonly uid: bigint;
   readonly connectionUid: bigint;
   /**
-   * The peer's uptime-based priority in name collisions (see duplicate-peer-name.ts), or null for a
-   * legacy peer.
+   * The peer's priority if two hosts have the same peer name, which is based on its uptime (see
+   * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
    */
   readonly seniorityMs: number | null;
   /**
@@ -44,8 +44,9 @@ export interface AdmissionRequest {
   readonly remoteAddr: string;
   readonly localAddr: string;
   /**
-   * Whether the peer may be absent from the topology. This is true for inbound connections and
-   * configured peers, and false for addresses learnt from gossip.
+   * Whether to accept the peer even if it is not in the known topology. This is true for inbound
+   * connections and for peers that the user configured. It is false for addresses that were learnt
+   * from gossip.
    */
   readonly mayBeUnknown: boolean;
 }
@@ -53,9 +54,11 @@ export interface AdmissionRequest {
 /** The mesh state that the admission decision depends on. */
 export interface AdmissionMeshState {
   readonly self: { readonly name: PeerName; readonly nickname: string; readonly uid: bigint };
-  /** Whether the peer is in the topology or is a remembered neighbour. */
+  /**
+   * Whether the peer is in the mesh topology, or is a former neighbour that this router has saved.
+   */
   readonly known: boolean;
-  /** Whether the topology has no room for this peer. */
+  /** Whether the table of known peers has reached its size limit and cannot add this peer. */
   readonly topologyFull: boolean;
   /** The existing admitted connection to the same peer, if there is one. */
   readonly existing: {
@@ -68,7 +71,10 @@ export interface AdmissionMeshState {
   readonly connectionCount: number;
   /** The connection limit, or 0 for no limit. The limit does not apply if `needsLink` is true. */
   readonly connLimit: number;
-  /** Whether the peer has few links or no other path into the mesh. */
+  /**
+   * Whether the peer depends on this connection, because it has few other connections or no other
+   * path into the mesh.
+   */
   readonly needsLink: boolean;
   /** Names of the local overlay transports. Never empty. */
   readonly overlays: readonly string[];
@@ -82,7 +88,7 @@ export interface AdmitPeerDecision {
    * connection.
    */
   readonly replaces: CloseReason | null;
-  /** The data plane cipher, which both ends select identically. */
+  /** The cipher for data traffic. Both ends arrive at the same cipher independently. */
   readonly cipher: DataCipher;
 }
 
@@ -113,8 +119,8 @@ export function decideAdmission(
 
   const { existing } = view;
   if (existing?.isLost === false && request.connectionUid >= existing.connectionUid) {
-    // If the connection UIDs are equal, the two ends cannot agree on which connection to keep, so
-    // both connections are closed.
+    // Of two connections to the same peer, both ends keep the one with the lower UID. If the UIDs
+    // are equal, the ends cannot agree on which to keep, so both connections are closed.
     const closes = request.connectionUid === existing.connectionUid ? existing.connId : null;
     return { type: 'refuse', reason: createDuplicateConnectionReason(request), closes };
   }

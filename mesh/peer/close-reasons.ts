@@ -48,8 +48,9 @@ export type AwaitedSessionInput =
   | 'message';
 
 /**
- * Hint that is appended when the password proof times out. That timeout occurs if an attacker
- * downgrades two v3 peers to protocol 2.
+ * A hint that is appended to the error message when the peer does not prove the password in time.
+ * This timeout also occurs if an attacker tampers with the handshake to make two version 3 routers
+ * use protocol 2.
  */
 const PROOF_HINT =
   '; unless the peer runs Weave Net 2, the handshake may have been altered in transit';

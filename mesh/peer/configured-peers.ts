@@ -17,15 +17,18 @@ export interface ResolvedTarget {
 }
 
 export interface ConfiguredPeer extends ResolvedTarget {
-  /** The dial target key, which is the first address as `ip:port`. */
+  /**
+   * The key that identifies this peer in the dialer. It is normally the peer's first address, as
+   * `ip:port`.
+   */
   readonly target: string;
 }
 
 interface Index {
   readonly peers: readonly ConfiguredPeer[];
-  /** All addresses of each target, keyed by target. */
+  /** Maps each dial target's key to all of its `ip:port` addresses. */
   readonly addresses: ReadonlyMap<string, readonly string[]>;
-  /** The target that each address belongs to. */
+  /** Maps each `ip:port` address to the key of the dial target that it belongs to. */
   readonly targets: ReadonlyMap<string, string>;
 }
 
@@ -36,7 +39,10 @@ export class ConfiguredPeers {
    * configuration.
    */
   readonly #items = new Map<string, ResolvedTarget>();
-  /** The cached index, or null if it must be rebuilt. */
+  /**
+   * Lookup tables derived from the configured peers. They are set to null when the peers change,
+   * and rebuilt on the next use.
+   */
   #index: Index | null = null;
 
   constructor(ownPort: number) {
@@ -69,7 +75,10 @@ export class ConfiguredPeers {
     this.#index = null;
   }
 
-  /** The configured peers as entered, in their original order. */
+  /**
+   * The addresses of the configured peers exactly as the user entered them, in the order in which
+   * they were added.
+   */
   get texts(): string[] {
     return [...this.#items.keys()];
   }

@@ -7,12 +7,12 @@ const INTERVAL_FACTOR = 1.5;
 /** Maximum backoff for hosts that respond but refuse the session. */
 export const MAX_DIAL_BACKOFF_MS = 6 * 60_000;
 
-/** Minimum backoff for an address that turned out to be this host. */
+/** Minimum delay before redialling an address at which this router connected to itself. */
 export const SELF_DIAL_BACKOFF_MS = 30_000;
 /**
- * Maximum backoff for unreachable hosts, which is short so that they are found soon after an
- * outage. With many targets the limit is raised, to keep the total at about ten attempts per
- * second.
+ * Maximum delay between attempts to dial an unreachable host. It is short, so that the connection
+ * recovers soon after an outage. With many targets the dialer uses a longer delay, to keep the
+ * total at about ten attempts per second.
  */
 export const MAX_UNREACHABLE_BACKOFF_MS = 10_000;
 export const DIAL_SPACING_MS = 100;
@@ -37,13 +37,13 @@ export class DialTarget {
   /** The most recently dialled address. */
   lastAddress: string;
   /**
-   * Addresses that did not lead to a usable router. They are skipped while the target has other
-   * addresses. BOUNDED by the number of addresses.
+   * Addresses at which something answered that was not a usable Weave router. They are skipped as
+   * long as the target has other addresses to try. BOUNDED by the target's number of addresses.
    */
   readonly useless = new Set<string>();
   /**
-   * The time at which the next attempt is due. While attempting or connected, it is the time at
-   * which the current attempt was due.
+   * The time at which the next connection attempt is due. Once an attempt has started, this keeps
+   * the time at which that attempt was due.
    */
   tryAtMs: number;
   intervalMs = INITIAL_DIAL_BACKOFF_MS;

@@ -39,21 +39,23 @@ import {
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
 
 /**
- * With more configured peers than this, the first attempts are spread out over time, because most
- * peers become reachable through the first few that answer.
+ * If more than this many peers are configured, the first connection attempts are spread out over
+ * time. Dialling them all at once is unnecessary, because the first few connections usually provide
+ * a route to the rest.
  */
 const MANY_DIRECT_PEERS = 50;
 /**
- * In a network of up to this many peers, all peers are dialled immediately. In a larger network,
- * peers with workload traffic are dialled first, then hash ring neighbours, then the rest. The
- * delays give the topology time to converge.
+ * In a network of up to this many peers, a newly discovered peer is dialled immediately. In a
+ * larger network, only peers that exchange traffic with local workloads are dialled immediately.
+ * Other selected peers wait CHOSEN_WAIT_MS, and the rest wait REST_WAIT_MS. The delays give the
+ * topology time to converge.
  */
 const FEW_PEERS = 10;
 const CHOSEN_WAIT_MS = 2_000;
 const REST_WAIT_MS = 3_000;
 /**
- * Extra dial delay for the peer with the higher name, so that the two peers do not dial each other
- * simultaneously.
+ * When two peers discover each other, the one with the higher peer name waits this much longer
+ * before dialling. This stops them from dialling each other at the same time.
  */
 const HIGHER_NAME_DELAY_MS = 2_500;
 /** Head start for IPv6 when a peer is advertised with both IPv4 and IPv6 addresses. */
@@ -70,8 +72,9 @@ export const MAX_DISCOVERED_TARGETS = 4_096;
  */
 export const MAX_CONCURRENT_DISCOVERY_DIALS = 64;
 /**
- * The dialer pauses between topology scans for one millisecond per this many links. A scan takes up
- * to a microsecond per link, so the pause bounds the CPU cost.
+ * Limits the CPU time spent on scanning the topology for addresses to dial. The minimum pause
+ * between two scans, in milliseconds, is the number of links in the topology divided by this
+ * constant. A scan takes up to one microsecond per link.
  */
 const LINKS_PER_PAUSE_MS = 250;
 
@@ -80,7 +83,11 @@ const LINKS_PER_PAUSE_MS = 250;
  * mesh.
  */
 const REFRESH_DELAY_MS = 100;
-/** The debounce delay per peer in the topology. It makes the total delay grow in large networks. */
+/**
+ * Scales the debounce delay for topology updates with the size of the network. The delay is the
+ * number of peers times this constant, limited to between REFRESH_DELAY_MS and
+ * MAX_REFRESH_DELAY_MS.
+ */
 const REFRESH_MS_PER_PEER = 1;
 const MAX_REFRESH_DELAY_MS = 1_000;
 
@@ -113,7 +120,7 @@ export interface DialerMeshState {
   readonly connectionCount: number;
   /** The peers that this router wants connections to. */
   readonly chosen: LinkSelection;
-  /** Returns whether a peer is present, or else the reason for its absence. */
+  /** Returns a peer's state: present, or one of the possible reasons for its absence. */
   readonly peerState: (peer: PeerName) => PeerState;
 }
 
@@ -123,8 +130,8 @@ export interface DialerDeps {
 }
 
 /**
- * Asks the owner to dial these addresses until one answers, and then call `handleDialed` or
- * `handleDialFailed`.
+ * Asks the caller to try these addresses until a TCP connection succeeds. The caller reports the
+ * result to `Mesh.handleDialed` or `Mesh.handleDialFailed`.
  */
 export interface DialAction {
   readonly type: 'dial';
@@ -172,17 +179,20 @@ export class Dialer {
    */
   readonly #targets = new Map<string, DialTarget>();
   /**
-   * Actions not yet polled. BOUNDED by the number of targets, because each has one attempt at a
-   * time.
+   * Dial actions that are waiting to be returned by `pollAction`. BOUNDED by the number of targets,
+   * because each target has at most one attempt in progress.
    */
   readonly #actions: DialAction[] = [];
   #wakeAtMs: number | null = null;
   /**
-   * The addresses that needed a connection at the last scan, each with the delay before its first
-   * attempt.
+   * The addresses that should be dialled, according to the last topology scan. Each value is the
+   * delay in milliseconds before the first attempt.
    */
   #wanted = new Map<string, number>();
-  /** Addresses of the wanted but unconnected peers that the last topology scan found. */
+  /**
+   * Peers that this router should connect to but is not connected to yet, keyed by the address
+   * found in the last topology scan.
+   */
   #discovered: ReadonlyMap<string, PeerName> = new Map();
   /** Whether the connection limit had been reached at the last scan. */
   #isFull = false;
@@ -230,7 +240,8 @@ export class Dialer {
       target.useless.clear();
       const isElsewhere = target.peer !== null && connectedPeers.has(target.peer);
       const isRemoved = target.peer !== null && peerState(target.peer) === 'removed';
-      // Forget which peer was at this address, because another host may have the address now.
+      // Forget which peer was at this address if that peer was removed or is now connected at a
+      // different address. Another host may have taken over the address.
       if ((isElsewhere && !ips.some((ip) => connectedIps.has(ip))) || isRemoved) target.peer = null;
     }
     this.#scan(nowMs);
@@ -245,7 +256,8 @@ export class Dialer {
     for (const text of texts.map(normalizeTargetAddress)) {
       const named = this.#directPeers.find(text);
       for (const peer of named) this.#directPeers.delete(peer.text);
-      // Neighbours that were not configured are identified by their address.
+      // If the string matches no configured peer, treat it as the address of a discovered
+      // neighbour.
       const ips =
         named.length > 0 ? named.flatMap(({ ips }) => ips) : [parseEndpointIp(text) ?? text];
       absent.push(...this.#known.forgetAt(ips));
@@ -254,20 +266,23 @@ export class Dialer {
     return absent;
   }
 
-  /** Restores the neighbours from the previous run. */
+  /** Restores the list of neighbours that was saved before the router restarted. */
   remember(peers: readonly KnownPeer[]): void {
     this.#known.remember(peers);
   }
 
   /**
-   * Returns true if the peer is a current or former neighbour, which may join even if it is not in
-   * the topology.
+   * Returns true if the peer is a current or former neighbour. Such a peer is accepted even if it
+   * is not in the topology.
    */
   knows(name: PeerName): boolean {
     return this.#known.has(name);
   }
 
-  /** Returns the neighbours to persist for the next run. */
+  /**
+   * Returns the current and former neighbours, so that they can be saved and redialled after a
+   * restart.
+   */
   knownPeers(): KnownPeer[] {
     return this.#known.list();
   }
@@ -312,7 +327,8 @@ export class Dialer {
       const longestMs = Math.max(MAX_UNREACHABLE_BACKOFF_MS, spreadMs);
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
     }
-    // The topology and connections are unchanged, so only rescan if a former neighbour has expired.
+    // A failed attempt changes neither the topology nor the connections. A new topology scan is
+    // therefore only needed if a former neighbour is due to be forgotten.
     if (nowMs > this.#known.forgetAtMs) this.refresh(nowMs);
     else this.#reconcile(nowMs);
   }
@@ -348,8 +364,8 @@ export class Dialer {
         target.state === 'attempting' &&
         (peer === null || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
       if (isUseless) target.useless.add(address);
-      // The connection reached this router itself. Keep retrying slowly, because an on-path
-      // attacker may have reflected it.
+      // This router has connected to itself. Do not give up on the address, because an attacker on
+      // the path may have reflected the connection. Retry slowly instead.
       if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {
         target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
       }
@@ -435,7 +451,10 @@ export class Dialer {
     this.#reconcile(nowMs);
   }
 
-  /** Reconciles the targets with the needed addresses, starts due attempts, and sets the timer. */
+  /**
+   * Adds and removes dial targets to match the last topology scan. Then starts the connection
+   * attempts that are due, and schedules the next wake-up.
+   */
   #reconcile(nowMs: number): void {
     const direct = this.#directPeers.targets();
     const wanted = this.#wanted;
@@ -454,15 +473,16 @@ export class Dialer {
       if (target.isBusy) continue;
       const isDirect = direct.has(address);
       if (!wanted.has(address)) {
-        // At the connection limit, suspend the target instead of deleting it, to preserve its
-        // backoff. Otherwise two peers that both refuse this router would be dialled alternately
+        // At the connection limit, suspend the target instead of deleting it, so that it keeps its
+        // backoff. Otherwise, if two peers both refused this router, it would dial them alternately
         // with no delay.
         if (isDirect || this.#isFull) target.state = 'suspended';
         else this.#targets.delete(address);
         continue;
       }
       if (nowMs >= target.tryAtMs) {
-        // This function runs again after each attempt, so waiting targets need no timer.
+        // Skip this target if too many attempts are in progress. It needs no timer, because this
+        // method runs again whenever an attempt ends.
         if (!isDirect && discoveredAttempts >= MAX_CONCURRENT_DISCOVERY_DIALS) continue;
         this.#attempt(address, target, isDirect);
         if (target.isBusy && !isDirect) discoveredAttempts++;
@@ -543,14 +563,15 @@ export class Dialer {
     const count = directPeers.length;
     const spreadMs = count > MANY_DIRECT_PEERS ? count * DIAL_SPACING_MS : 0;
     for (const { target: address, ips, port } of directPeers) {
-      // The mesh may know the peer by another address.
+      // Check by peer name rather than by address, because the peer may already be connected at a
+      // different address.
       const peer = this.#peerAt(address);
       // Skip connected peers, because a second connection would either replace the first or be
       // refused.
       if (peer !== null && view.connectedPeers.has(peer)) continue;
       const isWanted = peer === null || chosen.all || chosen.peers.has(peer);
-      // Skip peers that are reachable through relays, unless a direct connection is wanted and the
-      // limit allows it.
+      // Skip a peer that is already reachable through other peers if this router is at its
+      // connection limit or does not need a direct connection to it.
       if (peer !== null && present.has(peer) && (isFull || !isWanted)) continue;
       // If the user did not specify a TCP port, an inbound connection from that host is sufficient.
       if (connected.has(address) || (port === null && ips.some((ip) => inboundIps.has(ip))))
@@ -574,8 +595,9 @@ export class Dialer {
   }
 
   /**
-   * Returns the advertised addresses of the selected peers that are not connected. As a side
-   * effect, it records which peer is at each configured address.
+   * Returns the addresses that the topology lists for peers that this router should connect to but
+   * is not connected to. As a side effect, this method records which peer is at each
+   * user-configured address.
    */
   #discoveredAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();

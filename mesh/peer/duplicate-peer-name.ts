@@ -44,52 +44,71 @@ import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
 
 /**
- * Feature map key for the router's seniority: its priority in peer name collisions, which is based
- * on its uptime in milliseconds.
+ * The handshake feature in which a router announces its seniority. If two hosts have the same peer
+ * name, the one with the higher seniority keeps it. Seniority is based on the router's uptime in
+ * milliseconds.
  */
 export const NAME_PRIORITY_FEATURE_KEY = 'Seniority';
 const NAMES_CHANNEL = 'peer-names';
 const PROOF_LABEL = 'weave-net 3 name';
 const NO_PROOF = new Uint8Array(SIGNATURE_BYTES);
-/** How long to wait for the name's owner to reply, allowing for a busy host and a slow network. */
+/**
+ * How long to wait for a reply after asking the current owner of a peer name whether it is alive.
+ * The value allows for a busy host and a slow network.
+ */
 export const PEER_NAME_QUERY_TIMEOUT_MS = 2_000;
 /**
- * How long the UID of a terminated router is remembered, because its entry may linger in the
- * topology.
+ * How long to remember that a router process has exited. Its entry may stay in the topology for a
+ * while, and must not be mistaken for a running host with the same name.
  */
 const GONE_MEMORY_MS = 10_000;
 /**
- * How long this host stands by a decision to keep its name. The other host may already have acted
- * on the decision, and the uptime-based priority jumps when a host connects to its first neighbour.
+ * After deciding to keep its peer name in a conflict with another host, this host repeats that
+ * decision for this long. The decision must be stable, because the other host may already have
+ * acted on it. Recomputing it could give a different result, since a host's priority jumps when it
+ * gets its first neighbour.
  */
 const VERDICT_MS = 5_000;
 const MAX_REMEMBERED = 256;
 /**
- * Rate limit on processing claims to the local peer name, because each claim costs a signature
- * operation.
+ * Rate limit on processing messages in which another host claims this router's peer name. Each such
+ * message requires creating or verifying a signature.
  */
 const CLAIM_RATE = { capacity: 50, refillMs: 20 };
 /**
- * Ten years are added to the announced uptime of a router that has exchanged data with another
- * router, so that it wins name collisions against new hosts.
+ * A bonus of ten years, which a router adds to its announced uptime once it has exchanged data with
+ * another router. The longer uptime wins a peer name collision, so an established host always beats
+ * a new one.
  */
 const MEMBER_BONUS_MS = 10 * 365 * 86_400_000;
-/** The uptime that is assumed for legacy peers, which do not announce their uptime. */
+/**
+ * Peer name collisions are decided by uptime, which Weave Net 2 peers do not announce. This is the
+ * uptime that is assumed for them.
+ */
 const LEGACY_SENIORITY_MS = 10 * 60_000;
 /**
- * If two hosts' announced uptimes differ by no more than this, the host with the lower UID keeps
- * the name.
+ * In a peer name collision, two uptimes that differ by no more than this count as a tie. The host
+ * with the lower UID then keeps the name.
  */
 const TIE_MS = 2_000;
-/** Minimum interval between gossip queries about the local peer name. */
+/**
+ * Minimum interval between gossip queries that ask whether another host is using this router's peer
+ * name.
+ */
 const QUERY_INTERVAL_MS = 1_000;
-/** How long to wait before concluding that a conflicting host will never reply. */
+/**
+ * How long to wait for a reply from another host that uses this router's peer name, before assuming
+ * that it will never reply.
+ */
 const SILENT_MS = 5_000;
-/** How long to wait for another neighbour to admit this host after a refusal. */
+/**
+ * When a neighbour refuses this host because its peer name is taken, the host waits this long for
+ * another neighbour to admit it. After that, it may give up the name.
+ */
 const ALONE_MS = 5_000;
 /**
- * A name conflict is considered over after this long without a conflicting topology entry. The
- * delay is long because the two hosts may be connected only alternately.
+ * A peer name conflict is considered over when no topology entry from the other host has arrived
+ * for this long. The period is long because the two hosts may take turns at being connected.
  */
 const QUIET_MS = 120_000;
 
@@ -97,7 +116,10 @@ const QUIET_MS = 120_000;
 export interface PeerNameClaim {
   readonly name: PeerName;
   readonly uid: bigint;
-  /** The router's uptime-based priority in name collisions, or null for a legacy peer. */
+  /**
+   * The router's priority if two hosts have the same peer name, which is based on its uptime. It is
+   * null if the router runs Weave Net 2.
+   */
   readonly seniorityMs: number | null;
 }
 
@@ -115,7 +137,7 @@ const KINDS = ['question', 'kept', 'released'] as const;
 
 export interface PeerNameMessage extends PeerNameClaim {
   readonly kind: (typeof KINDS)[number];
-  /** The UID of the host that the message is addressed to, or 0 in a query. */
+  /** In a reply, the UID of the competing router that the reply is about. It is 0 in a query. */
   readonly about: bigint;
   /** The claimant's signature over all preceding fields. */
   readonly proof: Uint8Array;
@@ -123,8 +145,10 @@ export interface PeerNameMessage extends PeerNameClaim {
 }
 
 /**
- * Encodes a message as `kind u8 ‖ name u48 ‖ uid u64 ‖ seniority u64 ‖ about u64 ‖ proof 64 ‖
- * nickname`.
+ * Encodes a message for the `peer-names` gossip channel. The fields are as follows, with sizes in
+ * bytes:
+ *
+ *   kind 1 ‖ name 6 ‖ uid 8 ‖ seniority 8 ‖ about 8 ‖ proof 64 ‖ nickname (UTF-8, to the end)
  */
 export function encodePeerNameMessage(message: PeerNameMessage): Uint8Array {
   return concatBytes(encodeClaim(message), message.proof, encodeUtf8(message.nickname));
@@ -161,9 +185,9 @@ export function decodePeerNameMessage(payload: Uint8Array): PeerNameMessage {
 }
 
 /**
- * Encodes the refusal that a neighbour sends to the newcomer.
- * @param address The address of the name's owner, or an empty string if unknown.
- * @param answer The owner's reply, unmodified.
+ * Encodes the message that tells a connecting host that its peer name is already taken.
+ * @param address The address of the host that owns the name, or an empty string if unknown.
+ * @param answer The encoded reply in which that host said that it keeps the name.
  */
 export function encodeNameTakenRefusal(address: string, answer: Uint8Array): Uint8Array {
   const bytes = encodeUtf8(address).subarray(0, 255);
@@ -176,7 +200,10 @@ export function encodeNameTakenRefusal(address: string, answer: Uint8Array): Uin
 export const parseNamePriorityFeature = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
 
-/** Returns whether the host with claim `own` must give up the name to `other`. */
+/**
+ * Compares two claims to the same peer name. Returns true if `own` loses, so that its host must
+ * give up the name.
+ */
 function yieldsTo(own: PeerNameClaim, other: PeerNameClaim): boolean {
   const ours = own.seniorityMs ?? LEGACY_SENIORITY_MS;
   const theirs = other.seniorityMs ?? LEGACY_SENIORITY_MS;
@@ -194,15 +221,19 @@ export interface PeerNameConflictResolverDeps {
   readonly uid: () => bigint;
   /** Returns the public key registered for a peer name, or null if none is known. */
   readonly keyOf: (name: PeerName) => Uint8Array | null;
-  /** Whether this host's key was unknown to the network before this run. */
+  /**
+   * Returns whether this host is new to the network, meaning that it had no saved membership state
+   * when the router started.
+   */
   readonly isNew: () => boolean;
   /** Whether this host has no established connections. */
   readonly isAlone: () => boolean;
   /** Whether all neighbours are legacy peers, which do not check for name collisions. */
   readonly hasOnlyLegacyNeighbours: () => boolean;
   /**
-   * Called when the name's owner replies about a newcomer. `kept` is the reply, or null if the
-   * newcomer may be admitted.
+   * Called when the current owner of a peer name answers a query about a connecting host with the
+   * same name. `uid` identifies the connecting host. `kept` is the owner's encoded reply if it
+   * keeps the name, or null if the connecting host may be admitted.
    */
   readonly onAnswer: (uid: bigint, kept: Uint8Array | null) => void;
   /** Called when this host must give up its name to another host. */
@@ -218,18 +249,18 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   /** Deduplicates relayed messages, so that queries do not loop. */
   readonly #relay = new RelayOnlyGossipChannel(NAMES_CHANNEL);
   /**
-   * The query deadline for each waiting newcomer, by UID. BOUNDED by the number of sessions in the
-   * handshake.
+   * The unanswered queries to the current owners of peer names. Maps the UID of each waiting host
+   * to the time at which its query times out. BOUNDED by the number of sessions awaiting admission.
    */
   readonly #pendingQueries = new Map<bigint, number>();
   /**
-   * The time at which each terminated router was last seen, by UID, oldest first. BOUNDED by
-   * MAX_REMEMBERED.
+   * Router processes that are known to have exited. Maps each UID to the time at which the exit was
+   * noticed, oldest first. BOUNDED by MAX_REMEMBERED.
    */
   readonly #gone = new Map<bigint, number>();
   /**
-   * The time at which this host last decided to keep its name, by the UID of the competing host.
-   * BOUNDED by MAX_REMEMBERED.
+   * Recent peer name conflicts that this host has won. Maps the UID of the competing host to the
+   * time of the decision. BOUNDED by MAX_REMEMBERED.
    */
   readonly #keptAgainst = new Map<bigint, number>();
   readonly #claims = new TokenBucket(CLAIM_RATE, 0);
@@ -237,13 +268,14 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   #isMember = false;
   #askedMs = Number.NEGATIVE_INFINITY;
   /**
-   * The time at which a neighbour first refused this host in favour of a different key, or null if
-   * this host has been admitted since.
+   * The time at which this host, having no connections, was first refused because a host with a
+   * different key owns its peer name. It is null if that has not happened, or if this host has
+   * connected since.
    */
   #refusedMs: number | null = null;
   /**
-   * The period during which another host has been publishing topology entries under the local peer
-   * name.
+   * The times at which this router first and last saw a topology entry that another host published
+   * under this router's peer name.
    */
   readonly #rival = { sinceMs: 0, lastMs: Number.NEGATIVE_INFINITY };
 
@@ -328,9 +360,11 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Returns whether another host may be using the local peer name. Just after startup, a
-   * conflicting entry is assumed to be from this router's previous run. That assumption is not made
-   * if a neighbour is a legacy peer, because legacy peers do not check for collisions.
+   * Returns whether another host may be using this router's peer name.
+   *
+   * A conflicting topology entry that is seen just after startup is normally ignored, because it is
+   * probably left over from before the restart. It is not ignored if a neighbour runs Weave Net 2,
+   * because such a neighbour admits hosts without checking for duplicate names.
    */
   isInDoubt(hasLegacyPeers: boolean, nowMs: number): boolean {
     const isStart = this.#askedMs - this.#startedMs < GONE_MEMORY_MS;
@@ -338,19 +372,22 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Handles a topology entry that has the local peer name but comes from this router's previous run
-   * or from another host.
+   * Handles a topology entry that has this router's peer name but a different UID. The entry is
+   * either left over from before this router restarted, or was published by another host with the
+   * same name.
    */
   handleRival({ uid, nickname }: { uid: bigint; nickname: string }, nowMs: number): void {
     this.#queryOwnName(nowMs);
     if (nowMs - this.#startedMs < GONE_MEMORY_MS) return;
     if (nowMs - this.#rival.lastMs > QUIET_MS) this.#rival.sinceMs = nowMs;
     this.#rival.lastMs = nowMs;
-    // A v3 neighbour would have queried this host before admitting another with the same name, so
-    // the entry may be forged.
+    // Do not give up the name if any neighbour runs version 3. Such a neighbour would have asked
+    // this host before admitting another host with the same name, so the topology entry may be
+    // forged.
     if (!this.#deps.hasOnlyLegacyNeighbours()) return;
-    // The other host has not replied. Either it is a legacy peer, or the two hosts keep displacing
-    // each other at the same neighbour.
+    // The host that shares this router's name has not answered any query. Either it runs Weave Net
+    // 2, or the two hosts keep replacing each other's connection to the same neighbour. If this
+    // router started recently, it gives up the name after a timeout.
     const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
     const timeoutMs = this.#deps.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
     if (isYoung && nowMs - this.#rival.sinceMs >= timeoutMs) {
@@ -391,8 +428,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (relayed === null || message.name !== this.#options.name) return relayed;
     const own = this.own(nowMs);
     if (message.uid === own.uid || !this.#claims.tryTake(nowMs)) return relayed;
-    // The query may be from this router's previous run. Only a reply proves that the other host is
-    // alive.
+    // Do not give up the name because of a query, which may have been sent by this router before it
+    // restarted. Only a reply proves that another host with this name is running.
     if (message.kind === 'question') {
       if (this.#keeps(own, message, nowMs)) {
         this.#spread(this.#signedMessage('kept', message.uid, nowMs), nowMs);
@@ -404,8 +441,9 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Handles a name query from the neighbour of a newly connected host, or the reply to a query that
-   * this router sent.
+   * Handles a unicast about a duplicate peer name. It is either a query from a router to which
+   * another host has connected under this router's name, or the reply to such a query that this
+   * router sent.
    */
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = decodePeerNameMessage(payload);
@@ -434,10 +472,11 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Handles a direct connection to a host that has the local peer name. Both ends decide from the
-   * same two uptime-based priorities.
-   * @param session.ownSeniorityMs The priority that this router announced, or null if it acted as a
-   *   legacy peer.
+   * Handles a connection to a host that has the same peer name as this router. Each end compares
+   * the two priorities that were announced in the handshake, so both agree on which host keeps the
+   * name.
+   * @param session.ownSeniorityMs The priority that this router announced, or null if it announced
+   *   none because it is imitating Weave Net 2.
    */
   handleSameNamePeer(
     peer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'> & { readonly hostKey: Uint8Array | null },
@@ -461,8 +500,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const reader = new ByteReader(refusal);
     const address = fromUtf8(reader.bytes(reader.u8()));
     const message = decodePeerNameMessage(reader.rest());
-    // Ignore clones while connected. Otherwise an attacker with a copy of the disk could evict this
-    // host.
+    // While this host is connected to the network, it never gives up its name to a clone that has
+    // the same host key. Otherwise, an attacker with a copy of the disk could evict it.
     const isClone = this.#isSettled && this.#isFromClone(message);
     if (isClone || !this.#mustYield(message, nowMs)) return;
     this.#deps.onLost({ nickname: message.nickname, address });
@@ -492,15 +531,18 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     return true;
   }
 
-  /** Returns true if this host must give up its name after receiving a `kept` message. */
+  /**
+   * Returns true if this host must give up its peer name, given a message in which another host
+   * says that it keeps the name.
+   */
   #mustYield(message: PeerNameMessage, nowMs: number): boolean {
     if (message.about !== this.#deps.uid() || this.#winsTie(message.uid, nowMs)) return false;
     return this.#isFromClone(message) || this.#mayGiveUp(nowMs);
   }
 
   /**
-   * Returns true if this host may yield to a host with a different key, because it is new or no
-   * neighbour admits it.
+   * Returns true if this host may give up its peer name to a host with a different key. It may do
+   * so if it is new to the network and started recently, or if no neighbour will admit it.
    */
   #mayGiveUp(nowMs: number): boolean {
     const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
@@ -515,8 +557,9 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Returns whether the message is signed with the local host key and addressed to the current UID.
-   * The UID check rules out replays.
+   * Returns whether a message comes from a running clone of this host. The message must be signed
+   * with this host's own key. It must also refer to this router's current UID, which rules out
+   * replayed messages.
    */
   #isFromClone(message: PeerNameMessage): boolean {
     const isToUs = this.#deps.hostKey === null || message.about === this.#deps.uid();

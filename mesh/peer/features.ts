@@ -71,22 +71,29 @@ export interface ParsedHandshakeFeatures {
   readonly ciphers: readonly string[] | null;
   /** Whether the peer supports digest comparison. */
   readonly digests: boolean;
-  /** The largest network size at which the peer wants connections to every host. */
+  /**
+   * The peer's full mesh limit (`--eager`). In networks of up to this many hosts, the peer wants a
+   * connection to every host.
+   */
   readonly eager: number;
   /**
-   * The connections that the peer had when it dialled (open-connections.ts), or null if unknown.
+   * Shortened UIDs of the connections that the peer had open when it dialled this router (see
+   * open-connections.ts). It is null if the peer did not list them.
    */
   readonly connections: ReadonlySet<string> | null;
   /**
-   * The peer's uptime-based priority in name collisions (see duplicate-peer-name.ts), or null for a
-   * legacy peer.
+   * The peer's priority if two hosts have the same peer name, which is based on its uptime (see
+   * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
    */
   readonly seniorityMs: number | null;
   /** The IPv4 and IPv6 endpoints that the peer advertises, if any. */
   readonly addresses: readonly Endpoint[];
   /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
   readonly ipv6Range: string | null;
-  /** The peer's connection ID. The connection UID is the XOR of both ends' IDs. */
+  /**
+   * The random ID that the peer chose for this connection. It is XORed with this router's ID to
+   * form the connection UID, which both ends share.
+   */
   readonly connectionId: bigint;
 }
 
@@ -102,7 +109,10 @@ export const IPV4_RANGE_FEATURE_KEY = 'IPv4Range';
 
 const PEER_NAME_FLAVOUR = 'mac';
 const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] as const;
-/** The keys that protocol 1 exchanges, apart from PUBLIC_KEY_FEATURE_NAME. */
+/**
+ * The feature map keys that protocol version 1 supports. With a password, it also sends
+ * PUBLIC_KEY_FEATURE_NAME.
+ */
 const PROTOCOL_1_KEYS: readonly string[] = REQUIRED_KEYS;
 const ADDRESSES_FEATURE = 'Addresses';
 const MAX_ADDRESSES = 8;

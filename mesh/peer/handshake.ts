@@ -31,9 +31,9 @@ const IDENTIFIER = encodeUtf8('weave');
 const HEADER_BYTES = IDENTIFIER.length + 2;
 
 /**
- * Returns the protocol versions to offer. Protocol 1 is excluded if the network has a password, and
- * protocol 3 is excluded if it has none. If `maxVersion` is below 3, the router behaves exactly
- * like Weave Net 2.
+ * Returns the range of protocol versions to offer in the handshake. A network with a password does
+ * not offer protocol 1, and a network without a password does not offer protocol 3. If `maxVersion`
+ * is below 3, the configured range is offered unchanged, as in Weave Net 2.
  */
 export function selectProtocolVersionRange(
   options: Pick<HandshakeOptions, 'credentials' | 'minVersion' | 'maxVersion'>,

@@ -73,8 +73,8 @@ export class InputBuffer {
     if (!oversized && needed * 2 <= this.#bytes.length) {
       this.#bytes.copyWithin(0, this.#start, this.#end);
     } else {
-      // Double the size, but cap it at the largest frame to limit memory use across many
-      // connections.
+      // Grow the buffer to twice the required size. Cap it at the size that the largest frame
+      // needs, to limit memory use when there are many connections.
       const wanted = Math.max(Math.min(needed * 2, LARGEST_BYTES), needed, INITIAL_BYTES);
       const bytes = new Uint8Array(wanted);
       bytes.set(held);

@@ -53,12 +53,16 @@ const LENGTH_BYTES = 2;
 const WRONG_PSK_REPLY = new Uint8Array(LENGTH_BYTES);
 const REQUEST_TYPE = { session: 0, trial: 1 } as const;
 
-/** Cached CPace generators for password-derived PSKs. */
+/**
+ * Caches the CPace generator for each set of credentials. CPace is the password-authenticated key
+ * exchange that is used when the user chose the network password.
+ */
 const generators = new WeakMap<HandshakeCredentials, Uint8Array>();
 
 /**
- * Computes and caches the CPace generator. Call this before the first peer connects, to avoid a
- * timing side channel. Returns null if the PSK is random and CPace is not needed.
+ * Computes and caches the generator for the CPace password-authenticated key exchange. Call this
+ * before the first peer connects, so that peers cannot measure how long the password-dependent
+ * computation takes. Returns null if the pre-shared key is random, because CPace is then not used.
  */
 export function precomputeCpaceGenerator(credentials: HandshakeCredentials): Uint8Array | null {
   if (!isGuessablePsk(credentials.door)) return null;
@@ -81,7 +85,10 @@ export class V3KeyExchange implements KeyExchange {
   readonly #deps: KeyExchangeDeps;
   readonly #headers: { readonly own: Uint8Array; readonly theirs: Uint8Array };
   readonly #greeting: Uint8Array;
-  /** The CPace state, or null if the PSK is random. */
+  /**
+   * The state of the CPace password-authenticated key exchange. It is null if the pre-shared key is
+   * random, and so cannot be guessed.
+   */
   readonly #cpace: Cpace | null;
   /** The Noise handshake, or null until the peer's greeting has arrived. */
   #noise: NoiseHandshake | null = null;
@@ -139,7 +146,8 @@ export class V3KeyExchange implements KeyExchange {
     const secret = this.#cpace?.finish(greeting, NOTHING) ?? credentials.door;
     const noise = new NoiseHandshake(XX_PATTERN, {
       initiator: outbound,
-      // Both ends put the initiator's bytes first.
+      // Both ends must build the same prologue, so the initiator's header and greeting always come
+      // first.
       prologue: concatBytes(...(outbound ? sent : [...sent.slice(2), ...sent.slice(0, 2)])),
       localStatic: credentials.hostKey.agreement,
       psks: [deriveKey(secret, KeyPurpose.door)],

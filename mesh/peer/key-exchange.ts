@@ -24,8 +24,8 @@ export interface HandshakeOptions
   readonly minVersion: ProtocolVersion;
   readonly maxVersion: ProtocolVersion;
   /**
-   * Returns additional features that are evaluated at send time, after the peer has started its
-   * session.
+   * Returns additional handshake features that must be up to date. It is called just before the
+   * feature map is sent, which is after the peer has started its side of the session.
    */
   readonly latestFeatures?: () => Readonly<Record<string, string>>;
   /** Whether this is only a probe that checks if a session would be accepted. */
@@ -37,7 +37,10 @@ export interface PeerHandshakeInfo extends Omit<ParsedHandshakeFeatures, 'connec
   /** The feature map as received, including unknown keys. */
   readonly features: HandshakeFeatureMap;
   readonly version: ProtocolVersion;
-  /** The connection UID, which is the same at both ends. */
+  /**
+   * An ID for the connection that is the same at both ends. It is the XOR of the random IDs that
+   * the two ends chose.
+   */
   readonly connectionUid: bigint;
   /** The secret 32-byte session key, or null if there is no password. */
   readonly sessionKey: Uint8Array | null;

@@ -9,8 +9,8 @@ import type { PeerState } from '../records/peer-state.js';
 /** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;
 /**
- * How long an absent neighbour is remembered. The time only counts while this host has other
- * connections.
+ * How long a neighbour is remembered after it disappears from the topology. The timer is reset
+ * while this host has no connections, because the fault may then be local.
  */
 export const ABSENT_NEIGHBOUR_EXPIRY_MS = 24 * 3600_000;
 
@@ -29,8 +29,8 @@ interface Neighbour {
   /** Whether the neighbour is missing from the topology. */
   isAbsent: boolean;
   /**
-   * The time at which the neighbour went missing, or null if it is present or this host has no
-   * connections.
+   * The start of the neighbour's expiry period, which is when it was found to be missing from the
+   * topology. It is null while the neighbour is present, and while this host has no connections.
    */
   absentSinceMs: number | null;
 }
@@ -39,8 +39,8 @@ export class KnownNeighbours {
   /** Neighbours by name, oldest first. BOUNDED by MAX_NEIGHBOURS. */
   readonly #all = new Map<PeerName, Neighbour>();
   /**
-   * The time at which the next absent neighbour expires, as of the last `review`, or Infinity if
-   * none will.
+   * The time at which the next absent neighbour is due to be forgotten, or Infinity if none is.
+   * `review` updates this value.
    */
   #forgetAtMs = Number.POSITIVE_INFINITY;
 
@@ -48,7 +48,7 @@ export class KnownNeighbours {
     return this.#forgetAtMs;
   }
 
-  /** Restores the neighbours from the previous run. */
+  /** Restores the list of neighbours that was saved before the router restarted. */
   remember(peers: readonly KnownPeer[]): void {
     for (const { name, address } of peers.slice(-MAX_NEIGHBOURS)) {
       const unknown = { others: [], nickname: '', isAbsent: true, absentSinceMs: null };

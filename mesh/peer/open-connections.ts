@@ -4,7 +4,8 @@
  * connection immediately instead of waiting for a timeout.
  */
 /**
- * Feature map key whose value is a space-separated list of the low 32 bits of each connection UID.
+ * The handshake feature in which the dialling router lists its open connections. The value contains
+ * the low 32 bits of each connection's UID in hex, separated by spaces.
  */
 export const OPEN_CONNECTIONS_FEATURE_KEY = 'Connections';
 /**
@@ -29,11 +30,11 @@ export const parseOpenConnectionsFeature = (
 ): ReadonlySet<string> | null => (feature === undefined ? null : new Set(feature.split(' ')));
 
 /**
- * Returns whether the initiator of a new connection has lost its existing connection to this
- * router.
- * @param existing The existing connection. Its `establishedMs` is null if it never carried data.
- * @param acceptedMs The time at which the new connection was accepted. The initiator built its list
- *   later, so the list includes every live connection that was established before then.
+ * Checks whether a peer that has opened a second connection has lost its first one. That is the
+ * case if the peer's handshake does not list the first connection as open.
+ * @param existing The first connection. Its `establishedMs` is null if it never carried data.
+ * @param acceptedMs The time at which the second connection was accepted. The peer built its list
+ *   after that time, so the list includes every live connection that was established earlier.
  */
 export function hasInitiatorLostConnection(
   existing: { readonly connectionUid: bigint; readonly establishedMs: number | null },

@@ -15,7 +15,10 @@ export interface RefusedConnection {
 }
 
 export class RefusedConnectionLog {
-  /** Refusals by source address or IPv6 /64 prefix, oldest first. BOUNDED by MAX_REFUSALS. */
+  /**
+   * The latest refusal for each source IPv4 address or IPv6 /64 prefix, oldest first. BOUNDED by
+   * MAX_REMEMBERED_REFUSALS.
+   */
   readonly #bySource = new Map<string, RefusedConnection & { readonly atMs: number }>();
 
   note(source: string, refusal: RefusedConnection, nowMs: number): void {

@@ -37,9 +37,9 @@ const NOTHING: Uint8Array = new Uint8Array(0);
 
 export type RekeyAction =
   /**
-   * The peer will soon encrypt datagrams with this key. Call `handleReady` once the key is
-   * installed for decryption. The key is secret and only valid until the next input, so it must be
-   * copied.
+   * The peer will soon encrypt datagrams with this new key. The caller must install it for
+   * decryption and then call `handleReady`. The key is secret. Copy it before passing another event
+   * to the session, because the buffer may not stay valid.
    */
   | { readonly type: 'renew-key'; readonly epoch: number; readonly key: Uint8Array }
   /** The peer can now decrypt with the new key, so datagrams should be encrypted with it. */
@@ -63,7 +63,10 @@ export class SessionRekeyer {
   readonly #deps: SessionRekeyerDeps;
   /** The rekey state. Only the initiator uses `asked`, and only the responder uses `answered`. */
   #state: 'idle' | 'asked' | 'preparing' | 'answered' = 'idle';
-  /** The epoch of the newest keys that both ends have. */
+  /**
+   * The sequence number (epoch) of the newest keys that both ends have. The initial handshake
+   * produces epoch 1, and each rekey adds one.
+   */
   #epoch = 1;
   #binding: Uint8Array;
   /** The Noise handshake in progress, or null before the first rekey. */

@@ -22,11 +22,11 @@ export interface Session {
   /** The dialled `ip:port`, or the source of an inbound connection. */
   readonly remoteAddr: string;
   readonly localAddr: string;
-  /** The dialer's target key, for outbound sessions. */
+  /** For an outbound session, the key that identifies the dialled target (see `DialAction`). */
   readonly target?: string;
   /**
-   * Whether the peer is allowed to be absent from the topology. This is true for configured peers
-   * and inbound connections.
+   * Whether to accept the peer even if it is not in the known topology. This is true for inbound
+   * connections and for peers that the user configured.
    */
   readonly mayBeUnknown: boolean;
   readonly trustsRemote: boolean;
@@ -41,8 +41,8 @@ export interface Session {
   /** The time at which the session was first established, or null if it never was. */
   establishedMs: number | null;
   /**
-   * Why data is not flowing, or why the previous session ended. It is null while this session is
-   * established.
+   * The error that explains why no data is flowing to the peer. It may be the reason why the
+   * previous session with the peer ended. It is null while data can flow.
    */
   lastFault: { readonly code: string; readonly text: string } | null;
   /**
@@ -55,8 +55,8 @@ export interface Session {
   /** Number of buffered bytes that belong to an incomplete message. */
   heldBytes: number;
   /**
-   * The uptime-based priority for name collisions that was announced to the peer, or null if none
-   * was announced.
+   * The priority that this router announced in the handshake for resolving duplicate peer names
+   * (see duplicate-peer-name.ts), or null if it announced none.
    */
   readonly ownSeniorityMs: number | null;
 }
@@ -74,7 +74,7 @@ export class SessionTable {
    * number of dial targets.
    */
   readonly #byId = new Map<number, Session>();
-  /** Admitted sessions by peer name. BOUNDED like #byId. */
+  /** Admitted sessions by peer name. BOUNDED by the total number of sessions. */
   readonly #byPeer = new Map<PeerName, AdmittedSession>();
   #deadline: TimerDeadline | null = null;
   #deadlineStale = false;
@@ -112,9 +112,10 @@ export class SessionTable {
   }
 
   /**
-   * Returns the earliest deadline of all sessions. The result is cached, because querying hundreds
-   * of sessions after every chunk would be expensive. Received bytes can only postpone a deadline,
-   * so the cache is refreshed only when a session starts or is admitted, or the deadline passes.
+   * Returns the earliest timer deadline of all sessions. The result is cached, because checking
+   * hundreds of sessions after every read would be expensive. Receiving data can only postpone a
+   * deadline, so the cached value is never too late. It is recomputed when a session starts or is
+   * admitted, and when the deadline passes.
    */
   nextTimeout(): TimerDeadline | null {
     if (this.#deadlineStale) {
@@ -150,8 +151,9 @@ export class SessionTable {
   }
 
   /**
-   * Updates the input buffer accounting, and must be called after every input to a session. If the
-   * total exceeds the limit, returns the session with the largest buffer, which should be closed.
+   * Updates the total number of bytes buffered by all sessions. Call this whenever a session has
+   * received data. If the total exceeds MAX_BUFFERED_INPUT_BYTES, returns the session with the
+   * largest buffer, which the caller should close. Otherwise returns null.
    */
   noteHeld(session: Session): Session | null {
     const { heldBytes } = session.connection;
@@ -175,7 +177,8 @@ export class SessionTable {
   }
 
   /**
-   * Returns the oldest inbound session in the handshake if there are too many, and null otherwise.
+   * Checks whether more than MAX_INBOUND_HANDSHAKES inbound sessions are waiting to be admitted. If
+   * so, returns the oldest of them, which the caller should close. Otherwise returns null.
    */
   excessInboundSession(): Session | null {
     let oldest: Session | null = null;

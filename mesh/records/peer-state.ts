@@ -29,7 +29,10 @@ export type PeerDepartureKind = (typeof DISMISSALS)[number];
 
 /** How long a cleanly stopped router may stay away before it is reported as missing. */
 const GRACE_MS = 3600_000;
-/** Maximum number of forgotten or removed hosts in one record. The most recent are kept. */
+/**
+ * Maximum number of hosts in the list of forgotten and removed hosts that each router publishes.
+ * The most recent entries are kept.
+ */
 const MAX_DISMISSED = 256;
 
 interface HostStateRecord {
@@ -43,8 +46,8 @@ interface HostStateRecord {
 interface Dismissed {
   readonly what: PeerDepartureKind;
   /**
-   * The version of the host's record at the time it was forgotten or removed, or 0 if it had no
-   * record. A different version means that the host has returned.
+   * The version of the host's state announcement at the time when the host was forgotten or
+   * removed, or 0 if there was none. If the version has changed since then, the host has come back.
    */
   readonly version: number;
 }
@@ -55,15 +58,23 @@ export interface PeerStateTrackerDeps {
   /** Returns the host's UID in the topology, or 0 if the host is absent. */
   readonly uidOf: (host: PeerName) => bigint;
   readonly nowMs: () => number;
-  /** Called when a host record or a list of absent hosts changes. */
+  /**
+   * Called when any host announces a new state, or changes its list of forgotten and removed hosts.
+   */
   readonly onChange: () => void;
 }
 
 export class PeerStateTracker {
   readonly #deps: PeerStateTrackerDeps;
-  /** The latest host record of each peer. BOUNDED by the number of origins in the record store. */
+  /**
+   * The latest state (running, stopped or left) that each peer has announced. BOUNDED by the number
+   * of hosts in the record store.
+   */
   readonly #hosts = new Map<PeerName, HostStateRecord>();
-  /** Forgotten and removed hosts, keyed by the peer that announced them. BOUNDED like #hosts. */
+  /**
+   * The hosts that each peer has reported as forgotten or removed, keyed by the reporting peer.
+   * BOUNDED by the number of hosts in the record store.
+   */
   readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
 
   constructor(deps: PeerStateTrackerDeps) {
@@ -128,8 +139,9 @@ export class PeerStateTracker {
   }
 
   /**
-   * Stops treating hosts as forgotten or removed once they are back in the topology. This is needed
-   * for legacy peers, which publish no records.
+   * Takes hosts off this router's list of forgotten and removed hosts if they are back in the
+   * topology. This is the only way to notice the return of a Weave Net 2 peer, which does not
+   * announce its state.
    */
   noteReturns(): void {
     const absent = [...this.#localDismissals].filter(([host]) => this.#deps.uidOf(host) === 0n);

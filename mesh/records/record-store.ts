@@ -39,15 +39,19 @@ import {
   signRecord,
 } from './record.js';
 
-/** How long records are kept after their origin leaves the topology, to ride out link flaps. */
+/**
+ * How long a host's records are kept after the host leaves the topology. The delay prevents a brief
+ * outage from deleting them.
+ */
 const GRACE_MS = 5_000;
 /**
- * How long a record stays queued while its origin is unreachable or the origin's key is unknown.
+ * A received record is queued if the host that published it is not in the topology, or if that
+ * host's key is unknown. The record is dropped after waiting this long.
  */
 const WAITING_MS = 30_000;
 /**
- * How long the persistent records of an absent host are kept. This only applies in networks without
- * host keys.
+ * In a network without host keys, an absent host's persistent records expire when they reach this
+ * age. With host keys, they are kept for as long as the host is a member.
  */
 const KEEP_MS = 7 * 24 * 3600_000;
 const REVIEW_MS = 500;
@@ -61,17 +65,19 @@ const SIGNATURE_CHECK_RATE = { capacity: 1_000, refillMs: 1 } as const;
 const MAX_NEIGHBOURS = 1_024;
 const MAX_WAITING_BYTES = 16 * 1024 * 1024;
 /**
- * Storage limit per origin. If an origin exceeds the limit, all of its records are dropped until it
- * leaves the topology.
+ * Maximum total size of the records stored for one publishing host. If a host exceeds this limit,
+ * all its records are dropped, and new ones are refused until it leaves the topology.
  */
 const MAX_ORIGIN_BYTES = 16 * 1024 * 1024;
 /**
- * Total storage limit. When the limit is exceeded, the records of the largest origin are dropped.
+ * Maximum total size of all stored records. If it is exceeded, the records of the host that uses
+ * the most space are dropped.
  */
 const MAX_BYTES = 128 * 1024 * 1024;
 /**
- * Updates with more records than this trigger a digest comparison instead of being sent, because
- * neighbours probably receive the same records from other peers.
+ * Maximum number of records in an update that is sent to neighbours unrequested. For a larger
+ * update, digests are compared instead, because the neighbours probably receive the same records
+ * from other peers.
  */
 const MAX_PUSHED_RECORDS = 8;
 /** Approximate memory overhead of a record, excluding its content. */
@@ -102,13 +108,16 @@ interface Slot {
 }
 
 interface Origin {
-  /** The public key that this origin's records were verified with. */
+  /**
+   * The public key with which this host's records were verified, or null if the network has no host
+   * keys.
+   */
   key: Uint8Array | null;
   /** Record slots, keyed by record type and number. BOUNDED by MAX_ORIGIN_BYTES. */
   readonly slots: Map<number, Slot>;
   digest: bigint;
   bytes: number;
-  /** Whether the origin has exceeded a storage limit. */
+  /** Whether this host's records are being rejected because they exceeded a storage limit. */
   isRefused: boolean;
   goneMs: number | null;
 }
@@ -121,7 +130,10 @@ interface Waiting {
 
 export class RecordStore implements GossipChannel, RecordPubSub {
   readonly name = 'book';
-  /** Exposes one digest per origin for state comparison. */
+  /**
+   * Lets neighbours compare their record stores efficiently. There is one digest for all the
+   * records of each publishing host.
+   */
   readonly parts: DigestComparableState = {
     digests: () =>
       new Map([...this.#origins].flatMap(([name, { digest }]) => (digest ? [[name, digest]] : []))),
@@ -132,7 +144,10 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   readonly #deps: RecordStoreDeps;
   /** Subscribers by record type. BOUNDED by the number of record types. */
   readonly #subscribers = new Map<number, RecordSubscriber<unknown>>();
-  /** Stored records by origin. BOUNDED by the number of peers and members. */
+  /**
+   * The stored records, grouped by the host that published them. BOUNDED by the number of peers and
+   * members.
+   */
   readonly #origins = new Map<PeerName, Origin>();
   #bytes = 0;
   /** The version of the most recently published local record. */
@@ -246,9 +261,10 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       if (!this.#isNew(record) || !this.#verify(record, sender, nowMs)) continue;
       changed.set(`${record.origin} ${record.recordType}`, record);
       if (record.origin === this.#deps.self) {
-        // This is a local record from before a restart. Republish the current content with a higher
-        // version. If there is no current content, keep the old content of a persistent record and
-        // withdraw any other record.
+        // A peer has sent back a record that this router published before it restarted. Supersede
+        // it by publishing the current content with a higher version. If there is no current
+        // content, a persistent record keeps its old content, and any other record is published
+        // empty to withdraw it.
         this.#version = Math.max(this.#version, record.version);
         const old =
           record.recordType < FIRST_PERSISTENT_RECORD_TYPE ? new Uint8Array(0) : record.content;
@@ -286,8 +302,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /**
-   * Returns the origin's public key, undefined if the key is not known yet, or null if the network
-   * has no host keys.
+   * Returns the public key for verifying a host's records. Returns undefined if the key is not
+   * known yet, and null if the network does not use host keys.
    */
   #keyOf(origin: PeerName): Uint8Array | null | undefined {
     const { keys, self } = this.#deps;
@@ -296,8 +312,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /**
-   * Returns true if the record should be stored: its origin is present, or the record is
-   * persistent.
+   * Returns true if the record should be kept. Most records are only kept while the host that
+   * published them is in the topology. Persistent record types are also kept while that host is
+   * absent.
    */
   #isRetainable({ origin, recordType, version }: SignedRecord): boolean {
     const { self, keys, isPresent, wallMs } = this.#deps;
@@ -377,8 +394,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /**
-   * Drops an origin's records if its key has changed, and its non-persistent records if it has left
-   * the topology.
+   * Drops a host's records that are no longer valid. If the host's key has changed, all its records
+   * are dropped. If the host has left the topology, only its persistent records are kept.
    */
   #review(name: PeerName, origin: Origin, nowMs: number): void {
     const { self, isPresent } = this.#deps;
@@ -394,8 +411,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     if (origin.slots.size === 0 && (origin.goneMs !== null || !origin.isRefused)) {
       this.#origins.delete(name);
     }
-    // Queue the dropped records in case the origin returns, because neighbours will not resend
-    // them.
+    // Keep the dropped records in the retry queue for a while, in case their host comes back.
+    // Neighbours would not send them again.
     for (const { record } of gone) this.#enqueue({ record, sender: name, sinceMs: nowMs });
   }
 

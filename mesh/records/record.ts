@@ -14,9 +14,10 @@ import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /**
- * The lowest record type that is persistent. Persistent records are kept while their origin is a
- * member. Records of lower types expire a few seconds after their origin leaves the topology. The
- * threshold lets a router handle record types that it does not recognise.
+ * Record types from this value upwards are persistent: they are kept for as long as the publishing
+ * host is a member. Records of lower types expire a few seconds after that host leaves the
+ * topology. Because the type number decides this, a router can also handle record types that it
+ * does not know.
  */
 export const FIRST_PERSISTENT_RECORD_TYPE = 128;
 export const HOST_RECORD_TYPE = {
@@ -38,9 +39,14 @@ export interface SignedRecord {
   readonly number: number;
   /** The record's version. The highest version wins. */
   readonly version: number;
-  /** The origin's signature, or null if the network has no password and therefore no host keys. */
+  /**
+   * The signature of the host that published the record. It is null if the network has no password,
+   * because hosts then have no keys.
+   */
   readonly signature: Uint8Array | null;
-  /** The payload. Empty content means that the origin has withdrawn the record. */
+  /**
+   * The record's payload. An empty payload means that the publishing host has deleted the record.
+   */
   readonly content: Uint8Array;
 }
 
@@ -52,8 +58,8 @@ export interface RecordSubscriber<T> {
    */
   readonly decode: (content: Uint8Array, record: SignedRecord) => T;
   /**
-   * Called when an origin's records change or expire. Receives the origin's non-empty records,
-   * oldest first.
+   * Called when a host's records of this type change or expire. `records` contains all of that
+   * host's remaining non-empty records of this type, oldest first.
    */
   readonly onRecords: (origin: PeerName, records: readonly T[]) => void;
 }

@@ -37,7 +37,10 @@ export interface CompleteTopologyEntry {
   readonly entry: PeerEntry;
 }
 
-/** A delta that brings an entry from version `since` or later up to `version`. */
+/**
+ * The changes to one peer's topology entry. Applying them to version `since` or later of the entry
+ * produces version `version`.
+ */
 export interface TopologyEntryDelta extends Pick<PeerEntry, 'name' | 'version'> {
   readonly kind: 'changes';
   /** The low 16 bits of the entry's UID. */
@@ -62,8 +65,8 @@ export type ReceivedTopologyEntryHeader = (
   | Pick<TopologyEntryDelta, 'kind' | 'name' | 'version' | 'uidMark'>
 ) & {
   /**
-   * Whether the origin sent this update to this router first. Its other neighbours receive the
-   * update within a second.
+   * Whether the peer that the entry describes sent this update to this router ahead of its other
+   * neighbours. Those neighbours receive the update within a second.
    */
   readonly isEarly: boolean;
 };
@@ -82,8 +85,8 @@ const FLAG = { complete: 1, shortId: 2, early: 4, gone: 8 } as const;
 const LINK_FLAG = { outbound: 1, established: 2, host: 4, ipv4: 8, port: 16 } as const;
 
 /**
- * Returns the low 16 bits of a UID, which nearly always distinguish two runs of a peer. The entry
- * checksum catches collisions.
+ * Returns the low 16 bits of a peer's UID. That is nearly always enough to detect that the peer has
+ * restarted. If the bits happen to match, the entry's checksum detects the difference.
  */
 export const truncateUid = (uid: bigint): number => Number(BigInt.asUintN(16, uid));
 
@@ -115,9 +118,15 @@ export const isCompactTopologyUpdate = (payload: Uint8Array): boolean => payload
 
 export class CompactTopologyWriter {
   readonly #bytes = new ByteWriter().u8(MARK);
-  /** The 1-based index of each name written so far. */
+  /**
+   * Maps each peer name written so far to its 1-based index. Later occurrences of the name are
+   * written as that index.
+   */
   readonly #indexes = new Map<PeerName, number>();
-  /** The last host written for each name, by index. */
+  /**
+   * The host address that was last written for each peer, by the index of the peer's name. A
+   * repeated address is omitted from the payload.
+   */
   readonly #hosts: (Host | undefined)[] = [];
 
   get length(): number {
@@ -157,7 +166,10 @@ export class CompactTopologyWriter {
     return payload.length === 1 ? new Uint8Array(0) : payload;
   }
 
-  /** Writes a name and returns its 1-based index. */
+  /**
+   * Writes a peer name, or only its index if the name has been written before. Returns the name's
+   * 1-based index.
+   */
   #writeName(name: PeerName): number {
     const known = this.#indexes.get(name);
     writeLeb128(this.#bytes, known ?? 0);
@@ -221,7 +233,10 @@ export function decodeCompactTopology(
 
 class ChangesReader {
   readonly #bytes: ByteReader;
-  /** The names read so far. BOUNDED by the payload size, as is #hosts. */
+  /**
+   * The peer names read so far, to which later parts of the payload refer by index. This list and
+   * `#hosts` are BOUNDED by the payload size.
+   */
   readonly #names: PeerName[] = [];
   readonly #hosts: (Host | undefined)[] = [];
   #linkCount = 0;
@@ -270,7 +285,7 @@ class ChangesReader {
     return { ...head, since, sum, gone, links };
   }
 
-  /** Reads a name and returns its index in #names. */
+  /** Reads a peer name, or a reference to an earlier one. Returns the name's index in `#names`. */
   #readNameIndex(): number {
     const nameIndex = Number(readLeb128(this.#bytes));
     if (nameIndex === 0) return this.#names.push(this.#bytes.u48be() as PeerName) - 1;
@@ -283,8 +298,9 @@ class ChangesReader {
   }
 
   /**
-   * Reads a list of links. If `take` is null, the links are skipped, but their names and hosts are
-   * still recorded for later references.
+   * Reads a list of links and passes each one to `take`. If `take` is null, the links are
+   * discarded. Their peer names and addresses are recorded either way, because later entries in the
+   * payload may refer to them.
    */
   #readLinks(take: ((link: PeerLink) => void) | null): void {
     const bytes = this.#bytes;

@@ -27,8 +27,9 @@ import type { PeerEntry } from './peer-entry.js';
  */
 const ENOUGH_LINKS = 3;
 /**
- * Connections are only closed once the network size exceeds the full-mesh limit (`eager`) by this
- * factor, which provides hysteresis.
+ * Unneeded connections are only closed once the number of hosts exceeds the full mesh limit
+ * (`--eager`) by this factor. The margin stops connections from flapping when the network size is
+ * near the limit.
  */
 const MARGIN = 1.25;
 const MAX_RINGS = 4;
@@ -37,8 +38,9 @@ export const LINK_IDLE_TIMEOUT_MS = 5 * 60_000;
 /** How long a connection is kept once neither end needs it. */
 export const UNSELECTED_LINK_GRACE_MS = 60_000;
 /**
- * A shorter grace period for unneeded connections. It applies just after a neighbour has closed
- * one, so that the closures share a topology update.
+ * A shorter alternative to UNSELECTED_LINK_GRACE_MS, which applies just after a neighbour has
+ * closed an unneeded connection. Other unneeded connections are then closed at the same time, so
+ * that one topology update announces them all.
  */
 const FOLLOWING_MS = 45_000;
 /** How long a router may have too few links before it dials every peer. */
@@ -46,16 +48,20 @@ const FEW_LINKS_TIMEOUT_MS = 10_000;
 /** Interval between checks for links that are no longer needed. */
 const REVIEW_INTERVAL_MS = 10_000;
 /**
- * Interval between link reviews while this router is over its connection limit. It allows for a
- * link change to propagate, which takes over a second.
+ * How often to look for a connection to close while this router is over its connection limit. The
+ * interval gives the previous change time to reach other peers, which takes over a second.
  */
 const OVER_LIMIT_INTERVAL_MS = 2_000;
 
-/** Feature map key for the largest network size at which a router wants a full mesh. */
+/**
+ * The handshake feature in which a router announces its full mesh limit (`--eager`). In networks of
+ * up to that many hosts, the router wants a connection to every host.
+ */
 export const FULL_MESH_LIMIT_FEATURE_KEY = 'Eager';
 
 /**
- * Parses the `Eager` feature. Returns Infinity if it is missing or invalid, as with legacy peers.
+ * Parses a peer's full mesh limit from the `Eager` handshake feature. Returns Infinity if the value
+ * is invalid or missing. Weave Net 2 peers omit it, and always want a full mesh.
  */
 export const parseFullMeshLimitFeature = (feature: string | undefined): number =>
   feature !== undefined && /^\d{1,6}$/.test(feature) ? Number(feature) : Number.POSITIVE_INFINITY;
@@ -64,7 +70,8 @@ type Peers = ReadonlyMap<PeerName, PeerEntry>;
 
 export interface LinkSelection {
   /**
-   * The neighbours in the hash rings. Connections to them are made even at the connection limit.
+   * The peers next to this router when all peers are arranged in rings by hashes of their names.
+   * These connections keep the mesh connected, so they are made even at the connection limit.
    */
   readonly ring: ReadonlySet<PeerName>;
   readonly peers: ReadonlySet<PeerName>;
@@ -76,14 +83,19 @@ export interface LinkSelection {
 
 export interface LinkSelectorOptions {
   readonly self: PeerName;
-  /** The largest network size at which all peers are selected, or Infinity to always select all. */
+  /**
+   * The full mesh limit. In networks of up to this many hosts, this router connects to every peer.
+   * Infinity means that it always does.
+   */
   readonly eager: number;
   /** Maximum number of connections, or 0 for no limit. */
   readonly connLimit: number;
 }
 
 export class LinkSelector {
-  /** The largest network size at which all peers are selected. */
+  /**
+   * The full mesh limit. In networks of up to this many hosts, this router connects to every peer.
+   */
   readonly eager: number;
   readonly #self: PeerName;
   readonly #limit: number;
@@ -96,13 +108,13 @@ export class LinkSelector {
    */
   readonly #traffic = new Map<PeerName, number>();
   /**
-   * The time at which each connected neighbour stopped being selected. BOUNDED by the number of
-   * connections.
+   * The neighbours whose connections are no longer needed, each with the time at which that was
+   * first noticed. BOUNDED by the number of connections.
    */
   #unchosen = new Map<PeerName, number>();
   #fewLinksSinceMs: number | null = null;
   readonly #random: Random;
-  /** The time at which the next link review is due, or null before `start`. */
+  /** The time of the next check for unneeded connections, or null until `start` is called. */
   #reviewAtMs: number | null = null;
   /** Whether a neighbour has just closed a connection that neither end needed. */
   #isFollowing = false;
@@ -158,14 +170,18 @@ export class LinkSelector {
     this.#reviewAtMs = nowMs + REVIEW_INTERVAL_MS * this.#random.float();
   }
 
-  /** Brings the next review forward if a new connection exceeds the limit. */
+  /**
+   * Handles a new connection. If this router is now over its connection limit, the next check for
+   * unneeded connections is brought forward.
+   */
   noteLink(peers: Peers, nowMs: number): void {
     this.#reviewAtMs = Math.min(this.#reviewAtMs ?? nowMs, this.#nextReviewMs(peers, nowMs));
   }
 
   /**
-   * Handles a neighbour closing its connection. If the connection was unneeded, other unneeded
-   * connections are reviewed now, so that the closes share one topology update.
+   * Handles a neighbour closing its connection. If that connection had been unneeded for a while,
+   * this router checks its other unneeded connections immediately. Closing them together lets one
+   * topology update announce them all.
    */
   noteEnded(neighbour: PeerName, nowMs: number): void {
     const sinceMs = this.#unchosen.get(neighbour);
@@ -198,10 +214,12 @@ export class LinkSelector {
     const rings = new HashRings(peers.keys(), this.#rings);
     const hasEnoughLinks = (peer: PeerName): boolean =>
       this.#hasEnoughRingLinks(peer, peers, rings);
-    // Keep all links if every peer is selected (as it is without discovery), or if this router has
-    // too few hash ring links.
+    // Close nothing if this router wants a connection to every peer and is within its limit. Also
+    // close nothing if it has too few connections to its hash ring neighbours.
     if ((chosen.all && !isOver) || !hasEnoughLinks(this.#self)) return [];
-    // Check all hash rings, because neighbours may use more rings than this router does.
+    // Keep the connections that the other end needs for its hash rings. That peer may use more
+    // rings than this router does, so check all rings unless this router is over its connection
+    // limit.
     const others = isOver ? chosen.ring : findHashRingNeighbours(this.#self, peers.keys());
     for (const neighbour of links.keys()) {
       const isWanted =
@@ -219,8 +237,9 @@ export class LinkSelector {
   }
 
   /**
-   * Returns the next review time. Jitter stops two routers from closing a peer's last two links
-   * simultaneously.
+   * Returns the time of the next check for unneeded connections. When this router is over its
+   * connection limit, the interval is randomised, so that two routers do not close a peer's last
+   * two links at the same time.
    */
   #nextReviewMs(peers: Peers, nowMs: number): number {
     const isOver = linksOf(this.#self, peers).size > this.#limit;
@@ -292,7 +311,10 @@ export function findHashRingNeighbours(
   const selfPosition = Array.from({ length: rings }, (_, ring) => ringPosition(self, ring));
   const before = new Array<PeerName>(rings);
   const after = new Array<PeerName>(rings);
-  /** The ring distance to the closest predecessor and successor found so far. */
+  /**
+   * For each hash ring, the distance to the closest predecessor and to the closest successor found
+   * so far.
+   */
   const beforeBy = new Float64Array(rings).fill(Number.POSITIVE_INFINITY);
   const afterBy = new Float64Array(rings).fill(Number.POSITIVE_INFINITY);
   for (const name of names) {
@@ -321,8 +343,8 @@ export function findHashRingNeighbours(
 export class HashRings {
   readonly #names: readonly PeerName[];
   /**
-   * The sorted keys of each ring. A key is the ring position times the peer count, plus the peer's
-   * index.
+   * The order of the peers in each hash ring, as a sorted array. Each element packs two numbers as
+   * `ringPosition * peerCount + peerIndex`, where `peerIndex` refers to `#names`.
    */
   readonly #orders: readonly Float64Array[];
 
@@ -356,8 +378,9 @@ export class HashRings {
   }
 
   /**
-   * Returns the first peer other than `self` from this index on, wrapping around, or an empty list
-   * if there is none.
+   * Steps through a hash ring from index `from` in the direction of `step`, wrapping around at the
+   * ends. Returns a list with the first peer other than `self`, or an empty list if there is no
+   * such peer.
    */
   #next(order: Float64Array, from: number, step: 1 | -1, self: PeerName): PeerName[] {
     const count = order.length;

@@ -13,13 +13,14 @@ import type { PeerEntry } from './peer-entry.js';
 import type { DecodedPeer } from './topology-codec.js';
 
 /**
- * Maximum number of link changes remembered. A neighbour that has missed more needs the complete
- * entry.
+ * Maximum number of link changes to remember for one peer's topology entry. A neighbour that has
+ * missed more changes must be sent the complete entry.
  */
 const MAX_LINKS = 64;
 /**
- * How far back a delta reaches, in case neighbours have missed recent updates. A delta starts at
- * the last announcement that is at least this old, but covers at most MAX_ROUNDS announcements.
+ * A delta repeats recent changes, in case a neighbour has missed an update. It includes all changes
+ * since the last announcement that is at least this old, but goes back at most MAX_ROUNDS
+ * announcements.
  */
 const HEARD_MS = 10_000;
 const MAX_ROUNDS = 3;
@@ -35,7 +36,10 @@ interface Change {
   readonly links: readonly PeerName[];
 }
 
-/** A cached update, with the entry state and base announcement that it was computed from. */
+/**
+ * A cached topology update, together with the values that it was computed from. The update can be
+ * reused as long as those values are unchanged.
+ */
 interface CachedUpdate extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
   readonly oldest: Round;
   readonly update: TopologyEntryUpdate;
@@ -47,7 +51,10 @@ export class TopologyEntryHistory {
   /** Recent link changes, oldest first. BOUNDED by MAX_LINKS. */
   readonly #changes: Change[] = [];
   #linkCount = 0;
-  /** The entry version after which all link changes are recorded. */
+  /**
+   * The oldest entry version from which a delta can be built. Every link change after this version
+   * is in `#changes`.
+   */
   #since: bigint;
   /** The last computed update, cached because it is sent to several neighbours. */
   #last: CachedUpdate | null = null;
@@ -127,7 +134,11 @@ export class TopologyEntryHistory {
   }
 }
 
-/** Applies a delta to an entry. Returns null if the entry is not a valid base for the delta. */
+/**
+ * Applies a delta to a peer's topology entry, and returns the updated entry. Returns null if the
+ * delta does not fit, because the entry is too old, has a different UID or gives the wrong
+ * checksum.
+ */
 export function applyTopologyDelta(
   known: PeerEntry,
   changes: TopologyEntryDelta,
@@ -143,7 +154,8 @@ export function applyTopologyDelta(
 }
 
 /**
- * Returns the remote peers of the links that were added, changed or removed between two versions.
+ * Compares two versions of a topology entry. Returns the peer at the far end of each link that was
+ * added, changed or removed.
  */
 export function listChangedLinkPeers(before: PeerEntry, after: PeerEntry): PeerName[] {
   const names: PeerName[] = [];

@@ -48,8 +48,9 @@ export function formatLinkAddress({ remoteTcpAddr, outbound }: LinkAddress): {
 
 /**
  * Returns the `ip:port` addresses at which a link's remote peer can be dialled, in order of
- * preference. A plain `[2001:db8::7]:6783` yields none, because it denotes a link between two
- * legacy peers.
+ * preference. The list is empty for an IPv6 address in the standard form, such as
+ * `[2001:db8::7]:6783`. Only Weave Net 2 peers report that form, and they cannot carry data over
+ * IPv6.
  * @param usualPort The port to assume for inbound links, whose source port is ephemeral.
  */
 export function listDiallableAddresses(

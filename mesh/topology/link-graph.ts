@@ -8,8 +8,8 @@ import type { PeerName } from '../../core/peer-name.js';
 /** The part of a peer's entry that routing needs. */
 export interface PeerRoutingInput {
   /**
-   * The peer's links. The map must be replaced on every change, except that the local router's map
-   * may change in place.
+   * The peer's links, keyed by remote peer. Changes are detected by object identity, so the map
+   * must be replaced rather than modified. Only this router's own map may be modified in place.
    */
   readonly connections: ReadonlyMap<
     PeerName,
@@ -21,7 +21,8 @@ export interface TopologyView {
   readonly peers: ReadonlyMap<PeerName, PeerRoutingInput>;
   /**
    * Returns the peers whose links have changed since the last call, or null if peers were added or
-   * removed. Only one reader may call this. If it is omitted, every peer is reread.
+   * removed. Each call resets the set, so there must be only one consumer. If this function is
+   * omitted, all peers are checked for changes.
    */
   readonly takeChangedLinks?: () => ReadonlySet<PeerName> | null;
 }
@@ -49,14 +50,20 @@ export interface LinkGraphs extends Graphs {
   readonly indexOf: ReadonlyMap<PeerName, number>;
 }
 
-/** The cached links of one peer. Its `number` stays the same when other peers join or leave. */
+/**
+ * The cached links of one peer. `number` is an ID that the cache assigns to the peer. Unlike the
+ * peer's index in the graph, it does not change when other peers join or leave.
+ */
 interface CachedPeer {
   readonly name: PeerName;
   readonly number: number;
   /** The sequence number of the last full read of the topology that included this peer. */
   reading: number;
   connections: PeerRoutingInput['connections'] | null;
-  /** The remote peers' numbers, encoded as −1 − number if the link is not established. */
+  /**
+   * The peer's links, with one element per link. An established link is stored as the remote peer's
+   * `number`, and any other link as `-1 - number`.
+   */
   links: Int32Array;
 }
 
@@ -66,11 +73,14 @@ const ABSENT = -1;
 const MAX_GONE = 1_000;
 
 export class LinkGraphBuilder {
-  /** The cache, by peer name. BOUNDED by the peers and links of the last read, plus MAX_GONE. */
+  /**
+   * The cached links of each peer, by peer name. BOUNDED by twice the number of peers, plus
+   * MAX_GONE, plus the names that the last read added.
+   */
   #known = new Map<PeerName, CachedPeer>();
   /**
-   * Peers in the iteration order of the last read. The order rarely changes, so this saves map
-   * lookups.
+   * The cached peers in the order in which the topology last listed them. That order rarely
+   * changes, so the next read can usually find each peer by position instead of by a map lookup.
    */
   #sequence: CachedPeer[] = [];
   #reading = 0;
@@ -78,7 +88,7 @@ export class LinkGraphBuilder {
   #indexOf: ReadonlyMap<PeerName, number> = new Map();
   /** The current peers, sorted by name. */
   #order: readonly CachedPeer[] = [];
-  /** Each peer's index in #order, by peer number. */
+  /** Maps a peer's cache ID (`CachedPeer.number`) to its index in `#order`. */
   #indexes = new Int32Array(0);
   #graphs: LinkGraphs | null = null;
 

@@ -22,11 +22,15 @@ export interface PeerEntry {
   readonly name: PeerName;
   readonly nickname: string;
   /**
-   * The peer's UID, or 0 for a placeholder, which is a peer known only from another peer's links.
+   * A random ID that changes whenever the peer restarts. It is 0 if this entry is only a
+   * placeholder for a peer that appears in another peer's links.
    */
   readonly uid: bigint;
   readonly version: bigint;
-  /** The announced 16-bit short ID, or null if there is none. Only IDs below 4096 are usable. */
+  /**
+   * The ID that the peer has announced for use in VXLAN headers, or null if it has announced none.
+   * The gossip field has 16 bits, but only values below 4096 fit in the header.
+   */
   readonly shortId: number | null;
   /**
    * The peer's links by remote peer. BOUNDED by MAX_PEERS, and by MAX_TOTAL_LINKS across all

@@ -47,7 +47,10 @@ export interface PeerTableOptions {
 
 export interface PeerTableDeps {
   readonly random: Random;
-  /** The signed version limits. Without a password there are none, and all entries are trusted. */
+  /**
+   * The signed limits on the version number of each host's topology entry (see version-limits.ts).
+   * A network without a password has no such limits, and accepts any version.
+   */
   readonly members?: TopologyVersionLimits | null;
 }
 
@@ -60,7 +63,10 @@ export interface TopologyChangeEffects {
 }
 
 export interface TopologyUpdateResult extends TopologyChangeEffects {
-  /** The peers in the update. For a broadcast, these entries are relayed. */
+  /**
+   * The peers whose entries were in the update. If the update was a broadcast, all these entries
+   * are relayed.
+   */
   readonly received: ReadonlySet<PeerName>;
   /** The peers whose entries were new or newer. For plain gossip, these entries are relayed. */
   readonly improved: ReadonlySet<PeerName>;
@@ -69,11 +75,14 @@ export interface TopologyUpdateResult extends TopologyChangeEffects {
    */
   readonly missing: ReadonlySet<PeerName>;
   /**
-   * The peers that this update added as placeholders, because they only appear in other peers'
-   * links.
+   * Previously unknown peers that the update mentions only as the far end of a link. A placeholder
+   * entry was created for each of them.
    */
   readonly linked: ReadonlySet<PeerName>;
-  /** The peers for which the sender's entry has the same version as the local table now has. */
+  /**
+   * The peers for which the sender has the same entry version as this router. Their entries need
+   * not be sent back to the sender.
+   */
   readonly shared: ReadonlySet<PeerName>;
   /**
    * The peers that sent their update to this router first, and will shortly announce it to all
@@ -81,8 +90,9 @@ export interface TopologyUpdateResult extends TopologyChangeEffects {
    */
   readonly early: ReadonlySet<PeerName>;
   /**
-   * A newer entry under the local peer name, written by this router's previous run or by another
-   * host.
+   * Set if the update contained an entry with this router's peer name but a different UID, and that
+   * entry was not outdated. The entry is either left over from before this router restarted, or
+   * comes from another host with the same name.
    */
   readonly rival: Pick<PeerEntry, 'uid' | 'nickname'> | null;
 }
@@ -91,8 +101,9 @@ export interface AddPeerResult extends TopologyChangeEffects {
   readonly entry: PeerEntry;
   readonly created: boolean;
   /**
-   * Whether the table had a placeholder or an entry from the peer's previous run. If so, the peer
-   * needs the complete gossip state.
+   * Whether the table already had an entry for this peer with a different UID. That entry is either
+   * a placeholder or dates from before the peer restarted. In both cases the peer needs the
+   * complete gossip state.
    */
   readonly restarted: boolean;
 }
@@ -102,8 +113,9 @@ export interface GarbageCollectionResult extends TopologyChangeEffects {
 }
 
 /**
- * Maximum number of peers without a host key, such as legacy peers, because any neighbour can
- * invent them. The limit only applies in networks with host keys.
+ * Maximum number of peers without a host key, such as Weave Net 2 peers. Their entries cannot be
+ * authenticated, so a neighbour could invent any number of them. The limit only applies in networks
+ * that use host keys.
  */
 export const MAX_KEYLESS_PEERS = 1_000;
 const MAX_PREMATURE = 100;
@@ -143,20 +155,26 @@ export class PeerTable {
   #changedLinks: Set<PeerName> | null = null;
   #revision = 0;
   /**
-   * Cached entry digests. A digest does not cover the entry's links, because the version determines
-   * them. BOUNDED like #peers.
+   * The cached digest of each peer's entry. The digest omits the entry's links, because any change
+   * to them also changes the version. BOUNDED by MAX_PEERS.
    */
   readonly #digests = new Map<PeerName, bigint>();
-  /** Entries whose cached digest is stale. BOUNDED like #peers. */
+  /** Entries whose cached digest must be recomputed. BOUNDED by MAX_PEERS. */
   readonly #staleDigests = new Set<MutableEntry>();
   /** Whether links have been removed or entries added since the last garbage collection. */
   #mayHaveGarbage = false;
-  /** Entries added since the last garbage collection. BOUNDED like #peers. */
+  /**
+   * The peers whose entries were added since unreachable peers were last removed. BOUNDED by
+   * MAX_PEERS.
+   */
   readonly #recentlyAdded = new Set<PeerName>();
   /**
-   * Entries that were garbage-collected before any link to their peer arrived. They are kept
-   * because a legacy peer may announce its link to a peer up to a second after relaying that peer's
-   * entry, and cannot be asked to resend the entry. BOUNDED by MAX_PREMATURE.
+   * Newly received entries that were removed as unreachable, because no known link led to their
+   * peer yet. They are restored if such a link arrives soon.
+   *
+   * This is needed for Weave Net 2 neighbours. They may relay a peer's entry up to a second before
+   * they announce their link to that peer, and cannot be asked to resend the entry. BOUNDED by
+   * MAX_PREMATURE.
    */
   readonly #premature = new Map<PeerName, DecodedPeer>();
   readonly #counters = {
@@ -457,14 +475,17 @@ export class PeerTable {
   }
 
   /**
-   * Discards the entries that were kept while waiting for a link to their peer, because those peers
-   * may since have restarted.
+   * Discards the entries that were set aside until a link to their peer arrives. They must not be
+   * kept for long, because the peer may restart in the meantime.
    */
   forgetPremature(): void {
     this.#premature.clear();
   }
 
-  /** Appends any previously collected entries that this update links to. */
+  /**
+   * Restores entries that were removed as unreachable, if this update contains a link to their
+   * peer. The restored entries are appended to `update`.
+   */
   #withPremature(update: DecodedPeer[]): DecodedPeer[] {
     // The loop also visits the entries that it appends.
     for (const { connections } of this.#premature.size === 0 ? [] : update) {
@@ -478,9 +499,10 @@ export class PeerTable {
   }
 
   /**
-   * Expands deltas to complete entries, and drops entries whose version exceeds the host's signed
-   * limit.
-   * @param missing Receives the peers whose deltas could not be applied.
+   * Converts received deltas to complete entries. Drops any entry whose version is above the signed
+   * limit that its host has published, because such an entry must be forged.
+   * @param missing An output parameter, to which the peers whose deltas could not be applied are
+   *   added.
    */
   #expandAndValidate(
     incoming: readonly DecodedTopologyEntryUpdate[],
@@ -504,16 +526,18 @@ export class PeerTable {
   }
 
   /**
-   * Returns true if the entry's version is within its host's signed limit. A stored entry can fail
-   * this check if it arrived before the host's key.
+   * Returns true if an entry's version is within the signed limit that its host has published (see
+   * version-limits.ts). An entry that is already stored can fail this check, because no limit
+   * applies until the host's key is known.
    */
   #isVersionAllowed({ name, version }: TopologyEntryHeader): boolean {
     return this.#members?.allows(name, version) ?? true;
   }
 
   /**
-   * Returns the peers in an update that have no host key and exceed MAX_KEYLESS_PEERS. These peers
-   * get no entry, so links to them are stored but unusable.
+   * Enforces MAX_KEYLESS_PEERS, the limit on peers without a host key. Returns the new peers in the
+   * update that exceed the limit. They get no entry in the table, so links to them are not used for
+   * routing.
    */
   #excessKeylessPeers(update: readonly DecodedPeer[]): ReadonlySet<PeerName> {
     const fresh = new Set<PeerName>();
@@ -558,10 +582,12 @@ export class PeerTable {
   }
 
   /**
-   * Handles a received entry that has the local peer name, and supersedes it unless it is outdated.
-   * An entry with a different UID is from this router's previous run or from another host. A newer
-   * entry with the local UID is forged, corrupt or from a clone of this VM. In both cases, peers
-   * would ignore local updates until the local version exceeded that entry's version.
+   * Handles a received entry that has this router's own peer name. Unless that entry is outdated,
+   * this router raises its own version above it. Otherwise peers would prefer the received entry
+   * and ignore this router's updates.
+   *
+   * An entry with a different UID dates from before a restart, or comes from another host. A newer
+   * entry with this router's UID is forged, is corrupt, or comes from a clone of this VM.
    *
    * Returns true if the entry had a different UID and had to be superseded.
    */
@@ -668,8 +694,8 @@ export class PeerTable {
   }
 
   /**
-   * Picks a new short ID if another peer now owns the local one. Call this only after applying a
-   * whole update, so that the new ID is known to be free.
+   * Picks a new short ID (the ID in VXLAN headers) for this router if another peer has won its
+   * current one. Call this only after applying a whole update, so that all IDs in use are known.
    */
   #claimShortId(effects: MutableEffects): void {
     const { name, shortId } = this.#self;
@@ -726,8 +752,9 @@ function isPlaceholder(entry: PeerEntry): boolean {
 }
 
 /**
- * Returns true if an update adds nothing to the known entry. A delta for the same version but a
- * different UID is not stale, because only the complete entry shows which UID wins.
+ * Returns true if a received entry adds nothing to the stored one. A delta with the same version
+ * but a different UID does not count as stale. The higher UID wins such a tie, and a delta contains
+ * only part of the UID, so the complete entry must be fetched.
  */
 function isStale(head: ReceivedTopologyEntryHeader, known: PeerEntry): boolean {
   if (head.kind === 'complete') return !isNewer(head, known);
@@ -742,6 +769,7 @@ function isSameVersion(head: ReceivedTopologyEntryHeader, { uid, version }: Peer
 function isNewer(peer: TopologyEntryHeader, known: PeerEntry): boolean {
   if (peer.version !== known.version) return peer.version > known.version;
   if (peer.uid !== known.uid) return peer.uid > known.uid;
-  // The protocol 1 handshake has no short ID, so the ID arrives later by gossip.
+  // With the same version and UID, an entry still counts as newer if it adds a short ID. The
+  // protocol 1 handshake does not include the short ID, so it arrives later by gossip.
   return peer.shortId !== null && known.shortId === null;
 }

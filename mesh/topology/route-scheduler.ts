@@ -13,8 +13,9 @@ import { Routes, type TopologyView } from './routes.js';
 
 export const ROUTE_RECALCULATION_DELAY_MS = 100;
 /**
- * The debounce delay for changes to other peers' links is one millisecond per this many units of
- * `Routes.cost`. That gives 0.3 s for 200 hosts with ten links each.
+ * Scales the delay before routes are recalculated after a change to other peers' links. The delay
+ * in milliseconds is `Routes.cost` divided by this constant. For 200 hosts with ten links each,
+ * that is 0.3 seconds.
  */
 const COST_PER_DELAY_MS = 10;
 const MAX_DELAY_MS = 1_000;
@@ -24,14 +25,15 @@ const MAX_DELAY_MS = 1_000;
  */
 const MIN_RECALCULATION_GAP_MS = 25;
 /**
- * The route calculation cost below which a topology counts as small. It corresponds to about 50
- * fully meshed hosts, or 250 hosts with ten links each.
+ * A topology counts as small if its `Routes.cost` is below this value. Gossip routes are refreshed
+ * more often in a small topology. The value corresponds to about 50 fully meshed hosts, or 250
+ * hosts with ten links each.
  */
 const SMALL_COST = 4_000;
 /**
- * The pause between route recalculations is one millisecond per this many units of `Routes.cost`. A
- * topology with a million links takes a third of a second to calculate, and is recalculated once
- * per second.
+ * Limits the CPU time spent on route calculation. The minimum pause between two calculations, in
+ * milliseconds, is `Routes.cost` divided by this constant. For example, a topology with a million
+ * links takes a third of a second to calculate, and is recalculated about once per second.
  */
 const COST_PER_PAUSE_MS = 2_000;
 /**
@@ -40,13 +42,15 @@ const COST_PER_PAUSE_MS = 2_000;
  */
 const PAUSE_PER_WORK = 3;
 /**
- * CPU budget for computing the broadcast routes of new sources. It is a token bucket: the burst is
- * in milliseconds, and the refill rate is a fraction of one CPU.
+ * A token bucket limits the CPU time spent on computing broadcast routes for new sources.
+ * WALK_BUDGET_MS is the bucket's capacity in milliseconds of CPU time. WALK_SHARE is the refill
+ * rate, as a fraction of one CPU.
  */
 const WALK_BUDGET_MS = 250;
 const WALK_SHARE = 0.1;
 /**
- * Links traversed per millisecond on a slow CPU, used to estimate the cost when there is no clock.
+ * The number of links that a slow CPU can traverse per millisecond. It is used to estimate how long
+ * a graph traversal took when no clock is available.
  */
 const WALK_LINKS_PER_MS = 20_000;
 
@@ -70,7 +74,10 @@ export class RouteScheduler {
   #recalculations = 0;
   /** Duration of the last recalculation, or 0 if there is no clock. */
   #tookMs = 0;
-  /** The remaining CPU budget, which can be negative after an expensive traversal. */
+  /**
+   * The CPU time in milliseconds that remains for computing broadcast routes. It can be negative
+   * after an expensive graph traversal.
+   */
   #walkBudgetMs = WALK_BUDGET_MS;
   #walkBudgetAtMs = Number.NEGATIVE_INFINITY;
   #walksRefused = 0;
@@ -143,8 +150,9 @@ export class RouteScheduler {
   }
 
   /**
-   * Returns the broadcast hops for a source, within a CPU budget. Each new source costs a graph
-   * traversal, and a hostile peer could invent thousands.
+   * Returns the neighbours to which broadcasts from `source` must be relayed. Returns an empty list
+   * if the CPU budget for computing them is exhausted. The budget is needed because each new source
+   * costs a graph traversal, and a hostile peer could invent thousands of sources.
    */
   #broadcastHops(source: PeerName, nowMs: number): readonly PeerName[] {
     const routes = this.#routes;

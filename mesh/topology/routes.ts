@@ -18,7 +18,10 @@ export type { PeerRoutingInput, TopologyView } from './link-graph.js';
 
 const UNREACHED = -1;
 
-/** Number of neighbours searched in parallel, using one bit of an integer each. */
+/**
+ * Computing broadcast routes takes one graph search per neighbour. This many searches run together,
+ * each using one bit of a 32-bit integer.
+ */
 const NEIGHBOURS_AT_ONCE = 31;
 
 /** Computes the routes for a topology. Reusing `reader` across calls makes later calls faster. */
@@ -34,10 +37,14 @@ export function computeRoutes(
 export class Routes {
   /** All known peers. */
   readonly peers: ReadonlySet<PeerName>;
-  /** The next hop for each destination, over established links. This router has no entry. */
+  /**
+   * Maps each destination peer to the next hop towards it. Only established links are used. There
+   * is no entry for this router itself.
+   */
   readonly unicast: ReadonlyMap<PeerName, PeerName>;
   /**
-   * For every known source, the neighbours to forward its broadcasts to, over established links.
+   * Maps each peer to the neighbours to which this router forwards that peer's broadcasts. Only
+   * established links are used.
    */
   readonly broadcast: ReadonlyMap<PeerName, readonly PeerName[]>;
   readonly #names: readonly PeerName[];
@@ -48,8 +55,8 @@ export class Routes {
   /** The cached result of `unicastAll`, or null until it is first needed. */
   #unicastAll: ReadonlyMap<PeerName, PeerName> | null;
   /**
-   * The intermediate results for the tables over established links. They are kept so that the next
-   * calculation can reuse unchanged tables.
+   * The intermediate arrays from which `unicast` and `broadcast` were built. The next route
+   * calculation compares its own arrays with these, and reuses a table if they are equal.
    */
   #strictHops: Int32Array = NO_INDEXES;
   #strictMissed: readonly Int32Array[] = [];
@@ -67,7 +74,8 @@ export class Routes {
   #weighted: { readonly names: readonly PeerName[]; readonly weights: Int32Array } | null = null;
 
   /**
-   * Computes the tables over established links, reusing the tables of `last` if they are unchanged.
+   * Computes the routing tables for data frames, which use only established links.
+   * @param last The previous routes. Tables that have not changed are reused from them.
    */
   constructor(
     { names, indexOf, all, strict }: LinkGraphs,
@@ -100,7 +108,10 @@ export class Routes {
     this.cost = all.targets.length + (names.length * neighbours.length) / 2;
   }
 
-  /** The next hop for each destination, over all links. This router has no entry. */
+  /**
+   * Maps each destination peer to the next hop for gossip, which may also use links that are not
+   * established yet. There is no entry for this router itself.
+   */
   get unicastAll(): ReadonlyMap<PeerName, PeerName> {
     this.#unicastAll ??= this.#unicastTable(this.#firstHops(this.#all));
     return this.#unicastAll;
@@ -117,8 +128,8 @@ export class Routes {
   }
 
   /**
-   * Returns the neighbours to forward broadcasts from `source` to, over all links. An unknown
-   * source has none.
+   * Returns the neighbours to which this router forwards gossip broadcasts from `source`. Links
+   * that are not established yet are also used. The list is empty if the source is unknown.
    */
   broadcastAll(source: PeerName): readonly PeerName[] {
     const known = this.#broadcastAll.get(source);
@@ -209,19 +220,20 @@ export class Routes {
   }
 
   /**
-   * Computes the strict broadcast hops for all sources at once.
+   * Works out, for every source peer at once, which neighbours this router must forward that
+   * source's broadcasts to. Only established links are used. The result has one bitmask of
+   * neighbours per source, in groups of NEIGHBOURS_AT_ONCE neighbours.
    *
-   * The algorithm in wire-protocol.md 7.3 walks from each source S up to our level d = dist(S,
-   * self), and forwards to every neighbour r that the walk has not visited. Strict links are
-   * symmetric, so one search per neighbour can replace one walk per source. The walk visits r if
-   * and only if:
+   * The reference algorithm (wire-protocol.md 7.3) does a breadth-first walk from each source S
+   * until it reaches this router, at distance d. The router then forwards to every neighbour r that
+   * the walk has not visited. The walk visits r if and only if one of these conditions holds:
    *
-   * - dist(r, S) ≤ d, so r is on our level or closer to S, or
-   * - r has a neighbour p with p < self and dist(p, S) ≤ d. Because dist(r, S) = d + 1 in this
-   *   case, p is on our level and precedes us by name.
+   * - r is at most d steps from S.
+   * - r has a neighbour p that is at most d steps from S and has a lower name than this router.
    *
-   * Each search therefore starts at r and all of its neighbours p < self, and checks whether it
-   * reaches S within d steps. Searches run in parallel, with one bit per neighbour.
+   * Established links are symmetric, so one search per neighbour can replace one walk per source.
+   * Each search starts from r and all its neighbours with a lower name than this router, and checks
+   * whether it reaches S within d steps.
    */
   #findMissed(graph: AdjacencyGraph, neighbours: Int32Array): Int32Array[] {
     const count = this.#names.length;
@@ -348,9 +360,11 @@ function levelsFrom(graph: AdjacencyGraph, count: number, start: number): readon
 }
 
 /**
- * Runs several breadth-first searches in parallel, each starting from a set of peers.
- * @param found Called for each peer on level d, with a bitmask of the searches that have not
- *   reached it within d steps.
+ * Runs several breadth-first searches at once, using one bit per search. Each search starts from
+ * its own set of peers.
+ * @param levels The peers, grouped by their distance d from this router.
+ * @param found Called once for each peer in `levels`. `missed` is a bitmask of the searches that
+ *   did not reach that peer within d steps.
  */
 function searchTogether(
   { starts, targets }: AdjacencyGraph,

@@ -8,7 +8,8 @@ import type { PeerName } from '../../core/peer-name.js';
 import { type Random, randomBelow } from '../../core/random.js';
 
 /**
- * The number of usable short IDs. Larger IDs may appear in gossip, and are relayed but not used.
+ * The number of short IDs that fit in the 12 bits of a VXLAN header field. Larger IDs may appear in
+ * gossip. They are relayed to other peers, but not used.
  */
 export const SHORT_ID_COUNT = 4096;
 
@@ -18,7 +19,10 @@ const RANDOM_DRAWS = 10;
 interface Claimants {
   /** The current owner, or null if the ID had an owner but is now free. */
   owner: PeerName | null;
-  /** Other peers that announce the same ID, all with higher names. BOUNDED by MAX_PEERS. */
+  /**
+   * Other peers that announce the same short ID but may not use it, because the lowest peer name
+   * wins. BOUNDED by MAX_PEERS.
+   */
   readonly secondaries: Set<PeerName>;
 }
 
@@ -56,9 +60,9 @@ export class ShortIdRegistry {
   }
 
   /**
-   * Registers a peer's short ID, ignoring null and IDs above 12 bits. Returns true if the ID
-   * previously had an owner and has changed hands, in which case caches keyed by short ID are
-   * stale.
+   * Records that a peer announces this short ID. Null and IDs above 12 bits are ignored. Returns
+   * true if the peer takes over an ID that has had an owner before. The caller must then invalidate
+   * any cache that is keyed by short ID.
    */
   add(name: PeerName, shortId: number | null): boolean {
     if (!isUsableShortId(shortId)) return false;
@@ -85,9 +89,11 @@ export class ShortIdRegistry {
   }
 
   /**
-   * Unregisters a peer's short ID. The lowest-named remaining claimant becomes the owner. Returns
-   * true if there is a new owner. Otherwise caches may keep the ID, because `add` reports the next
-   * owner as a change.
+   * Records that a peer no longer announces this short ID. If other peers announce the same ID, the
+   * one with the lowest name becomes its owner.
+   *
+   * Returns true if the ID has passed to a new owner. If the ID merely becomes free, caches need
+   * not be invalidated yet, because `add` returns true when the ID is next taken.
    */
   remove(name: PeerName, shortId: number | null): boolean {
     if (!isUsableShortId(shortId)) return false;

@@ -18,14 +18,21 @@ const MAX_MESSAGE_BYTES = 8 * 1024 * 1024;
 const PIECE_BYTES = 1024 * 1024;
 /** Chunk size for processing gob updates from legacy peers, whose encoding is less compact. */
 const LEGACY_CHUNK_BYTES = 32 * 1024;
-/** Maximum size of a compact update, which allows for a final entry with a link to every peer. */
+/**
+ * Maximum size of a received topology update in the compact encoding. It is much larger than the
+ * usual chunk size, because the last entry in a chunk may have a link to every peer.
+ */
 const MAX_CHANGES_BYTES = 384 * 1024;
 
-/** Approximate memory used by one name in a set. */
+/**
+ * The approximate number of bytes that one peer name occupies in a Set. It is used to estimate the
+ * size of a queued update.
+ */
 const BYTES_PER_NAME = 40;
 /**
- * An update with more changed or new peers than these limits is not sent. Digests are compared
- * instead, because neighbours probably receive the same entries from other peers.
+ * Limits on the number of changed peers and new peers in a topology update. A larger update is not
+ * sent to neighbours that support digests, because they probably receive the same entries from
+ * other peers. Digests are compared instead.
  */
 const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
@@ -42,8 +49,8 @@ class TopologyUpdate implements GossipData {
   readonly #topology: PeerTable;
   readonly #names: ReadonlySet<PeerName>;
   /**
-   * A mutable reference to #names if this object owns the set, so that later merges can add to it
-   * in place.
+   * The same set as `#names` if it is safe to modify, or null if it may be shared with other
+   * objects. Merges add to this set in place to avoid copying.
    */
   #mutableNames: Set<PeerName> | null = null;
   #encoded: readonly Uint8Array[] = [];
@@ -116,8 +123,9 @@ class TopologyUpdate implements GossipData {
   }
 
   /**
-   * Merges two updates. The first merge makes a copy, because neighbours may share this object, and
-   * later merges modify that copy.
+   * Merges another topology update into this one. The original object may be shared by several
+   * neighbours' queues, so the first merge returns a private copy. Later merges modify that copy in
+   * place.
    */
   merge(other: GossipData): GossipData {
     if (!(other instanceof TopologyUpdate))
@@ -153,7 +161,10 @@ export interface TopologyChannelDeps {
 export class TopologyChannel implements GossipChannel {
   readonly name = TOPOLOGY_CHANNEL;
   readonly startsOwnComparison = true;
-  /** Exposes one digest per peer for state comparison. */
+  /**
+   * Lets neighbours compare their topologies efficiently. There is one digest for each peer's
+   * entry.
+   */
   readonly parts: DigestComparableState;
   readonly #deps: TopologyChannelDeps;
 
@@ -190,8 +201,8 @@ export class TopologyChannel implements GossipChannel {
   }
 
   cut(payload: Uint8Array): Iterable<Uint8Array> {
-    // A gob update has two values per peer: a summary and its links. Compact updates are already
-    // chunked.
+    // Updates in the compact encoding are already small enough. Split a gob update only after every
+    // second value, because each peer is encoded as two values: a summary and a list of links.
     return isCompactTopologyUpdate(payload)
       ? [payload]
       : splitGobValues(payload, LEGACY_CHUNK_BYTES, 2);

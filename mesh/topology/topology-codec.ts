@@ -10,7 +10,10 @@ import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/pe
 import { truncateText } from '../../core/text.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 
-/** A peer as described by an update. Placeholders have only a name. */
+/**
+ * A peer's entry as decoded from a topology update. If the sender knows the peer only from other
+ * peers' links, all fields except the name are empty.
+ */
 export interface DecodedPeer extends PeerEntry {
   /** The peer's links. The caller of the decoder owns this map. */
   readonly connections: Map<PeerName, PeerLink>;
@@ -54,9 +57,11 @@ type Summary = gob.ValueOf<typeof peerSummary>;
 type ConnectionSummary = gob.ValueOf<typeof connectionSummary>;
 
 /**
- * Decodes an update and returns its peers in payload order. A name may occur more than once. If a
- * connection is listed twice, the last one wins. Unlike in Weave Net 2, a summary without its list
- * (wire-protocol.md C4) and a name that is not six bytes long (C6) are errors.
+ * Decodes a topology update and returns its peers in payload order. A peer may occur more than
+ * once. If a peer lists the same connection twice, the later one is used.
+ *
+ * This decoder is stricter than Weave Net 2. It rejects a peer summary that has no connection list
+ * (wire-protocol.md C4), and a peer name that is not six bytes long (wire-protocol.md C6).
  * @throws {DecodeError} With a gob error code, `peer-name-invalid`, `too-many-peers` or
  *   `too-many-connections`.
  */

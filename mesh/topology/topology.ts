@@ -25,7 +25,10 @@ import { TopologyChannel } from './topology-channel.js';
 
 /** Debounce delay before changes to the local entry are announced. */
 export const TOPOLOGY_ANNOUNCEMENT_DELAY_MS = 1_000;
-/** The shorter announcement delay that applies when a link stops carrying frames. */
+/**
+ * How long to wait before announcing that a link has stopped carrying frames. It is much shorter
+ * than the usual announcement delay, so that peers reroute quickly.
+ */
 const LOSS_DELAY_MS = 20;
 /**
  * Delay for batching other peers' updates before relaying them. When many hosts start together,
@@ -33,14 +36,15 @@ const LOSS_DELAY_MS = 20;
  */
 const RELAY_DELAY_MS = 200;
 /**
- * The relay delay per peer in the topology. It takes effect above 500 peers, and the total is
- * capped at twice RELAY_DELAY_MS.
+ * Scales the delay before relaying topology updates with the size of the network. The delay in
+ * milliseconds is the number of peers times this constant, limited to between RELAY_DELAY_MS and
+ * twice that value.
  */
 const RELAY_MS_PER_PEER = 0.4;
 /**
- * Number of neighbours with which digests are compared immediately after a bulk update. The
- * remaining neighbours usually get the update from other peers, and are compared after
- * SETTLE_DELAY_MS.
+ * After a large topology change, this router immediately compares digests with this many
+ * neighbours. It compares with all neighbours after SETTLE_DELAY_MS. By then, most of them have
+ * received the change from other peers.
  */
 const BULK_NEIGHBOURS = 1;
 const SETTLE_DELAY_MS = 1_000;
@@ -55,17 +59,22 @@ const OUTBOUND_SYNC_DELAY_MS = 100;
  */
 const INBOUND_SYNC_DELAY_MS = 500;
 /**
- * How long to delay relaying an update that its origin sent to this router first. The origin
- * normally announces it to all its neighbours within this time.
+ * When a link comes up, a neighbour sends its updated entry to this router before it tells its
+ * other neighbours. This router waits this long before relaying such an entry, because the
+ * neighbour normally announces it itself in that time.
  */
 const EARLY_MS = TOPOLOGY_ANNOUNCEMENT_DELAY_MS + 2 * RELAY_DELAY_MS;
 const COLLECTION_DELAY_MS = 1_000;
-/** How long to keep topology entries that arrived before any link to their peer. */
+/**
+ * A peer's topology entry can arrive before any link that leads to the peer. Such an entry is kept
+ * for this long in case the link arrives.
+ */
 const PREMATURE_MS = 2 * TOPOLOGY_ANNOUNCEMENT_DELAY_MS;
 const MAX_COLLECTION_DELAY_MS = 10_000;
 /**
- * The pause between garbage collections is one millisecond per this many links. A collection visits
- * about 15,000 links per millisecond, so the pause is about three times as long as a collection.
+ * Limits the CPU time spent on removing unreachable peers. The minimum pause between two passes, in
+ * milliseconds, is the number of links divided by this constant. A pass visits about 15,000 links
+ * per millisecond, so the pause is about three times as long as a pass.
  */
 const LINKS_PER_COLLECTION_PAUSE_MS = 5_000;
 
@@ -78,7 +87,11 @@ export interface NewNeighbourLink {
   /** The remote address as `ip:port`. */
   readonly remoteTcpAddr: string;
   readonly outbound: boolean;
-  /** The neighbour's advertised public IPv4 address, which is included in IPv6 links. */
+  /**
+   * The public IPv4 address that the neighbour advertises, or null if it has none. If the
+   * connection uses IPv6, this address is published too, so that IPv4-only peers can dial the
+   * neighbour.
+   */
   readonly ipv4: Ip | null;
   /** Whether the neighbour supports digest comparison (see gossip/digests.ts). */
   readonly comparesDigests: boolean;
@@ -91,8 +104,9 @@ export interface TopologyDeps extends PeerTableDeps {
   /** Called when other peers report links, which may contain new addresses to dial. */
   readonly onAddressesLearnt: (nowMs: number) => void;
   /**
-   * Called when an entry with the local peer name arrives from this router's previous run or from
-   * another host.
+   * Called when a topology entry arrives that has this router's peer name but a different UID. The
+   * entry is either left over from before this router restarted, or comes from another host with
+   * the same name.
    */
   readonly onRival: (rival: NonNullable<TopologyUpdateResult['rival']>, nowMs: number) => void;
   /** Called when a peer is removed from the table because it is no longer reachable. */
@@ -111,14 +125,17 @@ export class Topology {
   readonly #channel: TopologyChannel;
   #sender: TopologyGossipSender | null = null;
   /**
-   * Entries to announce, each with the neighbours that already have its current version. BOUNDED by
-   * the number of peers times the number of neighbours.
+   * The peers whose topology entries must be sent to neighbours. Each value lists the neighbours
+   * that already have the current version. BOUNDED by the number of peers times the number of
+   * neighbours.
    */
   #changed = new Map<PeerName, Set<PeerName>>();
   #updateAtMs: number | null = null;
   /** The time at which the local entry is next announced, or null if it is unchanged. */
   #localAnnouncementAtMs: number | null = null;
-  /** Whether #updateAtMs already accounts for entries that are waiting to be relayed. */
+  /**
+   * Whether the next topology update has already been scheduled for relaying other peers' entries.
+   */
   #isRelaying = false;
   #settleAtMs: number | null = null;
   /**
@@ -127,18 +144,19 @@ export class Topology {
    */
   readonly #pendingComparisons = new Map<PeerName, number>();
   /**
-   * Entries that their origins sent to this router first, and will shortly announce to all
-   * neighbours. BOUNDED by the number of known peers.
+   * Peers whose latest entry has not been relayed yet, because they sent it to this router first
+   * and will soon announce it themselves (see EARLY_MS). BOUNDED by the number of known peers.
    */
   readonly #early = new Set<PeerName>();
   #earlyAtMs: number | null = null;
   /**
-   * Entries to fetch in full, each with the neighbour to ask. BOUNDED by the number of known peers.
+   * Peers whose complete topology entry must be requested, because a delta could not be applied.
+   * Each value is the neighbour to ask. BOUNDED by the number of known peers.
    */
   readonly #missing = new Map<PeerName, PeerName>();
   /**
-   * Placeholders whose entries may need to be fetched, each with the neighbour to ask. BOUNDED like
-   * #missing.
+   * Peers that are known only from other peers' links. Their entries are requested if they do not
+   * arrive soon. Each value is the neighbour to ask. BOUNDED by the number of known peers.
    */
   readonly #linked = new Map<PeerName, PeerName>();
   #fetchAtMs: number | null = null;
@@ -187,15 +205,18 @@ export class Topology {
   }
 
   /**
-   * Adds the link for an admitted connection. A second connection to the same neighbour replaces
-   * the link, and `linkRemoved` must not be called in between. Returns true if the neighbour may
-   * need the complete state of all channels.
+   * Adds a link to the topology for an admitted connection. Returns true if the neighbour may need
+   * the complete state of all gossip channels.
+   *
+   * If a new connection replaces an existing one to the same neighbour, call this method again
+   * without calling `linkRemoved` first.
    * @throws {ProtocolError} With code `too-many-peers`. The topology is unchanged in that case.
    */
   linkAdded(link: NewNeighbourLink, nowMs: number): boolean {
     const { name, nickname, uid, shortId, outbound, comparesDigests } = link;
     const replaces = this.table.self.connections.has(name);
-    // If up-to-date routes are not available, assume that the neighbour needs the complete state.
+    // A neighbour that had no route until now needs the complete gossip state. If up-to-date routes
+    // are not available, assume that it had no route.
     const routes = comparesDigests ? this.routes.routes : this.routes.current(nowMs);
     const hadRoute = !replaces && routes?.unicast.has(name) === true;
     const { restarted } = this.table.introduce(name, nickname, uid, shortId);
@@ -244,8 +265,8 @@ export class Topology {
   }
 
   /**
-   * Re-announces the local entry with a higher version, to replace anything that a removed host
-   * forged.
+   * Announces this router's topology entry again with a higher version. This overwrites any entry
+   * that a host may have forged for this router before it was removed from the network.
    */
   repeatSelf(nowMs: number): void {
     this.table.repeat();
@@ -266,8 +287,8 @@ export class Topology {
   handleTimeout(nowMs: number): void {
     const isComplete = !this.#isIncomplete(nowMs);
     if (isComplete && nowMs >= (this.#collectAtMs ?? Infinity)) this.#collectGarbage(nowMs);
-    // Collect garbage before sending. Otherwise neighbours would keep re-announcing dead hosts to
-    // each other.
+    // Remove unreachable peers before sending any topology. Otherwise neighbours would keep
+    // announcing dead hosts to each other.
     const isSending = nowMs >= (this.#updateAtMs ?? Infinity) || nowMs >= this.#comparisonAtMs();
     if (isComplete && isSending && this.table.mayHaveGarbage && this.#mayCollect(nowMs)) {
       this.#collectGarbage(nowMs);
@@ -382,8 +403,9 @@ export class Topology {
   }
 
   /**
-   * Returns true if the update confirms a neighbour's end of a link, so that frames can now go to
-   * it directly.
+   * Returns true if the updated entries show that a neighbour now also considers its link to this
+   * router established. Frames can then be sent to that neighbour directly, so the routes should be
+   * recalculated promptly.
    */
   #confirmsLocalLink(improved: ReadonlySet<PeerName>): boolean {
     const { self, peers } = this.table;
@@ -426,8 +448,9 @@ export class Topology {
   }
 
   /**
-   * Returns true while a large update is still being processed, since its remaining chunks may link
-   * to peers that look unreachable.
+   * Returns true while a large topology update is only partly processed, for at most
+   * MAX_COLLECTION_DELAY_MS. Unreachable peers should not be removed during that time, because the
+   * rest of the update may contain links to them.
    */
   #isIncomplete(nowMs: number): boolean {
     this.#incompleteSinceMs = this.awaitsMore() ? (this.#incompleteSinceMs ?? nowMs) : null;

@@ -11,13 +11,15 @@ import type { PeerName } from '../../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
 
 /**
- * The amount by which a version limit is raised. One step lasts for years of normal use, and an
- * attacker needs 2^31 steps to exhaust all versions.
+ * The initial limit on the version number of a host's topology entry, and the amount by which the
+ * host raises that limit. One step lasts for years of normal use. An attacker would have to force
+ * 2^31 steps to exhaust the version numbers.
  */
 const HEADROOM = 2n ** 32n;
 /**
- * The highest version of a forged local entry that this host will supersede. Such versions can
- * arrive because legacy peers relay entries without checking limits.
+ * If this host receives a forged copy of its own topology entry, it publishes a higher version, but
+ * only for forged versions up to this value. Versions above the host's published limit can arrive
+ * because Weave Net 2 peers relay entries without checking them.
  */
 const MAX_SUPERSEDED_VERSION = 2n ** 63n;
 const MAX_VERSION = 2n ** 64n - 1n;
@@ -26,13 +28,19 @@ export interface TopologyVersionLimitsDeps {
   readonly self: PeerName;
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   readonly hasKey: (host: PeerName) => boolean;
-  /** Called when a limit changes, since previously rejected entries may now be valid. */
+  /**
+   * Called when any host's version limit changes. Topology entries that were rejected earlier may
+   * now be valid, and should be fetched again.
+   */
   readonly onRaised: () => void;
 }
 
 export class TopologyVersionLimits {
   readonly #deps: TopologyVersionLimitsDeps;
-  /** Published limits by host. BOUNDED by the number of origins in the record store. */
+  /**
+   * The highest topology entry version that each host currently allows. BOUNDED by the number of
+   * hosts in the record store.
+   */
   readonly #limits = new Map<PeerName, bigint>();
 
   constructor(deps: TopologyVersionLimitsDeps) {
@@ -60,7 +68,10 @@ export class TopologyVersionLimits {
     return host === this.#deps.self ? version <= MAX_SUPERSEDED_VERSION : !this.hasKey(host);
   }
 
-  /** Raises the published local limit if necessary. Call this before announcing the version. */
+  /**
+   * Makes sure that this host's published version limit is at least `version`, and publishes a
+   * higher limit if it is not. Call this before announcing a topology entry with that version.
+   */
   cover(version: bigint): void {
     const { self, records } = this.#deps;
     if (version <= this.#limitOf(self)) return;

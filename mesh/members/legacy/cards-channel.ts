@@ -24,17 +24,18 @@ import {
 
 export class MemberIdentityChannel implements PartialGossipChannel {
   readonly name = 'cards';
-  /** Sends this channel's gossip. The owner of the channel sets it. */
+  /** The sender for this gossip channel. It is null until the channel has been registered. */
   sender: TopologyGossipSender | null = null;
   readonly #members: NetworkMembership;
   readonly #state: GossipData = {
     encode: () => this.#encode(),
-    // v3 neighbours receive identities through the membership exchange, so they get nothing here.
+    // Send nothing to neighbours that support the compact encoding. They run version 3, and receive
+    // member identities through members-exchange.ts instead.
     encodeShort: () => [],
     merge: () => this.#state,
   };
 
-  /** The value of `Members.keyChanges` when the identities were last sent. */
+  /** The value of the `NetworkMembership.keyChanges` counter when the identities were last sent. */
   #sentKeyChanges = -1;
 
   constructor(members: NetworkMembership) {
@@ -52,8 +53,9 @@ export class MemberIdentityChannel implements PartialGossipChannel {
   }
 
   /**
-   * Merges received identities. New identities change the membership state, which causes them to be
-   * sent to the other legacy neighbours.
+   * Adds the received member identities to the local membership state. This always returns null,
+   * because new identities are forwarded to Weave Net 2 neighbours when the membership change is
+   * handled.
    * @throws {DecodeError} If the payload is malformed.
    */
   onGossip(payload: Uint8Array): null {

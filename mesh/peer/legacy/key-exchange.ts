@@ -52,9 +52,9 @@ import {
 import { LegacyMessageCipher } from './session-crypto.js';
 
 /**
- * Size limit for an encrypted message from an unauthenticated peer. Secretbox is not
- * key-committing, so an attacker can craft a message that tests one candidate password per 16-byte
- * block.
+ * Maximum size of the first encrypted message from a peer that has not proved the password yet. The
+ * limit restricts password guessing. NaCl secretbox is not key-committing, so an attacker can craft
+ * a single message that tests one password for every 16 bytes of its length.
  */
 const MAX_PROOF_BYTES = 1024;
 /**
@@ -87,8 +87,9 @@ export class LegacyKeyExchange implements KeyExchange {
   #frames: FrameCodec | null = null;
   #featuresSent = false;
   /**
-   * The peer's identity, which is only set during a probe. The probe presents that same identity,
-   * because routers silently drop connections to themselves.
+   * The identity that the peer sent, which is only stored when probing a router. The probe sends
+   * that identity back as its own. The router then believes that it has connected to itself, and
+   * closes the connection without reporting an error.
    */
   #mirrored: LocalIdentity | null = null;
   #definitions = 0;
@@ -143,8 +144,9 @@ export class LegacyKeyExchange implements KeyExchange {
     }
     if (input.length < 1 + NACL_KEY_BYTES) return null;
     const seals = this.#agreeOnKey(input.take(1 + NACL_KEY_BYTES).subarray(1));
-    // Either the peer lacks protocol 3, or an attacker has altered its header. Two v3 peers would
-    // both wait here, so a downgrade to protocol 2 cannot succeed.
+    // If this router supports protocol 3, it waits for the peer to send its features first. That
+    // prevents downgrade attacks. If an attacker makes two such routers negotiate protocol 2, both
+    // wait here and the handshake times out.
     const { waitsForProof } = this.#options;
     const frames = new FrameCodec(seals, waitsForProof ? MAX_PROOF_BYTES : MAX_FEATURE_MAP_BYTES);
     if (!waitsForProof) this.#sendFeatures(frames);
@@ -176,9 +178,9 @@ export class LegacyKeyExchange implements KeyExchange {
       frames.allowLargeFrames();
       return this.#finish(features, parsed, frames);
     } catch (error) {
-      // Weave Net 2 only reports a wrong password after receiving a message that it cannot decrypt.
-      // Send the same reply for every error, so as not to reveal whether the peer's message was
-      // decrypted.
+      // Reply with random bytes, because Weave Net 2 only reports a wrong password after it
+      // receives a message that it cannot decrypt. The reply is the same for every error, so it
+      // does not reveal whether the peer's message could be decrypted.
       const { random, write } = this.#deps;
       if (this.awaitsProof) write(frames.frame(random.bytes(REFUSAL_BYTES)));
       throw error;
