@@ -21,7 +21,9 @@
  *
  * Digests are only used between routers that both announce support in the handshake.
  *
- * Several messages may be concatenated, provided that all but the last are `compare`:
+ * Each message starts with its type (`step`) and a channel name. The remaining fields depend on the
+ * type, as shown below. Several messages may be concatenated, provided that all but the last are
+ * `compare` messages.
  *
  *   step u8 ‖ length u8 ‖ channel ‖ ...
  *   compare   count u16 ‖ count × digest u64

@@ -1,8 +1,12 @@
 /**
- * Defines the membership list, which holds all members and a secret that only they know. The secret
- * is the changeable part of the network password. A host is removed by writing a list that excludes
- * it. Each list identifies the lists that it replaces by their tags, and computing a tag requires
- * the list's secret. A removed host never receives the new list, so it cannot replace it.
+ * Defines the signed membership list, which holds all members and a secret that only they know. The
+ * secret is the changeable part of the network password.
+ *
+ * A host is removed by writing a new list that excludes it. Each list names the lists that it
+ * replaces by their tags, and a tag can only be computed from that list's secret. A removed host
+ * never receives the new list, so it cannot replace that list in turn.
+ *
+ * A list is encoded as follows. Plain numbers are sizes in bytes, and `‖` means concatenation:
  *
  *   number u48 ‖ secret 32
  *   ‖ count u16, for each replaced list: number u48 ‖ tag 16          sorted by number, at most 256
@@ -10,8 +14,8 @@
  *   ‖ count u16, for each removed host: name 6 ‖ ID 16 ‖ removed by 6 ‖ number u48      at most 256
  *   ‖ author: name 6 ‖ public key 64 ‖ signature 64
  *
- * The list ID covers everything except the author, so hosts that merge two lists in the same way
- * compute the same ID.
+ * The list's ID is a hash of everything except the author. Hosts that merge two lists in the same
+ * way therefore compute the same ID.
  */
 import { createHash, createHmac } from 'node:crypto';
 import {

@@ -1,14 +1,16 @@
 /**
- * Encodes the membership messages that neighbours exchange in control messages tagged `members`:
+ * Encodes the membership messages that neighbours exchange in control messages tagged `members`.
+ * Each message starts with a one-byte type. In the layouts below, plain numbers after a field name
+ * are sizes in bytes, and `‖` means concatenation:
  *
  *   0 digest ‖ digest 16 ‖ sender's record, if it has changed                 announces a change
  *   1 ask    ‖ digest 16 ‖ sender's record ‖ list ID 16 ‖ after u32 ‖ count u16, buckets u64
  *   2 tell   ‖ more u8 ‖ length u32, list ‖ count u16, records                responds to an ask
  *   3 refuse ‖ reason u8
  *
- * For comparison, members are divided into buckets by the first 32 bits of their host IDs. A
- * bucket's 64-bit digest is the XOR of its members' digests. Responses list members in ID order,
- * and the next request says where the previous response ended.
+ * To compare their state cheaply, hosts divide the members into buckets by the first 32 bits of the
+ * host ID. A bucket's 64-bit digest is the XOR of its members' digests. A response lists members in
+ * ID order, and the next request says where the previous response ended.
  */
 import { ByteReader, ByteWriter, fromHex, toHex } from '../../core/bytes.js';
 import { HOST_ID_BYTES } from '../../core/crypto/host-key.js';

@@ -1,22 +1,24 @@
 /**
  * Negotiates end-to-end keys between two hosts whose frames are relayed, so that relays cannot read
- * the frames. Either host sends a request when it needs a key. Messages travel as unicast gossip,
- * which legacy peers also relay:
+ * the frames. Either host sends a request when it needs a key. The messages travel as unicast
+ * gossip, which Weave Net 2 peers also relay. Each message starts with a one-byte type:
  *
- *   0 ‖ ciphers u8 ‖ candidates               request ──────>
- *   1 ‖ cipher u8 ‖ epoch u8 ‖ candidates     <────── response
+ *   request      0 ‖ ciphers u8 ‖ candidates
+ *   response     1 ‖ cipher u8 ‖ epoch u8 ‖ candidates
+ *   MTU report   2 ‖ MTU u16be ‖ destination u48
  *
- * Everything after the first byte is the payload of a Noise handshake between hosts that know each
- * other's static keys. The data plane stores and expires the resulting key (fastdp/keys/), and
- * reports when it needs a new one. Each exchange also carries NAT traversal candidates
- * (candidates.ts) and triggers a hole punching attempt (direct-links-through-nat.ts).
+ * In a request or response, the fields after the type are the payload of a Noise handshake between
+ * hosts that know each other's static keys. The data plane stores and expires the resulting key
+ * (fastdp/keys/), and reports when it needs a new one. The candidates are addresses for NAT
+ * traversal (candidates.ts). Each exchange triggers a hole punching attempt
+ * (direct-links-through-nat.ts).
  *
  * A retransmitted request gets the same response. A replayed request produces a key that the other
  * host does not have, so the data plane never encrypts with it. If both hosts send requests at the
  * same time, the request from the lower peer name wins.
  *
- * If an encrypted frame is too large for a relay's next hop, the relay notifies the source with 2 ‖
- * MTU u16be ‖ destination u48.
+ * A relay sends an MTU report to the source of an encrypted frame that is too large for the next
+ * hop.
  */
 import { ByteReader, ByteWriter, concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { computeHostId, extractX25519PublicKey } from '../../core/crypto/host-key.js';

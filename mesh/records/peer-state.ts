@@ -1,11 +1,15 @@
 /**
- * Tracks which peers are absent, and whether their absence is expected. Each host publishes a
- * record saying that it is running, was stopped or has left permanently. A second record lists the
- * absent hosts that its operator has forgotten or removed, which peers stop dialling until they
- * return.
+ * Tracks which peers are absent, and whether their absence is expected.
  *
- *   host record     uid u64 ‖ state u8 (0 running, 1 stopped, 2 left)
- *   absent hosts    per host: peer u48 ‖ 0 forgotten, 1 removed ‖ version u48 of its host record
+ * Each host publishes two records. The first says whether the host is running, was stopped or has
+ * left permanently. The second lists the absent hosts that its operator has forgotten or removed.
+ * Peers stop dialling those hosts until they return.
+ *
+ * The records have the following fields, with sizes in bytes:
+ *
+ *   host state     UID 8 ‖ state 1 (0 running, 1 stopped, 2 left)
+ *   absent hosts   for each host: peer name 6 ‖ reason 1 (0 forgotten, 1 removed)
+ *                  ‖ version of that host's state record 6
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -1,8 +1,11 @@
 /**
- * The record format. A record is data of one type that a host publishes about itself, signed with
- * its host key. Records are concatenated in messages on the `book` gossip channel:
+ * Defines the format of replicated records. A record is data of one type that a host publishes
+ * about itself, signed with its host key. The publishing host is called the record's origin.
  *
- *   origin u48 ‖ type u8 ‖ number u16 ‖ version u48 ‖ n u8 ‖ signature n ‖ n u16 ‖ content n
+ * A message on the `book` gossip channel is a sequence of records. Each record has these fields,
+ * with sizes in bytes:
+ *
+ *   origin 6 ‖ type 1 ‖ number 2 ‖ version 6 ‖ length 1 ‖ signature ‖ length 2 ‖ content
  *
  * The signature covers the label "weave-net 3 page" and the record without its signature. In a
  * network without a password, hosts have no keys and the signature is empty.

@@ -1,20 +1,25 @@
 /**
- * The compact encoding for topology updates between v3 peers, which sends only the links that
- * changed. The payload starts with a zero byte, which distinguishes it from a gob stream. For each
- * peer:
+ * The compact encoding for topology updates between version 3 routers. It can send just the links
+ * that changed, instead of a peer's whole entry.
  *
- *   flags u8 ‖ name ‖ version
- *   complete   uid u64 ‖ [short id u16] ‖ nickname ‖ links
- *   changes    uid's lowest 16 bits ‖ versions since ‖ sum u32 ‖ [gone ‖ gone × name] ‖ links
- *   links      links × (name ‖ flags u8 ‖ [host] ‖ [port u16])
+ * The payload starts with a zero byte, which distinguishes it from a gob stream. Each peer then has
+ * a header, followed by either a complete entry or a delta. Fields in brackets are present only if
+ * a flag is set:
  *
- * The same peer names recur within a payload, so they are compressed. The first occurrence of a
- * name is 0 followed by a u48, and later occurrences are its 1-based index in the payload. The host
- * is omitted if it repeats the last host for that name, and the port is omitted if it is the
- * default. An IPv4 address takes four bytes. Fields in brackets are present only if a flag is set.
+ *   header     flags u8 ‖ name ‖ version
+ *   complete   UID u64 ‖ [short ID u16] ‖ nickname ‖ links
+ *   delta      low 16 bits of UID ‖ version minus base version ‖ checksum u32
+ *              ‖ [count ‖ count × name of a removed link] ‖ links
+ *   links      count ‖ count × (name ‖ flags u8 ‖ [host] ‖ [port u16])
  *
- * The sum is a checksum of the whole entry, so the receiver can detect a delta applied to the wrong
- * base. Versions, counts and indexes are LEB128. Strings have a u16 length prefix.
+ * Peer names recur within a payload, so they are compressed. The first occurrence of a name is 0
+ * followed by a u48. Later occurrences are the name's 1-based index in the payload. The host is
+ * omitted if it repeats the last host for that name, and the port is omitted if it is the default.
+ * An IPv4 address takes four bytes.
+ *
+ * The checksum covers the whole entry, so the receiver can detect a delta that was applied to the
+ * wrong base version. Versions, counts and indexes are LEB128 integers. Strings have a u16 length
+ * prefix.
  */
 import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';

@@ -1,10 +1,13 @@
 /**
- * Prevents version exhaustion attacks on topology entries. Entries are unsigned, so any member can
- * forge one for another host. The victim supersedes the forgery with a higher version, unless the
- * attacker has used the maximum version. An entry is therefore only accepted up to a limit that its
- * host has published in a signed record:
+ * Stops an attacker from using up the version numbers of a host's topology entry.
  *
- *   limit u64      defaults to HEADROOM, which a host only reaches under attack
+ * Topology entries are unsigned, so any member can forge one for another host. The victim normally
+ * overrides the forgery by publishing a higher version. That would be impossible if the attacker
+ * used the maximum version. An entry is therefore only accepted if its version is within a limit
+ * that its host has published in a signed record.
+ *
+ * The record contains the limit as a 64-bit unsigned integer. Without a record the limit is
+ * HEADROOM, which a host only reaches under attack.
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
