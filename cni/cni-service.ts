@@ -45,7 +45,10 @@ export interface CniServiceDeps {
   readonly env: Env;
 }
 
-/** The parts of the router that are created after the CNI service. */
+/**
+ * Access to the parts of the router that don't exist yet when the CNI service is constructed. The
+ * router passes this object to `CniService.start`.
+ */
 export interface CniRouterControl extends Pick<AttachControl, 'expose'> {
   /** Returns false while the router is starting or being reset. */
   ready(): boolean;
@@ -57,8 +60,9 @@ export class CniService {
   readonly #leftovers: CniSpoolReplayer;
   readonly #workloadStore: WorkloadStoreSectionAccessor<CniState>;
   /**
-   * Identifies the current boot. It includes the network namespace's inode, so it also changes when
-   * a containerised host restarts.
+   * The ID of the host's current boot, used to detect reboots. It combines the kernel's boot ID
+   * with the inode of the host's network namespace. The inode detects a restart when the host is
+   * itself a container.
    */
   readonly #boot: string;
   readonly #env: Env;
@@ -104,8 +108,9 @@ export class CniService {
   }
 
   /**
-   * Replays spooled requests and releases addresses left over from the previous boot. `control` is
-   * used to give the bridge a gateway address.
+   * Starts the service. It first replays the CNI requests that the plugin saved to disk while the
+   * router was down. It then releases pod addresses that are left over from before a reboot.
+   * @param control Lets the service assign a gateway address to the bridge.
    */
   async start(control: CniRouterControl): Promise<void> {
     this.#control = control;
@@ -129,14 +134,14 @@ export class CniService {
     }
     this.#workloadStore.keep('boot', () => this.#boot);
     this.#workloadStore.touch();
-    // Persist the boot ID now. Otherwise a crash would make the next run release the addresses of
-    // new pods too.
+    // Write the new boot ID to disk immediately. Otherwise, after a crash, the router would detect
+    // the same reboot again and could release the addresses of new pods.
     await this.#workloadStore.flush();
   }
 
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
-    // Replay spooled requests first, so that an old DEL cannot undo a newer ADD for the same
-    // attachment.
+    // First replay the requests that the plugin saved to disk while the router was down. Otherwise,
+    // an old DEL request could undo a newer ADD request for the same pod interface.
     await this.#leftovers.drain();
     if (request.command === 'ADD') this.#leftovers.prepare();
     return await this.#verbs.run(request, signal);
@@ -154,14 +159,17 @@ export class CniService {
     return this.#network.interfaceNames(netns);
   }
 
-  /** Returns the attachments that have an address but no interface on the bridge. */
+  /**
+   * Returns the IDs of the CNI attachments that still have an allocated IP address, but whose veth
+   * interface no longer exists on the host.
+   */
   lost(): readonly string[] {
     return this.#verbs.lost();
   }
 
   /**
-   * Removes the interface and address of a pod whose address is in use elsewhere. The pod has no
-   * network until its runtime recreates it.
+   * Deletes a pod's interface and releases its IP address. This resolves an address conflict with
+   * another workload. The pod has no network until the container runtime recreates it.
    */
   async discard(ident: string): Promise<void> {
     await this.#verbs.discard(ident);
@@ -175,7 +183,10 @@ export class CniService {
     await this.#leftovers.stop();
   }
 
-  /** Logs an ignored field only once, because every pod uses the same configuration. */
+  /**
+   * Logs a warning about an unknown field in the CNI configuration. Each field is logged only once,
+   * because the same configuration is sent for every pod.
+   */
   #logIgnoredField(field: string): void {
     if (this.#loggedFields.has(field) || this.#loggedFields.size >= MAX_LOGGED_FIELDS) return;
     this.#loggedFields.add(field);

@@ -8,8 +8,9 @@ import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-s
 import { cniRoutes } from './routes.js';
 
 /**
- * The router's CNI feature. `start` must complete before the API server starts, because it replays
- * the requests that plugins spooled while no router was running.
+ * The router's CNI feature. Wait for `start` to complete before starting the router's API server.
+ * `start` replays the requests that the CNI plugin saved to disk while the router was down, and
+ * those must run before any new request.
  */
 export interface CniFeature
   extends RouterFeature,

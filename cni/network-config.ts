@@ -21,8 +21,8 @@ import { canParse } from '../core/text.js';
 const MAX_ROUTES = 256;
 
 /**
- * Builds a schema that validates a string and converts it with `parse`. If the string is invalid,
- * the remaining checks on the enclosing object are skipped.
+ * Builds a Zod schema that validates a string and converts it with `parse`. If the string is
+ * invalid, Zod skips the remaining checks on the enclosing object.
  */
 const parsed = <T>(parse: (text: string) => T, expected: string) =>
   z.string().refine(canParse(parse), { message: expected, abort: true }).transform(parse);
@@ -45,7 +45,10 @@ const ipamPart = z.object({
   routes: z.array(route).max(MAX_ROUTES).optional(),
 });
 
-/** Capability arguments supplied by the container runtime. */
+/**
+ * The schema of the `runtimeConfig` field, in which the container runtime passes per-pod settings.
+ * The CNI specification calls these settings capability arguments.
+ */
 const runtimeConfig = z.object({
   ips: z.array(z.string()).default([]),
   mac: z.string().optional(),
@@ -95,7 +98,10 @@ export interface PodRoute {
 
 export type CniConfig = z.output<typeof schema>;
 
-/** Unsupported fields and capabilities, each with the advice to show the user. */
+/**
+ * The CNI configuration fields that Weave Net rejects as unsupported. Each value is the advice to
+ * include in the error message.
+ */
 const UNSUPPORTED_FIELDS: Readonly<Record<string, string>> = {
   vlan: 'all pods share one Ethernet segment; use network policies to isolate them',
   'runtimeConfig.portMappings':
@@ -105,7 +111,10 @@ const UNSUPPORTED_FIELDS: Readonly<Record<string, string>> = {
   'runtimeConfig.ipRanges': 'use ipam.subnet instead',
   'ipam.ranges': 'use ipam.subnet instead',
 };
-/** The top-level fields that `weave-ipam` reads from the main plugin's configuration. */
+/**
+ * The top-level configuration fields that the `weave-ipam` plugin reads. An IPAM plugin receives
+ * the whole network configuration, and the other fields belong to the plugin that invoked it.
+ */
 const IPAM_FIELDS: ReadonlySet<string> = new Set([
   ...['cniVersion', 'name', 'dns', 'runtimeConfig', 'args', 'prevResult'],
   'cni.dev/valid-attachments',
@@ -122,8 +131,9 @@ const RUNTIME_FIELDS = [
 ];
 
 /**
- * Parses and validates a network configuration. `weave-ipam` receives the main plugin's
- * configuration, so only `ipam` and IPAM_FIELDS are read in that case.
+ * Parses and validates a CNI network configuration. For the `weave-ipam` plugin, only the `ipam`
+ * section and the fields in IPAM_FIELDS are read, because the other fields belong to the plugin
+ * that invoked it.
  * @param onIgnored Called with the name of each unknown field.
  * @throws {CniError} If the version is incompatible, a field is unsupported or the configuration is
  *   invalid.
@@ -180,7 +190,10 @@ export function parseCniConfig(
   return config;
 }
 
-/** Returns the prefixed names of the unknown fields that have a non-empty value. */
+/**
+ * Returns the names of the fields that are not listed in `known`, each with `prefix` prepended.
+ * Fields whose value is empty, zero or false are skipped.
+ */
 function unknownFields(fields: object, known: readonly string[], prefix: string): string[] {
   return Object.entries(fields).flatMap(([key, value]) => {
     // Skip fields that runtimes add, such as `cni.dev/attachments`, and comments such as
@@ -193,8 +206,8 @@ function unknownFields(fields: object, known: readonly string[], prefix: string)
 }
 
 /**
- * Checks that the CNI version is supported.
- * @throws {CniError} With code 1 if it is not.
+ * Checks that the plugin supports the given version of the CNI specification.
+ * @throws {CniError} With the code for an incompatible version, if the version is not supported.
  */
 function checkVersion(version: string): void {
   if ((SUPPORTED_CNI_VERSIONS as readonly string[]).includes(version)) return;
@@ -220,16 +233,18 @@ export interface RequestedPodAddress {
 /** The static addresses and MAC address requested for a pod. */
 export interface RequestedPodAddressing {
   /**
-   * One address, or an IPv4 address and its derived IPv6 address. If empty, any address is
-   * allocated.
+   * The static IP addresses requested for the pod. This is either a single address, or an IPv4
+   * address together with the IPv6 address derived from it. If the list is empty, the allocator
+   * chooses the address.
    */
   readonly addresses: readonly RequestedPodAddress[];
   readonly mac: Mac | null;
 }
 
 /**
- * Returns the addresses and MAC address requested for a pod. Capabilities take precedence over
- * `args.cni`, which takes precedence over `CNI_ARGS`.
+ * Returns the static IP addresses and MAC address that were requested for a pod. They can be
+ * specified in three places. In order of precedence, these are `runtimeConfig`, `args.cni` and the
+ * `CNI_ARGS` environment variable.
  * @throws {CniError} If a value is invalid. The error names the field.
  */
 export function parseRequestedAddressing(

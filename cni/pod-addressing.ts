@@ -36,9 +36,9 @@ export const createIpFamilyFilter =
     ipFamily(address) === ipFamily(ip);
 
 /**
- * Builds a CNI result from addresses assigned by the built-in allocator.
- * @param families The address families that pods should get.
- * @throws {CniError} If no address of those families is available.
+ * Builds a CNI result from the addresses that the router's IP allocator assigned to a pod.
+ * @param families The IP families (IPv4, IPv6 or both) in which the pod should have an address.
+ * @throws {CniError} If the pod would have no address in any of those families.
  */
 export function buildCniResultFromAllocator(
   config: CniConfig,
@@ -80,17 +80,18 @@ export function buildCniResultFromDelegatedIpam(
 }
 
 /**
- * Adds gateways and routes to a result. If no routes are configured, each family gets a default
- * route. If only one family has an explicit gateway, the other family gets no default route.
- * @param gatewayFor Returns the gateway for an address that needs one.
+ * Adds gateways and routes to a CNI result. If no routes are configured, IPv4 and IPv6 each get a
+ * default route. As an exception, if a gateway was specified for only one IP family, then only that
+ * family gets a default route.
+ * @param gatewayFor Returns the gateway to use for a pod address that has none.
  */
 export async function addRoutes(
   result: CniAttachmentResult,
   config: CniConfig,
   gatewayFor: (address: Cidr) => Promise<Ip>,
 ): Promise<CniAttachmentResult> {
-  // Also check the result, because a third-party IPAM plugin may return routes that are not in the
-  // configuration.
+  // Default routes are added only if no routes were specified. Check the CNI result as well as the
+  // configuration, because a third-party IPAM plugin can return routes of its own.
   const isDefault = config.ipam.routes === undefined && result.routes.length === 0;
   const hasGateway = result.ips.some(({ gateway }) => gateway !== null);
   const ips: CniResultAddress[] = [];
@@ -113,7 +114,10 @@ export async function addRoutes(
   return { ...result, ips, routes };
 }
 
-/** Returns whether a route uses the pod's gateway. Multicast routes are on-link instead. */
+/**
+ * Returns whether the pod's gateway should be the next hop of a route. This applies to routes that
+ * specify no gateway of their own, except for multicast routes, which need no next hop.
+ */
 const usesPodGateway = ({ destination, gateway }: PodRoute): boolean =>
   gateway === null && !MULTICAST.some((network) => cidrContains(network, destination.address));
 

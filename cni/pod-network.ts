@@ -21,7 +21,10 @@ export type PodInterfaceSpec = Pick<
   WorkloadInterfaceSpec,
   'pod' | 'routes' | 'mac' | 'mtu' | 'hairpin'
 > & {
-  /** Identifies the attachment. It is stored as the alias of the host-side interface. */
+  /**
+   * The ID of the CNI attachment. It is stored in the interface alias of the host end of the veth
+   * pair.
+   */
   readonly ident: string;
   readonly netns: string;
   readonly ifName: string;
@@ -32,14 +35,19 @@ export type PodInterfaceSpec = Pick<
 export interface AttachedPod {
   /** The host end of the veth pair, followed by the pod end. */
   readonly interfaces: readonly CniResultInterface[];
-  /** Destinations that the pod already routes through another interface. */
+  /**
+   * The destinations of requested routes that were not installed, because the pod already has a
+   * route to them through another interface.
+   */
   readonly routedElsewhere: readonly Cidr[];
 }
 
 /**
- * A pod interface that is attached to the bridge. The MAC address, IP addresses and pod name are
- * empty if the bridge port has no firewall rules, for example because the kernel rejected the
- * rules.
+ * A pod interface that is attached to the bridge.
+ *
+ * The `mac`, `ips` and `pod` fields come from the data that is kept for the bridge port's firewall
+ * rules. They are empty if the port has no such rules, for example because the kernel rejected
+ * them.
  */
 export interface ConnectedPod {
   /** The name of the interface inside the pod. */
@@ -51,7 +59,9 @@ export interface ConnectedPod {
   readonly network: string;
   /** The container runtime's ID for the pod. */
   readonly containerId: string;
-  /** The pod's name as given in `CniRequest`, or empty if unknown. */
+  /**
+   * The identifier of the pod, copied from the `pod` field of the CNI request. Empty if unknown.
+   */
   readonly pod: string;
 }
 
@@ -120,8 +130,8 @@ export class PodNetwork {
   }
 
   /**
-   * Returns the addresses of a pod's interface, or null if it is missing, down or not attached to
-   * the bridge.
+   * Returns the IP addresses of a pod's interface. Returns null if the interface is missing, is
+   * down, or is not attached to the bridge.
    */
   addresses(ident: string, path: string, ifName: string): readonly string[] | null {
     const netns = this.#open(path);
@@ -162,14 +172,17 @@ export class PodNetwork {
   }
 
   /**
-   * Returns the IDs of the attachments that still have a host-side interface. Only IDs that start
-   * with `prefix` are included.
+   * Lists the CNI attachments whose veth interface exists on the host, and returns their IDs. Only
+   * IDs that start with `prefix` are included.
    */
   idents(prefix: string): readonly string[] {
     return this.#ports(prefix).map(({ alias }) => alias);
   }
 
-  /** Returns the identifiers in `idents` that have no host-side interface. */
+  /**
+   * Filters a list of CNI attachment IDs, and returns the IDs whose veth interface does not exist
+   * on the host.
+   */
   missing(idents: readonly string[]): readonly string[] {
     const { ip, netns } = this.#deps;
     const present = new Set(ip.links(netns.host).map(({ name }) => name));
@@ -208,16 +221,16 @@ export class PodNetwork {
 }
 
 /**
- * Returns the paths to try, in order, for a network namespace path given by the host's container
- * runtime. When the router runs in a container, the host's files are only visible under the root of
- * PID 1, and host PIDs are only valid in the host's /proc.
- * @param procPath The value of `--proc-path`.
+ * Translates a network namespace path from the container runtime into a list of paths to try, in
+ * order. The translation is needed when the router runs in a container. The host's files are then
+ * visible only under /proc/1/root, and host PIDs are valid only in the host's /proc.
+ * @param procPath The path at which the host's /proc is mounted (the `--proc-path` option).
  */
 export function listNetnsPathCandidates(path: string, procPath: string): readonly string[] {
   const process = /^\/proc\/(?=\d)/.exec(path);
   if (process !== null) return [`${procPath}/${path.slice(process[0].length)}`];
-  // The absolute symlink /var/run -> /run would resolve inside the router's own container, so
-  // bypass it.
+  // Replace /var/run with /run. On the host, /var/run is an absolute symlink to /run, and following
+  // it would lead to /run in the router's own container.
   const direct = path.replace(/^\/var\/run\//, '/run/');
   return [path, `${procPath}/1/root${direct}`, `${procPath}/1/root${path}`];
 }

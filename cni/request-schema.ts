@@ -14,8 +14,8 @@ const emptyOr =
 export const cniRequestSchema = z.strictObject({
   plugin: z.enum(['weave-net', 'weave-ipam']),
   command: z.enum(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']),
-  // The container ID must not contain a colon. Other router components allocate addresses under IDs
-  // that contain a colon, and a CNI request must not be able to release those addresses.
+  // Reject container IDs that contain a colon. The router reserves such IDs for addresses that it
+  // allocates for other purposes, and a CNI request must not be able to release those addresses.
   containerId: z
     .string()
     .refine(

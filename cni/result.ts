@@ -135,7 +135,8 @@ const previousResult = foreignResult.extend({
 });
 
 /**
- * Returns the addresses that `prevResult` lists for one of the pod's interfaces.
+ * Returns the IP addresses of the pod interface `ifName` according to `prevResult`. That
+ * configuration field contains the result of the earlier CNI ADD command.
  * @throws {CniError} If `prevResult` is malformed.
  */
 export function addressesFromPrevResult(value: unknown, ifName: string): string[] {

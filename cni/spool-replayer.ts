@@ -1,4 +1,7 @@
-/** Replays the requests that CNI plugins spooled to disk while no router was running. */
+/**
+ * Replays spooled CNI requests. When the router is down, the CNI plugin saves DEL requests as files
+ * in a spool directory. This module executes those requests once the router is running.
+ */
 
 import { z } from 'zod';
 import type { CniRequest } from '../api/cni.js';
@@ -16,7 +19,8 @@ import { cniRequestSchema } from './request-schema.js';
 export interface CniSpoolReplayerDeps {
   readonly env: Env;
   /**
-   * Runs a spooled request and returns whether it succeeded. The spool file is removed on success.
+   * Executes a CNI request that was read from the spool directory, and returns whether it
+   * succeeded. On success, the caller deletes the request's file.
    */
   readonly perform: (request: CniRequest) => Promise<boolean>;
 }
@@ -33,8 +37,8 @@ export class CniSpoolReplayer {
   }
 
   /**
-   * Creates the spool directory. Call this before attaching a pod, because the pod may be deleted
-   * while the router is down.
+   * Creates the directory in which the CNI plugin saves DEL requests while the router is down. Call
+   * this before attaching a pod, so that the directory exists when the pod is deleted.
    */
   prepare(): void {
     try {
@@ -52,8 +56,8 @@ export class CniSpoolReplayer {
   async start(): Promise<void> {
     await this.drain();
     const { scheduler } = this.#deps.env;
-    // Keep polling the spool directory, because a plugin may have failed to connect just before the
-    // API socket opened, and may still be writing its request.
+    // Keep polling the spool directory after startup. A CNI plugin process may have failed to reach
+    // the router just before it started, and may still be writing its request to disk.
     this.#stopPolling = scheduler.every(5000, 'replay spooled CNI requests', () => this.drain());
   }
 
@@ -63,7 +67,10 @@ export class CniSpoolReplayer {
     await this.#queue.run(this.#directory, async () => {});
   }
 
-  /** Resolves when every request that was on disk at the time of the call has been tried. */
+  /**
+   * Executes the CNI requests that are waiting in the spool directory. Resolves when each request
+   * has been attempted once.
+   */
   drain(): Promise<void> {
     return this.#queue.run(this.#directory, () => this.#drainNow());
   }

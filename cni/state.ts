@@ -4,7 +4,8 @@ import type { WorkloadStoreSectionSpec } from '../workloads/registry/workload-st
 
 const schema = z.object({
   /**
-   * The boot ID at the time when pod addresses were allocated, or empty if none has been recorded.
+   * The ID of the host boot during which the current pod addresses were allocated. The router
+   * compares it with the current boot ID to detect a reboot. Empty if no ID has been saved yet.
    */
   boot: z.string(),
 });

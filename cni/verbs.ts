@@ -50,18 +50,19 @@ import type { PodNetwork } from './pod-network.js';
 import { addressesFromPrevResult, type CniAttachmentResult, formatCniResult } from './result.js';
 
 /**
- * The queue key that serialises assigning a gateway address to the bridge. The key cannot collide
- * with an attachment ID.
+ * The key under which tasks that assign a gateway address to the bridge are queued, so that they
+ * run one at a time. All other keys in that queue are CNI attachment IDs, which never equal this
+ * string.
  */
 const EXPOSE_KEY = 'expose';
 
 /**
- * The IP allocator as CNI uses it. A pod's address is released by DEL or GC, not when its bridge
- * port disappears.
+ * The part of the IP allocator that the CNI commands use. A pod's address stays allocated until a
+ * CNI DEL or GC command releases it, even if the pod's interface disappears earlier.
  */
 export interface PodAddressAllocator {
   readonly defaultSubnet: Cidr;
-  /** The whole allocation range. */
+  /** The whole IP range from which addresses are allocated, across all subnets. */
   readonly universe: Cidr;
   readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'list' | 'lookup' | 'release'>;
 }
@@ -87,7 +88,8 @@ export interface CniCommandHandlerDeps {
   readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
   readonly ready: () => boolean;
   /**
-   * Called after a pod is attached, with its addresses and the routes that go through this host.
+   * Called after a pod has been attached to the bridge. `given` contains the pod's addresses, and
+   * the pod's routes that use this host as their gateway.
    */
   readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
   /** Called for each configuration field that is ignored. */
@@ -103,8 +105,8 @@ interface Attachment {
 export class CniCommandHandler {
   readonly #deps: CniCommandHandlerDeps;
   /**
-   * Serialises the commands for each attachment. It also serialises assigning a gateway address to
-   * the bridge. BOUNDED by the number of API connections.
+   * Ensures that CNI commands for the same pod interface run one at a time. Tasks that assign a
+   * gateway address to the bridge also use this queue. BOUNDED by the number of API connections.
    */
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
@@ -168,7 +170,11 @@ export class CniCommandHandler {
     return formatCniResult(config.cniVersion, this.#offer(config, cidrs));
   }
 
-  /** Allocates or claims the attachment's address. A repeated call returns the existing address. */
+  /**
+   * Obtains an IP address for a pod interface. It claims the requested static address if there is
+   * one, and otherwise allocates a free address. Calling it again for the same interface returns
+   * the same address.
+   */
   async #obtain(
     ident: string,
     config: CniConfig,
@@ -196,8 +202,9 @@ export class CniCommandHandler {
   }
 
   /**
-   * Validates the requested static addresses. Returns them with prefix lengths, along with the IPv4
-   * address to claim.
+   * Validates the static addresses that were requested for a pod. Returns `cidrs`, which are the
+   * same addresses with prefix lengths filled in, and `ipv4`, which is the address to claim from
+   * the allocator.
    */
   #locate(wanted: readonly RequestedPodAddress[], subnet: Cidr | null) {
     const { ipv6Mapping } = this.#deps;
@@ -285,8 +292,9 @@ export class CniCommandHandler {
   }
 
   /**
-   * Returns the pod's gateway: the bridge's address in the pod's subnet, or else the bridge's first
-   * address of the same family. If the bridge has no such address, one is assigned first.
+   * Returns the gateway for a pod, which is always an address of the bridge. An address in the
+   * pod's subnet is preferred. The fallback is the bridge's first address in the same IP family. If
+   * the bridge has no address in that family, it is assigned one first.
    */
   async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
     const { network } = this.#deps;
@@ -321,7 +329,8 @@ export class CniCommandHandler {
     if (request.plugin === 'weave-net') await network.remove(ident);
     if (addresses === null || isThirdPartyIpam(config.ipam.type)) return;
     await addresses.runner.release(ident);
-    // Weave Net 2 stored addresses under the bare container ID.
+    // Also release any address that is registered under the plain container ID, which is the key
+    // that Weave Net 2 used.
     await addresses.runner.release(request.containerId);
   }
 
@@ -369,8 +378,8 @@ export class CniCommandHandler {
   }
 
   /**
-   * Releases the addresses of pods that no longer have an interface. Call this after a reboot,
-   * before the first request.
+   * Releases the IP addresses of pods whose interface no longer exists. Call this after a reboot,
+   * before serving new CNI requests.
    */
   async forgetLost(): Promise<void> {
     await this.#removeAllExcept(new Set(), CNI_ATTACHMENT_ID_PREFIX, true);
@@ -387,8 +396,8 @@ export class CniCommandHandler {
     const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
     const removals = [...dead].map((ident) =>
       this.#queue.run(ident, async () => {
-        // Check for the interface only once the queue runs this task, because a concurrent ADD may
-        // have just created it.
+        // Check whether the interface exists inside the queued task, not before it. A concurrent
+        // ADD command may create the interface while this task is waiting.
         const isKept = keepsConnected && network.missing([ident]).length === 0;
         if (!isKept) await this.#removeAttachment(ident);
       }),
@@ -397,8 +406,8 @@ export class CniCommandHandler {
   }
 
   /**
-   * Returns an attachment's addresses from the built-in allocator. The list is empty if another
-   * IPAM plugin assigned them.
+   * Returns the IP addresses that the router's allocator assigned to a pod interface. The list is
+   * empty if the pod uses a third-party IPAM plugin.
    */
   addressesOf(ident: string): readonly Ip[] {
     const { addresses, ipv6Mapping, families } = this.#deps;
@@ -406,7 +415,10 @@ export class CniCommandHandler {
     return all.map(({ address }) => address).filter((ip) => families().includes(ipFamily(ip)));
   }
 
-  /** Returns the attachments that have an address but no interface on the bridge. */
+  /**
+   * Returns the IDs of the CNI attachments that still have an allocated IP address, but whose veth
+   * interface no longer exists on the host.
+   */
   lost(): readonly string[] {
     const { network, addresses } = this.#deps;
     const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
@@ -432,7 +444,8 @@ export class CniCommandHandler {
         'try again in a moment',
       );
     }
-    // This call throws if the bridge is missing, in which case no pod can be attached.
+    // This call only checks that the bridge exists. It throws if the bridge is missing, because
+    // pods cannot be attached without it.
     this.#deps.network.bridgeAddresses();
     return null;
   }

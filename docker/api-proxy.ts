@@ -39,7 +39,10 @@ export type ContainerCreateHook = (
 
 export interface RewrittenCreateRequest {
   readonly body: JsonObject;
-  /** Runs after the engine has created the container. If it throws, the container is removed. */
+  /**
+   * Called with the container's ID after the Docker engine has created the container. If this
+   * function throws, the proxy removes the container.
+   */
   readonly afterCreate: (id: string) => Promise<void>;
 }
 
@@ -62,8 +65,8 @@ export class ApiProxy {
     void this.#create(request, response);
   });
   /**
-   * Open client connections. BOUNDED only by the number of clients. No limit is enforced, because
-   * access to the Docker API is equivalent to root access.
+   * The open client connections. BOUNDED only by the number of clients. A limit would not add
+   * security, because any client of the Docker API already has the equivalent of root access.
    */
   readonly #clients = new Set<Socket>();
 
@@ -122,8 +125,8 @@ export class ApiProxy {
     // buffered data.
     engine.on('close', () => client.end());
     client.on('close', () => engine.destroy());
-    // Use a single write, because the engine may respond and close the connection before a second
-    // write.
+    // Send the headers and the start of the body in a single write. If they were written
+    // separately, the Docker engine could respond and close the connection between the two writes.
     engine.write(Buffer.concat([Buffer.from(head, 'latin1'), rest]));
     client.pipe(engine);
     engine.pipe(client);
@@ -199,8 +202,9 @@ export class ApiProxy {
 }
 
 /**
- * Rewrites a request's headers to disable keep-alive. Also replaces the Host header, because old
- * clients send the socket path there, which servers reject.
+ * Rewrites the headers of an HTTP request to disable keep-alive. It also sets the Host header to
+ * `localhost`. Old Docker clients put the socket path in that header, and HTTP servers reject that
+ * value.
  * @param head The request line and headers.
  */
 function withoutKeepAlive(head: string): string {

@@ -11,8 +11,9 @@
  * Source: docs/reference/docker.md 3; libnetwork, sandbox_dns_unix.go.
  */
 /**
- * The endpoint option. Its value is `NAME PATH`: the container's fully qualified hostname, and the
- * path of its /etc/hosts file on the host.
+ * The name of the Docker endpoint option that tells the network driver which /etc/hosts file to
+ * edit. The value has the form `NAME PATH`. NAME is the container's fully qualified hostname, and
+ * PATH is the location of the container's /etc/hosts file on the host.
  */
 export const ETC_HOSTS_ENDPOINT_OPTION = 'works.weave.hosts';
 
@@ -32,8 +33,8 @@ export function parseHostsOption(value: unknown): ContainerHostsEntry | null {
 }
 
 /**
- * Returns the contents of an /etc/hosts file without the entries that map `name` to an address
- * outside the overlay. Loopback entries are kept.
+ * Filters the contents of an /etc/hosts file, and returns the new contents. An entry for the
+ * hostname `name` is removed unless its address is an overlay address or a loopback address.
  */
 export function removeNonOverlayEntries(
   hostsFile: string,

@@ -17,9 +17,9 @@ const PING_TIMEOUT_MS = 1000;
  */
 const CHANGE_TIMEOUT_MS = 60_000;
 /**
- * Minimum time to wait for the response to a container inspect request. The engine blocks such
- * requests while it starts the container, so a slower response means that the container is
- * starting.
+ * Minimum time to wait for Docker to answer a container inspect request. Docker blocks these
+ * requests while it is starting the container. If there is no answer in time, the container is
+ * therefore assumed to be starting.
  */
 const MIN_INSPECT_MS = 150;
 const INSPECT_FACTOR = 5;
@@ -36,7 +36,10 @@ const network = z.object({
   Driver: z.string(),
   Options: z.record(z.string(), z.string()).nullish(),
   IPAM: z.object({ Config: z.array(z.object({ Subnet: z.string().optional() })).nullish() }),
-  /** Running containers by ID. The engine fills this in only when a single network is inspected. */
+  /**
+   * The running containers on the network, keyed by container ID. Docker includes this field when a
+   * single network is inspected, but not when networks are listed.
+   */
   Containers: z
     .record(z.string(), z.object({ Name: z.string(), EndpointID: z.string() }))
     .nullish(),
@@ -94,8 +97,8 @@ export interface DockerContainerConfig {
 export class DockerEngineClient {
   readonly #sockets: readonly string[];
   /**
-   * Maps each engine socket that has responded to true for Docker, or false for Podman. BOUNDED by
-   * the number of sockets.
+   * The type of engine behind each socket path: true for Docker, or false for Podman. A socket has
+   * no entry until its engine has responded. BOUNDED by the number of sockets.
    */
   readonly #isDocker = new Map<string, boolean>();
 
@@ -274,9 +277,11 @@ export class DockerEngineClient {
   }
 
   /**
-   * Returns the subset of the given containers that an engine is currently starting, or null if no
-   * Docker engine responds. An engine locks a container while starting it, so an inspect request
-   * for that container stalls while other requests return promptly.
+   * Determines which of the given containers Docker is currently starting, and returns their IDs.
+   * Returns null if no Docker engine responds.
+   *
+   * Docker locks a container while starting it. A container is therefore considered to be starting
+   * if its inspect request stalls while Docker answers other requests promptly.
    */
   async findStarting(ids: readonly string[]): Promise<ReadonlySet<string> | null> {
     const responding: string[] = [];
@@ -290,16 +295,16 @@ export class DockerEngineClient {
       }),
     );
     const waitMs = Math.max(MIN_INSPECT_MS, INSPECT_FACTOR * (performance.now() - startedMs));
-    // Ignore Podman. It immediately returns 404 for Docker's containers, which would wrongly
-    // suggest that they are not starting.
+    // Ignore Podman sockets. Podman would immediately answer 404 for a Docker container, and a
+    // prompt answer is taken to mean that the container is not starting.
     if (responding.some((socket) => !this.#isDocker.has(socket)))
       await this.#detectDocker(responding);
     const dockerSockets = responding.filter((socket) => this.#isDocker.get(socket) !== false);
     if (dockerSockets.length === 0) return null;
     const unanswered = new Set(ids);
     const inspect = async (id: string): Promise<void> => {
-      // Let a stalled request run to completion, because the engine logs cancelled requests as
-      // errors.
+      // Use a long timeout so that a blocked inspect request is not cancelled. Docker logs every
+      // cancelled request as an error.
       const request = { path: `/containers/${id}/json`, timeoutMs: CHANGE_TIMEOUT_MS };
       const replies = dockerSockets.map(async (socket) => {
         const { status } = await sendContainerEngineRequest(socket, request);

@@ -56,8 +56,8 @@ export interface DockerServiceDeps {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /**
-   * The socket of the "weave" network driver if it is already open, or null. It is opened early
-   * when the router runs as a Docker managed plugin.
+   * The already open socket of the "weave" network driver, or null if this service should open it.
+   * The socket is opened in advance when the router runs as a Docker managed plugin.
    */
   readonly opened: PluginSocket | null;
   /** The address allocator, or null if IPAM is disabled. */
@@ -161,8 +161,8 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Starts serving. Call this once the rest of the router is ready, because an engine may call the
-   * plugin immediately.
+   * Starts the Docker network plugin and the API proxy. Call this only when the rest of the router
+   * is ready, because Docker may send requests as soon as the plugin's socket exists.
    */
   async start(): Promise<void> {
     const { workloads } = this.#deps;
@@ -183,8 +183,9 @@ export class DockerService implements WorkloadListener {
     this.#stopChecks = () => {
       for (const stop of stops) stop();
     };
-    // Replay the "containers listed" event, which may have fired before this service subscribed.
-    // Don't await the result, because the engine may be blocked on a call to the plugin.
+    // Notify subscribers again that the containers have been listed, because the first notification
+    // may have been sent before this service subscribed. Don't await the result, because Docker may
+    // itself be blocked waiting for this plugin.
     void workloads.handleListed();
   }
 
@@ -197,8 +198,8 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Removes the plugin's networks from all engines and then stops, for `weave reset`. The engines
-   * need the plugin to be running in order to delete a network.
+   * Deletes the plugin's Docker networks and then stops the service. This is part of `weave reset`.
+   * The order matters, because Docker can only delete a network while its plugin is running.
    */
   async discard(): Promise<void> {
     // Stop the periodic checks first, or they would recreate the default network.
@@ -215,14 +216,16 @@ export class DockerService implements WorkloadListener {
    */
   async renumber(address: Ip): Promise<string | null> {
     const { endpoint, container, isReleased } = this.#leases.at(address) ?? {};
-    // Drop a stopped container's reservation, or it would restart with the conflicting address.
+    // If the address is only reserved for a stopped container, cancel the reservation. Otherwise
+    // the container would get the same conflicting address when it restarts.
     if (isReleased === true) await this.#ipam.drop(address);
     if (endpoint == null || container == null) return null;
     const { network } = endpoint;
     for (const socket of await this.#engines.responsiveSockets()) {
       if ((await this.#engines.resolveContainerId(socket, container.id)) === null) continue;
       const aliases = (await this.#engines.aliases(container.id)).get(network) ?? [];
-      // Drop the lease after disconnecting, or the container would get the same address back.
+      // This callback frees the old address between the disconnect and the reconnect. Without it,
+      // the container would get the same address back.
       const release = (): Promise<void> => this.#ipam.drop(address);
       const plan = { engine: socket, container, network, aliases };
       await this.#reconnections.start(plan, release);
@@ -250,7 +253,8 @@ export class DockerService implements WorkloadListener {
     };
     if (kind === 'started') {
       void this.#joined.setUpPending().catch((error) => this.#logFailure(error));
-      // Containers created by the Weave Net 2 proxy block on every start until they are attached.
+      // A container that was created through the Weave Net 2 proxy waits at startup until it is
+      // attached to the overlay. Rescan the containers so that such a container gets attached.
       if (this.#deps.workloads.registry.isDetached(id)) listAgain();
     } else if (kind === 'destroyed') {
       void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
@@ -269,13 +273,15 @@ export class DockerService implements WorkloadListener {
   async handleContainersListed(): Promise<void> {
     await this.#queue.run('engine', async () => {
       const sockets = await this.#engines.responsiveSockets();
-      // During shutdown, the plugin's sockets may already belong to the next router process.
+      // Do nothing if the service is shutting down. A new router process may already be listening
+      // on the plugin's socket paths.
       if (this.#isStopping) return;
       if (sockets.length > 0 && !this.#isServing) await this.#serveAll();
       else this.#proxy?.copyEngineSocketPermissions();
       if (this.#isServing) await this.#networks.prepare(sockets);
       await this.#releaseMissed();
-      // Only log a failure to adopt legacy containers, so that it does not affect other containers.
+      // Look for containers that Weave Net 2 created. If the scan fails, only log the error, so
+      // that other containers are not affected.
       await this.#legacyContainers.scan().catch((error) => this.#logFailure(error));
     });
   }
@@ -285,8 +291,9 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Frees addresses that another IPAM driver allocated, if their interface no longer exists.
-   * Interfaces disappear on reboot, and engines don't always notify the plugin.
+   * Frees the addresses that a third-party IPAM driver chose for containers whose interface no
+   * longer exists. Interfaces disappear when the host reboots, and Docker doesn't always notify the
+   * plugin.
    */
   async #dropOrphanedLeases(): Promise<void> {
     for (const { cidr, endpoint, isForeign } of this.#leases.list()) {
@@ -401,8 +408,8 @@ export class DockerService implements WorkloadListener {
 }
 
 /**
- * Returns the stored leases whose addresses are still allocated. The remaining leases are
- * discarded, because their addresses may have been given to other workloads.
+ * Filters the address leases that were loaded from disk, and keeps only the leases whose address is
+ * still allocated to Docker. The address of any other lease may now belong to a different workload.
  */
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored

@@ -15,8 +15,9 @@ import type { EndpointVethManager } from './network-driver.js';
 /** The number of characters of an endpoint ID that are used in an interface name. */
 const ID_CHARS = 8;
 /**
- * The name prefixes of the bridge ports for Docker endpoints. Weave Net 2 used a different prefix,
- * followed by nine characters of the endpoint ID instead of eight.
+ * The name prefixes of the host-side veth interfaces for Docker endpoints. A current name is
+ * PORT_PREFIX followed by eight characters of the endpoint ID. Weave Net 2 used LEGACY_PORT_PREFIX
+ * followed by nine characters.
  */
 const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
 const LEGACY_ID_CHARS = 9;
@@ -73,8 +74,9 @@ export class KernelVethManager implements EndpointVethManager {
   }
 
   /**
-   * Finishes configuring an interface after the engine has moved it into the container. Sets the
-   * port alias that `weave ps` reads, tunes the neighbour cache and announces the addresses.
+   * Finishes configuring an interface after Docker has moved it into the container. It sets the
+   * alias of the bridge port, which `weave ps` reads. It then tunes the container's neighbour
+   * cache, and announces the container's addresses to the network.
    */
   async complete(
     { portName, netnsPath, interfaceName, cidrs }: Attachment,

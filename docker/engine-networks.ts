@@ -44,7 +44,10 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   readonly #deps: DockerNetworkManagerDeps;
   /** Settings by network ID. BOUNDED by the number of networks in the engines. */
   readonly #networks: Map<string, NetworkSettings>;
-  /** The time at which an engine last deleted a network. */
+  /**
+   * The time at which Docker last deleted one of the plugin's networks. Null if there has been no
+   * deletion, or if `takeDeletion` has already reported it.
+   */
   #removedAtMs: number | null = null;
 
   constructor(
@@ -82,8 +85,9 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   }
 
   /**
-   * Reports whether a network was deleted long enough ago for the engine to have finished removing
-   * it. Returns true only once for each deletion.
+   * Checks whether Docker has finished deleting a network, so that the caller can recreate the
+   * default network. A deletion counts as finished after REMOVAL_MS. Each deletion is reported only
+   * once.
    */
   takeDeletion(): boolean {
     const { clock } = this.#deps.env;
@@ -93,8 +97,9 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   }
 
   /**
-   * Imports the settings of networks that earlier versions created, and creates the default network
-   * if it is missing.
+   * Prepares the plugin's networks on each Docker engine. It loads the settings of any existing
+   * network that the router doesn't know yet, and creates the default `weave` network if that is
+   * missing.
    */
   async prepare(sockets: readonly string[]): Promise<void> {
     const problems: string[] = [];

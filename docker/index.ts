@@ -48,13 +48,14 @@ export async function openManagedPluginSocket(
 }
 
 /**
- * Imports the implementation early, so that loading it doesn't add to the downtime of an upgrade.
+ * Imports the Docker service module ahead of time. During an upgrade, this keeps the time that it
+ * takes to load the module out of the period in which no router is running.
  */
 export async function preloadDockerModules({ engineSockets }: DockerFeatureConfig): Promise<void> {
   if (engineSockets.length > 0) await import('./docker-service.js');
 }
 
-/** Creates the feature. Returns null if no container engine is configured. */
+/** Creates the router's Docker integration. Returns null if no container engine is configured. */
 export async function createDockerFeature(
   { docker: config, bridge, engineSockets, dns }: DockerFeatureConfig,
   deps: DockerServiceDeps,

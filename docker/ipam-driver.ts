@@ -17,8 +17,9 @@ import { type AddressPool, createAddressPool, formatPoolId, parsePoolId } from '
 import type { DockerLease, DockerLeases } from './leases.js';
 
 /**
- * The allocator methods that the Docker IPAM driver uses. Docker's requests don't identify the
- * container, so the owner ID of each allocation is the IP address itself.
+ * The part of the IP allocator that the Docker IPAM driver uses. The allocator needs an owner ID
+ * for each address, but Docker's requests don't identify the container. The IP address itself is
+ * therefore used as the owner ID.
  */
 export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
@@ -64,13 +65,14 @@ const GATEWAY = 'com.docker.network.gateway';
  */
 const REQUEST_TIMEOUT_MS = 20_000;
 /**
- * How long to search for a free address before reusing one that is reserved for a stopped
- * container.
+ * How long to wait for the allocator to find a free address. After this timeout, the driver takes
+ * an address that was reserved for a stopped container.
  */
 const SEARCH_TIMEOUT_MS = 2_000;
 /**
- * Maximum number of stopped containers to inspect for each address request. The most recently
- * stopped containers are inspected.
+ * Maximum number of stopped containers to inspect when trying to identify which container is
+ * requesting an address. If there are more, only the most recently stopped containers are
+ * inspected.
  */
 const MAX_INSPECTED = 64;
 
@@ -93,8 +95,8 @@ export class IpamDriver {
     }
     const pool = createAddressPool(Pool, SubPool, this.#addresses.defaultSubnet);
     const subnet = formatCidr(pool.subnet);
-    // The overlay has no gateway. Return the subnet address as a placeholder, because the engine
-    // would otherwise allocate a gateway address.
+    // Docker allocates a gateway address unless the driver supplies one. The overlay needs no
+    // gateway, so supply the subnet's network address as a placeholder.
     return { PoolID: formatPoolId(pool), Pool: subnet, Data: { [GATEWAY]: subnet } };
   }
 
@@ -124,7 +126,8 @@ export class IpamDriver {
    */
   async releaseAddress({ PoolID, Address }: Omit<AddressRequest, 'Options'>): Promise<void> {
     const address = parseIp(Address);
-    // A derived IPv6 address belongs to no pool, and is released with its IPv4 address.
+    // IPv6 addresses need no release. Each one is derived from an IPv4 address, and only the IPv4
+    // address is allocated.
     if (isIpv6(address)) return;
     const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
     if (!isPlaceholderGateway(pool, address)) await this.release(address);
@@ -134,7 +137,8 @@ export class IpamDriver {
     const { leases, onReleased } = this.#deps;
     const lease = leases.at(address);
     if (lease === null) {
-      // There is no lease if Weave Net 2 allocated the address, or if the stored leases were lost.
+      // The address can be allocated without having a lease. This happens if Weave Net 2 allocated
+      // it, or if the saved leases were lost. Free the address in the allocator anyway.
       const { runner } = this.#addresses;
       if (runner.holderOf(address) === address) await this.#free(address);
       return;
@@ -155,8 +159,8 @@ export class IpamDriver {
     const reserved = this.#deps.leases
       .list()
       .filter((lease) => lease.isReleased && lease.container?.id === container);
-    // Drop all of the leases concurrently. Otherwise, the engine could reuse one of the addresses
-    // while the removal of another lease is being saved.
+    // Start dropping all the leases at the same time. If they were dropped one by one, Docker could
+    // reuse a later address while an earlier change was still being saved.
     await Promise.all(reserved.map(({ cidr }) => this.drop(cidr.address)));
   }
 
@@ -167,8 +171,9 @@ export class IpamDriver {
   }
 
   /**
-   * Claims an address that another IPAM driver chose. Such a driver is unaware of other hosts, so
-   * the address may conflict.
+   * Registers an address that a third-party IPAM driver chose, by claiming it from the router's
+   * allocator. The claim detects conflicts, which are possible because such a driver doesn't know
+   * about other hosts.
    * @throws {RequestError} If the address is in use.
    */
   async useForeign(cidr: Cidr): Promise<void> {
@@ -200,8 +205,8 @@ export class IpamDriver {
     if (isGateway && owner === EXPOSED_HOST_OWNER_ID) return;
     const lease = leases.at(address);
     if (owner !== null && lease?.isReleased !== true) {
-      // The existing allocation may be stale, because the engine does not repeat a release request
-      // that it sent while no router was running.
+      // The address is already allocated, but the allocation may be stale. If Docker released the
+      // address while the router was down, that request was lost and Docker does not repeat it.
       const mayBeStale = owner === address && !leases.isNew(address);
       if (!mayBeStale || (await isPresent(address))) {
         throw inUse(cidr, lease?.container?.name ?? owner);
@@ -233,9 +238,12 @@ export class IpamDriver {
   }
 
   /**
-   * Finds the lease that is reserved for the container that is requesting an address. The request
-   * does not identify the container, so this looks for a stopped container that the engine is
-   * starting. Containers that start concurrently may swap addresses.
+   * Finds the address lease that a restarting container had before it stopped. Returns null if
+   * there is none.
+   *
+   * Docker's address request does not identify the container, so this method looks for any stopped
+   * container that Docker is now starting. As a result, two containers that start at the same time
+   * may swap addresses.
    */
   async #findPrevious(range: Cidr): Promise<DockerLease | null> {
     const { leases, findStarting } = this.#deps;

@@ -89,7 +89,8 @@ export class ContainerNetworkConfigurator {
     if (endpoint === null) return;
     const port = getEndpointPortName(endpoint.id);
     const attachment = attachments.find(({ portName }) => portName === port);
-    // The engine has not yet moved the interface into the container and configured it.
+    // Skip the container for now if Docker has not yet moved its interface into place and brought
+    // it up. A later call to `setUpPending` tries again.
     if (attachment === undefined || !attachment.isUp) return;
     const isKnown = before?.id === container.id;
     if (!isKnown) leases.update(cidr.address, { container });
@@ -99,7 +100,8 @@ export class ContainerNetworkConfigurator {
     this.#configured.add(endpoint.id);
     const chosen = aliases.filter((alias) => !container.id.startsWith(alias));
     const valid = [container.name, ...chosen].flatMap(validName);
-    // Unregister a renamed container's old name, because another container may take it.
+    // If the container was renamed, remove its old name from DNS, because another container may now
+    // use that name.
     const isRenamed = isKnown && before.name !== container.name;
     const former = isRenamed ? { container: before.name, given: validName(before.name) } : null;
     const cidrs = this.#configuredCidrs(attachment, [formatCidr(cidr)]);
@@ -108,17 +110,19 @@ export class ContainerNetworkConfigurator {
   }
 
   /**
-   * Returns the given addresses and their derived IPv6 addresses, limited to those that are
-   * configured on the interface. A container that started before IPv6 was enabled has no IPv6
-   * addresses.
+   * Returns the addresses to register in DNS for a container's interface. The candidates are the
+   * `given` addresses and the IPv6 addresses derived from them. A candidate is included only if the
+   * interface really has it, because a container that started before IPv6 was enabled has no IPv6
+   * address.
    */
   #configuredCidrs({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
     return this.#deps.ipv6Mapping.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
   }
 
   /**
-   * Records a container's bridge port in the workload registry, because the port changes on every
-   * start. An existing port from `weave attach` is left in place.
+   * Tells the workload registry which bridge port belongs to a container. The port is different
+   * each time the container starts. If the container already has a port from `weave attach`, the
+   * registry keeps that port.
    */
   #registerPort(id: string, port: string, attachments: readonly Attachment[]): void {
     const { workloads } = this.#deps;

@@ -22,8 +22,8 @@ export interface DockerEndpoint {
   readonly id: string;
   readonly network: string;
   /**
-   * The path of the container's network namespace as the engine sees it. Empty until the container
-   * joins.
+   * The path of the container's network namespace, as reported by Docker. Empty until Docker sends
+   * the Join request for this endpoint.
    */
   readonly sandbox: string;
   /** Whether the container's multicast route uses this interface. */
@@ -49,8 +49,8 @@ export interface DockerLease {
   /** The container that uses or last used the address, or null if unknown. */
   readonly container: LeaseOwnerContainer | null;
   /**
-   * Whether another IPAM driver chose the address. The engine sends this plugin no ReleaseAddress
-   * request for such an address.
+   * Whether a third-party IPAM driver chose the address. If so, Docker will not send this plugin a
+   * ReleaseAddress request for it.
    */
   readonly isForeign: boolean;
   /**
@@ -87,7 +87,8 @@ export class DockerLeases {
   }
 
   /**
-   * Returns the leases in `range` that are reserved for stopped containers, oldest release first.
+   * Returns the leases in `range` that are reserved for stopped containers. The lease that was
+   * released longest ago comes first.
    */
   released(range: Cidr): readonly DockerLease[] {
     return this.list().filter(

@@ -8,7 +8,8 @@ const STRING_OR_LARGE_NUMBER = /"(?:[^"\\]|\\.)*"|-?\d{16,}(?:\.\d+)?(?:[eE][+-]
 const MARKED = /"\\u0000#([^"]*)"/g;
 
 /**
- * Parses JSON, keeping large numbers as marked strings.
+ * Parses JSON without losing precision. Each number with 16 or more digits becomes a string with a
+ * special prefix, which `stringifyLosslessJson` converts back to a number.
  * @throws {SyntaxError} If the text is not valid JSON.
  */
 export function parseLosslessJson(text: string): unknown {

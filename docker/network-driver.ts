@@ -80,8 +80,8 @@ export interface EndpointRequest {
 export interface InterfaceRequest {
   readonly Address: string;
   /**
-   * The container's IPv6 address. It is set only if the network has IPv6 enabled and uses another
-   * IPAM driver.
+   * The container's IPv6 address, as chosen by Docker. It is empty unless the network has IPv6
+   * enabled and uses a third-party IPAM driver.
    */
   readonly AddressIPv6: string;
   readonly MacAddress: string;
@@ -126,10 +126,10 @@ export class NetworkDriver {
   }
 
   /**
-   * Creates an endpoint's veth pair, and returns the interface fields that the engine left for the
-   * driver to choose.
-   * @param wanted The addresses that the engine chose. Null is rejected, because it means that the
-   *   network has no IPAM driver.
+   * Handles Docker's CreateEndpoint request by creating a veth pair. Returns the MAC address and
+   * the IPv6 address of the new interface, unless Docker has already chosen them.
+   * @param wanted The addresses that Docker chose. It is null if the network has no IPAM driver,
+   *   and the request then fails.
    * @throws {RequestError} If the address is in use or the interface cannot be created.
    */
   async createEndpoint(
@@ -186,8 +186,8 @@ export class NetworkDriver {
   join({ NetworkID, EndpointID }: EndpointRequest, sandbox: string) {
     const { leases, links, networks } = this.#deps;
     const others = leases.list().flatMap(({ endpoint }) => endpoint ?? []);
-    // Return the multicast route only once per container, because the engine would fail to add a
-    // duplicate.
+    // A container can join several of the plugin's networks, but only one of them may add the
+    // multicast route. Docker would fail to add the same route twice.
     const isTaken = others.some((one) => one.sandbox === sandbox && one.hasMulticastRoute);
     const hasMulticastRoute = (networks.get(NetworkID)?.hasMulticast ?? true) && !isTaken;
     this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute });
@@ -210,8 +210,9 @@ export class NetworkDriver {
   }
 
   /**
-   * Removes the non-overlay entries for the container's hostname from its /etc/hosts. A failure is
-   * only logged, so that the container still starts.
+   * Edits a container's /etc/hosts so that its hostname resolves to its overlay address, not to its
+   * address on Docker's bridge. If the edit fails, the error is logged and the container still
+   * starts.
    */
   #fixEtcHosts(option: unknown): void {
     const hostsEntry = parseHostsOption(option);
@@ -266,7 +267,8 @@ function parseMtu(value: unknown): number | null {
 }
 
 /**
- * Parses the multicast option. An empty value means true.
+ * Parses the value of the `works.weave.multicast` network option. A missing option means false, and
+ * an empty string means true.
  * @throws {RequestError} `option-invalid`
  */
 function parseMulticast(value: unknown): boolean {

@@ -17,8 +17,8 @@ import {
 import { isValidInterfaceName } from '../host/linux/interface-names.js';
 
 /**
- * The proxy's default socket. Weave Net 2 used `weave.sock` for its proxy, but that name now
- * belongs to the control socket.
+ * The default path of the Docker API proxy's socket. Weave Net 2 called this socket `weave.sock`,
+ * but the router now uses that name for its own API socket.
  */
 export const DEFAULT_PROXY_SOCKET = '/run/weave/docker.sock';
 
@@ -91,18 +91,24 @@ export type ProxyConfig = NonNullable<DockerConfig['proxy']>;
 export function buildDockerConfig(values: DockerValues) {
   const socket = (path: string): string | null => (values.plugin && path !== '' ? path : null);
   return Object.freeze({
-    /** The socket of the local-scope network and IPAM driver, or null if it is disabled. */
+    /**
+     * The socket path of the "weavemesh" network and IPAM driver, or null if that driver is
+     * disabled.
+     */
     meshSocket: socket(values['plugin-mesh-socket']),
     /**
-     * The socket of the global-scope network driver, which relies on Docker's cluster store, or
-     * null if it is disabled.
+     * The socket path of the "weave" network driver, or null if that driver is disabled. The driver
+     * has global scope, so it requires Docker's cluster store.
      */
     globalSocket: socket(values['plugin-socket']),
     /** The API proxy's settings, or null if the proxy is disabled. */
     proxy: values.proxy
       ? {
           socketPath: values.H,
-          /** Whether containers that don't set WEAVE_CIDR are attached. */
+          /**
+           * Whether the proxy attaches containers to the overlay even if they don't set the
+           * WEAVE_CIDR environment variable.
+           */
           isDefault: !values['no-default-ipalloc'],
         }
       : null,

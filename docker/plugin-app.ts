@@ -35,7 +35,10 @@ export interface PluginCounters {
 
 const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.2+json';
 
-/** An optional string. Go's JSON encoder may omit an empty value or write it as null. */
+/**
+ * The schema of an optional string field. Docker may omit an empty field or send null, and both are
+ * converted to an empty string.
+ */
 const text = z
   .string()
   .max(4096)

@@ -13,8 +13,9 @@ import {
 } from './plugin-app.js';
 
 /**
- * A plugin socket that accepts connections before the plugin is ready, and holds requests until
- * `serve` is called. Docker tolerates a slow response, but not a missing socket.
+ * The Unix socket on which Docker calls the plugin. It can be opened before the plugin is ready, in
+ * which case requests wait until `serve` is called. This helps at startup, because Docker waits for
+ * a slow response but fails if the socket is missing.
  */
 export class PluginSocket {
   readonly #requests = new EventEmitter();

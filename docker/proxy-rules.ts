@@ -15,7 +15,10 @@ import type { ContainerNamingRules } from '../workloads/names/options.js';
 export type JsonObject = Readonly<Record<string, unknown>>;
 
 export interface ContainerRewriteOptions {
-  /** Whether containers that don't set WEAVE_CIDR are attached. */
+  /**
+   * Whether to attach containers to the overlay even if they don't set the WEAVE_CIDR environment
+   * variable.
+   */
   readonly isDefault: boolean;
   readonly defaultSubnet: Cidr;
   /**
@@ -43,8 +46,8 @@ export interface ContainerCreatePlan {
   readonly body: JsonObject;
   readonly connections: readonly DockerNetworkAttachment[];
   /**
-   * Addresses that cannot be assigned through a Docker network. They are attached after the
-   * container starts.
+   * The requested addresses that a Docker network cannot provide, such as IPv6 addresses. The
+   * router assigns them itself after the container has started.
    */
   readonly later: readonly string[];
 }
@@ -57,7 +60,10 @@ const DEFAULT_NETWORK = 'weave';
  * The network mode that disables networking. Docker cannot connect such a container to any network.
  */
 const NO_NETWORK = 'none';
-/** The longest prefix that leaves room for workload addresses. */
+/**
+ * The maximum prefix length of a Docker network's subnet. A smaller subnet would have no usable
+ * host addresses.
+ */
 const MAX_PREFIX = 30;
 
 /**
@@ -79,8 +85,9 @@ export function planContainerCreate(
 }
 
 /**
- * Returns the address arguments in a container's WEAVE_CIDR, in the syntax of `weave attach`.
- * Returns null if the container should not be attached.
+ * Splits a container's WEAVE_CIDR environment variable into a list of addresses, which use the same
+ * syntax as the arguments of `weave attach`. Returns null if the container should not be attached
+ * to the overlay.
  * @param mode The container's Docker network mode.
  */
 export function parseWeaveCidrVariable(
@@ -105,7 +112,8 @@ function planConnections(addressArgs: readonly string[], mode: string, defaultSu
     const isDefault = formatCidr(subnet) === formatCidr(defaultSubnet);
     const shown = formatCidr(subnet);
     const network = isDefault ? DEFAULT_NETWORK : `weave-${shown.replace('/', '-')}`;
-    // The plugin's networks must be IPv4. IPv6 addresses are derived from the IPv4 addresses.
+    // Only a valid IPv4 subnet can become a Docker network, because the plugin does not allocate
+    // IPv6 addresses.
     const isPossible =
       !isIpv6(subnet.address) && isSubnet(toIpv4Cidr(subnet)) && subnet.prefixLength <= MAX_PREFIX;
     // Docker cannot connect a container to networks with overlapping subnets.
@@ -138,8 +146,9 @@ function withNames(body: JsonObject, name: string, rules: ContainerRewriteOption
 }
 
 /**
- * Returns the fully qualified hostname for a container creation request, or null if the user mapped
- * that name with `--add-host`. As in Docker, the hostname defaults to the short container ID.
+ * Returns the fully qualified hostname of a new container. If the request sets no hostname, the
+ * short container ID is used, as Docker does. Returns null if the user has already defined an
+ * address for that name with `--add-host`.
  */
 export function getContainerFqdn(body: JsonObject, id: string): string | null {
   const host = text(body['Hostname']) || id.slice(0, 12);

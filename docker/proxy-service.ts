@@ -33,7 +33,10 @@ export interface ProxyServiceDeps {
   /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
   readonly naming: ContainerNamingRules | null;
-  /** The network driver to use for networks that are created for WEAVE_CIDR. */
+  /**
+   * The name of the Docker network driver to use when the proxy creates a network for a subnet in a
+   * container's WEAVE_CIDR variable.
+   */
   readonly driver: string;
   readonly env: Env;
 }
@@ -76,9 +79,9 @@ export class ProxyService {
   }
 
   /**
-   * Copies the owner and mode of the engine's socket to the proxy's socket, because both sockets
-   * grant the same access. Call this again whenever the engine starts, because its socket may not
-   * exist yet when the router starts at boot.
+   * Gives the proxy's socket the same owner and permissions as Docker's socket, because both
+   * sockets grant full access to Docker. Call this again whenever Docker starts. At boot, the
+   * router may start before Docker's socket exists.
    */
   copyEngineSocketPermissions(): void {
     if (!existsSync(this.#engineSocket)) return;

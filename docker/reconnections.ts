@@ -30,7 +30,10 @@ export interface ContainerReconnectorDeps {
 }
 
 export class ContainerReconnector {
-  /** Pending reconnections, each with its last error. BOUNDED by the number of local containers. */
+  /**
+   * Maps each pending reconnection to its last error message, or to null if no attempt has failed
+   * yet. BOUNDED by the number of local containers.
+   */
   readonly #waiting = new Map<PendingContainerReconnect, string | null>();
   /** Reconnections that `start` is still working on. BOUNDED by the number of local containers. */
   readonly #inProgress = new Set<PendingContainerReconnect>();
@@ -46,8 +49,9 @@ export class ContainerReconnector {
   }
 
   /**
-   * Disconnects a container, runs `between`, and connects the container again.
-   * @throws {WeaveError} If a step fails. A failed connect is retried later.
+   * Disconnects a container from its Docker network, calls the `between` callback, and then
+   * connects the container again.
+   * @throws {WeaveError} If a step fails. If connecting fails, `retry` tries it again later.
    */
   async start(
     reconnection: PendingContainerReconnect,

@@ -13,9 +13,9 @@ import type { Environment } from './options.js';
 export type { KubernetesNode };
 
 /**
- * Waits until a router may start on this Kubernetes node, and fetches the network password and the
- * peer list from the cluster. The returned object stays valid across router restarts. Returns null
- * if this host is not a Kubernetes node.
+ * Prepares this Kubernetes node for running a router. It waits until the router is allowed to
+ * start, and fetches the network password and the peer list from the cluster. The returned object
+ * can be reused when the router restarts. Returns null if this host is not a Kubernetes node.
  */
 export async function prepareKubernetes(
   config: NodeConfig,
@@ -57,7 +57,10 @@ export async function watchCluster(
   return { server: client.server, isSynced: () => watcher.synced, stop: () => watcher.stop() };
 }
 
-/** Queries the container runtime for its pods, and returns `namespace/name` keyed by sandbox ID. */
+/**
+ * Lists the pods in the container runtime. Returns a map from each pod's sandbox ID to its
+ * `namespace/name`.
+ */
 export async function listPodNamesBySandboxId(
   procPath: string,
 ): Promise<ReadonlyMap<string, string>> {

@@ -34,7 +34,8 @@ export interface KubernetesConfig {
    */
   readonly passwordSecret: PasswordSecret | null;
   /**
-   * Whether the router connects to the cluster's nodes. If false, its peers come from KUBE_PEERS.
+   * Whether the router automatically connects to all nodes in the cluster. If false, it connects to
+   * the peers in the KUBE_PEERS environment variable instead.
    */
   readonly connectsToNodes: boolean;
   /**
@@ -60,16 +61,17 @@ export const MANIFEST_ENV_VARIABLES_BY_OPTION = {
 } as const;
 
 /**
- * The default range for a second network. It is reserved for benchmarking, so it rarely overlaps a
- * cluster's ranges.
+ * The default IP allocation range when Weave Net runs as a secondary pod network. These addresses
+ * are reserved for benchmarking, so they rarely overlap the ranges that a cluster already uses.
  * Source: RFC 2544.
  */
 const SECOND_RANGE = '198.18.0.0/16';
 const isSecond = (env: Environment): boolean => /^(1|true)$/i.test(env['SECOND_NETWORK'] ?? '');
 
 /**
- * Options that `--kubernetes` implies. The cluster has its own DNS and container runtime, and node
- * setup exposes the bridge address.
+ * The router options that `--kubernetes` sets implicitly. DNS and Docker support are disabled
+ * because Kubernetes has its own DNS and container runtime. The bridge gets no address
+ * automatically, because node setup assigns one.
  */
 const IMPLIED_OPTIONS = {
   'take-over': 'true',
@@ -79,9 +81,9 @@ const IMPLIED_OPTIONS = {
 } as const;
 
 /**
- * Option overrides that apply when Weave Net is a secondary pod network. DNS is enabled so that
- * hosts outside the cluster can resolve pod names. No local client uses the DNS server, so it
- * listens on loopback, which needs no redirect rules.
+ * The router options that are overridden when Weave Net is a secondary pod network. DNS is enabled
+ * so that pod names are published to hosts outside the cluster. No client on the node queries the
+ * DNS server, so it listens only on loopback and needs no firewall rules.
  */
 const SECOND_NETWORK_OPTIONS = {
   'no-dns': 'false',
@@ -91,9 +93,11 @@ const SECOND_NETWORK_OPTIONS = {
 const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !== '');
 
 /**
- * Merges the settings from environment variables with those from the command line, which take
- * precedence. If KUBE_PEERS is unset, the router reconnects to the peers from its previous run. If
- * it is set but empty, this is the first node of a mesh.
+ * Combines the router settings from the pod's environment variables with those from the command
+ * line. The command line takes precedence.
+ *
+ * If KUBE_PEERS is unset and no other peers are given, the router reconnects to the peers that it
+ * had before it restarted. If KUBE_PEERS is set to an empty string, the router starts a new mesh.
  * @param parseArguments The router's command-line parser, which is applied to EXTRA_ARGS.
  */
 export function mergeManifestSettings(

@@ -8,8 +8,9 @@ import { errorText } from '../core/errors.js';
 import { type LoggedPacket, NflogReader } from '../sys/netlink/packet-log.js';
 
 /**
- * Maximum number of netlink datagrams to read per poll, at about fifteen packets each. This limits
- * the CPU time that a flooding pod can consume.
+ * Maximum number of netlink datagrams to read in one call to `poll`. Each datagram contains about
+ * fifteen logged packets. The limit caps the CPU time that the router spends on a pod that sends a
+ * flood of blocked packets.
  */
 const MAX_DATAGRAMS = 500;
 
@@ -59,8 +60,9 @@ export class DroppedPacketReader {
   }
 
   /**
-   * Binds to the NFLOG group, or returns null on failure. Another process may hold the group, such
-   * as a Weave Net 2 `weave-npc` that has not exited yet.
+   * Opens a socket for the NFLOG group. On failure, it raises a health warning and returns null.
+   * Only one process can read a group, so this fails if, for example, Weave Net 2's `weave-npc` is
+   * still running.
    */
   #open(): NflogReader | null {
     let packets: NflogReader | null = null;

@@ -17,8 +17,8 @@ export class ConntrackFlusher {
   }
 
   /**
-   * Deletes the conntrack entries for the given addresses, which must have no legitimate
-   * connections yet.
+   * Deletes all conntrack entries for the given IP addresses. Call this only before a workload
+   * starts to use the addresses, because it would also disrupt the workload's own connections.
    */
   flush(addresses: ReadonlySet<Ip>): void {
     let problem: string | null = null;

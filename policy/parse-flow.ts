@@ -35,14 +35,17 @@ const PROTOCOLS: ReadonlyMap<number, FlowProtocol> = new Map([
   [132, 'SCTP'],
 ]);
 /**
- * The IPv6 hop-by-hop, routing and destination options headers, which all encode their length in
- * units of 8 bytes.
+ * The protocol numbers of the IPv6 extension headers that the parser skips: hop-by-hop options (0),
+ * routing (43) and destination options (60). All three have the same format for their length field.
  */
 const EXTENSIONS: ReadonlySet<number> = new Set([0, 43, 60]);
 const FRAGMENT = 44;
 const MAX_EXTENSIONS = 8;
 
-/** Parses a packet's flow. Returns null if the IP header is truncated or invalid. */
+/**
+ * Extracts the protocol, addresses and ports from an IPv4 or IPv6 packet. Returns null if the IP
+ * header is truncated or invalid.
+ */
 export function parseFlow(packet: Uint8Array): PacketFlow | null {
   const version = (packet[0] ?? 0) >> 4;
   if (version === 4) return parseIpv4Flow(packet);

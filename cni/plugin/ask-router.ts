@@ -1,6 +1,7 @@
 /**
- * Forwards a CNI request to the router and converts failures into CNI errors. It uses the transport
- * directly, because the full API client would double the size of the plugin.
+ * Forwards a CNI request to the router and converts failures into CNI errors. This module uses the
+ * low-level HTTP transport, because importing the full API client would double the size of the
+ * plugin.
  */
 import {
   CniEndpoints,

@@ -32,7 +32,8 @@ export interface CniPluginDeps {
    */
   readonly ask: (request: CniRequest) => Promise<CniReply | null>;
   /**
-   * Writes a DEL request to disk for the router to replay later. `key` identifies the attachment.
+   * Saves a DEL request to disk, so that the router can process it when it is running again. `key`
+   * is the ID of the CNI attachment to delete.
    */
   readonly spool: (key: string, request: CniRequest) => Promise<void>;
   /**
@@ -162,8 +163,8 @@ async function perform(
       await spool(formatCniAttachmentId(String(config['name']), containerId, ifName), request);
     }
     const result = reply === null && command === 'DEL' ? null : unwrap(reply, command);
-    // Release the address only after the interface is gone, because it may be reassigned
-    // immediately.
+    // Let the third-party IPAM plugin release the address only after the router has handled the
+    // request. A released address may be given to another pod immediately.
     if (foreign !== null) await delegate(foreign, command, stdin);
     return result;
   }
@@ -172,7 +173,8 @@ async function perform(
   try {
     return unwrap(await ask({ ...request, ipamResult }), command);
   } catch (error) {
-    // Release the address that the delegated plugin allocated, or it would leak.
+    // If ADD failed, tell the third-party IPAM plugin to release the address that it just
+    // allocated. Otherwise the address would leak.
     if (command === 'ADD') await delegate(foreign, 'DEL', stdin).catch(() => {});
     throw error;
   }

@@ -25,7 +25,10 @@ export interface LegacyContainerScannerDeps {
 }
 
 export class LegacyContainerScanner {
-  /** Whether containers without WEAVE_CIDR are attached. See `--no-default-ipalloc`. */
+  /**
+   * Whether to attach containers that don't set the WEAVE_CIDR environment variable. The
+   * `--no-default-ipalloc` option sets this to false.
+   */
   readonly #isDefault: boolean;
   readonly #deps: LegacyContainerScannerDeps;
 
@@ -61,8 +64,8 @@ export class LegacyContainerScanner {
       const cidrs = wanted.length === 0 ? ['net:default'] : wanted;
       const isExact = !cidrs.some((cidr) => cidr.startsWith('net:'));
       workloads.addSpec(id, { ...EMPTY_ATTACH_SPEC, cidrs, isExact, multicastRoute: true });
-      // Don't await this: allocation may block on other hosts, which must not delay the remaining
-      // containers.
+      // Attach the running container in the background. Allocating its address may have to wait for
+      // other hosts, and that must not delay the remaining containers.
       if (workloads.containerState(id) === 'running') void workloads.restarted(id);
     }
   }

@@ -1,6 +1,8 @@
 /**
- * The Node annotation in which a node publishes its bridge address. Host-network traffic to pods on
- * other nodes has this source address. The ValidatingAdmissionPolicy `weave-net-own-node` prevents
- * a Weave Net pod from changing another node's annotation.
+ * The key of the Node annotation in which each node publishes the IP address of its bridge. This is
+ * the source address of traffic from the node itself to pods on other nodes.
+ *
+ * The ValidatingAdmissionPolicy `weave-net-own-node` prevents a Weave Net pod from changing this
+ * annotation on another node.
  */
 export const BRIDGE_ADDRESS_ANNOTATION = 'weave-net/bridge-address';

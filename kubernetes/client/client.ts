@@ -136,8 +136,8 @@ export class KubernetesClient {
   }
 
   /**
-   * Returns the HTTP agent, replacing it if the CA certificate has changed. The old agent's
-   * connections stay open.
+   * Returns the HTTP agent to use for requests. A new agent is created whenever the cluster's CA
+   * certificate changes. Connections that were opened by the previous agent are not closed.
    */
   #currentAgent(): PlainAgent | TlsAgent {
     const { server } = this.#access;
@@ -157,8 +157,8 @@ function failureText(status: number, permission: string, body: string): string {
   try {
     message = statusSchema.parse(JSON.parse(body)).message ?? '';
   } catch {
-    // The body is not a Status object, so it probably came from a proxy. Report only the status
-    // code.
+    // The response body is not a Kubernetes Status object, so it probably came from an HTTP proxy.
+    // In that case the error message contains only the HTTP status code.
   }
   const hint =
     status === 403

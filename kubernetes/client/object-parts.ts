@@ -1,15 +1,23 @@
 /** Schemas and helpers for Kubernetes object fields that several modules read. */
 import { z } from 'zod';
 
-/** The annotation on a mirror pod that holds the UID which the kubelet gave the static pod. */
+/**
+ * The annotation that contains the UID which the kubelet assigned to a static pod. It is set on the
+ * mirror pod, which is the object that represents the static pod in the API server.
+ */
 export const STATIC_POD_UID_ANNOTATION = 'kubernetes.io/config.mirror';
-/** Matches a UID assigned by the API server. The kubelet uses hashes for static pods instead. */
+/**
+ * Matches the UUID format of UIDs that the API server assigns. It does not match the UIDs of static
+ * pods, which are hashes computed by the kubelet.
+ */
 const API_UID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 
 /**
- * Returns the UID by which the container runtime knows a pod. For a static pod, this is the value
- * of the mirror annotation. Any user who can create pods can forge that annotation. To prevent
- * impersonation, a value that looks like an API server UID or like `NAMESPACE/NAME` is ignored.
+ * Returns the UID that the container runtime uses for a pod. This is normally the pod's UID in the
+ * API server. For a static pod, it is the value of the `kubernetes.io/config.mirror` annotation.
+ *
+ * Any user who can create pods can forge that annotation to impersonate another pod. The annotation
+ * is therefore ignored if it looks like an ordinary pod's UID or like `NAMESPACE/NAME`.
  */
 export function getPodRuntimeUid(uid: string, annotation: unknown): string {
   const isStatic =

@@ -27,15 +27,19 @@ export interface ListPage {
 
 export interface ReflectorSink {
   /**
-   * Strips a listed object down to the fields that the sink needs. This saves memory, because a pod
-   * can take tens of kilobytes and the whole list is buffered until its last page arrives.
+   * Returns a copy of a Kubernetes object with only the fields that this sink needs. Trimming saves
+   * memory while a paginated list is being buffered, because a single pod can take tens of
+   * kilobytes.
    */
   trim?(object: unknown): unknown;
   /** Replaces all objects with the result of a complete list. */
   replaceAll(objects: readonly unknown[]): void;
   set(object: unknown): void;
   remove(object: unknown): void;
-  /** Reports why the objects may be stale. A null reason means that they are up to date again. */
+  /**
+   * Called with an error message when listing or watching fails, so the objects may be out of date.
+   * Called with null when the watch has recovered.
+   */
   failing(reason: string | null): void;
 }
 
@@ -53,11 +57,15 @@ const MAX_RETRY_MS = 30_000;
  */
 const REWATCH_MS = 100;
 /**
- * The time for which a watch must stay open to reset the retry backoff. A watch that ends within
- * this margin of its requested timeout is also considered to have ended normally.
+ * A watch that stays open for at least this long is considered healthy, and resets the retry
+ * backoff. The value is also used as a tolerance: a watch may end this much earlier than its
+ * requested timeout without counting as a failure.
  */
 const HEALTHY_MS = 10_000;
-/** How long to wait before checking again for a resource type that the cluster does not have. */
+/**
+ * How long to wait before listing a resource type again after finding that it is not installed in
+ * the cluster.
+ */
 const MISSING_KIND_RETRY_MS = 15_000;
 /**
  * Maximum number of objects in a list response. A longer list is treated as an error. For
@@ -69,8 +77,8 @@ type State =
   | { readonly kind: 'waiting'; readonly atMs: number; readonly next: ReflectorAction }
   | { readonly kind: 'listing' }
   /**
-   * A watch request is in progress. `openedMs` is the time at which the API server accepted it, or
-   * null until then.
+   * A watch request is in progress. `openedMs` is the time at which the API server accepted the
+   * request. It is null while the response is still outstanding.
    */
   | { readonly kind: 'watching'; readonly openedMs: number | null };
 
@@ -142,8 +150,8 @@ export class Reflector {
   }
 
   /**
-   * Handles a resource type that the cluster does not have. It is treated as an empty list and
-   * polled until it is installed.
+   * Handles the case that the resource type is not installed in the cluster, such as a missing CRD.
+   * The sink receives an empty list, and the list request is repeated periodically.
    */
   handleMissingKind(nowMs: number): void {
     this.#pages = [];

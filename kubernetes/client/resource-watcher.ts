@@ -200,8 +200,9 @@ export class ResourceWatcher {
 }
 
 /**
- * Combines several sinks so that they can share one watch. Shared objects are not trimmed, because
- * each sink needs different fields.
+ * Combines several consumers of the same resource type into one sink, so that they can share a
+ * single watch. The combined sink has no `trim` method, because each consumer needs different
+ * fields of the objects.
  */
 function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
   if (sinks.length === 1) return sinks[0] as ReflectorSink;

@@ -1,17 +1,23 @@
 /**
- * Defines how a pod requests an interface on the second network, and how the result is published.
- * The request is an annotation, and the result is a condition in the pod's status. The result is
- * not an annotation, because any user who can edit the pod could then claim another pod's address
- * and bypass network policies.
+ * Defines the Kubernetes API for using Weave Net as a secondary pod network. A pod requests an
+ * interface with an annotation. Weave Net reports the resulting addresses in a condition in the
+ * pod's status.
+ *
+ * The addresses are deliberately not reported in an annotation. Any user who can edit a pod can
+ * change its annotations, and could then claim another pod's address to bypass network policies.
  */
 import { z } from 'zod';
 
 /**
- * The annotation key with which a pod requests an interface on the second network. It is also the
- * type of the resulting status condition, which a pod can use as a readiness gate.
+ * The key of the annotation with which a pod requests Weave Net as an additional network. The same
+ * string is the type of the pod condition that reports the result. Pods can use that condition as a
+ * readiness gate.
  */
 export const POD_NETWORK_ANNOTATION = 'weave.works/network';
-/** The network's name in policies and in Multus network attachment definitions. */
+/**
+ * The name that refers to the Weave Net network in network policies and in Multus network
+ * attachment definitions.
+ */
 export const NETWORK_NAME = 'weave';
 
 /** A pod's interface, in the format of `k8s.v1.cni.cncf.io/network-status`. */
@@ -43,8 +49,8 @@ export const buildConnectedCondition = (interfaces: readonly PodInterface[]): Po
 });
 
 /**
- * Builds the condition for a pod that could not be connected. `problem` is shown to the pod's
- * owner.
+ * Builds the status condition for a pod that could not be attached to Weave Net. `problem` becomes
+ * the condition's message, which users see in the pod's status.
  */
 export const buildNotConnectedCondition = (problem: string): PodCondition => ({
   type: POD_NETWORK_ANNOTATION,
@@ -54,8 +60,8 @@ export const buildNotConnectedCondition = (problem: string): PodCondition => ({
 });
 
 /**
- * Returns the interfaces listed in a pod's condition. The result is empty if the pod is not
- * connected or the condition is malformed.
+ * Returns a pod's Weave Net interfaces, which are stored as JSON in its `weave.works/network`
+ * status condition. The result is empty if the pod is not connected or the condition is malformed.
  */
 export function parsePodInterfaces(conditions: readonly PodCondition[]): readonly PodInterface[] {
   const condition = conditions.find(({ type }) => type === POD_NETWORK_ANNOTATION);

@@ -41,13 +41,13 @@ export interface StoredClusterRecord {
 
 export type AddressReclaimAction =
   /**
-   * The caller must read the cluster record from its ConfigMap, and pass the result to
-   * `handleRecord`.
+   * Asks the caller to read the `weave-net` ConfigMap, and to pass the result to `handleRecord`.
    */
   | { readonly kind: 'read' }
   /**
-   * The caller must write the cluster record to its ConfigMap, and then call `handleRecord` or
-   * `handleConflict`.
+   * Asks the caller to write these annotations to the `weave-net` ConfigMap. The caller must then
+   * call `handleRecord` on success, or `handleConflict` if another node changed the ConfigMap
+   * first.
    */
   | {
       readonly kind: 'write';
@@ -66,8 +66,8 @@ export type AddressReclaimAction =
   /** The caller must take over the peer's IP address ranges, and then call `handleRemoved`. */
   | { readonly kind: 'remove'; readonly peer: string; readonly node: string }
   /**
-   * The caller must take over any IP address ranges that the peer acquired after its removal, and
-   * then call `handleCleared`.
+   * Asks the caller to remove an already removed peer a second time, in case it has acquired new IP
+   * address ranges since then. The caller must then call `handleCleared`.
    */
   | { readonly kind: 'clear'; readonly peer: string };
 
@@ -77,25 +77,28 @@ export interface AddressRangeReclaimerDeps {
   /** Reports whether a node's Ready condition is true. By default, every node counts as ready. */
   readonly isReady?: (node: string) => boolean;
   /**
-   * Whether this node has a network password. If so, it sets the `encrypted` flag in the cluster
-   * record. Defaults to false.
+   * Whether this node has a network password. If so, the node marks the network as encrypted in the
+   * `weave-net` ConfigMap. Defaults to false.
    */
   readonly isEncrypted?: boolean;
 }
 
 /**
- * Maximum random delay before reading the cluster record. All nodes see a node deletion at the same
- * time, and the jitter keeps them from querying the API server simultaneously.
+ * Maximum random delay before reading the `weave-net` ConfigMap after a node is deleted. All nodes
+ * see the deletion at the same time, and the jitter keeps them from querying the API server
+ * simultaneously.
  */
 const READ_JITTER_MS = 5_000;
 /**
- * The interval between periodic reads of the cluster record. These reads detect missed node
- * deletions, and address range takeovers that another node left unfinished.
+ * The maximum interval between periodic reads of the `weave-net` ConfigMap. The periodic read
+ * catches node deletions that this node missed. It also catches cases in which another node started
+ * to reclaim a deleted node's addresses but did not finish.
  */
 const RESYNC_MS = 10 * 60_000;
 /**
- * Delay before checking whether a removed peer still owns any IP address ranges. It must not exceed
- * the shortest resync interval, which is half of RESYNC_MS.
+ * How long to wait after removing a peer before checking whether it still owns any IP address
+ * ranges. The check happens during a periodic ConfigMap read, so this delay must not exceed the
+ * shortest interval between reads (half of RESYNC_MS).
  */
 const RECHECK_DELAY_MS = RESYNC_MS / 2;
 const FIRST_RETRY_MS = 1_000;
@@ -122,21 +125,24 @@ export class AddressRangeReclaimer {
     former: new Map(),
     isEncrypted: false,
   };
-  /** The name of the node that the API server has just confirmed as deleted, or null. */
+  /**
+   * The name of a node whose deletion the API server has just confirmed. It is reset to null
+   * whenever the ConfigMap is read or written.
+   */
   #confirmed: string | null = null;
   /**
-   * The peer whose IP address ranges the local router has taken over. The cluster record may still
-   * list that peer.
+   * The name of the peer whose IP address ranges the local router has just taken over, or null. The
+   * `weave-net` ConfigMap may not reflect the takeover yet.
    */
   #removed: string | null = null;
   /**
-   * The time at which the router last refused to take over each peer's IP address ranges. BOUNDED
-   * by the number of peers in the cluster record.
+   * Maps a peer name to the time of the last failed attempt to take over that peer's IP address
+   * ranges. BOUNDED by the number of peers in the `weave-net` ConfigMap.
    */
   readonly #refusedMs = new Map<string, number>();
   /**
-   * The time at which to check whether each removed peer still owns IP address ranges. BOUNDED by
-   * the number of former peers in the cluster record.
+   * Maps the name of each removed peer to the time at which to check whether it still owns IP
+   * address ranges. BOUNDED by the number of removed peers in the `weave-net` ConfigMap.
    */
   readonly #clearAtMs = new Map<string, number>();
   #failures = 0;
@@ -153,37 +159,37 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * The UID of the ConfigMap in which this node last found its own entry, or null if it has not
-   * found the entry yet.
+   * The UID of the `weave-net` ConfigMap, as of the last time that its peer list included this
+   * node. Null if this node has not appeared in the peer list yet.
    */
   get listedIn(): string | null {
     return this.#listedIn;
   }
 
   /**
-   * The reason why the cluster record cannot be reconciled at present, or null if there is no
-   * problem.
+   * An error message that explains why the peer list in the `weave-net` ConfigMap cannot be brought
+   * up to date. Null if there is no error.
    */
   get problem(): string | null {
     return this.#problem;
   }
 
   /**
-   * A description of a peer name conflict that would cause duplicate pod addresses, or null if
-   * there is none.
+   * An error message if another node has the same peer name as this node, or null otherwise. Two
+   * nodes with the same peer name would assign the same addresses to their pods.
    */
   get nameConflict(): string | null {
     return this.#nameConflict;
   }
 
-  /** The cluster record as this node last read or wrote it. */
+  /** The contents of the `weave-net` ConfigMap, as this node last read or wrote them. */
   get record(): ClusterRecord {
     return this.#record;
   }
 
   /**
-   * Updates the set of node names in the cluster. Schedules a read of the cluster record if a node
-   * has been deleted.
+   * Updates the set of node names in the cluster. If a node has been deleted, this schedules a read
+   * of the `weave-net` ConfigMap so that the node's addresses can be reclaimed.
    */
   handleNodes(nodes: ReadonlySet<string>, nowMs: number): void {
     const before = this.#nodes;
@@ -217,8 +223,8 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * Handles the result of reading or writing the cluster record. `stored` is null if its ConfigMap
-   * does not exist.
+   * Handles the result of reading or writing the `weave-net` ConfigMap, and decides on the next
+   * action. `stored` is null if the ConfigMap does not exist.
    */
   handleRecord(stored: StoredClusterRecord | null, nowMs: number): void {
     this.#stored = stored;
@@ -236,8 +242,8 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * Handles a write conflict, which means that another node changed the cluster record after this
-   * node read it.
+   * Handles a write that failed because another node changed the `weave-net` ConfigMap first. The
+   * ConfigMap is read again after a short random delay.
    */
   handleConflict(nowMs: number): void {
     const waitMs = FIRST_RETRY_MS * (0.5 + this.#random() / 2);
@@ -257,8 +263,8 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * Handles the successful takeover of a peer's IP address ranges by removing that peer from the
-   * cluster record.
+   * Called when the local router has taken over a peer's IP address ranges. The next action removes
+   * that peer from the peer list in the `weave-net` ConfigMap.
    */
   handleRemoved(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
@@ -270,8 +276,8 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * Handles the confirmation that a removed peer owns no more IP address ranges by dropping it from
-   * the list of former peers.
+   * Called when a previously removed peer is confirmed to own no IP address ranges. The next action
+   * deletes that peer from the list of removed peers in the `weave-net` ConfigMap.
    */
   handleCleared(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
@@ -279,7 +285,10 @@ export class AddressRangeReclaimer {
       this.#write(removeFormerPeerFromClusterRecord(this.#record, action.peer));
   }
 
-  /** Handles a failed action by scheduling a retry. `reason` is reported as the current problem. */
+  /**
+   * Called when an action has failed. It schedules a retry, and normally makes `reason` available
+   * through the `problem` property.
+   */
   handleFailure(reason: string, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind === 'clear') {
@@ -288,8 +297,9 @@ export class AddressRangeReclaimer {
       this.#decide(nowMs);
       return;
     }
-    // Move this peer to the back of the queue. Otherwise, a deleted node that is still running
-    // would block the takeover of other nodes' address ranges.
+    // Note the time of the failure, so that other deleted peers are tried before this one.
+    // Otherwise, a deleted node that is still running would block reclaiming the addresses of all
+    // other deleted nodes.
     if (action.kind === 'remove') this.#refusedMs.set(action.peer, nowMs);
     const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(this.#failures, 20));
     this.#failures += 1;
@@ -306,8 +316,8 @@ export class AddressRangeReclaimer {
     if (nodes === null) {
       this.#idle("the cluster's nodes have not been listed yet", nowMs);
     } else if (!nodes.has(self.node)) {
-      // Don't register under the name of a node that doesn't exist. Other nodes would treat this
-      // node as deleted and take over its address ranges.
+      // The cluster has no Node object with this node's name, so don't add this node to the peer
+      // list. Other nodes would treat it as deleted and take over its address ranges.
       this.#idle(
         `the cluster has no node "${self.node}"; HOSTNAME must be the name of this node`,
         nowMs,
@@ -322,8 +332,8 @@ export class AddressRangeReclaimer {
         this.#nameConflict = `${text}, probably because the disk was cloned; give this node a new /etc/machine-id, delete its /var/lib/weave and reboot it`;
       }
       const renamed = `${text}; if that is this node's former name, delete the node "${localEntry.node}"`;
-      // If there is a peer name conflict, check again soon. The other node may have shut down
-      // already, because its Ready condition stays true for a while.
+      // If another node has the same peer name, check again soon. The conflict may not be real,
+      // because a node that has shut down continues to be reported as Ready for a while.
       const pauseMs = this.#nameConflict === null ? RESYNC_MS : MAX_RETRY_MS;
       this.#idle(this.#nameConflict ?? renamed, nowMs, pauseMs);
     } else if (localEntry?.node !== self.node || (this.#isEncrypted && !this.#record.isEncrypted)) {
@@ -331,9 +341,9 @@ export class AddressRangeReclaimer {
       this.#write({ ...addPeerToClusterRecord(this.#record, self), isEncrypted });
     } else {
       const returned = this.#findReappeared(nodes);
-      // If this node has already taken over the peer's address ranges, remove the peer from the
-      // cluster record. Otherwise, only remove the annotation that reserves the takeover for this
-      // node.
+      // `returned` is a peer that this node was about to remove, but whose Kubernetes node exists
+      // again. If its address ranges have already been taken over, finish removing it from the peer
+      // list. Otherwise, cancel the removal.
       const without =
         returned?.peer === this.#removed ? removePeerFromClusterRecord : releaseRangeTakeover;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
@@ -344,8 +354,8 @@ export class AddressRangeReclaimer {
   #removeNext(gone: readonly ClusterPeer[], nowMs: number): void {
     const listedPeers = new Set(this.#record.peers.map(({ peer }) => peer));
     /**
-     * Whether another node is taking over the address ranges of this node's previous peer name. If
-     * so, the cluster record is read again sooner.
+     * Whether this node is waiting for another node to reclaim the address ranges that this node
+     * owned under a previous peer name. If so, the ConfigMap is read again sooner.
      */
     let isAwaited = false;
     for (const peer of this.#refusedMs.keys())
@@ -412,9 +422,12 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * Returns a peer whose address ranges this node has reserved for takeover, but whose Kubernetes
-   * node exists again. That node may be a new machine with the same name. Only the machine itself
-   * can determine this, so the reservation must be released to let it take over the ranges.
+   * Finds a peer whose address ranges this node was about to take over, but whose Kubernetes node
+   * exists again. Returns undefined if there is none.
+   *
+   * The node may be the original machine, or a new machine with the same name. Only that machine
+   * knows which it is. This node must therefore cancel its takeover and leave the decision to that
+   * machine.
    */
   #findReappeared(nodes: ReadonlySet<string>): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {

@@ -11,8 +11,8 @@ import { LIBC_DIRECTORY } from '../../api/cni-conflist.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 
 /**
- * The path of the bundled libraries on the host. This path is always the same, even if the
- * container runtime uses a different CNI plugin directory.
+ * The directory on the host into which the image's glibc libraries are copied. The path is fixed,
+ * even if the container runtime loads CNI plugins from a different directory.
  */
 const HOST_LIBRARY_DIRECTORY = join('/opt/cni/bin', LIBC_DIRECTORY);
 const LOADER = 'ld.so';
@@ -63,8 +63,9 @@ export async function patchBinaryForBundledLibc(
 }
 
 /**
- * Replaces `folder` in the loader's built-in search path with the bundled library directory.
- * Occurrences that are prefixed with `/usr` are left unchanged.
+ * Patches a copy of the dynamic loader so that it finds libraries in HOST_LIBRARY_DIRECTORY. Each
+ * occurrence of the path `folder` in the binary is overwritten, except where it is preceded by
+ * `/usr`.
  */
 function patchSearchPath(loader: Buffer, folder: string): void {
   const text = `${HOST_LIBRARY_DIRECTORY}/`.padEnd(folder.length, '/');

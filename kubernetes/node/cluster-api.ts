@@ -142,7 +142,10 @@ export class ClusterApi {
     return terminating.length > 0 && terminating.length < items.length;
   }
 
-  /** Reads the cluster record. Returns null if its ConfigMap does not exist. */
+  /**
+   * Reads the `weave-net` ConfigMap, which stores the cluster's peer list. Returns null if the
+   * ConfigMap does not exist.
+   */
   async readRecord(): Promise<StoredClusterRecord | null> {
     const permission = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const path = CONFIG_MAP_PATH;
@@ -151,7 +154,10 @@ export class ClusterApi {
     return value === null ? null : this.#cacheConfigMap(value);
   }
 
-  /** Writes the cluster record. Returns null if the record has changed since it was read. */
+  /**
+   * Writes the annotations of the `weave-net` ConfigMap, and returns the stored result. Returns
+   * null if the ConfigMap has changed since it was last read.
+   */
   async writeRecord(annotations: Annotations): Promise<StoredClusterRecord | null> {
     const value = await this.#write(annotations);
     return value === null ? null : this.#cacheConfigMap(value);
@@ -192,9 +198,12 @@ export class ClusterApi {
   }
 
   /**
-   * Reports whether the password in the Secret is current, outdated or missing. Returns null if the
-   * Secret does not exist. An empty password counts as current, because it is a deliberate way to
-   * disable encryption.
+   * Reads the password Secret and classifies its contents. Returns `old` if the password has been
+   * superseded, `empty` if the Secret has no password key, and `current` otherwise. Returns null if
+   * the Secret does not exist.
+   *
+   * A key with an empty value is a deliberate way to disable encryption, so it does not count as
+   * `empty`.
    * @param isOld Reports whether a password has been superseded by a newer one.
    */
   async passwordState(

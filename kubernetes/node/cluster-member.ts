@@ -19,8 +19,8 @@ import type { RouterMembershipControl, RouterPeerControl } from './router-interf
 export interface ClusterMembershipOptions {
   readonly nodeName: string;
   /**
-   * Whether the router connects to the cluster's nodes. If false, its peers are configured
-   * explicitly.
+   * Whether the router automatically connects to all nodes in the cluster. If false, the user has
+   * configured an explicit list of peers.
    */
   readonly connectsToNodes: boolean;
   /**
@@ -33,8 +33,8 @@ export interface ClusterMembershipOptions {
 export interface ClusterMembershipDeps {
   readonly api: ClusterApi;
   /**
-   * Called when this node appears in the cluster record under the given peer name. `record` is the
-   * UID of the ConfigMap that stores the cluster record.
+   * Called once this node has been added to the peer list in the `weave-net` ConfigMap. `peer` is
+   * this node's peer name, and `record` is the ConfigMap's UID.
    */
   readonly onListed: (peer: string, record: string) => void;
   readonly env: Pick<Env, 'clock' | 'random' | 'log'>;
@@ -52,7 +52,10 @@ export class ClusterMembershipController {
   readonly #options: ClusterMembershipOptions;
   readonly #deps: ClusterMembershipDeps;
   readonly #nodes: NodeList;
-  /** The resource kinds to watch. The watch must be started before `peers` is called. */
+  /**
+   * The Kubernetes resources that this controller needs. The caller must start watching them before
+   * it calls `peers`.
+   */
   readonly kinds: readonly WatchedResource[];
   /** The running router, or null if it is stopped. */
   #router: RouterPeerControl | null = null;
@@ -79,15 +82,18 @@ export class ClusterMembershipController {
     this.kinds = [{ path: NODES_PATH, sink: this.#nodes }];
   }
 
-  /** Returns the reason why this node is not in the cluster record yet, or null if it is. */
+  /**
+   * Checks whether this node has been added to the peer list in the `weave-net` ConfigMap. Returns
+   * null if it has, or otherwise a message that explains why not.
+   */
   notListed(): string | null {
     if (this.#listedIn !== null) return null;
     return this.#reclaim?.problem ?? 'this node has not been added to the weave-net ConfigMap yet';
   }
 
   /**
-   * Describes a peer name conflict that would cause duplicate pod addresses, or returns null if
-   * there is none.
+   * Checks whether another node has the same peer name as this node, which would cause duplicate
+   * pod addresses. Returns an error message if so, or null otherwise.
    */
   clash(): string | null {
     return this.#reclaim?.nameConflict ?? null;
@@ -98,7 +104,10 @@ export class ClusterMembershipController {
     return this.#nodes.stateOf(this.#options.nodeName);
   }
 
-  /** Waits for the node list and returns the addresses to dial. Returns null on timeout. */
+  /**
+   * Waits until the cluster's nodes have been listed, and returns the node addresses that the
+   * router should connect to. Returns null on timeout.
+   */
   async peers(timeoutMs: number): Promise<readonly string[] | null> {
     if (!this.#nodes.isComplete) {
       await new Promise<void>((resolve) => {
@@ -120,7 +129,7 @@ export class ClusterMembershipController {
     return this.#nodes.unreachable(this.#options.nodeName);
   }
 
-  /** Returns the address ranges that the nodes report. See `NodeList.ranges`. */
+  /** Returns the IP ranges that appear in the cluster's Node objects. See `NodeList.ranges`. */
   ranges(): ReturnType<NodeList['ranges']> {
     return this.#nodes.ranges();
   }
@@ -138,9 +147,11 @@ export class ClusterMembershipController {
   }
 
   /**
-   * Starts maintaining the cluster record for a router that has just started.
+   * Registers a newly started router in the `weave-net` ConfigMap, and starts keeping the peer list
+   * there up to date.
    * @param peer The router's peer name, formatted as a MAC address.
-   * @param isEncrypted Whether the router has a network password, which the cluster record notes.
+   * @param isEncrypted Whether the router has a network password. If so, the ConfigMap marks the
+   *   network as encrypted.
    */
   join(peer: string, router: RouterPeerControl, isEncrypted: boolean): void {
     const { clock } = this.#deps.env;
@@ -158,7 +169,10 @@ export class ClusterMembershipController {
     this.#nodesChanged();
   }
 
-  /** Stops maintaining the cluster record, after the router has stopped. */
+  /**
+   * Stops updating the `weave-net` ConfigMap and the router's peers. Call this when the router has
+   * stopped.
+   */
   leave(): void {
     this.#router = null;
     this.#reclaim = null;
@@ -287,16 +301,16 @@ export class ClusterMembershipController {
         return;
       case 'remove': {
         const { peer, node } = action;
-        // Forced removal is safe here. This node has reserved the takeover in the cluster record,
-        // so no other node can take over the same address ranges.
+        // It is safe to force the removal. This node has reserved the peer's address ranges in the
+        // `weave-net` ConfigMap, so no other node will try to take them over.
         const { addresses } = await router.removePeer(peer, { force: true, isDeleted: true });
         log.info('reclaimed the addresses of a deleted node', { node, peer, addresses });
         reclaim.handleRemoved();
         return;
       }
       case 'clear':
-        // Don't force this removal. The cluster record holds no reservation for it, so the routers
-        // must agree on which of them takes over the address ranges.
+        // Don't force this removal. The peer's address ranges are not reserved in the `weave-net`
+        // ConfigMap, so the routers must agree among themselves which router takes them over.
         await router.removePeer(action.peer, { force: false, isDeleted: true });
         reclaim.handleCleared();
     }

@@ -1,17 +1,21 @@
 /**
- * Reads and writes the cluster record, which all nodes share through the annotations of one
- * ConfigMap. It lists which peer runs on which node, and which peer is reclaiming a deleted peer's
- * address ranges. The format is that of Weave Net 2, so nodes of both versions can share it.
+ * Encodes and decodes the cluster record, which is the state that all nodes share in the
+ * annotations of the `weave-net` ConfigMap. The record lists which peer runs on which node. For
+ * each deleted node, it also names the peer that is reclaiming that node's address ranges. The
+ * format is the same as in Weave Net 2, so nodes of both versions can share the ConfigMap.
  * Source: docs/reference/kubernetes.md 7.
  */
 import { z } from 'zod';
 
 const PREFIX = 'kube-peers.weave.works/';
 const PEERS = `${PREFIX}peers`;
-/** Annotations added in version 3. Weave Net 2 ignores and preserves them. */
+/**
+ * The keys of the ConfigMap annotations that were introduced in Weave Net 3. Nodes that run Weave
+ * Net 2 leave these annotations unchanged.
+ */
 const ENCRYPTED = 'weave-net/encrypted';
 const FORMER = 'weave-net/former';
-/** Maximum number of former peers that the record keeps. */
+/** Maximum number of removed peers to list in the `weave-net/former` annotation. */
 const MAX_FORMER = 256;
 
 export interface ClusterPeer {
@@ -25,9 +29,9 @@ export interface ClusterRecord {
   /** Maps each deleted peer to the peer that is reclaiming its address ranges. */
   readonly reclaimers: ReadonlyMap<string, string>;
   /**
-   * Maps recently removed peers to their node names, oldest first. These peers are checked again
-   * later for IP address ranges. A host that was offline may report additional ranges of theirs, or
-   * a removed peer may have come back and acquired new ranges.
+   * Maps the names of recently removed peers to their node names, oldest first. Each of these peers
+   * is checked again later, because it may turn out to own more IP address ranges. For example, the
+   * peer may have briefly rejoined the network and acquired new ranges.
    */
   readonly former: ReadonlyMap<string, string>;
   /** Whether any node in the cluster has used a network password. */
@@ -37,8 +41,8 @@ export interface ClusterRecord {
 export type Annotations = Readonly<Record<string, string>>;
 
 /**
- * Peer names are validated because they become part of an annotation key, and must not collide with
- * other keys.
+ * The schema of a peer name, which is formatted as a MAC address. Peer names are used in annotation
+ * keys, so an arbitrary string could overwrite an unrelated annotation.
  */
 const peerName = z.string().regex(/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i);
 const peersSchema = z.object({
@@ -69,7 +73,8 @@ export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
   const former = new Map(
     Object.entries(formerSchema.parse(JSON.parse(annotations[FORMER] ?? '{}'))),
   );
-  // Weave Net 2 does not remove a returning peer from the list of former peers, so do that here.
+  // If a removed peer has rejoined the cluster, it no longer counts as removed. Correct that here,
+  // because Weave Net 2 nodes don't update the list of removed peers when they rejoin.
   for (const { peer } of peers) former.delete(peer);
   return {
     peers,
@@ -80,8 +85,9 @@ export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
 }
 
 /**
- * Encodes the cluster record as annotations. Stale reclaim markers are dropped, and unrelated
- * annotations are kept.
+ * Returns the new annotations for the `weave-net` ConfigMap. The annotations that store the peer
+ * list and the pending address takeovers are rebuilt from `record`. Unrelated annotations are
+ * copied unchanged.
  */
 export function encodeClusterRecord(annotations: Annotations, record: ClusterRecord): Annotations {
   const kept = Object.entries(annotations).filter(
@@ -118,8 +124,9 @@ export const reserveRangeTakeover = (
 });
 
 /**
- * Moves a peer to the list of former peers. Also releases any address range takeovers that the peer
- * had reserved, so that other nodes can complete them.
+ * Returns a copy of the cluster record in which a peer has been moved from the active peers to the
+ * removed peers. If that peer was itself reclaiming the addresses of other peers, its reservations
+ * are cancelled so that another node can finish the work.
  */
 export function removePeerFromClusterRecord(
   record: ClusterRecord,
@@ -138,8 +145,8 @@ export function removePeerFromClusterRecord(
 }
 
 /**
- * Removes a peer from the list of former peers. Call this once the peer owns no more address
- * ranges.
+ * Returns a copy of the cluster record without the given entry in the list of removed peers. Call
+ * this after confirming that the peer no longer owns any IP address ranges.
  */
 export function removeFormerPeerFromClusterRecord(
   record: ClusterRecord,
@@ -152,8 +159,8 @@ export function removeFormerPeerFromClusterRecord(
 }
 
 /**
- * Releases the reservation on a deleted peer's address ranges, so that another node can take them
- * over.
+ * Returns a copy of the cluster record in which no node is assigned to reclaim the given peer's
+ * address ranges. Another node can then reclaim them.
  */
 export function releaseRangeTakeover(record: ClusterRecord, removedPeer: string): ClusterRecord {
   const activeReclaimers = [...record.reclaimers].filter(([peer]) => peer !== removedPeer);

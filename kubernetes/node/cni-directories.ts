@@ -18,8 +18,9 @@ export interface CniDirectories {
 }
 
 /**
- * How many times to query the runtime, which may be restarting. Giving up too early could install
- * the plugins in the wrong directory.
+ * Maximum number of attempts to ask the container runtime for its CNI directories. Retries are
+ * needed because the runtime may be restarting. If all attempts fail, the default directories are
+ * used, which may be wrong.
  */
 const ATTEMPTS = 10;
 const RETRY_MS = 1_000;
@@ -66,8 +67,9 @@ export async function findCniDirectories(
 }
 
 /**
- * Returns the mounted directory if the container runtime uses it. Otherwise, returns the first
- * directory that the runtime uses.
+ * Chooses which CNI directory to install into. It prefers `mounted`, the default directory that is
+ * mounted into this pod, provided that the container runtime uses it. Otherwise it returns the
+ * first of the runtime's `directories`.
  */
 function choose(mounted: string, root: string, directories: readonly string[]): string {
   const found = directories.map((directory) => resolveInRoot(root, directory));
@@ -75,7 +77,10 @@ function choose(mounted: string, root: string, directories: readonly string[]): 
   return isMounted ? mounted : (found[0] ?? mounted);
 }
 
-/** Returns a directory's device and inode numbers, which are the same for every path to it. */
+/**
+ * Returns a string that consists of a directory's device and inode numbers. Comparing these strings
+ * shows whether two paths refer to the same directory.
+ */
 function fileIdentity(path: string): string {
   const found = statSync(path, { throwIfNoEntry: false });
   return found === undefined ? path : `${found.dev}:${found.ino}`;

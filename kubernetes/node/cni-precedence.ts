@@ -23,8 +23,8 @@ export interface CniConfigFile {
 }
 
 /**
- * Returns the name of the CNI configuration file that takes precedence over Weave Net's file, or
- * null if there is none.
+ * Checks whether the container runtime would use another network plugin's CNI configuration file
+ * instead of Weave Net's. Returns the name of that file, or null if Weave Net would be used.
  */
 export function findOverridingCniConfig(files: readonly CniConfigFile[]): string | null {
   for (const { name, text } of filesBefore(files)) {
@@ -40,8 +40,9 @@ export function findOverridingCniConfig(files: readonly CniConfigFile[]): string
 }
 
 /**
- * Returns the name of the first invalid CNI configuration file that sorts before Weave Net's file,
- * or null if there is none. Such a file stops containerd from loading any later file.
+ * Looks for an invalid CNI configuration file that would prevent containerd from loading Weave
+ * Net's file. containerd reads the files in name order and stops at the first invalid one. Returns
+ * the invalid file's name, or null if there is none.
  */
 export const findInvalidCniConfig = (files: readonly CniConfigFile[]): string | null =>
   filesBefore(files).find(({ text }) => firstPlugin(text) === null)?.name ?? null;

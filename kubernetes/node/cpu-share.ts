@@ -10,9 +10,10 @@ export interface CpuWeightFile {
 }
 
 /**
- * Returns the files and values that set the CPU weight of this container and of its pod. The pod's
- * cgroup is included because it is the one that competes with other pods. The result is empty if
- * the process is not in a Kubernetes pod.
+ * Returns the cgroup files to write in order to set this container's CPU weight, with the value for
+ * each file. The list covers both the container's cgroup and the pod's cgroup, because the pod's
+ * weight determines its share relative to other pods. The list is empty if this process is not in a
+ * Kubernetes pod.
  * @param procCgroup The contents of `/proc/self/cgroup`, as seen from the host.
  * @param shares The CPU shares, where 1024 corresponds to one CPU.
  */

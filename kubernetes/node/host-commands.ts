@@ -34,8 +34,9 @@ export class HostCommandRunner {
   }
 
   /**
-   * Runs one of this container's binaries, chrooted into the host's root directory. The binary is
-   * not visible after the chroot, so it is passed as a file descriptor.
+   * Runs an executable from this container in the host's file system, using chroot. The
+   * executable's path does not exist after the chroot, so the file is opened first and executed
+   * through its file descriptor.
    * @throws {WeaveError} `host-command-failed`, with the command's output.
    */
   async runFile(path: string, input: HostCommandInput): Promise<void> {

@@ -1,6 +1,6 @@
 /**
- * Manages what node setup changes on the host: the CNI plugins, their configuration and the
- * router's stored state.
+ * Manages the files that Weave Net puts on a Kubernetes node: the CNI plugins, their configuration
+ * and the router's stored state.
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
@@ -44,13 +44,17 @@ import type { NodeConfig } from './router-interface.js';
 import { detachAllPods } from './runtime-attachments.js';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
-/** The CNI plugin's spool directory, which is next to the router's state files. */
+/**
+ * The name of the directory in which the CNI plugin saves DEL requests while the router is down. It
+ * is located next to the router's state files.
+ */
 const SPOOL_DIRECTORY = 'cni';
 
 const bridgeSchema = z.array(z.string());
 /**
- * How this node is registered: its peer name, the UID of the cluster record, and the cluster ID
- * (null until it is known).
+ * The schema of the file in which this node saves its cluster registration. `peer` is the node's
+ * peer name, and `record` is the UID of the `weave-net` ConfigMap. `cluster` identifies the
+ * Kubernetes cluster, and is null if that ID is not known yet.
  */
 const listedSchema = z.object({
   peer: z.string(),
@@ -65,7 +69,7 @@ export interface NodeFileManagerOptions {
   readonly runtime: CniDirectories;
   /** The path of the CNI plugin binary in the image. */
   readonly pluginPath: string;
-  /** The router's `--db-prefix`. */
+  /** The path prefix of the router's state files, as set by the `--db-prefix` option. */
   readonly dbPrefix: string;
   /** A host directory that is emptied on reboot. */
   readonly runDirectory: string;
@@ -74,7 +78,10 @@ export interface NodeFileManagerOptions {
   readonly log: Logger;
 }
 
-/** Returns the CNI directories that the manifest mounts. */
+/**
+ * Returns the paths at which the DaemonSet mounts the host's default CNI directories into this
+ * container.
+ */
 const mountedDirectories = (hostRoot: string): CniDirectories => ({
   plugins: join(hostRoot, 'opt/cni/bin'),
   configurations: join(hostRoot, 'etc/cni/net.d'),
@@ -147,8 +154,9 @@ export class NodeFileManager {
    * @throws {WeaveError} `plugin-not-executable`
    */
   async installPlugin(): Promise<void> {
-    // Create the CNI spool directory now. Pods that an earlier version attached may be deleted
-    // before any new pod is added.
+    // Create the directory in which the CNI plugin saves DEL requests while the router is down. It
+    // is needed even before the first new pod is added, because existing pods may be deleted at any
+    // time.
     createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install();
   }
@@ -174,21 +182,24 @@ export class NodeFileManager {
     return join(this.#configDirectory, SUSPENDED_CONFLIST_FILE);
   }
 
-  /** The path of a marker file that exists from the end of node setup until the next reboot. */
+  /**
+   * The path of a marker file that shows that this node has been set up since it last booted. The
+   * file is created at the end of setup, in a directory that is emptied on reboot.
+   */
   get #configuredPath(): string {
     return join(this.#options.runDirectory, 'configured');
   }
 
   /**
-   * Renames the previous CNI configuration after a reboot, so that the runtime ignores it until
-   * setup is complete. Otherwise the kubelet would start pods before the router is ready, and they
-   * would fail. Returns whether the file was renamed.
+   * Temporarily disables Weave Net's CNI configuration file after a reboot, by renaming it.
+   * Otherwise the kubelet would start pods before the router is ready, and those pods would fail.
+   * `writeConflist` restores the file later. Returns whether the file was renamed.
    */
   async suspendConflist(): Promise<boolean> {
     const hasBooted = existsSync(this.#listed.path) && !existsSync(this.#configuredPath);
     if (!hasBooted || !existsSync(this.#conflistPath)) return false;
-    // If Weave Net interfaces exist, the host has not rebooted and pods are still running. The
-    // marker file is missing only because /run was cleaned.
+    // If Weave Net's network interfaces still exist, the host has not rebooted after all. The
+    // missing `configured` marker file then only means that something cleaned up /run.
     if (hasInterfaces()) return false;
     // Keep Weave Net's CNI configuration if another one exists, such as Podman's. Otherwise, the
     // runtime would fall back to it and attach pods to the wrong network.
@@ -211,8 +222,9 @@ export class NodeFileManager {
   }
 
   /**
-   * Writes the CNI configuration. An existing file is kept, and a file that `suspendConflist`
-   * renamed is restored. Returns whether a new file was written.
+   * Installs Weave Net's CNI configuration file. An existing file is never overwritten. If
+   * `suspendConflist` had disabled the file, it is renamed back. Returns whether a new file was
+   * created.
    */
   async writeConflist(): Promise<boolean> {
     await rm(join(this.#configDirectory, LEGACY_CNI_CONFIG_FILE), { force: true });
@@ -229,8 +241,9 @@ export class NodeFileManager {
   }
 
   /**
-   * Returns the reason why new pods would not use Weave Net. Returns null if they would, or if the
-   * node is not set up yet.
+   * Checks whether the container runtime will attach new pods to Weave Net. Returns a message that
+   * explains the problem if it won't. Returns null if it will, or if node setup has not finished
+   * yet.
    */
   async overruled(): Promise<string | null> {
     if (!existsSync(this.#configuredPath)) return null;
@@ -243,14 +256,15 @@ export class NodeFileManager {
   }
 
   /**
-   * Returns the CNI files that have been deleted since setup. Weave Net's configuration file is not
-   * reported if another CNI configuration exists, because the administrator may be switching to
-   * another network plugin.
+   * Returns the names of Weave Net's CNI plugins and configuration file that have been deleted
+   * since node setup. A deleted configuration file is left out if another CNI configuration exists.
+   * In that case the administrator may be switching to another network plugin on purpose.
    */
   async missing(): Promise<readonly string[]> {
     if (!existsSync(this.#configuredPath)) {
-      // The marker file is missing. If the CNI configuration still exists, /run was cleaned rather
-      // than Weave Net being uninstalled, so recreate the marker file.
+      // The file that marks this node as configured is missing. An uninstall would also have
+      // removed the CNI configuration. If that still exists, something merely cleaned up /run, so
+      // recreate the marker file.
       if (existsSync(this.#conflistPath)) await this.#markConfigured();
       return [];
     }
@@ -258,7 +272,7 @@ export class NodeFileManager {
     return [...this.#plugins.missing(), ...(isGone ? [CONFLIST_FILE] : [])];
   }
 
-  /** Restores the files that `missing` reports. */
+  /** Reinstalls the CNI plugin and configuration files that have been deleted from the host. */
   async restore(): Promise<void> {
     await this.installPlugin();
     if ((await this.missing()).length > 0) await this.writeConflist();
@@ -287,8 +301,8 @@ export class NodeFileManager {
   }
 
   /**
-   * Returns this node's stored registration in the cluster record, or null if it was never
-   * registered.
+   * Reads the peer name and cluster identity that this node saved to disk when it joined the
+   * cluster. Returns null if nothing has been saved.
    */
   async loadRegistration(): Promise<NodeRegistration | null> {
     return this.#listed.load();
@@ -311,8 +325,8 @@ export class NodeFileManager {
   }
 
   /**
-   * Reports whether a Weave Net 2 database is waiting to be imported, and no running pod depends on
-   * it.
+   * Reports whether this node has a Weave Net 2 database that has not been imported yet and is not
+   * in use. The database counts as in use while any pod is attached to the bridge.
    */
   hasUnusedLegacyDatabase(): boolean {
     const { dbPrefix } = this.#options;
@@ -321,9 +335,12 @@ export class NodeFileManager {
   }
 
   /**
-   * Deletes the router's stored state, including Weave Net 2's. The CNI spool is kept, and so is
-   * the lock file, which an exiting router may still hold. The registration is deleted last, so
-   * that an interrupted cleanup is detected and repeated.
+   * Deletes the router's state files, including those of Weave Net 2. It keeps the directory of
+   * pending CNI requests. It also keeps the lock file, because a router that is exiting may still
+   * hold the lock.
+   *
+   * The node's cluster registration is deleted last. If the cleanup is interrupted, the next start
+   * then finds the old registration and repeats the cleanup.
    */
   async deleteState(): Promise<void> {
     const kept = [StateFileName.lock, StateFileName.cluster];
@@ -367,8 +384,8 @@ export class NodeFileManager {
     const configuration = createCniConfigCleanup(this.#configDirectory);
     const isConfigured = existsSync(this.#configuredPath) || configuration.find().length > 0;
     configuration.remove();
-    // If Weave Net was only a secondary network, the pods' firewall rules belong to the primary
-    // network and must be kept.
+    // Detach the pods only if Weave Net was the node's primary network. Otherwise their firewall
+    // rules belong to another network plugin and must be kept.
     const errors = isConfigured ? await detachAllPods(this.#host, this.#plugins.folder) : [];
     await rm(this.#configuredPath, { force: true });
     this.#plugins.remove();

@@ -64,8 +64,8 @@ const MAX_NAMED_NODES = 20;
 export interface NodeDeps {
   readonly processEnv: Environment;
   /**
-   * The shared services, except for the scheduler. The router creates the scheduler later and
-   * passes it to `start`.
+   * The process-wide services, such as the clock and the logger. The scheduler is not included,
+   * because the router creates it later and passes it to `KubernetesNode.start`.
    */
   readonly env: Omit<Env, 'scheduler'>;
 }
@@ -80,13 +80,17 @@ interface NodeComponents extends NodeDeps {
   readonly member: ClusterMembershipController;
   readonly readyFile: ReadinessFile;
   readonly passwords: PasswordSecretContext;
-  /** The second-network controller, or null if Weave Net is the cluster's primary network. */
+  /**
+   * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
+   * Net is the cluster's primary network.
+   */
   readonly second: SecondNetworkController | null;
   /** The network password, or an empty string if encryption is disabled. It must not be logged. */
   readonly password: string;
   /**
-   * Environment variables for the settings that are discovered at run time: the password, the peers
-   * and the initial IPAM peer count. Must not be logged.
+   * Additional environment variables for the router, with settings that were obtained from the
+   * cluster: the network password, the peers and the initial IPAM peer count. Don't log this
+   * object, because it contains the password.
    */
   readonly variables: Environment;
 }
@@ -102,21 +106,24 @@ export async function prepareNode(
 ): Promise<KubernetesNode> {
   const { log } = env;
   const { nodeName, connectsToNodes, passwordSecret } = kubernetes;
-  // A client for the router of another pod on this node, which exists during a rolling update.
+  // During a rolling update, the previous Weave Net pod may still be running on this node. This
+  // client connects to that pod's router.
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
   const running = new RouterClient(createHttpTransport([socket]));
   const readyFile = new ReadinessFile();
   const wasReady = readyFile.isReady;
-  // If the readiness file still says "ready", this pod's router has just crashed. Skip the slow
-  // startup checks so that it restarts quickly.
+  // The readiness file survives container restarts. If it says that this pod was ready and not on
+  // standby, the router has just crashed. In that case the slow startup checks are skipped.
   const isRestart = wasReady && !readyFile.isStandby;
   if (readyFile.isStandby) await standBy(running, { config, readyFile, env });
   readyFile.write(STARTING);
   await raiseCpuShare(config.procPath, log);
-  // Don't await this yet, so that a restart is not blocked by a hung container runtime.
+  // Don't await this promise yet. It queries the container runtime, and a runtime that hangs must
+  // not prevent the router from restarting.
   const host = createNodeFileManager(config, processEnv, log);
-  // Detect another pod's router through both the state lock and the control socket. The two pods
-  // may share only one of the volumes that hold them.
+  // Check for a router in another pod in two ways: through the lock on the state files, and through
+  // the API socket. These are in different volumes, and the other pod may share only one of them
+  // with this pod.
   const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
   const isFirst = !isRestart && !(await isServed());
@@ -190,8 +197,8 @@ export async function prepareNode(
 }
 
 /**
- * Returns an error message if the host's processes are not visible, or null if they are. The router
- * needs them to reach pod network namespaces.
+ * Checks that this container can see the host's processes, which the router needs in order to open
+ * the network namespaces of pods. Returns null if it can, or otherwise an error message.
  */
 function checkHostProc(procPath: string): string | null {
   try {
@@ -203,7 +210,8 @@ function checkHostProc(procPath: string): string | null {
 }
 
 /**
- * Returns the problem that prevents a router from starting on this node, or null if there is none.
+ * Checks whether a router can start on this node. Returns null if it can, or otherwise a message
+ * that explains why not.
  */
 function findStartupProblem({
   hasOtherRouter,
@@ -221,8 +229,8 @@ function findStartupProblem({
 }): string | null {
   const problem = checkHostProc(config.procPath);
   if (problem !== null) return problem;
-  // While the API server is down, don't replace a running router. If none is running, start from
-  // the stored state.
+  // Without the node list, the API server is probably down. Don't replace a running router in that
+  // situation. If no router is running, allow this one to start from its saved state.
   if (!hasNodeList) return hasOtherRouter ? 'the API server is not responding' : null;
   const node = member.ownNode();
   // Refuse to start without a Node object. Other nodes would treat this node as deleted and reclaim
@@ -241,8 +249,9 @@ function findStartupProblem({
 }
 
 /**
- * Waits on standby after a handover, and resolves if the new router fails. The process must not
- * exit instead, because the kubelet would restart it and it would then displace the new router.
+ * Waits while the router of a newer pod serves this node, and resolves if that router fails. This
+ * process has to wait rather than exit. If it exited, the kubelet would restart it, and it would
+ * take the node back from the newer router.
  */
 async function standBy(
   running: RouterClient,
@@ -298,7 +307,10 @@ export class KubernetesNode {
   #router: NodeRouterServices | null = null;
   #isSetUp = false;
   #isLeaving = false;
-  /** Cancels all work that belongs to the current router instance. */
+  /**
+   * Aborted when the router stops, to cancel node setup and the other background tasks that `start`
+   * began.
+   */
   #abort = new AbortController();
 
   /** Use `prepareNode` to create an instance. */
@@ -321,9 +333,9 @@ export class KubernetesNode {
   }
 
   /**
-   * The IP families in which pods get addresses. These are the families of the node's addresses and
-   * of the Service network. Both IPv4 and IPv6 are used if the Node object is not known yet, or if
-   * Weave Net is a secondary network.
+   * The IP families (IPv4, IPv6 or both) in which pods get addresses. A family is included if the
+   * node or the `kubernetes` Service has an address in it. Both families are included if the node's
+   * addresses are not known yet, or if Weave Net is a secondary network.
    */
   get podFamilies(): readonly Family[] {
     const { member, processEnv, second } = this.#components;
@@ -345,7 +357,10 @@ export class KubernetesNode {
     return this.#components.member.nodeOf(peer);
   }
 
-  /** Returns the feature that adds `PodNetwork` to the report. It can be used before `start`. */
+  /**
+   * Returns a router feature that adds the `PodNetwork` section to the status report. This method
+   * may be called before `start`.
+   */
   podNetwork(pods: PodCniOperations): RouterFeature {
     return { report: () => ({ extras: { PodNetwork: this.#reportPods(pods) } }) };
   }
@@ -358,8 +373,9 @@ export class KubernetesNode {
   }
 
   /**
-   * Joins the cluster and sets up the node after the router has started. It is called again if the
-   * router restarts under another peer name. Returns a feature whose `stop` cancels this work.
+   * Joins the cluster and sets up the node. Call this after the router has started, and again if
+   * the router restarts with a different peer name. Calling `stop` on the returned object cancels
+   * the background tasks that this method starts.
    */
   start(
     router: NodeRouterServices,
@@ -392,8 +408,8 @@ export class KubernetesNode {
   }
 
   /**
-   * Prepares for the handover to another pod's router. If this pod's container restarts, it starts
-   * on standby.
+   * Prepares to hand this node over to the router of a newer pod. It marks this pod as being on
+   * standby, so that a restart of this container does not take the node back.
    */
   handOver(): void {
     this.#components.second?.close();
@@ -401,9 +417,9 @@ export class KubernetesNode {
   }
 
   /**
-   * Delays shutdown by `REPLACEMENT_POD_WAIT_MS` if this pod is being replaced. The DaemonSet controller
-   * deletes an unready pod as soon as it creates the replacement, without waiting for the
-   * replacement to start. The delay keeps the network up until the handover.
+   * Delays shutdown by `REPLACEMENT_POD_WAIT_MS` if this pod is being replaced. The delay keeps the
+   * network up until the new pod takes over. It is needed because the DaemonSet controller deletes
+   * an unready pod without waiting for its replacement to start.
    */
   async waitForReplacement(): Promise<void> {
     const { api, kubernetes, env } = this.#components;
@@ -418,8 +434,9 @@ export class KubernetesNode {
   }
 
   /**
-   * Removes deleted nodes from the mesh. Also restarts the router if its peers reject it and the
-   * Secret holds a newer network password.
+   * Removes deleted nodes from the mesh. It also handles the case that other peers reject this node
+   * because the network password has changed. The router is then restarted with the new password
+   * from the Kubernetes Secret.
    */
   async #reconcileMembers(router: NodeRouterServices): Promise<void> {
     const { member, passwords, env } = this.#components;
@@ -438,9 +455,9 @@ export class KubernetesNode {
   async #updateReadiness(): Promise<void> {
     const { readyFile } = this.#components;
     const health = this.#router?.reporter.health;
-    // Once the node is set up, readiness ignores problems that other hosts can cause. The DaemonSet
-    // controller replaces unready pods, so one broken node could otherwise take down all other
-    // nodes.
+    // After setup, only local problems make this pod unready. If problems on other hosts counted
+    // too, one broken node could make every Weave Net pod unready, and the DaemonSet controller
+    // would replace them all at once.
     const state = this.#isSetUp ? health?.checkLocal() : await health?.ready();
     const { ok, text } = state ?? { ok: false, text: STARTING };
     if (readyFile.isStandby) return;
@@ -473,8 +490,8 @@ export class KubernetesNode {
     }
     this.#isSetUp = true;
     await this.#updateReadiness();
-    // This point is reached only after the router is ready. A node with a rejected password
-    // therefore never writes that password to the Secret.
+    // Start keeping the password Secret up to date only now that the router is ready. This ensures
+    // that a node never writes a password to the Secret that its peers reject.
     await syncPasswordSecret(router.members, passwords, () => member.nodeCount(), pause);
   }
 
@@ -535,7 +552,8 @@ export class KubernetesNode {
     });
     for (const [name, check] of Object.entries(maintenance.checks)) {
       scheduler.every(MAINTENANCE_INTERVAL_MS, name, check);
-      // Run each check once now, so that the bridge addresses are recorded before any restart.
+      // Also run each check immediately, so that the bridge's addresses are saved to disk even if
+      // the router restarts before the first scheduled check.
       await check().catch(() => {});
     }
   }

@@ -25,8 +25,9 @@ export interface NodeMaintenanceDeps {
     /** Restores the missing CNI files. */
     restore(): Promise<void>;
     /**
-     * Returns the reason why new pods would not use Weave Net. Returns null if they would, or if
-     * the node is not set up yet.
+     * Checks whether the container runtime will attach new pods to Weave Net. Returns a message
+     * that explains the problem if it won't. Returns null if it will, or if node setup has not
+     * finished yet.
      */
     overruled(): Promise<string | null>;
     /**
@@ -34,12 +35,18 @@ export interface NodeMaintenanceDeps {
      * null if there is none.
      */
     invalidConfig(): Promise<string | null>;
-    /** Returns the stored CIDRs that this run and earlier runs assigned to the bridge. */
+    /**
+     * Reads the saved list of addresses (in CIDR notation) that the router has assigned to the
+     * bridge. The list includes addresses from before the router last restarted.
+     */
     bridgeAddresses(): Promise<readonly string[]>;
     noteBridgeAddresses(addresses: readonly string[]): Promise<void>;
   };
   readonly router: {
-    /** Returns the reason why the router is not ready, or null if it is. */
+    /**
+     * Checks whether the router is ready. Returns null if it is, or otherwise a message that
+     * explains why not.
+     */
     notReadyReason(): Promise<string | null>;
     /** Returns the addresses of all local workloads in CIDR notation. */
     workloadAddresses(): Promise<readonly string[]>;
@@ -51,7 +58,7 @@ export interface NodeMaintenanceDeps {
     /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
     networkAvailable(bridgeAddress: string): Promise<void>;
   };
-  /** The CIDRs that setup has just assigned to the bridge. */
+  /** The addresses (in CIDR notation) that were assigned to the bridge during node setup. */
   readonly exposed: readonly string[];
   readonly env: Pick<Env, 'health' | 'log'>;
 }

@@ -28,7 +28,10 @@ export interface PasswordDeps {
    * Writes the password to the Secret. Returns false if the Secret has changed since it was read.
    */
   readonly write: (password: string) => Promise<boolean>;
-  /** Reports whether the cluster record lists nodes that have never used a password. */
+  /**
+   * Reports whether the cluster already runs without encryption. That is the case if the
+   * `weave-net` ConfigMap lists nodes but is not marked as encrypted.
+   */
   readonly isClusterUnencrypted: () => Promise<boolean>;
   /** Reports whether any of the cluster's routers is currently running with a password. */
   readonly isEncryptedRouterRunning: () => Promise<boolean>;
@@ -72,8 +75,8 @@ export async function loadOrGeneratePassword(
 }
 
 /**
- * Checks that the password is UTF-8 text without NUL bytes. It reaches the router in an environment
- * variable, where a NUL byte would truncate it.
+ * Checks that the password is UTF-8 text without NUL bytes. The password is passed to the router in
+ * an environment variable, so a NUL byte would truncate it.
  * @throws {WeaveError} `password-secret-invalid`
  */
 function checkText(password: string): void {
@@ -85,8 +88,9 @@ function checkText(password: string): void {
 }
 
 /**
- * The state of the password Secret. `old` means that it holds a password that has since been
- * rotated.
+ * The state of the Kubernetes Secret that stores the network password. `current` means that it
+ * needs no update, `old` means that it contains a superseded password, and `empty` means that it
+ * contains no password.
  */
 export type PasswordSecretState = 'current' | 'old' | 'empty';
 
@@ -107,16 +111,21 @@ export interface PasswordSecretMaintenanceDeps {
 }
 
 /**
- * The average interval between two polls of the password Secret, counting the polls of all nodes
- * together.
+ * The average interval between reads of the password Secret across the whole cluster. Each node
+ * multiplies this by the number of nodes, so the load on the API server does not grow with the
+ * cluster.
  */
 const POLL_INTERVAL_MS = 10_000;
 
-/** Keeps the current password in the Secret. Runs until `sleep` rejects. */
+/**
+ * Polls the Kubernetes Secret that stores the network password, and rewrites it if the password is
+ * outdated or has been erased. The loop ends only when `deps.sleep` rejects.
+ */
 export async function maintainPasswordSecret(deps: PasswordSecretMaintenanceDeps): Promise<never> {
   const { readState: readSecretState, store, nodes, random, log, sleep } = deps;
-  // Do the first poll soon after startup. A node refills an empty Secret only if it has previously
-  // seen the current password in it.
+  // Start with `pollers` set to 1, so that the first poll happens soon even in a large cluster. An
+  // early poll matters because this node restores an erased Secret only if it has seen the current
+  // password in it before.
   for (let [wasStored, pollers] = [false, 1]; ; pollers = Math.max(1, nodes())) {
     // Add jitter so that nodes that started together don't poll together.
     await sleep(POLL_INTERVAL_MS * pollers * 2 * random());

@@ -27,14 +27,14 @@ const nodeSchema = z.object({
 type NodeObject = z.infer<typeof nodeSchema>;
 
 /**
- * Matches the kubelet's message for a missing CNI network. The second alternative is the wording of
- * older kubelets.
+ * Matches the status message that the kubelet reports when no CNI network is configured. Older
+ * kubelets use the second wording in the pattern.
  */
 const NO_NETWORK = /NetworkPluginNotReady|network plugin is not ready/;
 const OS_LABEL = 'kubernetes.io/os';
 /**
- * Labels that identify virtual nodes, such as those of AWS Fargate. The manifest excludes the same
- * nodes.
+ * The labels that identify virtual nodes, such as those of AWS Fargate. Weave Net's DaemonSet does
+ * not run on nodes with these labels.
  */
 const VIRTUAL_LABELS = [
   ['type', 'virtual-kubelet'],
@@ -68,8 +68,8 @@ export interface NodeState {
   /** The kubelet's message if the container runtime has no CNI network, or null otherwise. */
   readonly runtimeError: string | null;
   /**
-   * The bridge address that the node has published for policy enforcement, or null if there is
-   * none.
+   * The IP address of the node's bridge, as published in a Node annotation. Network policy
+   * enforcement uses it to recognise traffic from that node. Null if the annotation is missing.
    */
   readonly bridgeAddress: string | null;
   /** The pod CIDRs that Kubernetes assigned to the node. Some network plugins ignore them. */
@@ -79,7 +79,10 @@ export interface NodeState {
 export interface NodeListEvents {
   /** Called when a node is added or removed, or its addresses change. */
   changed(): void;
-  /** Reports why the list may be stale. A null reason means that it is up to date again. */
+  /**
+   * Called with an error message when watching the nodes fails, so the list may be out of date.
+   * Called with null when the watch has recovered.
+   */
   failing(reason: string | null): void;
 }
 
@@ -142,9 +145,9 @@ export class NodeList implements ReflectorSink {
   }
 
   /**
-   * Returns the other nodes that run a router, each with the address to dial. Addresses that this
-   * node also has are skipped. For example, kubelets in VirtualBox may all report the same NAT
-   * address.
+   * Returns the other nodes that run a router, each with the address to connect to, or null if it
+   * has no usable address. An address is unusable if the local node has the same address. For
+   * example, all nodes in VirtualBox may report the same NAT address.
    */
   #others(localNodeName: string): { readonly name: string; readonly address: Ip | null }[] {
     const localAddresses = this.#nodes.get(localNodeName)?.addresses ?? [];
@@ -208,8 +211,8 @@ export class NodeList implements ReflectorSink {
 }
 
 /**
- * Returns the first address of the given type in each IP family. Later addresses are ignored
- * because they may be floating IPs.
+ * Returns at most one IPv4 and one IPv6 address of the given type from a Node object. Only the
+ * first address in each family is used, because further addresses may be floating IPs.
  */
 function nodeAddresses({ status }: NodeObject, type: 'InternalIP' | 'ExternalIP'): readonly Ip[] {
   const reported = (status?.addresses ?? []).filter((one) => one.type === type);

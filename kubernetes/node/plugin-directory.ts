@@ -47,10 +47,11 @@ export class CniPluginDirectory {
   }
 
   /**
-   * Copies the plugin binary to the host under a name that contains its digest, and points the
-   * plugin symlinks at it. Running plugin processes keep using the old file. A binary that cannot
-   * run on the host is not installed, because no pod could start.
-   * @param withReference Whether to also install any missing reference plugins.
+   * Installs the CNI plugin on the host. The binary is copied to a file name that contains its
+   * hash, and the plugin's symlinks are then pointed at that file. This leaves running plugin
+   * processes undisturbed. The binary is tested first, and is not installed if it cannot run on the
+   * host.
+   * @param withReference Whether to also install any missing standard CNI plugins.
    * @throws {WeaveError} `plugin-not-executable`
    */
   async install({ withReference } = { withReference: true }): Promise<void> {
@@ -72,8 +73,9 @@ export class CniPluginDirectory {
   }
 
   /**
-   * Copies the plugin binary, and returns its file name. The name has a suffix if the binary needs
-   * the bundled glibc.
+   * Copies the CNI plugin binary to the host, and returns the name of the installed file. If the
+   * binary cannot run with the host's libraries, it is patched to use the image's glibc, and
+   * `-libc` is appended to its name.
    */
   async #copy(name: string): Promise<string> {
     if (existsSync(join(this.folder, name))) return name;
@@ -83,8 +85,9 @@ export class CniPluginDirectory {
       await replaceFile(join(this.folder, name), content, 0o755);
       return name;
     }
-    // Install the libraries even if the patched binary already exists, because they may have been
-    // deleted.
+    // The binary does not run with the host's libraries, so switch to the glibc from this image. Do
+    // this even if a patched binary is already installed, because the copied libraries may have
+    // been deleted.
     const isAdapted = await patchBinaryForBundledLibc(content, this.#cniBinDirectory);
     const path = join(this.folder, `${name}${BUNDLED_LIBC_SUFFIX}`);
     if (isAdapted && !existsSync(path)) await replaceFile(path, content, 0o755);
@@ -98,8 +101,9 @@ export class CniPluginDirectory {
   }
 
   /**
-   * Test-runs a plugin on the host, and returns the error message if it fails. Returns null if it
-   * works, or if host commands cannot be run.
+   * Checks that a CNI plugin binary can run on the host, by invoking its VERSION command. Returns
+   * an error message if it fails. Returns null if it succeeds, or if this container cannot run
+   * commands on the host.
    */
   async #testRun(path: string): Promise<string | null> {
     if (!this.#host.canRun) return null;
@@ -150,8 +154,8 @@ export class CniPluginDirectory {
 }
 
 /**
- * Returns a prefix of a file's SHA-256 digest. The digest is read from the image's `.sha256` file
- * if that exists.
+ * Returns the first 16 hexadecimal digits of a file's SHA-256 hash. If a `.sha256` file exists next
+ * to the file, the hash is read from there instead of being computed.
  */
 async function shortDigest(path: string): Promise<string> {
   const listed = await readFile(`${path}.sha256`, 'utf8').catch(() => null);

@@ -16,9 +16,9 @@ import { loadOrGeneratePassword, maintainPasswordSecret } from './network-passwo
 import type { RouterMembershipControl } from './router-interface.js';
 
 /**
- * The path of a cached copy of the network password, in the pod's memory-backed volume. The first
- * pods of a cluster start before the Secret is filled, so they have no password in their
- * environment. The cached copy lets them restart while the API server is down.
+ * The path at which the network password is cached, in the pod's memory-backed volume. The cache
+ * lets the router restart while the API server is down. It is needed by pods that started before
+ * the password Secret was filled, because they don't have the password in their environment.
  */
 const CACHE_PATH = '/run/ready/password';
 const RETRY_MS = 2_000;
@@ -33,16 +33,19 @@ export interface PasswordSecretContext {
   readonly api: ClusterApi;
   /** Returns the addresses of the other nodes, or null if they are unknown. */
   readonly nodes: () => Promise<readonly string[] | null>;
-  /** A client for the router of another pod on this node, which exists during a rolling update. */
+  /**
+   * A client for the router in the previous Weave Net pod, which may still be running on this node
+   * during a rolling update.
+   */
   readonly running: RouterClient;
   readonly log: Logger;
 }
 
 /**
- * Returns the network password, retrying until the API server provides it. An empty string disables
- * encryption.
- * @param wasReady Whether this pod's router was ready before, in which case its cached password is
- *   reused.
+ * Fetches the network password from the Kubernetes Secret, retrying until it succeeds. Returns an
+ * empty string if the network is unencrypted.
+ * @param wasReady Whether this pod was ready before its container restarted. If so, the password
+ *   that it cached is used instead.
  */
 export async function waitForNetworkPassword(
   context: PasswordSecretContext,
@@ -88,8 +91,9 @@ export async function waitForNetworkPassword(
 }
 
 /**
- * Keeps the router's current password in the Secret until `sleep` rejects. `count` returns the
- * number of nodes that poll the Secret.
+ * Keeps the Kubernetes Secret up to date with the router's current network password. The loop runs
+ * until the `sleep` callback rejects.
+ * @param count Returns the number of nodes in the cluster, which determines how often to poll.
  */
 export async function syncPasswordSecret(
   members: RouterMembershipControl | null,
@@ -111,8 +115,10 @@ export async function syncPasswordSecret(
 }
 
 /**
- * Reports whether peers are rejecting this node and the Secret holds a password that it does not
- * know yet. This happens if the node was removed by mistake or was offline for a long time.
+ * Reports whether restarting with the password from the Kubernetes Secret would let this node
+ * rejoin the network. That is the case if other peers reject this node and the Secret contains a
+ * password that this node has never had. It happens when a node was removed by mistake or was
+ * offline for a long time.
  */
 export async function canRejoinWithNewPassword(
   members: RouterMembershipControl,

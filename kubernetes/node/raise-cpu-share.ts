@@ -20,8 +20,8 @@ const TIMEOUT_MS = 10_000;
  */
 export async function raiseCpuShare(procPath: string, log: Logger): Promise<void> {
   try {
-    // Enter the host's cgroup namespace to read the full cgroup path. Inside the container, the
-    // container's cgroup appears as the root.
+    // Read /proc/self/cgroup from within the host's cgroup namespace, to get this container's full
+    // cgroup path. In the container's own namespace, the path would just be "/".
     const argv = [`--cgroup=${procPath}/1/ns/cgroup`, 'cat', '/proc/self/cgroup'];
     const { stdout } = await promisify(execFile)('nsenter', argv, { timeout: TIMEOUT_MS });
     for (const { path, value } of listCpuWeightFiles(stdout, SHARES)) {

@@ -39,8 +39,8 @@ export class ReadinessFile {
   }
 
   /**
-   * Whether the pod is ready. Until the first write, this is the state that the previous process
-   * left.
+   * Whether the pod is ready. Until `write` is first called, this is the value that was in the
+   * readiness file when this process started.
    */
   get isReady(): boolean {
     return this.#state === READY;
@@ -51,7 +51,10 @@ export class ReadinessFile {
     return this.#isStandby;
   }
 
-  /** Sets the readiness state. `problem` is shown by `kubectl describe pod`; null means ready. */
+  /**
+   * Marks the pod as ready if `problem` is null, or as not ready otherwise. The text of `problem`
+   * appears in the output of `kubectl describe pod`.
+   */
   write(problem: string | null): void {
     this.#state = problem ?? READY;
     this.#isStandby = false;
@@ -59,9 +62,9 @@ export class ReadinessFile {
   }
 
   /**
-   * Marks the pod as on standby without changing its readiness. The DaemonSet controller would
-   * delete an unready pod, and the node would then have no router to fall back on if the new pod
-   * failed.
+   * Records that another pod's router has taken over this node, without changing this pod's
+   * readiness. This pod must stay ready so that the DaemonSet controller doesn't delete it. It can
+   * then take the node back if the new pod fails.
    */
   standBy(): void {
     this.#isStandby = true;
@@ -79,7 +82,8 @@ export class ReadinessFile {
       mkdirSync(dirname(this.#path), { recursive: true });
       writeFileSync(this.#path, `${lines.join('\n')}\n`);
     } catch {
-      // The probe treats a missing, empty or expired file as "not ready".
+      // Ignoring the error is safe. The kubelet's readiness probe fails if the file is missing,
+      // empty or expired.
     }
   }
 }

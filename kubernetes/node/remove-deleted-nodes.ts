@@ -16,7 +16,8 @@ export interface ClusterView {
   /** The names of all nodes in the cluster. */
   readonly nodes: ReadonlySet<string>;
   /**
-   * Reports whether a node is Ready, which suggests that its router can also reach the API server.
+   * Reports whether a node's Ready condition is true. Only a Ready node is chosen to remove deleted
+   * nodes from the mesh, because it can probably reach the API server.
    */
   readonly isReady: (node: string) => boolean;
   /** Reports whether a peer is a member of the mesh. */
@@ -33,8 +34,9 @@ export class DeletedNodeTracker {
   /** The local peer name. */
   readonly #self: string;
   /**
-   * Deleted nodes by peer name. They are tracked here because their entries are removed from the
-   * cluster record. BOUNDED by the number of mesh members.
+   * The deleted nodes that are still members of the mesh, keyed by peer name. They are remembered
+   * here because their entries in the `weave-net` ConfigMap may disappear first. BOUNDED by the
+   * number of mesh members.
    */
   readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number }>();
   #lastMs = Number.NEGATIVE_INFINITY;
@@ -44,8 +46,9 @@ export class DeletedNodeTracker {
   }
 
   /**
-   * Returns the peers of deleted nodes that this node should now remove from the mesh. The result
-   * is empty unless this node has the lowest peer name of all Ready nodes.
+   * Returns the peers that should now be removed from the mesh because their Kubernetes nodes were
+   * deleted. Only one node in the cluster performs removals: the Ready node with the lowest peer
+   * name. On all other nodes, the result is empty.
    */
   due(
     { record, nodes, isReady, isMember }: ClusterView,

@@ -21,7 +21,10 @@ export interface NodeConfig {
 /** The services of a router that has started. */
 export interface NodeRouterServices {
   readonly peers: RouterPeerControl;
-  /** The membership service, or null if the network has no password. */
+  /**
+   * The service that tracks which hosts are members of the mesh and rotates the network password.
+   * Null if the network has no password.
+   */
   readonly members: RouterMembershipControl | null;
   readonly attachments: Pick<AttachControl, 'expose' | 'hide' | 'list'>;
   /** The name service, or null if it is disabled. */
@@ -29,8 +32,9 @@ export interface NodeRouterServices {
   readonly reporter: {
     report(): Promise<RouterStatusReport>;
     /**
-     * Health probes. `ready` returns the result of `/readyz`. `checkLocal` ignores problems that
-     * other hosts can cause.
+     * The router's health checks. `ready` returns the same result as the `/readyz` endpoint.
+     * `checkLocal` reports only problems on this host, and ignores any that other hosts could
+     * cause.
      */
     readonly health: { ready(): Promise<ProbeResult>; checkLocal(): ProbeResult };
   };

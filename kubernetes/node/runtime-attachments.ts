@@ -12,7 +12,10 @@ import { CNI_PLUGIN_NAMES } from '../../api/cni-conflist.js';
 import { errorText } from '../../core/errors.js';
 import type { HostCommandRunner } from './host-commands.js';
 
-/** libcni's result cache, relative to the host's root directory. */
+/**
+ * The directory in which container runtimes cache the configuration and result of each CNI ADD
+ * (through libcni). The path is relative to the host's root directory.
+ */
 const CACHE_DIRECTORY = 'var/lib/cni/results';
 const PORTMAP_CHAIN = 'CNI-HOSTPORT-';
 /** The nftables table that newer versions of portmap use on hosts without iptables. */
@@ -73,7 +76,11 @@ export async function detachAllPods(
   return errors;
 }
 
-/** Runs CNI DEL for one cached attachment. Returns false if it belongs to another network. */
+/**
+ * Runs CNI DEL for one pod interface. `text` is the contents of the interface's file in the
+ * container runtime's CNI cache. Returns false, and does nothing, if the interface does not belong
+ * to Weave Net.
+ */
 async function detach(
   text: string,
   host: HostCommandRunner,
@@ -106,8 +113,8 @@ async function detach(
 }
 
 /**
- * Deletes the shared iptables chains that portmap leaves behind, unless a pod still has a host
- * port.
+ * Deletes the iptables chains that the `portmap` CNI plugin creates and never removes. The chains
+ * are kept if any pod still has a host port mapping.
  */
 async function removePortmapChains(tool: string, host: HostCommandRunner): Promise<void> {
   // If the iptables tools are not installed, portmap cannot have created any chains.

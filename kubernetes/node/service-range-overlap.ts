@@ -4,10 +4,11 @@ import { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 
 /**
- * Returns an error message if the `kubernetes` Service's address is in the pod subnet, or null
- * otherwise. Some distributions put their Services in Weave Net's default range. Pods then treat a
- * Service as on-link, and their ARP requests go unanswered. The overlap is harmless if the node
- * itself has the address, as with kube-proxy in `ipvs` mode.
+ * Checks whether the cluster's Service addresses overlap the pod subnet, using the address of the
+ * `kubernetes` Service as a sample. Returns an error message if they do, or null otherwise.
+ *
+ * With such an overlap, pods send ARP requests for Service addresses and get no reply. The overlap
+ * is allowed if the node itself has the Service address, as it does with kube-proxy in `ipvs` mode.
  * @param service The address of the `kubernetes` Service, from the pod's environment.
  * @param ipam The IPAM configuration, or null if IPAM is disabled.
  * @param nodeAddresses The node's addresses, including those on interfaces that are down.

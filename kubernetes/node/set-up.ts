@@ -19,8 +19,8 @@ export interface NodeSetupOptions {
 export interface NodeSetupDeps {
   readonly router: {
     /**
-     * Returns the reason why the router is not ready or not yet enforcing network policies, or null
-     * once it is.
+     * Checks whether the router is ready and is enforcing network policies. Returns null if so, or
+     * otherwise a message that explains why not.
      */
     notReadyReason(): Promise<string | null>;
     /**
@@ -37,15 +37,21 @@ export interface NodeSetupDeps {
      * written.
      */
     writeConflist(): Promise<boolean>;
-    /** Returns the reason why new pods would not use Weave Net, or null if they would. */
+    /**
+     * Checks whether the container runtime will attach new pods to Weave Net. Returns null if it
+     * will, or otherwise a message that explains why not.
+     */
     overruled(): Promise<string | null>;
   };
   readonly cluster: {
-    /** Returns the reason why this node is not in the cluster record yet, or null if it is. */
+    /**
+     * Checks whether this node has been added to the peer list in the `weave-net` ConfigMap.
+     * Returns null if it has, or otherwise a message that explains why not.
+     */
     notListed(): string | null;
     /**
-     * Describes a conflict with another node that has the same peer name, or returns null if there
-     * is none.
+     * Checks whether another node has the same peer name as this node. Returns an error message if
+     * so, or null otherwise.
      */
     clash(): string | null;
     /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
@@ -63,8 +69,9 @@ const FIRST_WAIT_MS = 250;
 const MAX_WAIT_MS = 30_000;
 const CONDITION_WAIT_MS = 500;
 /**
- * Maximum number of times to check for this node's entry in the cluster record. After that, setup
- * continues without the entry, because the node can work without the API server.
+ * Maximum number of times to check whether this node has been added to the `weave-net` ConfigMap.
+ * After that, setup continues anyway, so that an API server outage does not keep the node from
+ * working.
  */
 const REGISTRATION_ATTEMPTS = 60;
 
@@ -92,8 +99,8 @@ export async function setUpNode(
 }
 
 /**
- * Resolves when pods may get addresses on the second network. This mode changes nothing on the
- * node.
+ * Performs node setup when Weave Net runs as a secondary pod network. In that mode, setup only
+ * waits until the router can safely allocate pod addresses, and changes nothing on the node.
  */
 export async function setUpSecondNetwork(
   deps: Pick<NodeSetupDeps, 'log' | 'sleep'> & {
@@ -106,9 +113,10 @@ export async function setUpSecondNetwork(
 }
 
 /**
- * Explains that address allocation is waiting for a quorum, or returns null if it is not. The
- * initial split of the range needs a majority of all nodes, which may never be reached if Node
- * objects remain for machines that no longer exist.
+ * Returns an error message if IP allocation is blocked because too few nodes run Weave Net, or null
+ * otherwise. Before the first allocation, a majority of all nodes must agree on how to divide the
+ * address range. That majority may never be reached if the cluster still has Node objects for
+ * machines that no longer exist.
  */
 export function explainMissingQuorum(ipam: IpamStatusReport | null): string | null {
   const election = ipam?.Paxos ?? null;
@@ -122,8 +130,8 @@ async function waitUntilSafeToAllocate(
 ): Promise<void> {
   const { router, cluster } = deps;
   await waitForCondition('the router is ready', deps, () => router.notReadyReason());
-  // Wait for this node's entry in the cluster record. Without it, the node's addresses could not be
-  // reclaimed after the node is deleted.
+  // Wait until this node is listed in the `weave-net` ConfigMap. Other nodes need that entry in
+  // order to reclaim this node's addresses if it is deleted.
   await waitForCondition(
     'this node is listed in the weave-net ConfigMap',
     deps,
@@ -137,8 +145,9 @@ async function waitUntilSafeToAllocate(
 }
 
 /**
- * Polls until `probe` returns null, or until the attempts run out. Any other result is the reason
- * for waiting, and is logged when it changes.
+ * Waits for a condition by calling `probe` repeatedly. `probe` returns null when the condition is
+ * met, or otherwise a message that explains what is missing. Each new message is logged. If
+ * `attempts` is given, this function also returns after that many calls.
  */
 export async function waitForCondition(
   description: string,

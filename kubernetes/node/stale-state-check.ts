@@ -10,7 +10,10 @@ import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
 import type { NodeFileManager } from './host-files.js';
 
-/** How long a node without running pods waits for the API server. */
+/**
+ * How long to keep retrying API server requests while checking whether the state on disk is stale.
+ * If pods are already running on this node, the requests are not retried.
+ */
 const API_TIMEOUT_MS = 120_000;
 const API_RETRY_MS = 1_000;
 const FORBIDDEN = 403;
@@ -25,8 +28,9 @@ export class StaleStateCheck {
   readonly #nodeName: string;
   readonly #deps: StaleStateCheckDeps;
   /**
-   * The cluster ID from the stored state, if the API server did not respond in time to verify it.
-   * Null otherwise.
+   * The cluster ID that was saved on disk, if it could not be checked against the API server at
+   * startup. Otherwise null. An unchecked ID is saved again unchanged, so that a later start can
+   * check it.
    */
   #unverifiedCluster: string | null = null;
 
@@ -36,7 +40,8 @@ export class StaleStateCheck {
   }
 
   /**
-   * Deletes the stored state if it is stale. No router may be running on this host during the call.
+   * Deletes the router's saved state if this node has moved to another cluster, or was removed from
+   * this cluster. Call this only while no router is running on this host.
    */
   async check(): Promise<void> {
     const { log } = this.#deps;
@@ -48,7 +53,8 @@ export class StaleStateCheck {
         log.warn(
           'this node previously belonged to another cluster; removing its old network state',
         );
-        // Delete the state last, so that an interrupted cleanup is repeated on the next start.
+        // Delete the state files last. If the cleanup is interrupted, the next start then finds the
+        // old state and repeats the cleanup.
         host.removeInterfaces();
         await host.deleteState();
       }
@@ -70,14 +76,15 @@ export class StaleStateCheck {
   }
 
   /**
-   * Saves this node's registration to disk. `record` is the UID of the ConfigMap that stores the
-   * cluster record.
+   * Saves this node's peer name and cluster identity to disk, so that `check` can detect stale
+   * state at the next start. `record` is the UID of the `weave-net` ConfigMap.
    */
   async saveRegistration(peer: string, record: string): Promise<void> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
-    // Store the registration before fetching the cluster ID, so that a later deletion of this node
-    // is always detected.
+    // Save the registration immediately, and add the cluster ID in a second write. Fetching the ID
+    // can be slow, and without a saved registration a later deletion of this node would go
+    // unnoticed.
     await host.saveRegistration({ peer, record, cluster: this.#unverifiedCluster });
     if (this.#unverifiedCluster !== null) return;
     const cluster = await api.clusterId().catch(() => null);
@@ -93,15 +100,16 @@ export class StaleStateCheck {
       const cluster = listed.cluster === null ? null : await api.clusterId();
       return cluster !== null && cluster !== listed.cluster;
     }
-    // Weave Net 2 stored no cluster ID, but it listed every node in the cluster record.
+    // The state on disk may come from Weave Net 2, which did not save a cluster ID. In that case,
+    // assume that the node has moved if this cluster's `weave-net` ConfigMap does not list it.
     if (!host.hasUnusedLegacyDatabase()) return false;
     const { peers } = decodeClusterRecord((await api.readRecord())?.annotations ?? {});
     return !peers.some(({ node }) => node === this.#nodeName);
   }
 
   /**
-   * Reports whether this node was removed from the cluster record, which means that its ranges have
-   * been reclaimed.
+   * Reports whether other nodes have removed this node from the peer list in the `weave-net`
+   * ConfigMap. If they have, they have also taken over its IP address ranges.
    */
   async #isRemoved(): Promise<boolean> {
     const { api } = this.#deps;
@@ -109,8 +117,8 @@ export class StaleStateCheck {
     const listed = await host.loadRegistration();
     if (listed === null) return false;
     const stored = await api.readRecord();
-    // If the cluster record's ConfigMap was recreated, nodes add their entries to it gradually. A
-    // missing entry then does not mean that this node was removed.
+    // A missing entry proves nothing if the ConfigMap was deleted or recreated since this node
+    // registered. A new ConfigMap starts empty, and each node adds itself again.
     if (stored === null || listed.record !== stored.uid) return false;
     const { peers } = decodeClusterRecord(stored.annotations);
     return !peers.some(({ peer }) => peer === listed.peer);

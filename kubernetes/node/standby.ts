@@ -4,12 +4,15 @@
  * the node's network.
  */
 
-/** The observed state of the router that took over. `ended` means that no router is running. */
+/**
+ * The state of the router in the pod that replaced this one. `ended` means that its process is not
+ * running. `silent` means that it is running but does not answer API requests.
+ */
 export type ReplacementRouterState = 'ended' | 'silent' | 'not-ready' | 'ready';
 
 /**
- * How long the new router may be stopped before this pod restarts its router. The timeout allows
- * enough time for a restart after a crash.
+ * How long the replacement pod's router may be down before this pod starts its own router again.
+ * The timeout is long enough for the replacement router to restart after a crash.
  */
 const ABSENT_TIMEOUT_MS = 2_000;
 /**
@@ -25,23 +28,25 @@ const READY_TIMEOUT_MS = 60_000;
 
 export class StandbyFailoverMonitor {
   /**
-   * The time at which the new router stopped answering probes, or null if it is responding. This is
-   * the time of the first unanswered probe. The time of the last response would be misleading if
-   * this container had been paused since then.
+   * The time of the first probe that the replacement router failed to answer, or null if it is
+   * responding. The timeout is not measured from the last successful probe, because this container
+   * may have been paused since then.
    */
   #silentSinceMs: number | null;
   #endedSinceMs: number | null = null;
   readonly #readyByMs: number;
   /**
-   * Whether the new router is exempt from the readiness deadline. If so, it only has to keep
-   * responding to probes.
+   * Whether the deadline for the replacement router to become ready no longer applies. This is true
+   * once that router has been ready. It is also true from the start if this pod was not ready
+   * either.
    */
   #wasReady: boolean;
 
   /**
-   * Starts monitoring the new router.
-   * @param isReady Whether this pod was ready before the handover. If not, its router would do no
-   *   better, and the readiness deadline is skipped so that the two don't keep swapping.
+   * Starts monitoring the router that has replaced this pod's router.
+   * @param isReady Whether this pod was ready before the handover. If it was not, the new router is
+   *   not required to become ready either. This keeps two unready routers from replacing each other
+   *   in turn.
    * @param nowMs The time at which the new router took over.
    */
   constructor(isReady: boolean, nowMs: number) {
@@ -51,8 +56,9 @@ export class StandbyFailoverMonitor {
   }
 
   /**
-   * Handles a probe result. Returns the reason for restarting this pod's router, or null to stay on
-   * standby.
+   * Processes the result of probing the replacement router. If that router has failed, it returns a
+   * description of the failure, and the caller should restart this pod's router. Otherwise it
+   * returns null.
    */
   handleProbe(state: ReplacementRouterState, nowMs: number): string | null {
     this.#endedSinceMs = state === 'ended' ? (this.#endedSinceMs ?? nowMs) : null;
@@ -62,8 +68,8 @@ export class StandbyFailoverMonitor {
       return 'the replacement router has exited';
     const silentMs = nowMs - (this.#silentSinceMs ?? nowMs);
     if (silentMs >= UNRESPONSIVE_TIMEOUT_MS) return 'the replacement router is not responding';
-    // Once the new router has been ready, ignore later readiness failures, because they would
-    // affect this router too.
+    // The replacement router only has to become ready once. If it becomes unready later, the cause
+    // would most likely affect this pod's router as well.
     if (!this.#wasReady && nowMs >= this.#readyByMs) {
       return 'the replacement router has not become ready since the handover';
     }

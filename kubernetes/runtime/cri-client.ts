@@ -39,8 +39,8 @@ export class CriClient {
   }
 
   /**
-   * Returns the host path of a sandbox's network namespace, or null if it uses the host network or
-   * the path is not reported.
+   * Returns the path of a pod sandbox's network namespace on the host. Returns null if the pod uses
+   * the host network, or if the container runtime does not report the path.
    */
   async sandboxNetns(sandboxId: string): Promise<string | null> {
     return decodeSandboxNetnsPath(

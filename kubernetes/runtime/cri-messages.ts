@@ -11,13 +11,17 @@ import type { Sandbox } from './sandbox.js';
 export const RUNTIME_SERVICE = 'runtime.v1.RuntimeService';
 
 /**
- * Encodes a ListPodSandbox request for running sandboxes. SANDBOX_READY is 0, so the state filter
- * is an empty message.
+ * Encodes a CRI ListPodSandbox request that selects only running sandboxes. The state filter is
+ * encoded as an empty message, because the wanted state (SANDBOX_READY) has the value 0 and
+ * protobuf omits zero values.
  */
 export const encodeListSandboxesRequest = (): Uint8Array =>
   encodeProtobuf([1, encodeProtobuf([2, new Uint8Array()])]);
 
-/** Decodes a ListPodSandbox response, which does not include network namespaces. */
+/**
+ * Decodes a CRI ListPodSandbox response into a list of pod sandboxes. The response does not contain
+ * the paths of their network namespaces.
+ */
 export const decodeSandboxes = (bytes: Uint8Array): readonly Omit<Sandbox, 'netns'>[] =>
   new ProtobufMessage(bytes).messages(1).map((sandbox) => {
     const metadata = sandbox.message(2);
@@ -30,7 +34,10 @@ export const decodeSandboxes = (bytes: Uint8Array): readonly Omit<Sandbox, 'netn
     };
   });
 
-/** Encodes a verbose PodSandboxStatus request, so that the response includes `info`. */
+/**
+ * Encodes a CRI PodSandboxStatus request. The `verbose` flag is set so that the response includes
+ * the `info` field, which contains the path of the pod's network namespace.
+ */
 export const encodeSandboxStatusRequest = (id: string): Uint8Array =>
   encodeProtobuf([1, id], [2, true]);
 
@@ -53,5 +60,8 @@ export function decodeSandboxNetnsPath(bytes: Uint8Array): string | null {
   return namespaces.find(({ type }) => type === 'network')?.path || null;
 }
 
-/** Encodes a verbose Status request, so that the response includes `info`. */
+/**
+ * Encodes a CRI Status request. The `verbose` flag is set so that the response includes the
+ * container runtime's configuration.
+ */
 export const encodeRuntimeStatusRequest = (): Uint8Array => encodeProtobuf([1, true]);

@@ -5,8 +5,8 @@ import { WeaveError } from '../../core/errors.js';
 
 const MAX_LINKS = 40;
 /**
- * The containerd namespace that the CRI plugin uses. Containers in other namespaces, such as
- * Docker's, don't use CNI.
+ * The containerd namespace in which Kubernetes containers run. Containers in other containerd
+ * namespaces, such as Docker's, don't use CNI.
  */
 const NAMESPACE = 'k8s.io';
 const CRIO_SOCKET = '/run/crio/crio.sock';
@@ -19,8 +19,9 @@ export interface ContainerRuntimeLocation {
 }
 
 /**
- * Finds containerd through the shim process that is an ancestor of this process, or else CRI-O by
- * its socket. Returns null for any other runtime.
+ * Locates the socket of the node's container runtime. For containerd, the socket path is read from
+ * the command line of the `containerd-shim` process that is an ancestor of this process. For CRI-O,
+ * the default socket path is checked. Returns null if neither runtime is found.
  * @param procPath The mount point of the host's /proc.
  */
 export function findContainerRuntime(procPath: string): ContainerRuntimeLocation | null {
@@ -43,8 +44,9 @@ export function findContainerRuntime(procPath: string): ContainerRuntimeLocation
 }
 
 /**
- * Resolves `path` as if chrooted into `root`. Otherwise absolute symlinks on the host, such as
- * /var/run, would point into this container.
+ * Resolves the symlinks in `path`, treating the directory `root` as the file system root. This is
+ * needed for paths on the host. Normal resolution would follow an absolute symlink, such as
+ * /var/run, into this container's file system.
  */
 export function resolveInRoot(root: string, path: string): string {
   let [at, rest] = ['/', path.split('/')];

@@ -13,7 +13,10 @@ const FIRST_RETRY_MS = 200;
 const MAX_RETRY_MS = 10_000;
 
 export interface NriListener {
-  /** Called with all of the node's pods after each connection is established. */
+  /**
+   * Called with the list of all pods on the node each time the client connects to the container
+   * runtime.
+   */
   handlePods(pods: readonly Sandbox[]): void;
   /**
    * Called when a pod sandbox starts, and again before each of its containers is created. The

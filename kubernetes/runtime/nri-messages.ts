@@ -10,13 +10,15 @@ import type { Sandbox } from './sandbox.js';
 const RUNTIME_SERVICE = 'nri.pkg.api.v1alpha1.Runtime';
 const HOST_NETWORK_TYPE = 'network';
 /**
- * Sets `keep_connected`, so that a runtime with NRI 0.12.4 or later does not disconnect the plugin
- * after a timeout.
+ * The encoded failure policy that this plugin sends to the container runtime. It sets the
+ * `keep_connected` flag, which tells the runtime not to disconnect the plugin when a request times
+ * out. The flag requires NRI 0.12.4 or later.
  */
 const FAILURE_POLICY = encodeProtobuf([2, true]);
 
 /**
- * The event numbers in `StateChange`. Event n corresponds to bit n - 1 of the subscription mask.
+ * The numeric IDs of the NRI events that this plugin subscribes to. In the subscription bitmask,
+ * the event with ID n is represented by bit n - 1.
  */
 export const PodEvent = { run: 1, stop: 2, remove: 3, create: 4 } as const;
 const EVENT_MASK = Object.values(PodEvent).reduce((mask, event) => mask | (1 << (event - 1)), 0);
@@ -29,7 +31,10 @@ export interface RpcCall {
   readonly payload: Uint8Array;
 }
 
-/** Decodes a ttrpc response into its payload and its error message, which is null on success. */
+/**
+ * Decodes a ttrpc response. In the result, `refusal` is the error message if the call failed, or
+ * null if it succeeded.
+ */
 export function decodeRpcResponse(data: Uint8Array): {
   readonly refusal: string | null;
   readonly payload: Uint8Array;
@@ -62,8 +67,9 @@ export function encodeRegistration(name: string, index: string): Uint8Array {
 }
 
 /**
- * Decodes a Configure request into the runtime's name and version, and its request timeout (0 if
- * unspecified).
+ * Decodes an NRI Configure request. In the result, `runtime` is the container runtime's name and
+ * version. `limitMs` is the time that the runtime allows for each response, or 0 if it did not
+ * specify one.
  */
 export function decodeConfigureRequest(payload: Uint8Array) {
   const request = new ProtobufMessage(payload);
@@ -80,13 +86,17 @@ export function decodeSynchronizeRequest(payload: Uint8Array) {
 }
 
 /**
- * Encodes a Synchronize response. It must echo `more`, or the runtime assumes that the plugin
- * cannot handle chunked lists.
+ * Encodes the response to an NRI Synchronize request. `isMore` must equal the request's `more`
+ * flag. Otherwise, the runtime assumes that this plugin cannot receive the pod list in several
+ * parts.
  */
 export const encodeSynchronizeResponse = (isMore: boolean): Uint8Array =>
   encodeProtobuf([2, isMore]);
 
-/** Decodes the pod sandbox in the given field of a request. */
+/**
+ * Decodes a pod sandbox from an NRI request. `field` is the number of the protobuf field that
+ * contains the sandbox.
+ */
 export const decodePod = (payload: Uint8Array, field: number): Sandbox =>
   decodeSandbox(new ProtobufMessage(payload).message(field));
 

@@ -29,7 +29,10 @@ import { ProtobufMessage } from './protobuf.js';
 import type { Sandbox } from './sandbox.js';
 import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from './ttrpc.js';
 
-/** The IDs of the two multiplexed streams, named after the side that sends the requests. */
+/**
+ * An NRI connection multiplexes two streams. Stream 1 carries the container runtime's requests and
+ * their responses. Stream 2 carries this plugin's requests and their responses.
+ */
 const FROM_RUNTIME = 1;
 const FROM_PLUGIN = 2;
 const REGISTRATION = 1;
@@ -45,11 +48,14 @@ const SYNCHRONIZATION_MS = 60_000;
 /** The request timeout to assume if the runtime does not specify one. */
 const DEFAULT_TIMEOUT_MS = 2_000;
 /**
- * The fraction of the runtime's request timeout within which this plugin responds. The remainder is
- * a margin for delivering the response on a busy node.
+ * This plugin answers each request within this fraction of the container runtime's request timeout.
+ * The remaining time is a safety margin for delivering the response on a busy node.
  */
 const TIMEOUT_FRACTION = 0.7;
-/** Maximum number of unanswered calls. The runtime normally sends one event at a time. */
+/**
+ * Maximum number of requests from the container runtime that may be waiting for a response. Further
+ * requests are answered immediately. The runtime normally sends only one request at a time.
+ */
 const MAX_OPEN_CALLS = 64;
 
 const EVENTS: Readonly<Record<string, number>> = {
@@ -62,13 +68,13 @@ const EVENTS: Readonly<Record<string, number>> = {
 export type NriAction =
   | { readonly type: 'write'; readonly bytes: Uint8Array }
   /**
-   * The complete list of the node's pods, which precedes all events. `runtime` is the runtime's
-   * name and version.
+   * Delivers the list of all pods on the node. This action is emitted once, before any pod event.
+   * `runtime` is the container runtime's name and version.
    */
   | { readonly type: 'pods'; readonly pods: readonly Sandbox[]; readonly runtime: string }
   /**
-   * A pod is starting (`run`), or one of its containers is being created (`create`). Respond by
-   * calling `answer`.
+   * Reports that a pod is starting (`run`) or that one of its containers is being created
+   * (`create`). The container runtime waits until the caller passes `call` to `NriSession.answer`.
    */
   | { readonly type: 'run' | 'create'; readonly pod: Sandbox; readonly call: number }
   | { readonly type: 'stop'; readonly pod: Sandbox }
@@ -136,9 +142,10 @@ export class NriSession {
   }
 
   /**
-   * Responds to a `run` or `create` call. This has no effect if the call has already timed out.
-   * @param refusal An error message, or null for success. It is ignored for calls other than
-   *   `create`.
+   * Sends the response to a pod start (`run`) or container creation (`create`) request from the
+   * container runtime. Does nothing if the request has already been answered because it timed out.
+   * @param refusal An error message to make the request fail, or null for success. Only `create`
+   *   requests can fail, so it is ignored for `run` requests.
    */
   answer(call: number, refusal: string | null): void {
     const open = this.#open.get(call);
@@ -177,7 +184,8 @@ export class NriSession {
         this.#close('the runtime is shutting down');
         return;
       case 'StateChange': {
-        // Runtimes older than NRI 0.12 deliver events through StateChange.
+        // Before NRI 0.12, runtimes sent all pod events through the single StateChange method, with
+        // the event type in field 1.
         const event = new ProtobufMessage(payload).number(1);
         this.#handleEvent(call, event, () => decodePod(payload, 2), nowMs);
         return;

@@ -50,8 +50,8 @@ export class ProtobufMessage {
     let at = 0;
     const number = (): number => {
       let value = 0;
-      // A varint has at most ten bytes. Negative values are not decoded correctly, but no field
-      // that we read uses them.
+      // Read a varint, which has at most ten bytes of seven bits each. Negative numbers are not
+      // supported, because none of the fields that this project reads can be negative.
       for (let scale = 1; scale < 2 ** 70; scale *= 128) {
         const byte = bytes[at++];
         if (byte === undefined) break;

@@ -2,9 +2,12 @@
  * Implements the framing between a container runtime and its NRI plugins, without any I/O. One
  * socket multiplexes two byte streams, and each stream carries ttrpc messages.
  *
- *   frame    stream (4 bytes), length (4), data                    a message may span frames
- *   message  length (4), call (4, odd), type (1), flags (1), data
+ * The socket carries frames. The frame payloads of one stream, joined together, form a sequence of
+ * messages, so a message may span several frames. The layouts are as follows, with field sizes in
+ * bytes and integers in big-endian order:
  *
+ *    frame    stream ID (4), payload length (4), payload
+ *    message  payload length (4), call ID (4, always odd), type (1), flags (1), payload
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
@@ -12,8 +15,8 @@ import { DecodeError } from '../../core/errors.js';
 const FRAME_HEADER_BYTES = 8;
 const MESSAGE_HEADER_BYTES = 10;
 /**
- * Maximum size of a frame that we send. The reference implementation fails on a frame that is
- * larger than its read buffer.
+ * Maximum payload size of an outgoing frame. Longer messages are split, because the container
+ * runtime's NRI library fails on a frame that is larger than its read buffer.
  */
 const MAX_SENT_FRAME_BYTES = 4096;
 const MAX_DATA_BYTES = 4 * 1024 * 1024;
@@ -40,7 +43,10 @@ export function encodeTtrpc({ stream, call, type, data }: TtrpcMessage): Uint8Ar
   return frames.finish();
 }
 
-/** Reassembles ttrpc messages from socket data. The reader must be discarded after it throws. */
+/**
+ * Reassembles ttrpc messages from the bytes received on a socket. If `read` throws, the reader's
+ * state is invalid and it must not be used again.
+ */
 export class TtrpcReader {
   readonly #frames = new RecordSplitter(FRAME_HEADER_BYTES, MAX_FRAME_BYTES, (header) =>
     new ByteReader(header, 4).u32be(),
@@ -61,7 +67,8 @@ export class TtrpcReader {
   }
 
   /**
-   * Consumes socket data, and returns the messages that it completes.
+   * Processes bytes received on the socket, and returns all messages that are now complete.
+   * Incomplete data is buffered for the next call.
    * @throws {DecodeError} `ttrpc-too-long`
    */
   read(bytes: Uint8Array): readonly TtrpcMessage[] {

@@ -11,9 +11,10 @@ import type { Sandbox } from '../runtime/sandbox.js';
 import type { PodInterfaceRequest } from './parse-annotation.js';
 
 /**
- * The CNI configuration for the second interface. It leaves `eth0`, the default route and DNS
- * unchanged. It adds a multicast route, because few primary networks support multicast and many
- * applications don't choose an interface.
+ * The CNI configuration for a pod's additional Weave Net interface. It leaves the pod's `eth0`,
+ * default route and DNS settings unchanged. It does route multicast through the new interface,
+ * because few primary networks support multicast and many applications don't select an interface
+ * for it.
  */
 const CONFIG = {
   cniVersion: '1.1.0',

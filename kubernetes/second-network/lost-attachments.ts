@@ -9,13 +9,14 @@ const GRACE_PERIOD_MS = 60_000;
 
 export class LeakedAttachmentTracker {
   /**
-   * The time at which each attachment was first seen without its pod. BOUNDED by the number of
-   * local addresses.
+   * Maps the ID of each possibly leaked CNI attachment to the time at which its pod was first found
+   * to be missing. BOUNDED by the number of local addresses.
    */
   #since = new Map<string, number>();
 
   /**
-   * Returns the attachments whose grace period has expired.
+   * Returns the IDs of the CNI attachments whose addresses should be released. An attachment
+   * qualifies once it has had neither an interface nor a running pod for GRACE_PERIOD_MS.
    * @param lost The IDs of the attachments that have no interface.
    * @param running The IDs of the running pod sandboxes.
    */

@@ -39,7 +39,10 @@ export interface NodePod {
    * The UID by which the container runtime knows the pod. It differs from `uid` for static pods.
    */
   readonly runtimeUid: string;
-  /** The value of the pod's second-network annotation, if any. */
+  /**
+   * The value of the pod's `weave.works/network` annotation, with which it requests a Weave Net
+   * interface. Undefined if the annotation is not set.
+   */
   readonly annotation: string | undefined;
   readonly hostNetwork: boolean;
   /** Whether the pod has finished or is being deleted. */
@@ -48,13 +51,19 @@ export interface NodePod {
   readonly hasStarted: boolean;
   readonly isReady: boolean;
   readonly labels: ReadonlyMap<string, string>;
-  /** The second-network condition in the pod's status, or null if there is none. */
+  /**
+   * The `weave.works/network` condition in the pod's status, which shows whether the pod is
+   * attached to Weave Net. Null if the condition is not set.
+   */
   readonly condition: PodCondition | null;
 }
 
 export interface LocalPodCacheEvents {
   changed(): void;
-  /** Reports why the pod list may be stale. A null reason means that it is up to date again. */
+  /**
+   * Called with an error message when watching the pods fails, so the list may be out of date.
+   * Called with null when the watch has recovered.
+   */
   failing(reason: string | null): void;
 }
 

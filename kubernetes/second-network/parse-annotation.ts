@@ -7,7 +7,10 @@ import { RequestError } from '../../core/errors.js';
 import { toIp } from '../../core/ip.js';
 import { truncateText } from '../../core/text.js';
 
-/** The interface that a pod requests. A null field is chosen automatically. */
+/**
+ * The settings that a pod requests for its Weave Net interface. If a field is null, the router
+ * chooses the value.
+ */
 export interface PodInterfaceRequest {
   readonly ip: string | null;
   readonly mac: string | null;
@@ -17,7 +20,8 @@ export interface PodInterfaceRequest {
 const MAC = /^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i;
 
 /**
- * Parses the annotation's value. Returns null if the annotation is missing, empty or disabled.
+ * Parses the value of a pod's `weave.works/network` annotation. Returns null if the pod requests no
+ * interface, which is the case if the value is missing, empty, `false`, `no` or `off`.
  * @throws {RequestError} `annotation-invalid`
  */
 export function parseNetworkAnnotation(annotation: string | undefined): PodInterfaceRequest | null {

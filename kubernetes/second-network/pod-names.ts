@@ -6,7 +6,10 @@ import { parseAddressRecord } from '../../dns/record-data.js';
 import type { DnsNameControl } from '../../workloads/names/names-control.js';
 import type { ConnectedNodePod } from './pod-tasks.js';
 
-/** The prefix that distinguishes pod UIDs from container IDs in the name table. */
+/**
+ * The prefix that is added to a pod's UID to form the owner ID of its DNS records. It distinguishes
+ * the records of pods from those of containers.
+ */
 const PREFIX = 'pod:';
 
 export class PodDnsRegistrar {
@@ -16,7 +19,10 @@ export class PodDnsRegistrar {
    */
   readonly #registered = new Map<string, string>();
 
-  /** Adopts any pod records that a previous run left in the name table. */
+  /**
+   * Creates the registrar. It takes over any pod DNS records that were registered before the router
+   * restarted, so that `update` can remove the obsolete ones.
+   */
   constructor(names: Pick<DnsNameControl, 'domain' | 'add' | 'remove' | 'list'>) {
     this.#names = names;
     for (const { containerId } of names.list()) {

@@ -23,7 +23,8 @@ const WATCH_LAG_MS = 10_000;
 const LOST = "the pod's interface on the second network no longer exists";
 
 /**
- * An interface and its owning pod, which is identified by its runtime UID or by `NAMESPACE/NAME`.
+ * A pod interface together with the pod that it belongs to. `pod` is either the UID that the
+ * container runtime uses for the pod, or `NAMESPACE/NAME`.
  */
 export type PodInterfaceWithOwner = PodInterface & { readonly pod: string };
 
@@ -59,7 +60,10 @@ export class PodReconciler {
    */
   readonly #written = new Map<string, { readonly text: string; readonly untilMs: number }>();
 
-  /** Returns the work that is due, given the local pods and all of their existing interfaces. */
+  /**
+   * Compares this node's pods with the existing Weave Net interfaces. Returns a plan that lists the
+   * pods to attach and the pod statuses to update.
+   */
   due(
     pods: readonly NodePod[],
     ownedInterfaces: readonly PodInterfaceWithOwner[],
@@ -69,8 +73,8 @@ export class PodReconciler {
     for (const known of [this.#failures, this.#written]) {
       for (const uid of known.keys()) if (!currentUids.has(uid)) known.delete(uid);
     }
-    // When port security is disabled, the pod that owns an interface may be unknown. In that case,
-    // don't report that any pod has lost its interface.
+    // An interface's pod may be unknown when port security is disabled. Such an interface could
+    // belong to any pod, so no pod may then be reported as having lost its interface.
     const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
     const connect: PodReconcilePlan['connect'][number][] = [];
     const statusUpdates: PodReconcilePlan['statusUpdates'][number][] = [];
@@ -128,7 +132,11 @@ export class PodReconciler {
 
 const conditionKey = ({ status, message }: PodCondition): string => `${status} ${message ?? ''}`;
 
-/** Returns a pod's interface request and a validation error. At most one of the two is non-null. */
+/**
+ * Parses and validates a pod's request for a Weave Net interface. Returns `[request, null]` for a
+ * valid request, `[null, error]` for an invalid request, and `[null, null]` if the pod requests no
+ * interface.
+ */
 function validateRequest({
   annotation,
   hostNetwork,

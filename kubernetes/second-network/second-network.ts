@@ -81,8 +81,8 @@ export class SecondNetworkController implements NriListener {
    */
   readonly #events = new SerialQueue();
   /**
-   * Callbacks that resume attaching pods once the router is ready. BOUNDED by the number of pods
-   * that start before then.
+   * The resolve functions of the pod start requests that are waiting for the router to become
+   * ready. `begin` calls them. BOUNDED by the number of pods that start before the router is ready.
    */
   #waiting: (() => void)[] = [];
   #reconcileAtMs = Number.NEGATIVE_INFINITY;
@@ -121,8 +121,9 @@ export class SecondNetworkController implements NriListener {
   }
 
   /**
-   * Connects to the container runtime over NRI. Annotated pods that start from now on wait until
-   * `begin` is called.
+   * Connects to the container runtime's Node Resource Interface (NRI) to be notified when pods
+   * start. Until `begin` is called, the start of any pod that requests a Weave Net interface is
+   * delayed.
    */
   listen(): void {
     this.#nri.start();
@@ -152,8 +153,8 @@ export class SecondNetworkController implements NriListener {
   }
 
   /**
-   * The name and version of the runtime that is connected over NRI. Empty if there is none, in
-   * which case pods are attached after they start.
+   * The name and version of the container runtime, or an empty string if there is no NRI connection
+   * to it. Without that connection, pods get their interface only after they have started.
    */
   get runtime(): string {
     return this.#nri.runtime ?? '';
@@ -165,7 +166,8 @@ export class SecondNetworkController implements NriListener {
   }
 
   handlePods(): void {
-    // Reconciliation finds the pods that lack an interface, so the list itself is not needed.
+    // Ignore the container runtime's pod list and just schedule a reconciliation, which finds the
+    // pods that need an interface.
     this.#scheduleReconcile();
   }
 
@@ -185,8 +187,8 @@ export class SecondNetworkController implements NriListener {
 
   handleStop(sandbox: Sandbox): void {
     this.#connector?.disconnect(sandbox.id).catch((error: unknown) => {
-      // Nothing leaks: the interface is deleted with the pod's network namespace, and `#sweep`
-      // releases the address.
+      // Logging the error is enough, because nothing leaks. The kernel deletes the interface
+      // together with the pod's network namespace, and `#sweep` later releases the address.
       const fields = { pod: `${sandbox.namespace}/${sandbox.name}`, error: errorText(error) };
       this.#deps.env.log.warn('failed to detach a terminating pod', fields);
     });
@@ -220,8 +222,9 @@ export class SecondNetworkController implements NriListener {
   }
 
   /**
-   * Fills in the owning pod of each interface. Without port security, only the container runtime
-   * has that information.
+   * Fills in the `pod` field of any interface whose pod is unknown, by querying the container
+   * runtime. The router itself records which pod owns an interface only when port security is
+   * enabled.
    */
   async #resolveOwners(connected: readonly ConnectedPod[]): Promise<readonly ConnectedPod[]> {
     if (connected.every(({ pod }) => pod !== '')) return connected;
@@ -250,7 +253,8 @@ export class SecondNetworkController implements NriListener {
     const running = new Map((await runtime.sandboxes()).map((one) => [one.uid, one]));
     for (const { pod, interfaceRequest } of due) {
       const found = running.get(pod.runtimeUid);
-      // If the sandbox is not listed, the runtime is still setting up its primary network.
+      // Skip a pod that the container runtime doesn't list yet, because its primary network is
+      // still being set up. The next reconciliation tries again.
       if (found !== undefined) void this.#connect(pod, interfaceRequest, found, runtime);
     }
   }

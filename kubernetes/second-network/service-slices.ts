@@ -34,7 +34,7 @@ export interface AnnotatedService {
   readonly areAllReady: boolean;
 }
 
-/** A cache of the Services that have the second-network annotation. */
+/** A cache of the Kubernetes Services that have the `weave.works/network` annotation. */
 export class AnnotatedServiceCache implements ReflectorSink {
   readonly #onChange: () => void;
   /** Services by UID. BOUNDED by the reflector's object limit. */
@@ -75,7 +75,10 @@ export class AnnotatedServiceCache implements ReflectorSink {
   }
 }
 
-/** Parses a Service. Returns an empty array if its annotation is missing or disabled. */
+/**
+ * Parses a Kubernetes Service object, and returns it as a one-element array. Returns an empty array
+ * if the Service does not enable Weave Net through the `weave.works/network` annotation.
+ */
 function parseService(object: unknown): AnnotatedService[] {
   const { data } = serviceSchema.safeParse(object);
   const text = data?.metadata.annotations?.[POD_NETWORK_ANNOTATION]?.trim();
@@ -101,8 +104,9 @@ export const formatNodeSliceLabel = (node: string): string =>
   `${POD_NETWORK_ANNOTATION}-node=${shortHash(node)}`;
 
 /**
- * Builds the EndpointSlices that this node should have, ready for server-side apply. There is one
- * for each Service and IP family that has local pods.
+ * Builds the EndpointSlice objects that publish the Weave Net addresses of this node's pods. There
+ * is one slice for each combination of Service and IP family that has at least one pod on this
+ * node.
  */
 export function buildEndpointSlices(
   services: readonly AnnotatedService[],

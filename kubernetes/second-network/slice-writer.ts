@@ -44,8 +44,9 @@ export class EndpointSliceWriter {
   }
 
   /**
-   * Applies the given slices and deletes this node's other slices. A failure in one namespace, such
-   * as an exceeded quota, does not block the rest.
+   * Creates or updates the given EndpointSlices, and deletes all other slices that this node has
+   * created. If one request fails, for example because of a namespace quota, the remaining slices
+   * are still processed.
    */
   async write(slices: readonly ServiceEndpointSlice[]): Promise<void> {
     const written = await this.#listOwn();

@@ -13,7 +13,10 @@ const MAX_LINES = 20;
 const RETENTION_MS = 3600_000;
 
 export class BlockedFlowHistory {
-  /** Packet counts by flow description, least recently seen first. BOUNDED by MAX_LINES. */
+  /**
+   * The number of blocked packets for each flow, keyed by a description such as `web -> db
+   * tcp/5432`. The least recently seen flow comes first. BOUNDED by MAX_LINES.
+   */
   readonly #lines = new Map<string, { readonly packets: number; readonly atMs: number }>();
 
   handlePacket(payload: Buffer, prefix: string, evaluator: RuleEvaluator, nowMs: number): void {

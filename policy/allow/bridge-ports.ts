@@ -12,15 +12,18 @@ import { isSelfAssignedName, type RuleEvaluator } from './rule-evaluator.js';
 import type { AllowBridgeState, BridgePort } from './rule-tables.js';
 
 /**
- * How long a new bridge port stays blocked while its workload's DNS names are being registered.
- * After this timeout, the workload is assumed to have no names.
+ * How long to wait for a new workload's DNS names to be registered. Allow rules refer to workloads
+ * by name, so the workload's bridge port is blocked in the meantime. After this timeout, the
+ * workload is assumed to have no names and is unblocked.
  */
 const NAME_TIMEOUT_MS = 30_000;
 
 export interface BridgePortIdentitySources {
   /** The interfaces that are attached to the bridge. */
   readonly links: readonly LinkState[];
-  /** Workload IDs by port name. */
+  /**
+   * Maps the interface name of each bridge port to the ID of the workload that is attached to it.
+   */
   readonly workloadIds: ReadonlyMap<string, string>;
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
   readonly machines: readonly WorkloadAttachmentInfo[];
@@ -32,19 +35,21 @@ export interface BridgePortIdentitySources {
 
 export class BridgePortTracker {
   /**
-   * The time at which each bridge port was first seen, keyed by ifindex. The value is -Infinity
-   * once the workload's DNS names are known. BOUNDED by the number of ports.
+   * The time at which each bridge port was first seen, keyed by ifindex. A port is blocked for up
+   * to NAME_TIMEOUT_MS after this time. The value is set to -Infinity to unblock the port as soon
+   * as its workload's DNS names are known. BOUNDED by the number of ports.
    */
   #seenMs: Map<number, number>;
   /**
-   * The bridge port of each VM NIC, keyed by MAC address. A MAC address stays bound to the first
-   * port on which it was seen, because another VM could spoof it. BOUNDED by the number of VMs.
+   * Maps the MAC address of each VM to the ifindex of its bridge port. The mapping does not change
+   * if the address later appears on another port, because a different VM could be spoofing it.
+   * BOUNDED by the number of VMs.
    */
   #nicPorts = new Map<string, number | undefined>();
 
   /**
-   * Creates a bridge port tracker. The ports in `present` already exist, so they are not blocked
-   * while waiting for DNS names.
+   * Creates the tracker. `present` lists the bridge ports that already exist. Unlike ports that
+   * appear later, they are not blocked while their workloads' DNS names are being registered.
    */
   constructor(present: readonly LinkState[]) {
     this.#seenMs = new Map(present.map(({ index }) => [index, -Infinity]));
@@ -73,8 +78,9 @@ export class BridgePortTracker {
       .filter(({ name }) => isWorkloadBridgePort(name))
       .map((link): BridgePort => {
         const { index, name, alias } = link;
-        // A CNI attachment can be unblocked as soon as its port is up. It registers no DNS names,
-        // and its addresses are already known by then.
+        // A new port normally stays blocked until its workload's DNS names are registered. Pods
+        // that are attached through CNI register no names, so their ports are unblocked as soon as
+        // they are up.
         const isNamed =
           (alias.startsWith(CNI_ATTACHMENT_ID_PREFIX) && link.up) ||
           nowMs - (this.#seenMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
@@ -103,8 +109,9 @@ export class BridgePortTracker {
         foreign.some(({ index }) => index === at),
       );
     this.#nicPorts = new Map(machines.map(({ mac }) => [mac, portOf(mac)]));
-    // A VM can claim any address. Ignore a claimed address if it belongs to a workload on another
-    // host that is the source of an allow rule.
+    // Collect the addresses of workloads on other hosts that an allow rule grants access to. These
+    // addresses are never attributed to a local VM, because a VM could otherwise gain that access
+    // by claiming one of them.
     const remoteSources = evaluator.rules
       .flatMap(({ from }) => evaluator.entriesOf(from))
       .filter((entry) => !isSelfAssignedName(entry) && !isLocal(entry.origin));
@@ -118,8 +125,9 @@ export class BridgePortTracker {
 }
 
 /**
- * Returns the ID of the workload behind a bridge port. The workload registry records only one port
- * per container, so the link alias is used for a container's additional Docker networks.
+ * Returns the ID of the workload that is attached to a bridge port, or an empty string if it is
+ * unknown. The workload registry knows only one port per container. For a container's other ports,
+ * the ID is read from the interface alias.
  */
 const workloadId = (
   { name, alias }: LinkState,

@@ -11,17 +11,17 @@ export interface AllowRulesConfig {
    */
   readonly dns: { readonly listen: { readonly clientPort: number } } | null;
   /**
-   * If `expectNpc` or `kubernetes` is set, this host is a Kubernetes node and uses network policies
-   * instead.
+   * Whether Kubernetes network policies are enabled (`--expect-npc`). If this or `kubernetes` is
+   * set, the host is a Kubernetes node and does not enforce `weave allow` rules.
    */
   readonly expectNpc: boolean;
   readonly kubernetes: object | null;
 }
 
 /**
- * The `weave allow` feature, which starts in two phases. `start` blocks the bridge ports before any
- * frame is forwarded. `connect` unblocks them, subject to the rules, once the name service and the
- * mesh are available.
+ * The router feature that enforces `weave allow` rules. It starts in two phases. Call `start`
+ * before any frame is forwarded, so that traffic to workloads is blocked initially. Call `connect`
+ * once DNS and the mesh are available, so that the traffic which the rules permit can flow.
  */
 export interface AllowRules
   extends RouterFeature,
@@ -46,7 +46,10 @@ export function createAllowRules(config: AllowRulesConfig, deps: RuleServiceDeps
   };
 }
 
-/** Returns the reason why this host cannot enforce rules, or null if it can. */
+/**
+ * Checks whether this host can enforce `weave allow` rules. Returns null if it can, or otherwise a
+ * short description of why not.
+ */
 function exemptionReason({ expectNpc, kubernetes, dns }: AllowRulesConfig): string | null {
   if (expectNpc || kubernetes !== null) return 'Kubernetes node';
   return dns === null ? 'DNS is disabled' : null;

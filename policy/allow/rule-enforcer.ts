@@ -32,11 +32,14 @@ import { type AllowRule, stripDnsDomain } from './rule.js';
 import { type DnsNameLookup, RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
 import { type BridgePort, compileAllowTables, RULE_TABLES } from './rule-tables.js';
 
-/** Debounce delay for recompiling, because the names of many workloads often change together. */
+/**
+ * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
+ * because the DNS names of many workloads often change together.
+ */
 const DEBOUNCE_MS = 10;
 /**
- * The tables are recompiled after this many consecutive checks, even if no check has detected a
- * change.
+ * The nftables rules are rebuilt at least once in this many calls to `check`, even if nothing
+ * appears to have changed.
  */
 const MAX_IDLE_CHECKS = 10;
 
@@ -52,7 +55,7 @@ export interface EnforcerDeps {
   readonly env: Env;
 }
 
-/** The sources of identity for the local host and its workloads and VMs. */
+/** The services that provide the names and addresses of this host and of its workloads and VMs. */
 export interface LocalIdentitySources {
   readonly names: DnsNameLookup & Pick<NameService, 'table' | 'onNamed'>;
   readonly workloads: WorkloadRegistryRunner['registry'];
@@ -71,8 +74,9 @@ export class AllowRuleEnforcer {
   readonly #conntrackFlusher: ConntrackFlusher;
   #rules: readonly AllowRule[];
   /**
-   * The sources of workload and host identities. Null while the router is starting, in which case
-   * all bridge ports stay blocked.
+   * The services that provide the names and addresses of this host and its workloads. Null while
+   * the router is starting. Rules cannot be matched to workloads during that time, so all bridge
+   * ports stay blocked.
    */
   #identities: LocalIdentitySources | null = null;
   #lastPorts: readonly BridgePort[] = [];
@@ -115,7 +119,10 @@ export class AllowRuleEnforcer {
     this.#managedTables.start();
   }
 
-  /** The reason why the rules are not fully enforced on this host, or null if they are. */
+  /**
+   * A message that explains why the allow rules are not fully enforced on this host. Null if there
+   * is no problem.
+   */
   get fault(): string | null {
     const { lastError: fault } = this.#managedTables;
     if (fault !== null) return `the kernel rejected the rules: ${errorText(fault)}`;
@@ -127,8 +134,8 @@ export class AllowRuleEnforcer {
   }
 
   /**
-   * Starts applying the current rules. Until this is called, the tables from the previous run stay
-   * in force.
+   * Starts applying the current allow rules to the kernel. Until this is called, the nftables
+   * tables that were installed before the router restarted stay in effect.
    */
   enforce(): void {
     this.#managedTables.handleSynced();
@@ -152,8 +159,9 @@ export class AllowRuleEnforcer {
   async admit(id: string): Promise<void> {
     const holders = this.#identities?.workloads.ports() ?? new Map();
     this.#ports.handleNamed(id, { links: this.#links(), workloadIds: holders });
-    // Don't wait for the rules to be applied during startup. Startup may itself be waiting for this
-    // call, which would deadlock.
+    // Wait for the updated rules to reach the kernel, unless the router is still starting. At
+    // startup, applying the rules may itself depend on this call returning, so waiting could
+    // deadlock.
     if (this.#managedTables.phase === 'enforcing') await this.settle();
   }
 
@@ -244,8 +252,8 @@ export class AllowRuleEnforcer {
 }
 
 /**
- * Returns the local host's identity. Rules match the host by its nickname even before that name is
- * registered in DNS.
+ * Returns the addresses and the name by which allow rules can match this host. The name is derived
+ * from the host's nickname, so it matches even before it has been registered in DNS.
  */
 export function getLocalHostSubject(
   { host, hostDeps }: EnforcerDeps,

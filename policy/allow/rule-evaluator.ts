@@ -23,8 +23,8 @@ import {
 /** The identity of a workload, VM or host, for matching against rules. */
 export interface RuleSubject {
   /**
-   * The IP addresses that the router assigned to the workload, VM or host. Addresses that it merely
-   * claims are not included.
+   * The IP addresses that the router assigned to the workload, VM or host. Any other address that
+   * it has configured for itself is not included.
    */
   readonly addresses: readonly Ip[];
   /** The names that a VM or host has chosen for itself. */
@@ -40,15 +40,17 @@ export interface DnsNameLookup {
 const MAX_ALIASES = 4;
 
 /**
- * Resolves and evaluates rules against the name table. Lookups are cached, so create a new instance
- * when names change.
+ * Evaluates `weave allow` rules, using the DNS name table to resolve the names in them. Resolved
+ * names are cached, so create a new instance whenever the name table changes.
  */
 export class RuleEvaluator {
   readonly rules: readonly AllowRule[];
   readonly targets: readonly string[];
   readonly #names: DnsNameLookup;
   readonly #derivedIpv6: Ipv6Mapping;
-  /** A cache of trusted addresses by name. BOUNDED by the number of rules. */
+  /**
+   * Caches the results of `trustedAddresses`, keyed by DNS name. BOUNDED by the number of rules.
+   */
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
 
   constructor(rules: readonly AllowRule[], names: DnsNameLookup, ipv6Mapping: Ipv6Mapping) {
@@ -84,8 +86,9 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns the addresses that a name resolves to, counting only records that root registered on
-   * some host. Records for names that VMs chose for themselves are ignored.
+   * Resolves a DNS name to the addresses that can be trusted for access control. A DNS record is
+   * trusted if a host's administrator or container engine registered it. Records for names that VMs
+   * chose for themselves are ignored.
    */
   trustedAddresses(name: string): ReadonlySet<Ip> {
     const addresses =
@@ -96,8 +99,8 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns the CIDR that a rule's source or target specifies, together with its derived IPv6
-   * network. Returns an empty array if the source or target is a name.
+   * Returns the IP networks that a rule's source or target covers. For a CIDR, these are the CIDR
+   * itself and the IPv6 network derived from it. For a DNS name, the result is empty.
    */
   networksOf(endpoint: string): readonly Cidr[] {
     const network = parseEndpointCidr(endpoint);
@@ -111,8 +114,8 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns the rule targets that match a workload, VM or host. If no target matches, incoming
-   * traffic is unrestricted.
+   * Returns the targets of the allow rules that apply to the given workload, VM or host. An empty
+   * result means that no rule protects it, so it accepts all incoming traffic.
    */
   targetsOf({ addresses, labels }: RuleSubject): string[] {
     return this.targets.filter(
@@ -121,8 +124,9 @@ export class RuleEvaluator {
   }
 
   /**
-   * Evaluates a connection attempt. Returns the rules that protect the destination, and the first
-   * rule that allows the connection.
+   * Decides whether the allow rules permit a connection. In the result, `rules` lists all rules
+   * that apply to the destination, and `allowing` is the first of them that permits the connection.
+   * A destination without any rules accepts every connection.
    */
   evaluate(destination: RuleSubject, { from, protocol, port }: Omit<ConnectionAttempt, 'to'>) {
     const targets = this.targetsOf(destination);
@@ -174,5 +178,8 @@ export class RuleEvaluator {
   }
 }
 
-/** Reports whether a name record was chosen by a VM for itself, and is therefore untrusted. */
+/**
+ * Reports whether a DNS record contains a name that a VM chose for itself. Such a name is not
+ * trusted, because a VM can choose any name.
+ */
 export const isSelfAssignedName = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);

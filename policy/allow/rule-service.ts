@@ -40,7 +40,8 @@ const MAX_TEXT_CHARS = 300;
 
 export interface RuleServiceOptions extends EnforcerOptions {
   /**
-   * The reason why this host does not enforce rules, such as `Kubernetes node`, or null if it does.
+   * The reason why this host is exempt from enforcing allow rules, such as `Kubernetes node`. Null
+   * if the host is not exempt.
    */
   readonly exemption: string | null;
 }
@@ -53,8 +54,8 @@ interface Network {
   readonly mesh: Mesh;
   readonly shared: AllowRuleReplicator;
   /**
-   * Reports whether the DNS records of other hosts have been received. Also returns true if no
-   * records are expected.
+   * Reports whether the DNS name table is complete enough to evaluate rules. That is the case once
+   * the DNS records of other hosts have arrived, or if there are no such records to wait for.
    */
   readonly hasRemoteNames: () => boolean;
 }
@@ -71,8 +72,8 @@ export class RuleService {
   #rules: readonly AllowRule[] = [];
   #network: Network | null = null;
   /**
-   * The sources of workload and host identities. Null until `connect` is called, or if DNS is
-   * disabled.
+   * The services that provide the names and addresses of this host and its workloads. Null until
+   * `connect` is called, and always null if DNS is disabled.
    */
   #identities: LocalIdentitySources | null = null;
   #enforcer: AllowRuleEnforcer | null = null;
@@ -87,8 +88,9 @@ export class RuleService {
   }
 
   /**
-   * Starts enforcing the stored rules. Call this after the bridge exists and before any frame is
-   * forwarded. After a reboot, all bridge ports are initially blocked.
+   * Starts enforcing the allow rules that were saved on disk. Call this after the bridge has been
+   * created and before any frame is forwarded. If rules exist and the host has rebooted, traffic to
+   * all workloads is blocked until `connect` is called.
    */
   async start(): Promise<void> {
     const { store, hostDeps } = this.#deps;
@@ -147,8 +149,8 @@ export class RuleService {
   }
 
   /**
-   * Unblocks a workload's bridge port, subject to the rules, after its DNS names have been
-   * registered.
+   * Called when a new workload's DNS names have been registered. Its bridge port was blocked until
+   * now, and from now on accepts the traffic that the allow rules permit.
    */
   async admit(id: string): Promise<void> {
     await this.#enforcer?.admit(id);
@@ -166,7 +168,7 @@ export class RuleService {
     );
     if (addedText || removedText)
       log.info('allow rules changed', { added: addedText, removed: removedText });
-    // If this fails, the next periodic check retries.
+    // An error can be ignored here, because the periodic `#check` tries again.
     this.#syncEnforcer().catch(() => {});
   }
 
@@ -243,8 +245,9 @@ export class RuleService {
     const others = this.#rules.filter((one) => formatAllowRule(one) !== formatAllowRule(rule));
     const before = this.#createEvaluator(identities);
     const after = this.#createEvaluator(identities, action === 'add' ? [...others, rule] : others);
-    // A change restricts a target if it adds the target's first rule, or if it removes one of
-    // several rules. Removing the last rule lifts all restrictions.
+    // Determines whether this change reduces who can reach a given workload or host. Adding its
+    // first rule does, because it accepted all traffic before. Removing a rule also does, unless
+    // that was its last rule, in which case it accepts all traffic again.
     const isNarrowed = (identity: RuleSubject): boolean =>
       after.targetsOf(identity).length > 0 &&
       (action === 'add'
@@ -275,8 +278,9 @@ export class RuleService {
   }
 
   /**
-   * Returns the hosts to which a rule change restricts access, and the incoming connections on this
-   * host that the change would block.
+   * Predicts the impact of a rule change, so that the user can be warned. `cutOff` lists the open
+   * TCP connections to this host and its workloads that the change would block. `restrictedHosts`
+   * lists the hosts that would accept less traffic than before.
    */
   async #effect(
     isNarrowed: (identity: RuleSubject) => boolean,
@@ -323,8 +327,8 @@ export class RuleService {
   explain(from: string, to: string, port: string): PolicyExplanationReply | null {
     const identities = this.#identities;
     if (identities === null || !this.#hasRules) return null;
-    // The verdict is unknown if this version cannot parse some rule, because that rule could allow
-    // or block the connection.
+    // Report the result as unknown if a newer version of Weave Net has published a rule that this
+    // version cannot parse. That rule might allow or block the connection.
     const fault = this.#network?.shared.fault ?? null;
     if (fault !== null) return { allowed: null, lines: [`unknown: ${fault}`] };
     const evaluator = this.#createEvaluator(identities);

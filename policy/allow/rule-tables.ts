@@ -37,15 +37,18 @@ export interface BridgePort extends RuleSubject {
   /** The interface index. Unlike the interface name, it is not reused. */
   readonly index: number;
   /**
-   * The kind of bridge port. `new` means a workload whose DNS names are not known yet. `foreign`
-   * means an interface that Weave Net did not create, such as a VM's TAP device.
+   * The kind of bridge port. `workload` is a container or pod whose DNS names are known. `new` is a
+   * workload whose DNS names are not known yet. `foreign` is an interface that Weave Net did not
+   * create, such as a VM's TAP device.
    */
   readonly kind: 'workload' | 'new' | 'foreign';
 }
 
 export interface AllowBridgeState {
   readonly bridge: string;
-  /** The local host's identity, or null while the router is starting. */
+  /**
+   * The addresses and name by which allow rules match this host. Null while the router is starting.
+   */
   readonly self: RuleSubject | null;
   readonly ports: readonly BridgePort[];
   /** The VMs that have an address from this host, including VMs that are shut down. */
@@ -57,27 +60,33 @@ export interface AllowBridgeState {
 }
 
 /**
- * Values of the packet priority field that tag a packet for later chains. The kernel never derives
- * these values from a TOS field.
+ * Tags that one nftables chain stores in a packet's priority field (`meta priority`) for a later
+ * chain to read. VERIFIED means that the packet's source address is not spoofed. REPLY means that
+ * the packet is a reply within a tracked connection. The kernel never sets these values itself, so
+ * a sender cannot forge them through the TOS field.
  */
 const VERIFIED = '574e:4e60';
 const REPLY = '574e:4e70';
 /**
- * The conntrack mark bit for a connection opened from a verified source. kube-proxy, CNI plugins
- * and Tailscale don't use this bit.
+ * The bit in the conntrack mark that is set if a connection's source address was verified not to be
+ * spoofed. This bit was chosen because kube-proxy, CNI plugins and Tailscale don't use it.
  */
 const VERIFIED_MARK = '0x1000';
 const IS_REPLY = [`ct direction reply ct mark & ${VERIFIED_MARK} != 0`, 'ct state related'];
 const LOG = `limit rate 50/second log group ${DROP_NFLOG_GROUP}`;
 
-/** nftables rules for the traffic that a target always accepts. */
+/**
+ * The nftables rules for traffic that every workload and host accepts, regardless of its allow
+ * rules.
+ */
 const ALWAYS = [
-  // IGMP, MLD and neighbour discovery. Protocols are given by number, because `nft` needs
-  // /etc/protocols for most names.
+  // Accept IGMP (protocol 2), and MLD and neighbour discovery (ICMPv6, protocol 58). The protocols
+  // are given by number, because `nft` can resolve most protocol names only if /etc/protocols
+  // exists.
   'ip protocol 2 accept',
   'meta l4proto 58 icmpv6 type 130-137 accept',
-  // Accept multicast, except for the groups that every host joins implicitly. Accepting those
-  // groups would expose all of the target's UDP ports.
+  // Accept multicast, except for groups that hosts join automatically, such as the all-hosts group.
+  // A sender could use those groups to reach any UDP port of a protected workload.
   'ip daddr 224.0.0.3-239.255.255.255 accept',
   'ip6 daddr ff02::3-ffff:: ip6 daddr != { ff02::1:ff00:0/104, ff05::2 } accept',
 ];
@@ -136,8 +145,8 @@ export function compileAllowTables(
 }
 
 /**
- * Returns all addresses of a rule's target. VMs on other hosts are included, because they may
- * migrate here at any time.
+ * Returns all IP addresses that a rule's target name refers to. This includes the addresses of VMs
+ * on other hosts, because a VM may migrate to this host at any time.
  */
 function addressesOfTarget(
   to: string,
@@ -159,8 +168,9 @@ const matchNetwork = (network: Cidr): string =>
   `${ipKeyword(ipFamily(network.address))} daddr ${formatCidr(network)}`;
 
 /**
- * Builds the chains that both tables use. Each target gets an allow chain. Targets without a
- * dedicated bridge port are matched by destination address.
+ * Builds the nftables chains that are needed in both the `inet` table and the `bridge` table. There
+ * is one `allow-…` chain for each rule target. The `by-address` chain selects the `allow-…` chain
+ * by destination address, for targets that don't have their own bridge port.
  */
 function sharedChains(evaluator: RuleEvaluator): Chains {
   const allowChains = evaluator.targets.map((to) => {
@@ -246,8 +256,9 @@ function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
       host: { rules: filterRules(targets) },
       'mark-verified': {
         rules: [
-          // Conntrack may pick up a TCP connection mid-stream and mistake the server for the
-          // client. Don't mark such a connection if the source port looks like a server port.
+          // Don't mark a TCP packet that is not an initial SYN and comes from a typical server port
+          // (below 32768). If conntrack first sees a connection in mid-stream, it may have mistaken
+          // the server for the client.
           'tcp flags & (syn | ack) != syn tcp sport < 32768 return',
           `ct direction original ct mark set ct mark | ${VERIFIED_MARK}`,
         ],
@@ -260,8 +271,9 @@ function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
           'goto mark-verified',
         ],
       },
-      // Filter before DNAT, so that rules match a published port by its host port number. Match
-      // every local address, because workloads could also send to the address of the host's NIC.
+      // Filter before DNAT, so that allow rules see the published port number on the host and not
+      // the container's port. The filter covers all of the host's addresses, because a workload can
+      // also reach the host through the address of a physical NIC.
       ...hook('prerouting', -160, [
         `meta priority ${VERIFIED} ${from} jump mark-verified`,
         ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
@@ -279,13 +291,14 @@ function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
       ]),
       ...hook('output', -5, [
         `${notTo} accept`,
-        // Check locally generated packets too, because any local user can send from any IPv6
-        // address.
+        // Check packets that this host generates for spoofed source addresses too. Linux lets any
+        // local user send from an arbitrary IPv6 address.
         ...perFamily((ip, f) => `${ip} saddr @protected${f} fib saddr type != local goto spoofed`),
         'jump mark-verified',
         ...tagReplies,
       ]),
-      // Stop a workload from gaining the host's permissions by having its traffic masqueraded.
+      // Drop traffic from a workload to a protected target if it was masqueraded to this host's
+      // address. Otherwise the workload would gain the access that the rules grant to this host.
       masqueraded: { rules: toTargets(evaluator).map((match) => `${match} goto spoofed`) },
       ...hook(
         'postrouting',
@@ -320,7 +333,8 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
     );
     return [`port-addresses${family}`, { type: `iface_index . ipv${family}_addr`, elements }];
   });
-  // Matching on `meta protocol` lets `nft` see IP packets inside a VLAN tag too.
+  // Match the IP version with `meta protocol`, because that also matches IP packets in VLAN-tagged
+  // frames.
   const matchProtocol = (ip: string): string => `meta protocol ${ip}`;
   return {
     sets: {
@@ -354,8 +368,8 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
         ],
       },
       closed: { rules: ['jump always-allow', `meta priority ${REPLY} accept`, 'drop'] },
-      // A new workload's IP addresses are not known yet, so accept any source address. The workload
-      // must be able to announce its addresses.
+      // This chain handles packets from a new workload whose IP addresses are not known yet. It
+      // accepts them, so that the workload can announce its addresses to the network.
       'from-new': {
         rules: [
           `${matchProtocol('ip6')} ip6 saddr fe80::/10 accept`,
@@ -363,7 +377,8 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
         ],
       },
       enter: {
-        // Run after the `weave-ports` table, which records the addresses that each port uses.
+        // The priority places this chain after the `weave-ports` table. That table must see each
+        // packet first, because it records which addresses each bridge port uses.
         hook: 'type filter hook prerouting priority -240;',
         rules: [
           `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
@@ -376,8 +391,9 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
           `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           'meta priority set none',
           ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),
-          // Drop double-tagged frames whose outer VLAN ID is 0. Two tags hide the packet from these
-          // rules, and receivers strip such tags.
+          // Drop frames that have two VLAN tags if the outer VLAN ID is 0. These rules cannot
+          // inspect the IP packet behind two tags, but the receiver would strip the tags and accept
+          // the packet.
           'meta protocol { 0x8100, 0x88a8 } @ll,116,12 0 drop',
           'iif != @known goto from-new',
           `${matchProtocol('arp')} arp saddr ip @protected4 iif . arp saddr ip != @port-addresses4 drop`,
@@ -389,8 +405,9 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
           'oif vmap @ports',
           `oifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           `oifname "${INTERFACE_PREFIX}*" goto closed`,
-          // Match VMs by IP address, because a VM may start while no router is running. Any other
-          // port that is not in the `ports` map belongs to another bridge.
+          // The remaining ports belong either to another bridge, or to a VM that started while the
+          // router was down. Recognise such a VM by its destination IP address, and leave all other
+          // traffic unfiltered.
           'ip daddr @vms4 goto by-address',
         ],
       },

@@ -17,9 +17,12 @@ export const NOBODY_SOURCE = 'nobody';
 const MAX_NAME_CHARS = 100;
 
 export interface AllowRule {
-  /** The source: a name without the DNS domain, a CIDR, `ANY` or `NOBODY`. */
+  /**
+   * The source that the rule allows. It is a DNS name without the domain, a CIDR, or one of the
+   * keywords `any` and `nobody`.
+   */
   readonly from: string;
-  /** The target: a name without the DNS domain, or a CIDR. */
+  /** The destination that the rule protects. It is a DNS name without the domain, or a CIDR. */
   readonly to: string;
   /** The allowed protocol and port range, or null for all ports and protocols. */
   readonly ports: {
@@ -83,8 +86,8 @@ function parseRuleEndpoint(text: string, domain: string): string {
 }
 
 /**
- * Lower-cases a name and strips the domain, so `DB.weave.local.` becomes `db`. `domain` must be in
- * canonical form.
+ * Converts a name to lower case and removes the DNS domain, so `DB.weave.local.` becomes `db`.
+ * `domain` must be in lower case and end with a dot.
  */
 export function stripDnsDomain(name: string, domain: string): string {
   const full = name.toLowerCase().replace(/\.?$/, ROOT_DOMAIN);
@@ -110,7 +113,10 @@ const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): stri
 export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
   `${from} [${to}]${ports === null ? '' : `:${formatPortRange(ports)}/${ports.protocol}`}`;
 
-/** Parses a rule's canonical text. Returns null if the text is invalid or not canonical. */
+/**
+ * Parses a rule in the format that `formatCanonicalRule` produces. Returns null unless the text is
+ * exactly in that format.
+ */
 export function parseCanonicalRule(text: string): AllowRule | null {
   const [source = '', target = ''] = text.split(' ');
   const rule = canParse(() => parseRule(source, target))(text) ? parseRule(source, target) : null;

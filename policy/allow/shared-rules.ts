@@ -4,7 +4,12 @@
  * created. If the publisher leaves, the remaining host with the lowest peer name republishes the
  * rule. The longer a rule stays unpublished, the more hosts try to republish it.
  *
- *   each rule: edition u48 ‖ 1 active, 0 removed ‖ n u8 ‖ text n
+ * Rules are published in batches. Each rule in a batch is encoded as the following fields:
+ *
+ *    edition  6 bytes, big-endian
+ *    state    1 byte: 1 if the rule is active, 0 if it was removed
+ *    length   1 byte: the size of the text in bytes
+ *    text     the rule's canonical text
  *
  * The edition is a version number: for the same rule text, the higher edition wins. Hosts that have
  * received the same records therefore have the same rules, regardless of the order of arrival.
@@ -19,8 +24,9 @@ export interface RuleRecord {
   /** The rule's canonical text. */
   readonly text: string;
   /**
-   * The record's version number. It is the Unix time of the change in milliseconds, increased if
-   * necessary to exceed the previous version.
+   * The version number of this rule's state. When hosts disagree about a rule, the higher version
+   * wins. The value is the Unix time of the change in milliseconds, or the previous version plus
+   * one if that is greater.
    */
   readonly edition: number;
   readonly isOn: boolean;
@@ -28,38 +34,52 @@ export interface RuleRecord {
 
 export const MAX_RULES = 1000;
 /**
- * Maximum number of records, including tombstones for removed rules. The oldest tombstones are
- * evicted first.
+ * Maximum number of rules to store, counting both active rules and tombstones for removed rules.
+ * When the limit is exceeded, the oldest tombstones are evicted first.
  */
 const MAX_RECORDS = 2 * MAX_RULES;
 const RULES_PER_BATCH = 100;
 /**
- * The maximum amount by which a record's version timestamp may be ahead of the local clock (a
- * century). The limit advances with the clock, so an attacker cannot publish a version that can
- * never be superseded.
+ * A rule update is ignored if its version, which is a timestamp, is more than this far ahead of the
+ * local clock (100 years). Without a limit, an attacker could publish the highest possible version,
+ * and the rule could never be changed again.
  */
 const MAX_AHEAD_MS = 100 * 365 * 24 * 3600_000;
 /**
- * The backoff step for republishing a rule whose publisher has left. After each step, twice as many
- * hosts are eligible to republish the rule.
+ * Determines how long a host waits before republishing a rule whose publisher has left the mesh.
+ * The delay is this constant multiplied by log2(n + 1), where n is the number of hosts with a lower
+ * peer name. The stagger keeps all hosts from republishing the rule at the same time.
  */
 const REPUBLISH_STEP_MS = 2000;
 
 export interface AllowRuleReplicatorDeps {
   readonly self: PeerName;
   readonly recordStore: Pick<RecordPubSub, 'subscribe' | 'publish'>;
-  /** Returns the number of connected v3 peers whose peer name is lower than the local peer name. */
+  /**
+   * Returns the number of connected Weave Net 3 peers whose peer name is lower than this host's.
+   * The higher the number, the longer this host waits before republishing a rule that has lost its
+   * publisher.
+   */
   readonly rank: () => number;
   readonly wallMs: () => number;
-  /** Called when the records have changed and must be persisted. */
+  /**
+   * Called with all rules, including removed ones, whenever they change. The callback should save
+   * them to disk.
+   */
   readonly onChange: (records: readonly RuleRecord[]) => void;
 }
 
 export class AllowRuleReplicator {
   readonly #deps: AllowRuleReplicatorDeps;
-  /** Records by rule text. BOUNDED by MAX_RECORDS. */
+  /**
+   * The latest known state of every rule, including removed rules, keyed by the rule's canonical
+   * text. BOUNDED by MAX_RECORDS.
+   */
   #records = new Map<string, RuleRecord>();
-  /** The records that each other host publishes. BOUNDED by the record store's limits. */
+  /**
+   * The rules that each of the other hosts currently publishes to the mesh, keyed by peer name.
+   * BOUNDED by the record store's limits.
+   */
   readonly #remoteRecords = new Map<PeerName, readonly RuleRecord[]>();
   /**
    * The hosts that publish an active rule in a format that this version of Weave Net cannot parse.
@@ -70,8 +90,8 @@ export class AllowRuleReplicator {
   #published = new Set<string>();
   #batches: readonly Uint8Array[] = [];
   /**
-   * The time at which a rule was first found to have no publisher, or null if every rule has a
-   * publisher.
+   * The time at which this host first noticed a rule that no host is publishing to the mesh. Null
+   * if every rule is being published.
    */
   #orphanedMs: number | null = null;
   #isDue = true;
@@ -94,7 +114,8 @@ export class AllowRuleReplicator {
   }
 
   /**
-   * The reason why this host is missing some of the network's rules, or null if it has all of them.
+   * An error message if other hosts publish rules that this version of Weave Net cannot parse, and
+   * therefore cannot enforce. Null otherwise.
    */
   get fault(): string | null {
     return this.#newerHosts.size === 0
@@ -132,8 +153,9 @@ export class AllowRuleReplicator {
   }
 
   /**
-   * Republishes rules that have lost their publisher. Also stops publishing any rule that a host
-   * with a lower peer name publishes too. Call this periodically.
+   * Ensures that each rule is published to the mesh by exactly one host. If no host publishes a
+   * rule, this host starts to publish it after a delay. If two hosts publish the same rule, the
+   * host with the higher peer name stops. Call this periodically.
    */
   check(nowMs: number): void {
     if (!this.#isDue && this.#orphanedMs === null) return;
@@ -141,8 +163,8 @@ export class AllowRuleReplicator {
     const { self, rank } = this.#deps;
     const publishedByOthers = new Set<string>();
     for (const [host, records] of this.#remoteRecords) {
-      // Merge the records again, because some may have been rejected earlier for having a version
-      // timestamp too far in the future.
+      // Process the remote host's rule updates again. An update that was ignored because its
+      // timestamp was too far in the future may be acceptable by now.
       this.#receive(records);
       for (const record of records) {
         const known = this.#records.get(record.text);
@@ -173,7 +195,10 @@ export class AllowRuleReplicator {
     if (taken.length > 0) this.#deps.onChange([...this.#records.values()]);
   }
 
-  /** Merges records into the local set, and returns the ones that were accepted. */
+  /**
+   * Stores each rule update that is newer than the known state of its rule. Returns the updates
+   * that were stored.
+   */
   #merge(records: readonly RuleRecord[]): RuleRecord[] {
     const fresh = records.filter((record) => {
       const known = this.#records.get(record.text);
@@ -217,8 +242,9 @@ const isNewer = (a: RuleRecord, b: RuleRecord): boolean =>
   a.edition === b.edition ? b.isOn && !a.isOn : a.edition > b.edition;
 
 /**
- * Orders records by retention priority: active rules oldest first, then tombstones newest first. A
- * flood of new rules therefore cannot evict existing ones.
+ * A comparator that sorts first the rules that are most important to keep when the storage limit is
+ * reached. Active rules come first, from oldest to newest, so that a flood of new rules cannot
+ * evict existing rules. Removed rules follow, from newest to oldest.
  */
 const byRetentionPriority = (a: RuleRecord, b: RuleRecord): number =>
   Number(b.isOn) - Number(a.isOn) ||

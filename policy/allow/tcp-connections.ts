@@ -48,8 +48,9 @@ function readTables(path: string | null, netns: NetnsTool): string[] {
 }
 
 /**
- * Parses the address in a /proc field such as `0100007F:0016`. It consists of 32-bit words in host
- * byte order.
+ * Parses the IP address from an `ADDRESS:PORT` field of /proc/net/tcp or /proc/net/tcp6, such as
+ * `0100007F:0016`. The kernel prints the address in hexadecimal, as 32-bit words in host byte
+ * order.
  */
 function parseProcAddress(text: string): Ip {
   const bytes = Buffer.from(text.slice(0, -5), 'hex');

@@ -33,13 +33,17 @@ interface Named {
   readonly namespace?: string;
   readonly name: string;
   readonly uid: string;
-  /** The resource version of the deletion event. See `Namespace.version`. */
+  /**
+   * The Kubernetes `resourceVersion` at which the object was deleted. It is used to determine
+   * whether a policy was deleted before or after its namespace started terminating.
+   */
   readonly version?: number;
 }
 
 /**
- * Maximum number of deleted policies to remember. A deleted policy is restored if a later event
- * shows that its namespace was terminating.
+ * Maximum number of deleted network policies to remember. They are remembered because a policy must
+ * stay in effect if it was deleted as part of deleting its namespace, and the namespace event may
+ * arrive later.
  */
 const MAX_GONE_POLICIES = 1000;
 
@@ -64,9 +68,15 @@ export class ClusterState {
     string,
     { pods: Map<string, Pod>; policies: Map<string, Policy>; revision: number }
   >();
-  /** Pods as the API server reported them, before local port information is merged in. */
+  /**
+   * The pods exactly as the API server reported them, without the addresses and interfaces that are
+   * added from this node's bridge ports.
+   */
   readonly #apiPods = new Map<string, Pod>();
-  /** The keys of pods that were deleted from the API server but still have a local port. */
+  /**
+   * The keys of pods that were deleted from the API server but are still attached to this node's
+   * bridge.
+   */
   readonly #deletedPods = new Set<string>();
   readonly #retainedPolicies = new Set<Policy>();
   /**
@@ -117,27 +127,33 @@ export class ClusterState {
     return this.#nodesRevision;
   }
 
-  /** The pod ports on this node's bridge, or null if the router does not track them. */
+  /**
+   * The bridge ports of the pods on this node, or null if the router does not track which pod owns
+   * each port.
+   */
   get ports(): readonly PodPort[] | null {
     return this.#ports?.all ?? null;
   }
 
-  /** The pod bridge ports that a previous router process unblocked. */
+  /**
+   * The pod bridge ports that were already passing traffic when this process started, because an
+   * earlier router process had unblocked them.
+   */
   get portsOpenBefore(): readonly PodPort[] {
     return this.ports?.filter(({ name }) => this.#openBefore?.has(name)) ?? [];
   }
 
   /**
-   * Updates the local pod ports, which take precedence over the API server's view of addresses. A
-   * pod gains its port's addresses immediately, before the API server reports them, and loses any
-   * address that belongs to another pod's port.
+   * Updates the list of bridge ports of this node's pods. The addresses on these ports override the
+   * pod addresses that the API server reports, which may be out of date. A pod therefore gets its
+   * address as soon as its port exists, and loses an address as soon as another pod's port has it.
    */
   setPorts(ports: readonly PodPort[] | null): void {
     this.#ports = ports === null ? null : indexPorts(ports);
     const open = ports?.filter(({ pod, isClosed }) => pod !== '' && !isClosed) ?? [];
     const names = open.map(({ name }) => name);
-    // Forget a port name once it disappears, because a port that reuses the name belongs to a new
-    // pod.
+    // On the first call, remember which ports are already unblocked. On later calls, only remove
+    // names from that set, because a port that reappears with the same name belongs to a new pod.
     if (this.#openBefore !== null || ports !== null) {
       const before = this.#openBefore;
       this.#openBefore = new Set(names.filter((name) => before?.has(name) !== false));
@@ -160,8 +176,8 @@ export class ClusterState {
     for (const object of objects) this.#put(kind, object);
     if (kind === 'pods') for (const pod of pods) this.#keepPod(pod);
     if (kind === 'policies') {
-      // Discard resource versions that were recorded before this list request. They may no longer
-      // be comparable, because etcd may have been restored from a backup.
+      // Forget the recently deleted policies. Their resource versions cannot be compared with those
+      // in the new list, because etcd may have been restored from a backup in between.
       this.#recentlyDeletedPolicies.clear();
       for (const policy of before) this.#keepPolicy(policy as Policy);
     }
@@ -169,8 +185,9 @@ export class ClusterState {
   }
 
   /**
-   * Adds or updates an object. Returns false for a node update that changes nothing, which is
-   * common because nodes report their status frequently.
+   * Adds or updates a Kubernetes object. Returns false if the object is a Node whose relevant
+   * fields are unchanged, and true otherwise. Such Node updates are common, because nodes report
+   * their status frequently.
    */
   set<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): boolean {
     const known: Named | undefined = this.#objects[kind].get(key(object));
@@ -197,8 +214,9 @@ export class ClusterState {
   }
 
   /**
-   * Keeps a deleted pod while it still has a local bridge port. The pod is stored under a name that
-   * is not a valid pod name, because a new pod may reuse its original name.
+   * Keeps a deleted pod in the cluster state if it is still attached to this node's bridge, so that
+   * its policies continue to apply. The pod is stored with a suffix on its name, because a new pod
+   * may reuse the original name.
    */
   #keepPod(pod: Pod): void {
     const successor = this.#apiPods.get(key(pod));
@@ -210,8 +228,10 @@ export class ClusterState {
   }
 
   /**
-   * Keeps a deleted policy in force if its namespace is terminating. `version` is the resource
-   * version of the deletion, or 0 if unknown.
+   * Keeps a deleted network policy in effect if its namespace is terminating, because the
+   * namespace's pods may still be running. Otherwise, the policy is only remembered in case the
+   * namespace turns out to be terminating.
+   * @param version The Kubernetes `resourceVersion` of the deletion, or 0 if unknown.
    */
   #keepPolicy(policy: Policy, version = 0): void {
     if (this.#objects.policies.has(key(policy))) return;
@@ -236,10 +256,12 @@ export class ClusterState {
   }
 
   /**
-   * Reconciles deleted policies after a namespace change. Each kind has its own watch, so a
-   * policy's deletion can arrive before the event that marks its namespace as terminating. Such
-   * policies are restored. Retained policies are dropped once their namespace is gone or has been
-   * recreated.
+   * Updates which deleted network policies stay in effect, after a namespace has changed. A policy
+   * that is deleted together with its namespace must stay in effect until the namespace is gone.
+   *
+   * Policies and namespaces are watched separately, so the policy's deletion may have arrived
+   * first. This method restores such policies. It also drops the policies whose namespace is no
+   * longer terminating.
    */
   #reconcileDeletedPolicies(): void {
     for (const [policy, version] of this.#recentlyDeletedPolicies) {
@@ -335,7 +357,10 @@ export class ClusterState {
 
 interface PortIndex {
   readonly all: readonly PodPort[];
-  /** Ports by pod identifier, which is the runtime UID or `NAMESPACE/NAME`. */
+  /**
+   * Maps each pod to its bridge ports. The key is the pod's UID in the container runtime, or
+   * `NAMESPACE/NAME`.
+   */
   readonly byPod: ReadonlyMap<string, readonly PodPort[]>;
   readonly byAddress: ReadonlyMap<Ip, PodPort>;
 }

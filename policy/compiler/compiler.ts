@@ -51,7 +51,11 @@ type Elements = PerFamily<readonly string[]>;
 
 const perFamily = <T>(make: (family: Family) => T): PerFamily<T> => ({ 4: make(4), 6: make(6) });
 
-/** The cached results for one namespace at one revision. UNBOUNDED: it grows with the namespace. */
+/**
+ * The cached compilation results for one Kubernetes namespace. They are valid as long as the
+ * namespace's revision counter equals `revision`. UNBOUNDED: the size grows with the number of pods
+ * and policies in the namespace.
+ */
 interface NamespaceResult {
   readonly revision: number;
   /** The pods to which policies can apply. */
@@ -62,12 +66,18 @@ interface NamespaceResult {
   readonly selected: ReadonlyMap<Policy, readonly Ip[]>;
   /** The policies that select at least one local pod, with those pods' addresses. */
   readonly active: readonly { readonly policy: Policy; readonly addresses: readonly Ip[] }[];
-  /** Cached nftables set elements, keyed by `NftSetDefinition.podsKey`. */
+  /**
+   * The elements that this namespace's pods contribute to each nftables set, cached by
+   * `NftSetDefinition.podsKey`.
+   */
   readonly elements: Map<
     string,
     { readonly source: NftSetDefinition; readonly elements: Elements }
   >;
-  /** The cached result of `#isolated` for each direction, or null until it is computed. */
+  /**
+   * For ingress and for egress, a map from each isolated pod address to the names of its policy
+   * chains. Each map is null until `#isolated` has computed it.
+   */
   readonly isolated: { [D in Direction]: ReadonlyMap<Ip, string> | null };
 }
 
@@ -77,7 +87,10 @@ interface CachedSet {
 }
 
 const NOTHING: Elements = { 4: [], 6: [] };
-/** Deny-all policy chains for pods that have a bridge port but are unknown to the API server. */
+/**
+ * The chains that block all traffic for a pod that is attached to the bridge but is unknown to the
+ * API server.
+ */
 const DENY_ALL: { readonly [D in Direction]: Chain } = {
   ingress: { kind: 'policy', direction: 'ingress', policy: '(unknown pod)', rules: [] },
   egress: { kind: 'policy', direction: 'egress', policy: '(unknown pod)', rules: [] },
@@ -89,8 +102,8 @@ export class PolicyCompiler {
   readonly #options: CompileOptions;
   readonly #parts = new WeakMap<Policy, { readonly [D in Direction]: CompiledPolicy | null }>();
   /**
-   * Cached results by namespace name. This cache and the caches below keep only the entries that
-   * the last compilation used.
+   * The cached compilation results for each namespace, keyed by namespace name. Like the other
+   * caches in this class, it keeps only the entries that the last compilation used.
    */
   #results = new Map<string, NamespaceResult>();
   #sets = new Map<string, CachedSet>();
@@ -98,8 +111,9 @@ export class PolicyCompiler {
   #podsKeys: ReadonlySet<string> = new Set();
   #groups = new Map<string, Chain>();
   /**
-   * A cache of group chains and their names. A group chain jumps to several policy chains, and is
-   * keyed here by the unsorted list of their names.
+   * A cache of group chains, which are the nftables chains that jump to the chains of all policies
+   * that select a pod. The key is the space-separated list of policy chain names. The value is the
+   * group chain and its name.
    */
   #groupsByKey = new Map<string, readonly [string, Chain]>();
   #newGroups = new Map<string, readonly [string, Chain]>();
@@ -110,8 +124,8 @@ export class PolicyCompiler {
   #selected = new Map<string, readonly string[]>();
   #selectedRevision = -1;
   /**
-   * A cache of the elements of node address sets, keyed by `NftSetDefinition.hash`. It is cleared when any
-   * node changes.
+   * The cached elements of the nftables sets that contain node addresses, keyed by
+   * `NftSetDefinition.hash`. The cache is cleared when any node changes.
    */
   #nodeElementCache = new Map<string, Elements>();
   #nodesRevision = -1;
@@ -131,8 +145,8 @@ export class PolicyCompiler {
     const groups = new Map<string, Chain>();
     const orphanedPorts = this.#orphanedPorts();
     const isolate = (direction: Direction): Map<Ip, string> => {
-      // Key by address rather than by pod. Two pods can briefly share an address between events,
-      // and the policies of both then apply.
+      // Collect the policies for each IP address rather than for each pod. Two pods can briefly
+      // appear to have the same address, and the policies of both pods then apply to it.
       const policiesOf = new Map<Ip, string>();
       for (const result of this.#results.values()) {
         for (const { policy } of result.active) {
@@ -233,8 +247,9 @@ export class PolicyCompiler {
   }
 
   /**
-   * Recomputes the results for a namespace. A namespace may hold thousands of pods that change one
-   * at a time, so cached results are reused unless a changed pod affects them.
+   * Recomputes the compilation results for a namespace that has changed. It reuses every part of
+   * the previous results (`before`) that the changed pods don't affect. This matters because a
+   * namespace may have thousands of pods that change one at a time.
    */
   #result(
     { pods, policies, revision }: NamespaceContent,
@@ -242,7 +257,8 @@ export class PolicyCompiler {
   ): NamespaceResult {
     const subjects = new Map([...pods].filter(([, pod]) => isSubjectToPolicies(pod)));
     const changes = diffPods(before?.pods ?? new Map(), subjects);
-    // Discard the cache if most pods have changed, as they do after a relist.
+    // Don't reuse the previous results if more than half of the pods have changed. This happens
+    // when all pods are listed again from the API server.
     const cached = changes.length > subjects.size / 2 ? undefined : before;
     const isSame = (contribution: (pod: Pod) => readonly string[]): boolean =>
       changes.every((pair) => {
@@ -291,7 +307,8 @@ export class PolicyCompiler {
   }
 
   /**
-   * Maps each isolated address in a namespace to the space-separated names of its policy chains.
+   * Returns a map from the address of each isolated local pod in a namespace to the policies that
+   * apply to it. Each value is a space-separated list of nftables chain names, one for each policy.
    */
   #isolated(result: NamespaceResult, direction: Direction): ReadonlyMap<Ip, string> {
     const known = result.isolated[direction];
@@ -318,8 +335,9 @@ export class PolicyCompiler {
   ): Map<Ip, string> {
     const map = new Map<Ip, string>();
     for (const [address, policies] of policiesOf) {
-      // Look up the group chain by the unsorted list of policies first. Policies nearly always
-      // arrive in the same order, so this usually avoids sorting.
+      // Find the nftables chain for this combination of policies. The cache is keyed by the
+      // unsorted list of policies, which is nearly always in the same order. The list only has to
+      // be sorted and hashed on a cache miss.
       const known = this.#newGroups.get(policies) ?? this.#groupsByKey.get(policies);
       const group = known ?? this.#newGroup(direction, policies.split(' '));
       this.#newGroups.set(policies, group);
@@ -434,8 +452,9 @@ const isolationAddresses = ({ addresses, interfaces }: Pod): readonly Ip[] =>
     : [...addresses, ...interfaces.map(({ linkLocal }) => linkLocal)];
 
 /**
- * Reports whether any packet to or from a local address could be denied. Returns false if one of
- * the policies for the address allows all traffic.
+ * Reports whether network policies can deny any traffic for a local pod address in the given
+ * direction. Returns false if no policy selects the pod, or if one of its policies allows all
+ * traffic.
  */
 function mayBeDenied(
   { chains, ...groups }: IsolationMaps,
@@ -451,8 +470,8 @@ function mayBeDenied(
 }
 
 /**
- * A cache of `allowsAll` results. Chains are immutable, and scanning one with thousands of rules is
- * slow.
+ * Caches the result of `allowsAll` for each chain, because scanning a chain with thousands of rules
+ * is slow. Chains are immutable, so the results never become stale.
  */
 const openChains = new WeakMap<Chain, boolean>();
 

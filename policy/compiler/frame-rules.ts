@@ -1,14 +1,16 @@
 /**
- * Renders the bridge-family table, which filters frames that `inet weave-npc` cannot classify by
- * address: non-IP protocols, multicast, broadcast, and packets sent to an address that the
- * receiving pod does not own. Such frames are dropped only for isolated pods. Well-formed ARP and
- * neighbour discovery always pass, and IGMP and MLD reports may reach only the router.
+ * Renders the nftables table in the bridge family. The main table, `inet weave-npc`, identifies
+ * pods by IP address, so it cannot filter non-IP protocols, multicast, broadcast, or packets for an
+ * address that the receiving pod does not own. The bridge table filters those frames by bridge
+ * port.
  *
- *   forward:  from a pod isolated for egress    IP is left to the inet table, the rest is dropped
- *             to a pod isolated for ingress     likewise, but only for the pod's own addresses
+ * Frames are dropped only for pods that a policy isolates:
  *
- * Nearly all frames are IPv4, so they are matched first, with one set lookup for an isolated pod.
- * The router supplies the mapping from ports to pods.
+ *    From a pod isolated for egress, IP packets are left to the inet table and the rest is dropped.
+ *    To a pod isolated for ingress, the same applies, but only to packets for the pod's addresses.
+ *
+ * Well-formed ARP and neighbour discovery always pass. IGMP and MLD reports may reach only the
+ * Weave Net router. Nearly all frames are IPv4, so they are matched first.
  */
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { FAMILIES } from '../../core/ip.js';
@@ -22,8 +24,9 @@ const ARP =
   'meta length <= 46 return';
 
 /**
- * nftables matches for multicast membership reports: IGMP, and the MLD types of RFC 2710 and RFC
- * 3810. They use numbers because `nft` needs /etc/protocols to resolve names.
+ * The nftables expressions that match multicast membership reports: IGMP for IPv4, and MLD (RFC
+ * 2710 and RFC 3810) for IPv6. IGMP is given by its protocol number, because `nft` can resolve the
+ * name only if /etc/protocols exists.
  */
 export const MULTICAST_REPORT_MATCHES = {
   ipv4: 'ip daddr 224.0.0.0/4 ip protocol 2',
@@ -31,26 +34,30 @@ export const MULTICAST_REPORT_MATCHES = {
 } as const;
 
 /**
- * Deletes the bridge table. Adding it first makes the deletion succeed even if it does not exist.
+ * An nft script that deletes the bridge table. It adds the table first, so that the deletion
+ * succeeds even if the table does not exist.
  */
 export const DELETE_BRIDGE_TABLE_SCRIPT = `add table ${TABLE}\ndelete table ${TABLE}`;
 
-/** Runs after br_netfilter (priority 0), which passes bridged packets through the `inet` table. */
+/**
+ * The hook declaration of the bridge table's `forward` chain. Priority 10 makes the chain run after
+ * br_netfilter (priority 0), which passes bridged packets through the `inet` table.
+ */
 const FORWARD = 'type filter hook forward priority 10; policy accept;';
 
 function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly string[]>> {
   return {
-    // Drop oversized neighbour discovery packets and those with extension headers, which could
-    // smuggle data.
+    // Allow only small neighbour discovery packets without extension headers. An isolated pod could
+    // use larger packets to send data past its policies.
     neighbours: ['ip6 nexthdr icmpv6 ip6 hoplimit 255 ip6 length <= 64 return', 'drop'],
-    // Deliver IGMP and MLD membership reports only to the router. Otherwise, isolated pods could
-    // use the reports as a covert channel.
+    // Deliver IGMP and MLD membership reports only to the Weave Net router's own bridge ports.
+    // Otherwise, isolated pods could use the reports as a covert channel to other pods.
     reports: [`oifname "${INTERFACE_PREFIX}-*" accept`, 'drop'],
     'from-isolated': [
       `${MULTICAST_REPORT_MATCHES.ipv6} goto reports`,
       'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
-      // The inet table identifies pods by source address, so it cannot filter packets sent from
-      // `::`.
+      // Leave IPv6 packets to the `inet` table, unless their source address is `::`. That table
+      // identifies the sending pod by its source address, so such packets would bypass it.
       'ether type ip6 ip6 saddr != :: return',
       ARP,
       'drop',
@@ -93,8 +100,8 @@ function frameSets({
 }
 
 /**
- * Reports whether the bridge table is needed. It is omitted while no port is isolated, because it
- * adds a cost to every frame.
+ * Reports whether the nftables bridge table is needed, which is the case if a policy isolates at
+ * least one local pod. The table is not installed otherwise, because it slows down every frame.
  */
 export const needsBridgeFilterTable = (
   ports: BridgePortFilterSets | null,
@@ -102,8 +109,9 @@ export const needsBridgeFilterTable = (
   ports !== null && ports.isolated.ingress.size + ports.isolated.egress.size > 0;
 
 /**
- * Renders the nft commands that recreate the bridge table. Returns no commands if bridge ports are
- * not tracked, because the kernel may not support the nftables bridge family.
+ * Returns the nft commands that delete and recreate the bridge table. If the router does not track
+ * pod bridge ports, it returns no commands at all, because the kernel may not support the nftables
+ * bridge family.
  */
 export function renderBridgeFilterTable({ ports, allowMulticast }: Ruleset): string[] {
   if (ports === null) return [];
@@ -143,7 +151,10 @@ export function renderBridgeFilterChange(
   return [DELETE_BRIDGE_TABLE_SCRIPT, ...newTable(after, allowMulticast)];
 }
 
-/** Renders the set updates between two states. A null `before` means that the sets are empty. */
+/**
+ * Returns the nft commands that change the elements of the bridge table's sets from `before` to
+ * `after`. If `before` is null, the sets are assumed to be empty.
+ */
 function elementChanges(
   before: BridgePortFilterSets | null,
   after: BridgePortFilterSets,

@@ -19,17 +19,21 @@ export interface ContainerPort {
 export interface PodPort {
   readonly name: string;
   /**
-   * The pod's runtime UID or `NAMESPACE/NAME`. If empty, the pod can be identified only by its
-   * addresses.
+   * The pod that owns this bridge port, identified by its UID in the container runtime or by
+   * `NAMESPACE/NAME`. If this is empty, the port is matched to a pod by IP address.
    */
   readonly pod: string;
   readonly addresses: readonly Ip[];
   /**
-   * The pod's IPv6 link-local address. Policies never match it as a peer address, because other
-   * nodes don't know it.
+   * The pod's IPv6 link-local address. Traffic to and from this address is filtered like the pod's
+   * other traffic. Pod selectors in policy rules never match it, because other nodes don't know the
+   * address.
    */
   readonly linkLocal: Ip;
-  /** Whether the port is still blocked, waiting for its pod's rules to be applied. */
+  /**
+   * Whether the bridge port is still blocked. A new pod's port stays blocked until the network
+   * policies for that pod have been applied.
+   */
   readonly isClosed: boolean;
 }
 
@@ -51,7 +55,9 @@ export interface Pod {
   readonly node: string;
   /** The pod's named container ports. */
   readonly ports: readonly ContainerPort[];
-  /** The pod's ports on this node's bridge. Empty for pods on other nodes. */
+  /**
+   * The bridge ports through which the pod is attached on this node. Empty for pods on other nodes.
+   */
   readonly interfaces: readonly PodPort[];
 }
 
@@ -86,7 +92,10 @@ export interface LabelRequirement {
 export interface LabelSelector {
   /** Requirements that must all be met. An empty list selects everything. */
   readonly requirements: readonly LabelRequirement[];
-  /** A canonical string, which is the same for selectors with the same requirements. */
+  /**
+   * A canonical string form of the selector, for use as a cache key. Selectors with the same
+   * requirements have the same key.
+   */
   readonly key: string;
 }
 
@@ -119,8 +128,8 @@ export interface Policy {
   readonly uid: string;
   readonly pods: LabelSelector;
   /**
-   * The allow rules for this direction, or null if the policy does not isolate pods in this
-   * direction.
+   * The rules for the traffic that the policy allows into the selected pods. Null if the policy
+   * does not restrict ingress. `egress` is the equivalent for outgoing traffic.
    */
   readonly ingress: readonly PolicyRule[] | null;
   readonly egress: readonly PolicyRule[] | null;

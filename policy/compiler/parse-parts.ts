@@ -13,7 +13,10 @@ export type Parsed<T> =
     }
   | {
       readonly ok: false;
-      /** The object's `namespace/name`, as far as it could be parsed. */
+      /**
+       * The `namespace/name` of the invalid object, or `(unnamed)` if even its name could not be
+       * parsed.
+       */
       readonly name: string;
       readonly reason: string;
       readonly code: ParseCode;
@@ -36,8 +39,8 @@ export class ObjectParseError extends Error {
 }
 
 /**
- * Maximum number of items in any list in an object. The API server's 1.5 MB object limit allows far
- * fewer in practice.
+ * Maximum length of any array in a Kubernetes object. Real objects stay well below this limit,
+ * because the API server limits each object to 1.5 MB.
  */
 const MAX_ITEMS = 100_000;
 

@@ -74,8 +74,9 @@ const podSchema = z.object({
       phase: shortStringSchema.nullish(),
       podIP: shortStringSchema.nullish(),
       podIPs: boundedListSchema(z.object({ ip: shortStringSchema.nullish() })),
-      // Keep only the status condition for the second network. The other conditions are unused and
-      // would double the memory needed for each pod.
+      // Keep only the `weave.works/network` condition, which lists the pod's addresses when Weave
+      // Net is a secondary network. The other conditions are unused and would double the memory
+      // needed for each pod.
       conditions: boundedListSchema(conditionSchema).transform((all) =>
         all?.filter(({ type }) => type === POD_NETWORK_ANNOTATION),
       ),
@@ -138,8 +139,8 @@ export const trimPod = (raw: unknown): unknown => podSchema.safeParse(raw).data 
 export const trimNode = (raw: unknown): unknown => nodeSchema.safeParse(raw).data ?? raw;
 
 /**
- * Parses a Node. Nodes publish only their bridge's IPv4 address, so the IPv6 address is derived
- * from it.
+ * Parses a Kubernetes Node object. A node's annotation contains only the IPv4 address of its
+ * bridge, so the bridge's IPv6 address is computed with `derivedIpv6`.
  */
 export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> {
   return tryParseObject(raw, (warnings) => {
@@ -163,7 +164,10 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> 
 export const parsePod = (raw: unknown): Parsed<Pod> =>
   parsePodWith(raw, ({ status }) => [status?.podIP, ...(status?.podIPs ?? []).map(({ ip }) => ip)]);
 
-/** Parses a Pod, using its addresses on the second network instead of its primary addresses. */
+/**
+ * Parses a Pod for use when Weave Net is a secondary pod network. The pod's addresses are read from
+ * its `weave.works/network` status condition instead of from `status.podIPs`.
+ */
 export const parseSecondNetworkPod = (raw: unknown): Parsed<Pod> =>
   parsePodWith(raw, ({ status }) =>
     parsePodInterfaces(status?.conditions ?? []).flatMap(({ ips }) => ips),
@@ -214,8 +218,8 @@ export function parseNamespace(raw: unknown): Parsed<Namespace> {
   return tryParseObject(raw, () => {
     const { metadata: meta } = namespaceSchema.parse(raw);
     const all = new Map(Object.entries(meta.labels ?? {}));
-    // The API server adds this label automatically since Kubernetes 1.21, and policies may rely on
-    // it.
+    // Add the label that contains the namespace's name if it is missing. Kubernetes 1.21 and later
+    // set this label automatically, and network policies often rely on it.
     if (!all.has('kubernetes.io/metadata.name')) all.set('kubernetes.io/metadata.name', meta.name);
     const isTerminating = (meta.deletionTimestamp ?? '') !== '';
     const version = parseResourceVersion(meta.resourceVersion);
@@ -224,8 +228,9 @@ export function parseNamespace(raw: unknown): Parsed<Namespace> {
 }
 
 /**
- * Parses a `resourceVersion`, or returns 0 if it is not numeric. Versions are comparable across
- * kinds that are stored in the same etcd.
+ * Converts a Kubernetes `resourceVersion` to a number, or returns 0 if it is not numeric. The
+ * numbers show the order of changes, even for different resource types, provided that they are
+ * stored in the same etcd.
  */
 export const parseResourceVersion = (text: unknown): number =>
   typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;
@@ -271,8 +276,9 @@ const policyNetworks = (raw: unknown): readonly string[] =>
     .filter((name) => name !== '');
 
 /**
- * Reports whether a `MultiNetworkPolicy` applies to the Weave Net network. Also returns true for a
- * policy that names no network, so that the policy is reported as invalid.
+ * Reports whether a `MultiNetworkPolicy` applies to the Weave Net network. It also returns true if
+ * the policy names no network at all. Such a policy is then reported as invalid by
+ * `parseMultiPolicy` instead of being silently ignored.
  */
 export function isForSecondNetwork(raw: unknown): boolean {
   const networks = policyNetworks(raw);
@@ -313,8 +319,9 @@ interface RuleContext {
 }
 
 /**
- * Parses one ingress or egress rule. Returns an empty array if the rule can allow nothing, or is
- * too large.
+ * Parses one ingress or egress rule of a network policy, and returns it as a one-element array.
+ * Returns an empty array if all of the rule's peers or all of its ports are invalid, or if the rule
+ * exceeds MAX_RULE_SIZE.
  */
 function rule(
   rawPeers: z.infer<typeof peerSchema>[] | null | undefined,
@@ -330,8 +337,8 @@ function rule(
   const ports = parseValidItems(rawPorts ?? [], port, 'port', context);
   if (peers?.length === 0 || ports?.length === 0) return [];
   const parts = (peers ?? []).map((one) => (one.kind === 'block' ? 1 + one.except.length : 1));
-  // For each protocol, all numeric ports compile to one nftables match, and all named ports compile
-  // to a second match.
+  // Count the nftables port matches that this rule needs. Each protocol needs one match for all of
+  // its port numbers, and another for all of its named ports.
   const kinds = new Set(ports?.map(({ protocol, port }) => `${protocol} ${typeof port}`));
   const size = parts.reduce((sum, count) => sum + count, 0) * Math.max(kinds.size, 1);
   if (size <= MAX_RULE_SIZE) return [{ peers, ports }];
@@ -341,9 +348,11 @@ function rule(
 }
 
 /**
- * Parses a rule's peers or ports, skipping invalid items with a warning. Rejecting the whole policy
- * instead would leave its pods unprotected. Returns null for an empty list, which matches
- * everything.
+ * Parses the list of peers or ports in a network policy rule. Returns null if the list is empty,
+ * which in Kubernetes means "match everything".
+ *
+ * An invalid item is skipped with a warning. The policy as a whole is not rejected, because that
+ * would leave its pods unprotected.
  */
 function parseValidItems<Raw, T>(
   items: readonly Raw[],

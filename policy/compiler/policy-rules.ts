@@ -35,19 +35,29 @@ export const NODE_SET_NAME_PREFIX = 'nodes';
 export const hashForNftName = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, 20);
 
-/** Describes how to compute the elements of a pair of sets, one for each IP family. */
+/**
+ * Describes how to compute the elements of an nftables set from the cluster's pods or nodes. Each
+ * definition produces two sets, one for IPv4 and one for IPv6.
+ */
 export interface NftSetDefinition {
   readonly hash: string;
   readonly type: NamedSet['type'];
-  /** The namespaces to search: a single name, a label selector, or null for all namespaces. */
+  /**
+   * The namespaces whose pods can be in the set. The value is a namespace name, a label selector
+   * for namespaces, or null for all namespaces.
+   */
   readonly namespaces: string | LabelSelector | null;
   /**
-   * A cache key, which is the same for sources that select the same elements within a namespace.
+   * The key under which the set's elements are cached for each namespace. Two definitions have the
+   * same key if they select the same pods within a namespace.
    */
   readonly podsKey: string;
   nameOf(family: Family): string;
   elementsOf(pod: Pod, family: Family): readonly string[];
-  /** If defined, the set holds the bridge addresses of nodes instead of pod addresses. */
+  /**
+   * Returns the set elements for a node. This method is defined only for sets that contain the
+   * bridge addresses of nodes rather than pod addresses.
+   */
   elementsOfNode?(node: Node, family: Family): readonly string[];
 }
 
@@ -82,7 +92,8 @@ export function compilePolicy(policy: Policy, direction: Direction): CompiledPol
 }
 
 /**
- * Compiles one ingress or egress rule, and records the sets that it uses in `sources`.
+ * Compiles one ingress or egress rule of a network policy into nftables rules. The definitions of
+ * the nftables sets that those rules need are added to `sources`.
  * @param namespace The policy's namespace, which applies to peers without a namespace selector.
  */
 export function compilePolicyRule(
@@ -108,8 +119,9 @@ function combine(
   sources: Map<string, NftSetDefinition>,
 ): Rule[] {
   if (names === null || protocol === null) return [{ ...peer, protocol, ports, endpoints: null }];
-  // Each destination pod defines its own named ports, so build a set of address and port pairs from
-  // all pods.
+  // The same port name can stand for a different number in each pod. Named ports are therefore
+  // matched against a set that contains the IP address and port number for every pod that defines
+  // the name.
   const hash = hashForNftName(`${protocol} ${names.join(' ')}`);
   const wanted = new Set(names);
   const source: NftSetDefinition = {
@@ -169,9 +181,9 @@ type Block = PolicyPeer & { readonly kind: 'block' };
 const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
 
 /**
- * Extends a rule's ipBlocks to the bridge addresses of the nodes that they contain. Host-network
- * traffic from another node has that node's bridge address as its source, but administrators write
- * ipBlocks with node addresses.
+ * Returns additional matches so that an ipBlock that contains a node's IP address also matches that
+ * node's bridge address. Administrators refer to nodes by their node IP addresses. However, traffic
+ * from a node to a pod on another node has the bridge address as its source.
  */
 function matchNodes(
   peers: readonly PolicyPeer[],
@@ -187,9 +199,9 @@ function matchNodes(
 }
 
 /**
- * Registers an nftables set of node bridge addresses, and returns the set's name. A node is
- * included if its node IP address is in one of the ipBlocks. All ipBlocks must be in the given IP
- * family.
+ * Defines an nftables set that contains the bridge address of every node whose node IP address is
+ * in one of the given ipBlocks. The definition is added to `sources`, and the set's name is
+ * returned. All ipBlocks must belong to `family`.
  */
 function nodeSet(
   family: Family,
@@ -255,9 +267,9 @@ function mergeRanges(ranges: readonly (readonly [number, number])[]): [number, n
 }
 
 /**
- * Normalises the `except` list of an ipBlock, which may have tens of thousands of entries. Removes
- * entries that are outside the block or nested in another entry, because nftables requires disjoint
- * intervals. Returns null if an entry covers the whole block.
+ * Simplifies the `except` list of an ipBlock into non-overlapping CIDRs, as nftables requires. It
+ * removes entries that are outside the ipBlock or inside another entry. Returns null if an entry
+ * covers the whole ipBlock, which then matches nothing.
  */
 function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null {
   const [first, last] = getCidrBounds(cidr);

@@ -40,7 +40,8 @@ export interface VerdictMap {
 }
 
 /**
- * Returns the verdict maps for each direction and IP family. `entries` is not filtered by family.
+ * Returns the four nftables verdict maps: ingress and egress, each for IPv4 and IPv6. The `entries`
+ * of each map contain the addresses of both IP families, so the caller must filter them.
  */
 function verdictMaps(ruleset: Ruleset): VerdictMap[] {
   return (['ingress', 'egress'] as const).flatMap((direction) =>
@@ -51,8 +52,9 @@ function verdictMaps(ruleset: Ruleset): VerdictMap[] {
 const HAIRPIN_SET = 'self';
 
 /**
- * Returns sets that hold `ADDRESS . ADDRESS` for each isolated pod, because a pod may always reach
- * itself. Such hairpin traffic occurs when a Service picks the sending pod as its backend.
+ * Returns the nftables sets that let an isolated pod connect to itself, one set for each IP family.
+ * Each element has the pod's address as both source and destination. Such hairpin traffic occurs
+ * when a Service picks the sending pod as its backend.
  */
 function hairpinSets(
   ruleset: Ruleset,
@@ -134,13 +136,19 @@ const text = (lines: readonly string[]): string =>
 const ruleLines = (chain: string, rules: readonly string[]): string[] =>
   rules.map((body) => `add rule ${TABLE} ${chain} ${body}`);
 
-/** The hook priority: after Service DNAT (-100), and before ordinary filter chains (0). */
+/**
+ * The netfilter priority of the network policy chains. They run after the DNAT for Kubernetes
+ * Services (-100), and before ordinary filter chains (0).
+ */
 export const HOOK_PRIORITY = -5;
 
 /**
- * Reports whether the base chains must be attached to netfilter hooks. Hooks are needed only while
- * a packet could be denied. Unhooked chains keep their rules, because a `ct` rule keeps conntrack
- * enabled. Existing connections are therefore still tracked when the first policy is applied.
+ * Reports whether the network policy chains must be attached to netfilter hooks. They are attached
+ * only during startup, or while a policy isolates a local pod.
+ *
+ * Detached chains keep their rules, because the presence of a `ct` rule keeps connection tracking
+ * enabled. Connections that are already open are therefore recognised when the first policy is
+ * applied.
  */
 const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
   closedBridge !== null || ingress.size + egress.size > 0;
@@ -159,10 +167,12 @@ function hookClause(chain: string, ruleset: Ruleset): string {
 }
 
 /**
- * Returns the chains that every ruleset has. A single `forward` chain checks both directions,
- * because a second hook would double the per-packet cost. An egress policy therefore cannot use
- * `accept`, which would skip ingress. Instead it tags the packet in the priority field, which pod
- * traffic doesn't use.
+ * Returns the nftables chains that exist regardless of which policies are defined, with their
+ * rules.
+ *
+ * A single `forward` chain checks egress and then ingress, because a second hook would double the
+ * per-packet cost. An egress policy therefore cannot use `accept`, because that would skip the
+ * ingress check. Instead, it tags an allowed packet by setting the packet's priority field.
  */
 export function buildStaticChains(ruleset: Ruleset): Readonly<
   Record<'forward' | Direction, readonly string[]>
@@ -178,7 +188,8 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
     `ip6 saddr . ip6 daddr @${HAIRPIN_SET}6 accept`,
     ...(allowMulticast ? ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'] : []),
     // Allow IGMP and MLD reports, which an isolated pod needs in order to receive multicast. The
-    // bridge table ensures that only the router sees them.
+    // nftables bridge table ensures that the reports reach only the Weave Net router, and no other
+    // pod.
     ...(ports === null
       ? []
       : Object.values(MULTICAST_REPORT_MATCHES).map((match) => `${match} accept`)),
@@ -186,8 +197,8 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
     'jump ingress',
   ];
   const egress = [
-    // Clear the "allowed by egress policy" tag first, in case other software has set the same
-    // packet priority.
+    // Egress policies tag allowed packets with a special value in the priority field. Clear that
+    // value first, in case other software has set it.
     `${IS_ALLOWED} ${CLEAR_MARK}`,
     'ip saddr vmap @egress4',
     'ip6 saddr vmap @egress6',
@@ -202,7 +213,8 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
 
 const OWN_PACKETS: { readonly [O in LocalPacketMatch]: string } = {
   addresses: 'fib saddr type local accept',
-  // This matches every UID, so it accepts any packet that has a local socket.
+  // Accept any packet that was sent from a local socket. The comparison is true for every valid
+  // UID, and fails only if the packet has no socket.
   sockets: 'meta skuid != 4294967295 accept',
 };
 
@@ -219,8 +231,9 @@ export const FIB_SUPPORT_PROBE = [
 ].join('\n');
 
 /**
- * The packet priority value that tags a packet as allowed by an egress policy. A pod cannot forge
- * the tag: no TOS value maps to it, and the veth resets the priority to zero.
+ * The value that an egress policy writes to a packet's priority field to mark the packet as
+ * allowed. A pod cannot forge this value. The kernel never derives it from a TOS field, and resets
+ * the priority when a packet crosses a veth pair.
  */
 const ALLOWED = '574e:4e50';
 const IS_ALLOWED = `meta priority ${ALLOWED}`;
@@ -251,7 +264,8 @@ function changeLines(before: Ruleset, after: Ruleset): string[] {
   for (const [at, map] of verdictMaps(after).entries()) lines.push(...mapChange(map, old[at]));
   lines.push(...hairpinSetChange(isolatedAddresses(before), isolatedAddresses(after)));
   const gone = [...before.chains].filter(([name]) => !after.chains.has(name));
-  // Delete group chains first, because they refer to policy chains.
+  // Delete the chains that combine several policies before the chains of individual policies.
+  // nftables cannot delete a chain while another chain still jumps to it.
   gone.sort(([, a], [, b]) => Number(a.kind === 'policy') - Number(b.kind === 'policy'));
   for (const [name] of gone) lines.push(`flush chain ${TABLE} ${name}`);
   for (const [name] of gone) lines.push(`delete chain ${TABLE} ${name}`);
@@ -273,8 +287,8 @@ function setChange(name: string, before: NamedSet | undefined, after: NamedSet):
 }
 
 /**
- * Renders the changes to the hairpin sets. Only changed addresses are formatted, because thousands
- * may stay the same.
+ * Returns the nft commands that update the sets which let isolated pods connect to themselves.
+ * `before` and `after` are the old and new addresses of the isolated pods.
  */
 function hairpinSetChange(before: ReadonlySet<Ip>, after: ReadonlySet<Ip>): string[] {
   const gone = [...before].filter((address) => !after.has(address));
@@ -315,7 +329,11 @@ function mapChange(after: VerdictMap, before: VerdictMap | undefined): string[] 
   return lines;
 }
 
-/** Renders the rules of a group chain or policy chain. */
+/**
+ * Returns the nftables rules for a chain. A `policy` chain contains the allow rules of one network
+ * policy. A `group` chain jumps to several policy chains, and logs and drops the packet if none of
+ * them allows it.
+ */
 export function renderChainRules(chain: Chain): string[] {
   const { kind, direction } = chain;
   const allow = ALLOW[direction];
@@ -334,8 +352,8 @@ function ruleBody(rule: Rule, direction: Direction, verdict: string): string {
   if (peer?.kind === 'set') parts.push(`${field} @${peer.set}`);
   if (peer?.kind === 'block') {
     parts.push(
-      // Match a /0 prefix by IP family. nft would optimise the address match away, and the rule
-      // would then match both families.
+      // For a /0 prefix, match the IP family instead of the address. nft removes an address match
+      // with a /0 prefix, and the rule would then match both IPv4 and IPv6.
       peer.cidr.prefixLength === 0
         ? `meta nfproto ipv${family === 6 ? 6 : 4}`
         : `${field} ${formatCidr(peer.cidr)}`,

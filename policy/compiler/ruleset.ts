@@ -17,7 +17,10 @@ export const DIRECTIONS: readonly Direction[] = ['ingress', 'egress'];
 
 export interface NamedSet {
   readonly family: Family;
-  /** The element type. The elements of an `endpoint` set are `ADDRESS . PORT`. */
+  /**
+   * The type of the set's elements. An `address` set contains IP addresses. An `endpoint` set
+   * contains IP addresses with ports, in the nftables syntax `ADDRESS . PORT`.
+   */
   readonly type: 'address' | 'endpoint';
   readonly elements: ReadonlySet<string>;
 }
@@ -33,8 +36,9 @@ export interface Rule {
         readonly cidr: Cidr;
         readonly except: readonly Cidr[];
         /**
-         * The name of the set that holds the bridge addresses of the nodes in `except`, or null if
-         * there are no exceptions.
+         * The name of the nftables set that contains the bridge addresses of the nodes whose node
+         * IP address is in `except`. These addresses are excluded from the match too. Null if
+         * `except` is empty.
          */
         readonly exceptNodes: string | null;
       }
@@ -42,7 +46,10 @@ export interface Rule {
   readonly protocol: Protocol | null;
   /** Inclusive port ranges, sorted and disjoint. */
   readonly ports: readonly (readonly [number, number])[] | null;
-  /** For named ports, the name of the set that must contain the destination address and port. */
+  /**
+   * The name of an nftables set that must contain the packet's destination address and port. It is
+   * used to match named container ports, and is null if the rule has no named ports.
+   */
   readonly endpoints: string | null;
 }
 
@@ -57,48 +64,62 @@ export type Chain =
     };
 
 /**
- * The set elements for filtering by bridge port; see frame-rules.ts. Port names are already quoted
- * for nftables.
+ * The contents of the nftables sets that frame-rules.ts uses to filter frames by bridge port. The
+ * interface names in these sets are already quoted for nftables.
  */
 export interface BridgePortFilterSets {
   /** The bridge ports of the isolated local pods, by direction. */
   readonly isolated: { readonly [D in Direction]: ReadonlySet<string> };
   /**
-   * `PORT . ADDRESS` pairs, which list the destination addresses that each ingress-isolated port
-   * may receive.
+   * The IP addresses of the pods that are isolated for ingress, by IP family. Each element has the
+   * form `"BRIDGE_PORT" . ADDRESS`. Unicast packets to any other address are not delivered to these
+   * bridge ports.
    */
   readonly own: { readonly [F in Family]: ReadonlySet<string> };
 }
 
 /**
- * The method for identifying packets that the node itself sends. `sockets` is the fallback for
- * kernels without the nftables `fib` expression. It misses traffic that the kernel generates, such
- * as NFS.
+ * The way in which nftables rules recognise packets that the node itself sends. `addresses` checks
+ * for a local source address, which requires the nftables `fib` expression. `sockets` is the
+ * fallback, and checks for a local socket. It does not recognise traffic that the kernel generates,
+ * such as NFS.
  */
 export type LocalPacketMatch = 'addresses' | 'sockets';
 
 export interface Ruleset {
   readonly allowMulticast: boolean;
   /**
-   * The method for exempting the node's own packets from filtering in the output hook, or null if
-   * IPVS is not loaded. The output hook is filtered because IPVS sends Service traffic through it
-   * instead of through the forward hook. The compiler leaves this field null, and its caller sets
-   * it.
+   * How to recognise the node's own packets in the netfilter output hook, so that they are not
+   * filtered. Null if the output hook is not used.
+   *
+   * The hook is needed only if IPVS is loaded, because IPVS sends pods' Service traffic through it
+   * instead of the forward hook. `PolicyCompiler` always returns null here, and `PolicyService`
+   * fills in the value.
    */
   readonly ownPackets: LocalPacketMatch | null;
   /**
-   * The name of the bridge while new connections to it are being dropped during startup. Null once
-   * the cluster state is known.
+   * During startup, the name of the bridge. All new connections to pods on that bridge are dropped,
+   * because their policies are not known yet. Null once the policies have been loaded from the API
+   * server.
    */
   readonly closedBridge: string | null;
   readonly sets: ReadonlyMap<string, NamedSet>;
   readonly chains: ReadonlyMap<string, Chain>;
-  /** Maps each isolated local pod address to its group chain. */
+  /**
+   * Maps the address of each local pod that is isolated for ingress to the name of the nftables
+   * chain that checks its policies. `egress` is the equivalent for outgoing traffic.
+   */
   readonly ingress: ReadonlyMap<Ip, string>;
   readonly egress: ReadonlyMap<Ip, string>;
-  /** The rules for filtering by bridge port, or null if the router does not track ports. */
+  /**
+   * The contents of the nftables sets for filtering frames by bridge port. Null if the router does
+   * not track which pod owns each port.
+   */
   readonly ports: BridgePortFilterSets | null;
-  /** The blocked bridge ports that can be unblocked once this ruleset has been applied. */
+  /**
+   * The bridge ports of new pods that are still blocked, and whose policies this ruleset covers.
+   * The caller should unblock these ports after applying the ruleset.
+   */
   readonly toOpen: readonly PodPort[];
 }
 

@@ -20,9 +20,15 @@ import type { Parsed } from '../compiler/parse-parts.js';
 
 interface ObjectSource<T> extends Pick<WatchedResource, 'path' | 'isOptional'> {
   readonly parse: (raw: unknown, ipv6Mapping: Ipv6Mapping) => Parsed<T>;
-  /** Strips unused fields to save memory. It is set for kinds with many large objects. */
+  /**
+   * Removes the unused fields from a Kubernetes object to save memory. It is provided only for pods
+   * and nodes, which are large and numerous.
+   */
   readonly trim?: (raw: unknown) => unknown;
-  /** Reports whether an object is relevant. By default, all objects are. */
+  /**
+   * Reports whether a Kubernetes object is relevant to Weave Net. Other objects are ignored. If
+   * this function is omitted, all objects are relevant.
+   */
   readonly concerns?: (raw: unknown) => boolean;
 }
 

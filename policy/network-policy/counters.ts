@@ -8,8 +8,9 @@ export const ENFORCEMENT_DELAY_BUCKETS_SECONDS = [
   0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10,
 ] as const;
 /**
- * Maximum number of distinct error codes to count. The codes come from external programs, so their
- * number is not otherwise limited. Additional codes are counted as `other`.
+ * Maximum number of distinct error codes that get their own failure counter. Failures with any
+ * further code are counted under `other`. A limit is needed because the codes come from external
+ * programs.
  */
 const MAX_CODES = 64;
 const OTHER_CODE = 'other';
@@ -56,7 +57,11 @@ export class NetworkPolicyCounters {
     return this.#failures;
   }
 
-  /** Returns the delay histogram. `counts` has one entry per bucket, plus one for larger delays. */
+  /**
+   * Returns the histogram of the time from a cluster change until its rules were applied. `counts`
+   * has one entry for each bucket in ENFORCEMENT_DELAY_BUCKETS_SECONDS, plus a last entry for
+   * longer delays. `sum` is in seconds.
+   */
   delays(): { readonly counts: readonly number[]; readonly sum: number } {
     return { counts: this.#delays, sum: this.#delaySum };
   }

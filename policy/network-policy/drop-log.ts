@@ -16,9 +16,15 @@ export interface DroppedFlowDetails {
    */
   readonly from: string | null;
   readonly to: string | null;
-  /** `ingress` or `egress`, or null if the log prefix names neither. */
+  /**
+   * The direction in which a network policy dropped the packet: `ingress` or `egress`. Null if the
+   * direction is unknown.
+   */
   readonly direction: string | null;
-  /** The policies that isolate the pod in that direction, as `namespace/policy`. */
+  /**
+   * The network policies that apply to the pod whose traffic was dropped, each as
+   * `namespace/policy`. Only policies for the direction of the drop are listed.
+   */
   readonly policies: readonly string[];
 }
 
@@ -57,7 +63,10 @@ const isLinkLocalIcmpv6 = ({ protocol, destination }: PacketFlow): boolean =>
 export class DropLog {
   readonly #deps: DropLogDeps;
   readonly #bucket: TokenBucket;
-  /** The rate-limit state of each flow. BOUNDED by MAX_FLOWS; the oldest entry is evicted first. */
+  /**
+   * For each flow, the earliest time at which it may be logged again, and the number of drops since
+   * it was last logged. BOUNDED by MAX_FLOWS; the oldest entry is evicted first.
+   */
   readonly #flows = new Map<string, { nextMs: number; suppressed: number }>();
   /**
    * Blocked connections by protocol and port. BOUNDED by MAX_SERIES, plus one `other` entry per
@@ -111,8 +120,9 @@ export class DropLog {
   }
 
   /**
-   * Applies the log rate limits to a flow. Returns null if the drop must not be logged. Otherwise,
-   * returns the number of the flow's drops that went unlogged since its last log line.
+   * Decides whether a dropped packet may be logged, given the per-flow and overall rate limits.
+   * Returns null if it may not. Otherwise it returns how many packets of the same flow were dropped
+   * without being logged since the flow's last log line.
    */
   #rateLimit(flow: PacketFlow, nowMs: number): number | null {
     const { protocol, source, destination, destinationPort } = flow;

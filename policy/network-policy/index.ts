@@ -30,21 +30,26 @@ export interface NetworkPoliciesDeps {
 }
 
 /**
- * The network policy feature. `fault` returns the reason why policies are not being enforced, or
- * null. The router reports that it is not ready while there is such a reason.
+ * The router feature that enforces Kubernetes network policies. Its `fault` method returns an error
+ * message while policies are not being enforced, and null otherwise. The router reports that it is
+ * not ready while there is such an error.
  */
 export interface NetworkPolicies
   extends RouterFeature,
     Pick<PolicyService, 'kinds' | 'fault' | 'podAddresses'> {
   /**
-   * Starts enforcement. Call this after `source` has started watching `kinds`, and before pods can
-   * be added.
+   * Starts enforcing network policies. Call this before any pod can be added. The caller must
+   * already be watching the resources listed in `kinds`, and passes that watch as `source`.
    */
   start(source: PolicyClusterWatch): Promise<void>;
   stop(): Promise<void>;
 }
 
-/** Creates the feature. If policies are disabled, removes any leftover rules and returns null. */
+/**
+ * Creates the router feature that enforces Kubernetes network policies. If policies are disabled,
+ * it instead deletes any nftables rules that are left from when they were enabled, and returns
+ * null.
+ */
 export async function createNetworkPolicies(
   { expectNpc, bridge, nickname, allowMulticast, kubernetes }: NetworkPoliciesConfig,
   { env, version, processEnv, host, hostDeps, findEndpoint }: NetworkPoliciesDeps,
@@ -74,8 +79,8 @@ export async function createNetworkPolicies(
 }
 
 /**
- * Deletes the network policy rules left by an earlier run. Otherwise the rules would remain until
- * the next boot, and would apply to new pods that reuse old addresses.
+ * Deletes the network policy rules that an earlier router process left in the kernel. Otherwise
+ * they would remain until the next reboot, and would apply to new pods that reuse old addresses.
  */
 async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
   const exists = nft.listChains(netns.host).some(({ table }) => table === NPC_NFT_TABLE);

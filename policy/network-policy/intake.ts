@@ -31,14 +31,17 @@ const NAMESPACED: ReadonlySet<ClusterObjectKind> = new Set(['pods', 'policies'])
  */
 const MAX_PROBLEMS = 1000;
 /**
- * Maximum number of invalid objects to log for one list response. Additional invalid objects are
- * only counted and shown in the status output.
+ * Maximum number of log lines about invalid Kubernetes objects when processing one full list from
+ * the API server. Further invalid objects are still counted and shown in the status output.
  */
 const MAX_LINES = 50;
 
 export class ClusterObjectIntake {
   readonly #deps: ClusterObjectIntakeDeps;
-  /** Current problems, keyed by kind and object name. BOUNDED by MAX_PROBLEMS. */
+  /**
+   * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
+   * BOUNDED by MAX_PROBLEMS.
+   */
   readonly #problems = new Map<string, ObjectProblem>();
   readonly #failing = new Map<ClusterObjectKind, string>();
 
@@ -115,7 +118,10 @@ export class ClusterObjectIntake {
     });
   }
 
-  /** Records or clears the problem with a parsed object, and returns whether there is one. */
+  /**
+   * Updates the list of invalid Kubernetes objects with the result of parsing one object. Returns
+   * true if the object failed to parse or produced warnings.
+   */
   #recordProblem(
     kind: ClusterObjectKind,
     raw: unknown,

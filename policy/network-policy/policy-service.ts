@@ -96,7 +96,10 @@ export class PolicyService {
   #host: PolicyHostServices | null = null;
   #source: PolicyClusterWatch | null = null;
   #managedTables: ManagedNftTables<Ruleset> | null = null;
-  /** Maps each of the router's pod ports to the compiler's representation of it. */
+  /**
+   * Maps each pod bridge port, as reported by the port security module, to the equivalent object
+   * that is passed to the policy compiler.
+   */
   #ports: ReadonlyMap<PodBridgePort, PolicyPort> = new Map();
   #ownPackets: LocalPacketMatch | null = null;
   /** Whether the cluster's policies have been applied at least once since `start`. */
@@ -172,15 +175,19 @@ export class PolicyService {
     host.network.portSecurity.onPorts = () => this.#updatePorts();
     this.#updatePorts();
     if (this.#cluster.ports === null) {
-      // Delete any bridge table from an earlier run, because its port names may now belong to other
-      // pods. Ignore errors, because some kernels lack the bridge family.
+      // The router isn't tracking pod bridge ports, so delete any nftables bridge table that an
+      // earlier router process left. The port names in that table may now belong to other pods.
+      // Ignore errors, because some kernels don't support bridge tables.
       await host.network.filter.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
     }
     this.#managedTables.start();
     this.#handleChange();
   }
 
-  /** Reads the drop log and checks for IPVS. Call this every second. */
+  /**
+   * Processes the packets that the kernel has logged as dropped, and updates the rules if IPVS has
+   * been loaded or unloaded. Call this every second.
+   */
   async check(): Promise<void> {
     this.#dropWatch.poll();
     if (await this.#checkIpvs()) this.#managedTables?.handleChange();
@@ -199,7 +206,10 @@ export class PolicyService {
     this.#conntrackFlusher.close();
   }
 
-  /** Returns the reason why policies are not being enforced, or null if they are. */
+  /**
+   * Checks whether network policies are being enforced. Returns null if they are, or otherwise a
+   * message that explains why not.
+   */
   fault(): string | null {
     return explainWhyNotEnforcing({ ...this.#state(), lastError: this.#lastError });
   }
@@ -234,7 +244,8 @@ export class PolicyService {
   }
 
   #handleApplied({ closedBridge, toOpen }: Ruleset): void {
-    // Keep new bridge ports blocked while only the startup ruleset is in force.
+    // If this was only the temporary ruleset that is used during startup, the cluster's policies
+    // are not in effect yet. The bridge ports of new pods must then stay blocked.
     if (closedBridge !== null) return;
     if (!this.#isEnforcing) {
       this.#env.log.info('cluster state synced; enforcing network policies');
@@ -259,8 +270,9 @@ export class PolicyService {
   }
 
   /**
-   * Polls for IPVS, because its module can be loaded at any time without notification. Returns
-   * whether its availability has changed.
+   * Checks whether the IPVS kernel module is loaded, and returns true if that has changed since the
+   * last call. Polling is necessary because the module can be loaded at any time without
+   * notification.
    */
   async #checkIpvs(): Promise<boolean> {
     if (this.#host === null) return false;

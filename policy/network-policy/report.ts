@@ -7,9 +7,15 @@ export interface NetworkPolicyReport {
   readonly phase: 'starting' | 'waiting' | 'enforcing';
   /** Whether the rules in the kernel match the current cluster state. */
   readonly settled: boolean;
-  /** The reason why some packets currently bypass the rules, or null if none do. */
+  /**
+   * A message that describes a problem on this host which lets some packets bypass the network
+   * policies. Null if there is no such problem.
+   */
   readonly fault: string | null;
-  /** The number of local pod ports that are blocked until the API server reports their pods. */
+  /**
+   * The number of pods on this node whose bridge port is still blocked. A new pod is blocked until
+   * the API server has reported it and its policies have been applied.
+   */
   readonly closedPorts: number;
   readonly objects: {
     readonly pods: number;
@@ -19,7 +25,10 @@ export interface NetworkPolicyReport {
   };
   readonly api: {
     readonly server: string;
-    /** The kinds whose list or watch is currently failing, each with the reason. */
+    /**
+     * The Kubernetes resource kinds that currently cannot be listed or watched, each with its error
+     * message.
+     */
     readonly failing: readonly { readonly kind: string; readonly reason: string }[];
     readonly failures: number;
   };
@@ -38,7 +47,10 @@ export interface NetworkPolicyReport {
   readonly blocked: readonly BlockedConnectionCount[];
   /** The number of dropped connections that were not logged because of rate limiting. */
   readonly linesSuppressed: number;
-  /** The numbers of NFLOG queue overflows and of malformed NFLOG messages. */
+  /**
+   * Counters for errors in reading the kernel's log of dropped packets (NFLOG). `packets` counts
+   * queue overflows, and `malformed` counts messages that could not be parsed.
+   */
   readonly lost: {
     readonly packets: number;
     readonly malformed: number;
@@ -95,7 +107,10 @@ export function formatNetworkPolicyReport(report: NetworkPolicyReport): string {
   return lines.join('') + heading + shown.map((line) => `  ${line}`).join('');
 }
 
-/** Returns the reason why policies are not being enforced, or null if they are. */
+/**
+ * Checks whether network policies are being enforced. Returns null if they are, or otherwise a
+ * message that explains why not.
+ */
 export function explainWhyNotEnforcing({
   phase,
   fault,
