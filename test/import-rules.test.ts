@@ -194,7 +194,7 @@ test('every product file belongs to a layer', () => {
   assertNone(outside);
 });
 
-test('a layer imports only the layers below it that the table allows', () => {
+test('each source layer imports only the lower layers that it is allowed to depend on', () => {
   const wrong = productImports.filter(({ from, to }) => {
     const [importer, imported] = [layerOf(from), layerOf(to)];
     if (importer === undefined || imported === undefined) return true;
@@ -205,7 +205,7 @@ test('a layer imports only the layers below it that the table allows', () => {
   assertNone(wrong.map(describe));
 });
 
-test('the router imports only the entry points of a feature', () => {
+test("router code imports a feature only through the feature's entry points", () => {
   const wrong = productImports.filter(
     ({ from, to }) =>
       from.startsWith('router/') &&
@@ -215,7 +215,7 @@ test('the router imports only the entry points of a feature', () => {
   assertNone(wrong.map(describe));
 });
 
-test('the files and subdirectories of each product directory import each other one way', () => {
+test('there are no import cycles among the files and subdirectories of a source directory', () => {
   // An import connects two entries of the deepest directory that contains both files.
   const edges = productImports.flatMap((edge) => {
     const [from, to] = [edge.from.split('/'), edge.to.split('/')];
@@ -241,7 +241,7 @@ test('only sys/ imports koffi', () => {
   assertNone(wrong);
 });
 
-test('pure code and browser code import neither sys/ nor the io/ directory of a library', () => {
+test('sans-IO code and browser code do not import from sys/ or from any io/ directory', () => {
   // core/io/ is exempt because it declares interfaces, such as Scheduler, that any code may name.
   const wrong = productImports.filter(
     ({ from, to }) =>
@@ -251,7 +251,7 @@ test('pure code and browser code import neither sys/ nor the io/ directory of a 
   assertNone(wrong.map(describe));
 });
 
-test('pure code uses no sockets, files, timers, system clock, randomness or environment', () => {
+test('sans-IO code uses no sockets, files, timers, system clock, randomness or environment variables', () => {
   const deps = /^node:(fs|net|dgram|http|https|child_process|worker_threads|dns|os|tls)\b/;
   const calls = /\b(Date\.now|performance\.now|Math\.random|setTimeout|setInterval|process\.env)\b/;
   const wrong: string[] = [];
@@ -263,7 +263,7 @@ test('pure code uses no sockets, files, timers, system clock, randomness or envi
   assertNone(wrong);
 });
 
-test('every file and directory that these rules list exists', () => {
+test('every file and directory named in the import rules exists', () => {
   const listed = [
     ...LAYERS.flatMap(({ directory, only = [] }) => [directory, ...only]),
     ...PURE_OUTSIDE_LIBRARIES,
@@ -285,7 +285,7 @@ test('lines are at most 100 columns wide', () => {
   assertNone(wrong);
 });
 
-test('lists the longest files and functions and the largest directories, without a limit', (t) => {
+test('prints the longest files, longest functions and largest directories for information', (t) => {
   const product = files.filter(({ path }) => topDirectoryOf(path) !== 'test');
   const sizes = product.map(({ path, text }) => ({ at: path, count: text.split('\n').length - 1 }));
   const report = (title: string, all: readonly { at: string; count: number }[]): void => {

@@ -50,7 +50,7 @@ const toWords = (text: string): string =>
     .replaceAll('_', ' ')
     .toLowerCase();
 
-test('no file name, identifier, comment, message or document uses a retired term', () => {
+test('no file name, identifier, comment, message or document uses a term on the list of banned words', () => {
   const uses = files.flatMap(({ path, text }) => {
     const words = toWords(`${path}\n${text}`);
     return Object.entries(RETIRED_TERMS).flatMap(([term, replacement]) => {
@@ -63,7 +63,7 @@ test('no file name, identifier, comment, message or document uses a retired term
   assert.deepEqual(uses, []);
 });
 
-test('no two product files export the same name', () => {
+test('no two non-test source files export the same name', () => {
   const declaration =
     /^export (?:async |abstract )?(?:function|class|interface|type|const) (\w+)/gm;
   const exporters = new Map<string, Set<string>>();

@@ -90,7 +90,7 @@ async function startStream(
   };
 }
 
-test('two new servers install, join and reach each other, including after a reboot and an upgrade', async (t) => {
+test('two newly installed servers can reach each other, including after a reboot and an upgrade', async (t) => {
   if (!TOOLS.every((tool) => requireTool(t, tool))) return;
   const built = await providePackages(t);
   if (built === null) return;

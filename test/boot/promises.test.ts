@@ -25,7 +25,7 @@ const CIPHER_SETTINGS = [
   ['cipher: aes-256-gcm', /cipher=aes-256-gcm/],
 ] as const;
 
-test('clones of an installed disk get their own identity and can communicate with each cipher', async (t) => {
+test('hosts cloned from one disk image get distinct identities and can communicate with every cipher', async (t) => {
   const built = await providePackages(t);
   if (built === null) return;
   const p1 = await Machine.boot(t, built);

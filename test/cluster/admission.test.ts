@@ -145,7 +145,7 @@ async function check(
   );
 }
 
-test('a router has exactly the API write permissions that it needs, limited to its own node', async (t) => {
+test('a router has only the Kubernetes API write permissions that it needs for its own node', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null) return;
   const lab = Lab.forTest(t);

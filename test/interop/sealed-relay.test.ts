@@ -55,7 +55,7 @@ e2e(
 );
 
 e2e(
-  'frames to and from a legacy peer are not encrypted end to end across a v3 relay',
+  'frames relayed to or from a Weave Net 2 peer are not encrypted end to end',
   ['iptables', 'tcpdump'],
   async (lab, t) => {
     if (binary === '') {

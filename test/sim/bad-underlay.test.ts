@@ -155,7 +155,7 @@ test('an idle connection survives short outages but is dropped after prolonged s
   });
 });
 
-test('a path is marked down within 2 s if it fails just as a stream starts', () => {
+test('a path that fails just as traffic starts is marked down within 2 s', () => {
   // With the shorter durations, the receiver has seen too little traffic to notice that it stopped.
   for (const flowedMs of [0, 200, 400, 600, 2 * SECOND]) {
     forSeeds(1, 1, (random) => {

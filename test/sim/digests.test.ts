@@ -95,7 +95,7 @@ function change(random: SeededRandom, hosts: readonly FullHost[], step: number):
   random.pick(hosts).allocator.allocate(`w${step}-${node.name}`);
 }
 
-test('a later digest comparison recovers lost gossip updates', () => {
+test('a periodic digest comparison recovers gossip updates that were lost', () => {
   forSeeds(6000, 2, (random) => {
     const network = new SimNetwork(random);
     let isLossy = false;

@@ -106,7 +106,7 @@ test('traffic between two NATed hosts switches from a relay to a direct link wit
   });
 });
 
-test('a direct link is closed when a host is cloned or stops', () => {
+test('a direct link between two NATed hosts closes when either host is cloned or stopped', () => {
   forSeeds(1450, 2, (random) => {
     const scenario = new NatScenario(random);
     const [h1, , , h4] = scenario.hosts;
@@ -124,7 +124,7 @@ test('a direct link is closed when a host is cloned or stops', () => {
   });
 });
 
-test('a multicast stream continues when a direct link opens', () => {
+test('a multicast stream is not interrupted when two hosts switch from a relay to a direct link', () => {
   forSeeds(1470, 2, (random) => {
     const scenario = new NatScenario(random);
     const [h1, , , h4] = scenario.hosts;

@@ -133,7 +133,7 @@ test("v3 peers separated by a legacy peer learn each other's keys", () => {
   });
 });
 
-test("peers keep a running host's key when a legacy peer connects with that host's name and UID", () => {
+test("a legacy peer that impersonates a running host cannot make other peers discard that host's public key", () => {
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const password = encodeUtf8('secret');
   const members = [1, 2, 3].map((name) => membersOf(name as PeerName, password));
@@ -178,7 +178,7 @@ test("a member that connects with another member's name and UID is refused", () 
   }
 });
 
-test('a forged topology entry from a legacy peer does not affect routes between hosts with keys', () => {
+test('a topology entry forged by a legacy peer does not affect routes between authenticated v3 hosts', () => {
   forSeeds(9800, 5, (random) => {
     const { network, nodes, legacy } = halves(random);
     converge(network, [...nodes, legacy], MINUTE);
@@ -189,7 +189,7 @@ test('a forged topology entry from a legacy peer does not affect routes between 
   });
 });
 
-test("a forged entry with the victim's current version is replaced once the attacker is removed", () => {
+test('a forged topology entry with the same version as the real one is replaced after the attacker is removed', () => {
   const password = encodeUtf8('secret');
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const members = [1, 2, 3, 4].map((name) => membersOf(name as PeerName, password));

@@ -64,7 +64,7 @@ function start(random: SeededRandom): {
   };
 }
 
-test('when all workloads start sending simultaneously, pings are answered and no broadcast loops', (t) => {
+test('all pings are answered and no broadcast loops when all workloads start sending simultaneously', (t) => {
   forSeeds(13, 1, (random) => {
     const { network, hosts, busy } = start(random);
     const workloads = hosts.map(({ workload }) => workload);

@@ -102,7 +102,7 @@ function watch({ world, workloads }: Fixture, durationMs: number, areLinked: () 
   }
 }
 
-test('when two hosts with workloads connect, the dialling host renumbers its workloads', () => {
+test('when two standalone hosts connect, the host that dialled renumbers its workloads', () => {
   forSeeds(310_000, SEEDS, (random) => {
     const dialer = random.pick([1, 2]) as PeerName;
     const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
@@ -125,7 +125,7 @@ test('when two hosts with workloads connect, the dialling host renumbers its wor
   });
 });
 
-test('two hosts exchange no traffic until they agree on a ring, even if messages are delayed', () => {
+test('two hosts exchange no workload traffic until they agree on an IPAM ring, even if messages are delayed', () => {
   const fixture = start(new SeededRandom(1), 2, (host) => (host === 1 ? 1 : 0));
   const { world } = fixture;
   world.loss = 1;
@@ -139,7 +139,7 @@ test('two hosts exchange no traffic until they agree on a ring, even if messages
   }
 });
 
-test('three standalone hosts that connect almost simultaneously never share an address', () => {
+test('three standalone hosts that connect almost simultaneously never use duplicate addresses', () => {
   forSeeds(312_000, SEEDS, (random) => {
     const fixture = start(random, 3, () => random.pick([0, 1]));
     const { world } = fixture;
@@ -155,7 +155,7 @@ test('three standalone hosts that connect almost simultaneously never share an a
   });
 });
 
-test('a host with workloads keeps its addresses when it merges with an empty host', () => {
+test("a host keeps its workloads' addresses when it connects to a host that has no workloads", () => {
   forSeeds(315_000, SEEDS, (random) => {
     const [busy, dialer] = [random.pick([1, 2]), random.pick([1, 2])];
     const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
@@ -194,7 +194,7 @@ test('an existing network keeps its addresses when a standalone host joins it', 
   });
 });
 
-test('a removed host that returns renumbers only the workloads whose addresses were reassigned', () => {
+test('a host that returns after its ranges were reclaimed renumbers only workloads whose addresses were reused', () => {
   forSeeds(330_000, SEEDS, (random) => {
     const fixture = start(random, 4, () => 0);
     const { world, workloads } = fixture;

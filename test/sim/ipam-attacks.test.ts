@@ -146,7 +146,7 @@ const showRanges = (host: IpamHost): string =>
     .map(({ start, end }) => `${start}-${end}`)
     .join();
 
-test('a member cannot steal the ranges of a running host', () => {
+test('a malicious member cannot steal the address ranges of a running host', () => {
   forSeeds(400_000, SEEDS, (random) => {
     const { world, absent } = makeWorld(random);
     const [attacker, victim, ...others] = [...world.up].sort(() => random.float() - 0.5);
@@ -193,7 +193,7 @@ test('a member cannot steal the ranges of a running host', () => {
   });
 });
 
-test('a new host that receives a forged ring first converges on the correct ring', () => {
+test('a new host converges on the real IPAM ring even if it receives a forged ring first', () => {
   forSeeds(410_000, SEEDS, (random) => {
     const { world } = makeWorld(random);
     const [attacker, victim] = [...world.up].sort(() => random.float() - 0.5);
@@ -263,11 +263,11 @@ function announceForgedRing(
   });
 }
 
-test('no host adopts a ring that an attacker creates, even under spoofed peer names', () => {
+test('no host adopts an IPAM ring created by an attacker, even one who spoofs peer names', () => {
   announceForgedRing(Array.from({ length: 60 }, (_, i) => (1_000 + i) as PeerName));
 });
 
-test('with legacy peers disabled, no host adopts a ring from a fake legacy peer', () => {
+test('when legacy peers are disallowed, no host adopts an IPAM ring from an attacker posing as one', () => {
   // The fake peers outnumber the real hosts, so they would also win a vote.
   const invented = Array.from({ length: 10 }, (_, i) => (1_000 + i) as PeerName);
   announceForgedRing(invented, { invented, refusesLegacyPeers: true });

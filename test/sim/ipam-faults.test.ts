@@ -172,7 +172,7 @@ function comeBack(random: SeededRandom, tuning: IpamTuning): void {
   expectNoLeakedAddresses(world);
 }
 
-test('the IPAM simulation detects a broken merge rule', () => {
+test('the IPAM simulation fails when a bug is deliberately added to ring merging', () => {
   forSeeds(75_000, searchSize(2, 10), (random) => {
     const seed = random.uint32();
     comeBack(new SeededRandom(seed), DEFAULT_IPAM_TUNING);
@@ -209,7 +209,7 @@ test('a host and its clone allocate no addresses while both are running', () => 
   });
 });
 
-test('automatic reclaim stays consistent when partitions outlast the reclaim timeout', () => {
+test('IPAM stays consistent when a partition lasts longer than the automatic reclaim timeout', () => {
   forSeeds(80_000, Math.ceil(SEEDS / 2), (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5, 7]), 5 * MINUTE);
     for (let round = 0; round < 6; round++) {

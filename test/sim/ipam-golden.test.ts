@@ -87,7 +87,7 @@ test('merging two networks with duplicate addresses matches the golden transcrip
   assertGolden('ipam/meeting', [...lines, ...endOf(world)]);
 });
 
-test('weave ipam check output during and after each problem matches the golden transcript', () => {
+test('the output of weave ipam check matches the golden transcript during and after each IPAM fault', () => {
   const consensus = (peers: number | null): IpamInitMode => ({ mode: 'consensus', peers });
   const lines: string[] = [];
   const recordStatus = (what: string, world: IpamWorld): void => {

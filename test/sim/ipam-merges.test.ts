@@ -369,7 +369,7 @@ simulate(
   },
 );
 
-test('the IPAM simulation detects conflicts when the range handshake is disabled', () => {
+test('the IPAM simulation finds duplicate addresses when peers skip the range ownership handshake', () => {
   const silent = { ...DEFAULT_IPAM_TUNING, handshakeEnabled: false };
   forSeeds(130_000, 5, (random) => {
     const world = makeWorld(random, { hosts: 2, targets: () => 0, tuning: silent });

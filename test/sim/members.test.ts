@@ -193,7 +193,7 @@ for (const [title, run] of Object.entries(CASES)) {
   });
 }
 
-test('hosts admitted by a removed host in another partition are removed when the partition heals', () => {
+test('hosts that a removed member admitted during a partition are also removed when the partition heals', () => {
   forSeeds(1100, 12, (random) => {
     const { world, hosts } = network(random, 7);
     const [a, b, c, d, attacker, y, z] = hosts as [MemberHost, ...MemberHost[]] as MemberHost[];
@@ -220,7 +220,7 @@ test('hosts admitted by a removed host in another partition are removed when the
   });
 });
 
-test("a removal survives its issuer's crash if it reached one neighbour or the disk", () => {
+test('a host removal survives a crash of the issuing router once it has been saved or sent to a neighbour', () => {
   forSeeds(1200, 12, (random) => {
     const { world, hosts } = network(random, 5);
     const [author, ...rest] = hosts as [MemberHost, ...MemberHost[]];
@@ -242,7 +242,7 @@ test("a removal survives its issuer's crash if it reached one neighbour or the d
   });
 });
 
-test('a member that missed 40 password rotations rejoins even if it meets a removed host first', () => {
+test('a member that missed 40 password rotations can rejoin, even if it first connects to a removed host', () => {
   forSeeds(1300, 8, (random) => {
     const { world, hosts } = network(random, 5);
     const [a, b, c, member, attacker] = hosts as MemberHost[] as [
@@ -338,7 +338,7 @@ test('hosts removed by a malicious member can be reinstated', () => {
   });
 });
 
-test('an attacker cannot block its removal by flooding membership lists or using huge versions', () => {
+test('an attacker cannot prevent its own removal by flooding membership lists or using huge version numbers', () => {
   forSeeds(1700, 3, (random) => {
     const { world, hosts } = network(random, 5);
     const attacker = hosts.pop() as MemberHost;
@@ -366,7 +366,7 @@ test('an attacker cannot block its removal by flooding membership lists or using
   });
 });
 
-test('a password rotation on a host restored from a day-old snapshot does not undo a removal', () => {
+test('rotating the password on a host restored from an old snapshot does not readmit a removed host', () => {
   forSeeds(1800, 8, (random) => {
     const { world, hosts } = network(random, 5);
     const [a, b, , , attacker] = hosts as [MemberHost, MemberHost, never, never, MemberHost];
@@ -406,7 +406,7 @@ test('a removed host cannot rejoin with its old state, the old password or a new
   });
 });
 
-test('two hosts with the same name reclaim it from each other at a limited rate', () => {
+test('two hosts that compete for the same peer name generate only a limited number of membership messages', () => {
   const { world, hosts } = network(new SeededRandom(1), 6);
   const [first] = hosts as [MemberHost];
   const second = world.add({ name: first.name, key: numberedHostKey(50) });
@@ -517,7 +517,7 @@ class History {
   }
 }
 
-test('a removal known to most hosts holds in at least 98% of random event sequences', (t) => {
+test('an attacker whose removal reached most hosts stays locked out in at least 98% of random scenarios', (t) => {
   const seen = { histories: 0, guests: 0, guestsLost: 0, attackerIn: 0, parted: 0 };
   forSeeds(1, searchSize(40, 3000), (random) => {
     const history = new History(random);

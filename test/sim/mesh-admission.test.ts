@@ -34,7 +34,7 @@ const only = (node: SimNode) => {
   return connections[0] as (typeof connections)[number];
 };
 
-test('without a password, v3 peers use protocol 2 but can still be distinguished from legacy peers', () => {
+test('v3 peers recognise each other even when they use protocol 2 because no password is set', () => {
   forSeeds(2990, 1, (random) => {
     for (const maxVersion of [2, 3] as const) {
       const { network, a } = pair(random, { password: null }, { password: null, maxVersion });
@@ -157,7 +157,7 @@ test('a peer with no common cipher is refused, and both peers report the reason'
   });
 });
 
-test('protocol 1 is accepted without a password, or with one if neither peer supports protocol 3', () => {
+test('protocol 1 is accepted with a password only if neither peer supports protocol 3', () => {
   for (const [password, maxVersion] of [
     [null, 3],
     [encodeUtf8('p'), 2],
@@ -203,7 +203,7 @@ test('peers without a common protocol version are refused', () => {
   });
 });
 
-test('a router retries its own address only a few times an hour and counts no terminations', () => {
+test('a router that is told to dial its own address retries only a few times an hour', () => {
   forSeeds(3500, 2, (random) => {
     const network = new SimNetwork(random);
     const [node] = network.addNodes(1) as [SimNode];
@@ -218,7 +218,7 @@ test('a router retries its own address only a few times an hour and counts no te
   });
 });
 
-test('peers connect normally after their connections were reflected back for 10 s', () => {
+test('peers connect normally after the network has looped their connections back to them for 10 s', () => {
   forSeeds(3550, 4, (random) => {
     const password = encodeUtf8('p');
     const { network, a, b } = pair(random, { password }, { password });
@@ -230,7 +230,7 @@ test('peers connect normally after their connections were reflected back for 10 
   });
 });
 
-test('peers use the best working overlay, and refuse the connection if they have none in common', () => {
+test('peers use the best working transport and refuse the connection if they have none in common', () => {
   forSeeds(3600, 2, (random) => {
     const refused = pair(random, { overlays: ['awsvpc'] }, { overlays: ['sleeve'] });
     refused.network.run(5_000);
@@ -256,7 +256,7 @@ test('peers use the best working overlay, and refuse the connection if they have
   });
 });
 
-test('a queued inbound connection does not replace a connection established in the meantime', () => {
+test('an inbound connection waiting in the accept queue does not replace a newer established connection', () => {
   forSeeds(3650, 6, (random) => {
     const network = new SimNetwork(random);
     const [a, b] = network.addNodes(2, { password: encodeUtf8('p') }) as [SimNode, SimNode];
@@ -274,7 +274,7 @@ test('a queued inbound connection does not replace a connection established in t
   });
 });
 
-test('a protocol 2 initiator omits the Connections feature from its handshake', () => {
+test('the initiator of a protocol 2 handshake does not send its list of open connections', () => {
   for (const maxVersion of [2, 3] as const) {
     const network = new SimNetwork(new SeededRandom(1));
     const node = network.addNode({ name: 1 as SimNode['name'], maxVersion });
@@ -308,7 +308,7 @@ test('a connection closes with a heartbeat timeout when UDP is blocked', () => {
   });
 });
 
-test('connect --replace and forget change the targets without closing open connections', () => {
+test('weave connect --replace and weave forget change the peers to dial without closing open connections', () => {
   forSeeds(3800, 2, (random) => {
     const network = new SimNetwork(random);
     const [a, b, c] = network.addNodes(3, { discovery: false }) as [SimNode, SimNode, SimNode];

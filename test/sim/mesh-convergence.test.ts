@@ -53,7 +53,7 @@ test('routers that all dial each other end up with one connection per pair', () 
   });
 });
 
-test('a chain without discovery relays all frames and gossip along one path', () => {
+test('routers connected in a chain with discovery disabled relay all frames and gossip along the chain', () => {
   forSeeds(300, 4, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(6, { discovery: false });
@@ -84,7 +84,7 @@ test('a router has a route to a new peer two hops away within 3 s, regardless of
   });
 });
 
-test('random sparse meshes converge after connection resets and deliver each broadcast once', () => {
+test('random partial meshes deliver each broadcast exactly once after recovering from connection resets', () => {
   forSeeds(400, 8, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(3 + random.below(8), { discovery: false });
@@ -166,7 +166,7 @@ test('short ID collisions are resolved in favour of the lowest peer name', () =>
   });
 });
 
-test('while UDP is blocked, a pending connection carries gossip but no frames', () => {
+test('a connection carries gossip but no frames while UDP is blocked', () => {
   forSeeds(900, 3, (random) => {
     const network = new SimNetwork(random);
     const [a, b, c] = network.addNodes(3) as [SimNode, SimNode, SimNode];

@@ -91,7 +91,7 @@ test('a router relays gossip for channels that it does not implement', () => {
   });
 });
 
-test('a gossip unicast with no route is rejected or dropped without looping', () => {
+test('a gossip message for an unreachable peer is rejected or dropped without looping', () => {
   forSeeds(2300, 2, (random) => {
     const { network, nodes } = chain(random, 3);
     const [first, middle] = nodes as [SimNode, SimNode];
@@ -125,7 +125,7 @@ test('invalid gossip is counted as an error without closing the connection', () 
   });
 });
 
-test('updates queued on a blocked connection are merged into a few messages', () => {
+test('gossip updates queued on a stalled connection are merged into a few messages', () => {
   forSeeds(2500, 2, (random) => {
     const network = new SimNetwork(random, { blockProbability: 1 });
     const nodes = network.addNodes(2);

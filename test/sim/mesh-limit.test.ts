@@ -30,7 +30,7 @@ function expectOneMesh(network: SimNetwork, nodes: readonly SimNode[], limit: nu
   assert.ok(Math.max(...ended) <= 4, `connections come and go: ${ended}`);
 }
 
-test('all hosts join when more hosts than the connection limit dial one peer simultaneously', () => {
+test('all hosts join the mesh even if they simultaneously dial one peer and exceed its connection limit', () => {
   forSeeds(4000, searchSize(2, 8), (random) => {
     const limit = 3 + random.below(6);
     const network = new SimNetwork(random);
@@ -69,7 +69,7 @@ test('a mesh with a connection limit stays connected when a fifth of its hosts c
   });
 });
 
-test('a hub exceeds its connection limit if it is the only path to its peers', () => {
+test('a hub accepts connections beyond its limit from peers that have no other path to the mesh', () => {
   forSeeds(4300, 2, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(20, { connLimit: 5, discovery: false });

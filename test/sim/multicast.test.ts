@@ -218,7 +218,7 @@ class MulticastMesh {
   }
 }
 
-test('listeners receive a multicast group within 400 ms of joining, and other hosts do not', () => {
+test('multicast traffic reaches only hosts that have joined the group, within 400 ms of the join', () => {
   forSeeds(8000, searchSize(4, 20), (random) => {
     const mesh = new MulticastMesh(random, 5);
     for (let i = 0; i < 500; i++) {
@@ -302,7 +302,7 @@ const SPARSE = [
   [0, 4],
 ] as const;
 
-test('relays prune multicast branches without listeners and still reach every listener', () => {
+test('relays forward multicast traffic only along branches that lead to a listener', () => {
   forSeeds(8400, 3, (random) => {
     const mesh = new MulticastMesh(random, 6, SPARSE);
     const G = GROUPS[0] as MulticastGroup;
@@ -337,7 +337,7 @@ test('relays prune multicast branches without listeners and still reach every li
   });
 });
 
-test('when a relay crashes, multicast recovers at most 500 ms later than broadcast', () => {
+test('after a relay crashes, multicast delivery resumes within 500 ms of broadcast delivery', () => {
   forSeeds(8500, searchSize(6, 20), (random) => {
     const ring = Array.from({ length: 6 }, (_, i) => [i, (i + 1) % 6] as const);
     const mesh = new MulticastMesh(random, 6, ring);

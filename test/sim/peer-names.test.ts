@@ -62,7 +62,7 @@ const snapshot = (nodes: readonly SimNode[]): string =>
     .map(({ mesh, sockets }) => `${mesh.topology.self.version} ${[...sockets.keys()].join()}`)
     .join(';');
 
-test('a clone of a running host is refused without disrupting the mesh, and learns who owns the name', () => {
+test('a clone of a running host is refused and told which host owns its peer name', () => {
   forSeeds(7000, 12, (random) => {
     const { network, nodes } = mesh(random, 2 + random.below(5));
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -94,7 +94,7 @@ test('a slow host keeps its peer name when a clone with the same key and passwor
   });
 });
 
-test('a clone loses the peer name whether it dials the owner or a distant peer', () => {
+test('a clone must give up its peer name whether it dials the original host or a distant peer', () => {
   forSeeds(7100, 20, (random) => {
     const { network, nodes } = mesh(random, 4, { discovery: false });
     const [owner] = nodes as [SimNode];
@@ -139,7 +139,7 @@ test('a peer name collision is resolved when one of the hosts supports only prot
   });
 });
 
-test('a clone made from a memory snapshot loses the peer name to the running host', () => {
+test('a clone made from a memory snapshot gives up its peer name to the original host', () => {
   forSeeds(7250, 10, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [original, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -184,7 +184,7 @@ test('a host restored from backup takes over the peer name of a host that lost p
   });
 });
 
-test('a clone loses the peer name within 15 s when only legacy peers connect it to the owner', () => {
+test('a clone gives up its peer name within 15 s when it reaches the original only through legacy peers', () => {
   forSeeds(7500, 20, (random) => {
     const network = newNetwork(random);
     const original = { maxVersion: 2, discovery: false } as const;
@@ -203,7 +203,7 @@ test('a clone loses the peer name within 15 s when only legacy peers connect it 
   });
 });
 
-test('the older host keeps its peer name when it and its clone connect to the same legacy peer', () => {
+test('the original host keeps its peer name when it and its clone connect to the same legacy peer', () => {
   forSeeds(7560, 10, (random) => {
     const network = newNetwork(random);
     const hub = network.addNode({ name: 1 as PeerName, maxVersion: 2, discovery: false });
@@ -233,7 +233,7 @@ test('exactly one of several clones that start simultaneously keeps the peer nam
   });
 });
 
-test('a clone started during a partition loses the peer name when the partition heals', () => {
+test('a clone started during a partition gives up its peer name when the partition heals', () => {
   forSeeds(7600, 8, (random) => {
     const { network, nodes } = mesh(random, 6);
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -253,7 +253,7 @@ test('a clone started during a partition loses the peer name when the partition 
   });
 });
 
-test("a new host with a different key gives up a running host's peer name within 30 s", () => {
+test("a new host that uses a running host's peer name with a different key gives up the name within 30 s", () => {
   forSeeds(7610, 6, (random) => {
     const { network, nodes } = mesh(random, 4, { password: PASSWORD });
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -285,7 +285,7 @@ test('a reinstalled host regains its peer name within 15 s, before its old conne
   });
 });
 
-test('at most one of several new hosts with different keys keeps a shared peer name', () => {
+test('when several new hosts with different keys use the same peer name, at most one keeps it', () => {
   forSeeds(7617, 10, (random) => {
     const { network, nodes } = mesh(random, 4, { password: PASSWORD });
     const name = 9 as PeerName;
@@ -302,7 +302,7 @@ test('at most one of several new hosts with different keys keeps a shared peer n
   });
 });
 
-test('one of two long-running hosts with different keys keeps a shared name after a partition heals', () => {
+test('when a partition heals between two established hosts with the same peer name, only one keeps the name', () => {
   forSeeds(7620, 3, (random) => {
     const { network, nodes } = mesh(random, 5, { password: PASSWORD });
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -320,7 +320,7 @@ test('one of two long-running hosts with different keys keeps a shared name afte
   });
 });
 
-test('a partitioned host regains its peer name from a clone only if the network has no password', () => {
+test('a host whose clone joined during a partition gets its peer name back only if no password is set', () => {
   forSeeds(7650, 8, (random) => {
     const { network, nodes } = mesh(random, 4);
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -342,7 +342,7 @@ test('a partitioned host regains its peer name from a clone only if the network 
   });
 });
 
-test('exactly one host keeps a peer name after random clones, restarts and partitions', () => {
+test('exactly one host ends up with each peer name after random cloning, restarts and partitions', () => {
   forSeeds(7700, 30, (random) => {
     const network = newNetwork(random);
     const others = network.addNodes(5);

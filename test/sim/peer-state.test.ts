@@ -50,7 +50,7 @@ function stop(node: SimNode, isPermanent = false): void {
   node.input((nowMs) => node.mesh.stop(nowMs));
 }
 
-test('a cleanly stopped peer is redialled but not reported as failed for an hour', () => {
+test('a cleanly stopped peer is not reported as failed during the first hour of redialling', () => {
   forSeeds(900, 4, (random) => {
     const { network, nodes } = mesh(random, 5);
     const [first, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -76,7 +76,7 @@ test('a cleanly stopped peer is redialled but not reported as failed for an hour
   });
 });
 
-test('a peer can leave permanently right after a restart', () => {
+test('peers forget a host that leaves the network permanently just after restarting', () => {
   forSeeds(905, 20, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [first, ...others] = nodes.toReversed() as [SimNode, ...SimNode[]];
@@ -106,7 +106,7 @@ test('a stopped peer that restarts with a different password is reported as fail
   });
 });
 
-test('a peer that left is redialled only if it is a configured target, and is not reported as failed', () => {
+test('a peer that left the network is redialled only if it was configured explicitly', () => {
   forSeeds(920, 4, (random) => {
     const { network, nodes } = mesh(random, 5);
     const [first, second, ...rest] = nodes as [SimNode, SimNode, ...SimNode[]];
@@ -177,7 +177,7 @@ function forgeDepartures(random: SeededRandom, nodes: readonly SimNode[]): [SimN
   return [attacker, nodes.filter((node) => node !== attacker)];
 }
 
-test('a forged departure record does not mark a host as having left', () => {
+test('an attacker cannot forge a record that marks another host as having left the network', () => {
   forSeeds(940, 4, (random) => {
     for (const hasKeys of [true, false]) {
       const { network, nodes } = mesh(random, 5, hasKeys ? {} : { maxVersion: 2 });

@@ -82,7 +82,7 @@ test('a removed host is disconnected from all peers within 5 s and cannot rejoin
   });
 });
 
-test('a clone of a running member cannot obtain the new password after a removal', () => {
+test('a clone of a running member cannot obtain the password that is rotated when a host is removed', () => {
   forSeeds(8150, 6, (random) => {
     const { network, hosts } = mesh(random, 5);
     const [remover, member, attacker, ...others] = hosts as [Host, Host, Host, ...Host[]];

@@ -78,7 +78,7 @@ class Hosts {
   }
 }
 
-test('access rules survive a partition, the loss of their origin and hosts returning with stale rules', () => {
+test('access rules stay consistent through a partition, the loss of their author and the return of stale hosts', () => {
   forSeeds(5300, searchSize(1, 3), (random) => {
     const hosts = new Hosts(random);
     const count = searchSize(12, 60);
@@ -142,7 +142,7 @@ test('a malicious member cannot create an access rule that is impossible to remo
   });
 });
 
-test('a host warns about an access rule from a newer version until the rule is removed', () => {
+test('a host warns about an access rule written by a newer release until the rule is removed', () => {
   forSeeds(5450, 1, (random) => {
     const hosts = new Hosts(random);
     const [older, newer] = [hosts.start(1), hosts.start(2)];
@@ -163,7 +163,7 @@ test('a host warns about an access rule from a newer version until the rule is r
   });
 });
 
-test('a host that cannot parse any access rule reports the verdict as unknown', () => {
+test('a host that can parse none of the access rules reports that it cannot tell whether traffic is allowed', () => {
   forSeeds(5460, 1, (random) => {
     const network = new SimNetwork(random);
     const older = network.addNode({ name: 1 as PeerName, channels: [] });
@@ -190,7 +190,7 @@ test('a host that cannot parse any access rule reports the verdict as unknown', 
  * Simulating a full mesh of this size would take hours, so this test connects the record stores
  * directly. A broadcast takes up to 2 s, the equivalent of ten hops of 200 ms.
  */
-test('with 1,000 hosts, a rule is published once and republished only a few times if its origin leaves', () => {
+test('only a few of 1,000 hosts republish an access rule when the host that created it leaves', () => {
   forSeeds(5500, 1, (random) => {
     let [nowMs, written] = [0, 0];
     let inFlight: { atMs: number; deliver: () => void }[] = [];

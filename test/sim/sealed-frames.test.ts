@@ -47,12 +47,12 @@ function run({ seals }: { readonly seals: boolean }): { readonly read: number; a
   return { read, answered: h1.workload.answered.size };
 }
 
-test('a relay can read pings between protocol 2 peers but not between peers with host keys', () => {
+test('a relay can read pings between protocol 2 peers but not between authenticated v3 peers', () => {
   assert.deepEqual(run({ seals: true }), { read: 0, answered: 100 });
   assert.deepEqual(run({ seals: false }), { read: 200, answered: 100 });
 });
 
-test('traffic fails over to a relay within 1.6 s of a one-way failure, including the key exchange', () => {
+test('traffic fails over to an end-to-end encrypted relay path within 1.6 s of a one-way link failure', () => {
   forSeeds(6, 5, (random) => {
     for (const isForward of [true, false]) {
       const network = new SimNetwork(random, { blockProbability: 0, maxLatencyMs: 5 });

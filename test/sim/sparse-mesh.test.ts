@@ -62,7 +62,7 @@ test('a sparse mesh reconverges within 10 s when a fifth of its hosts crash', ()
   });
 });
 
-test('two hosts connect directly while they exchange traffic and disconnect when idle', () => {
+test('two hosts in a partial mesh keep a direct connection only while they exchange traffic', () => {
   forSeeds(4700, 1, (random) => {
     const { network, nodes } = start(random, 18);
     settle(network, nodes);
@@ -88,7 +88,7 @@ test('two hosts connect directly while they exchange traffic and disconnect when
   });
 });
 
-test('a router that wants a full mesh keeps its connections to every host in a sparse mesh', () => {
+test('a router configured for a full mesh stays connected to every host in a partial mesh', () => {
   forSeeds(4800, 1, (random) => {
     const { network, nodes } = start(random, 16);
     // Like a legacy peer, this node does not advertise how many connections it wants.

@@ -236,7 +236,7 @@ class World {
   }
 }
 
-test('running containers keep their addresses and names, and stopped ones release them, despite missed events', () => {
+test('only running containers keep their addresses and DNS names, even if engine events are missed', () => {
   forSeeds(50_000, searchSize(100, 5_000), (random) => {
     const world = new World(random);
     for (let step = 0; step < STEPS; step++) {

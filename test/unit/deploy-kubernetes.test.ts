@@ -151,7 +151,7 @@ test('the service account has only the RBAC permissions that the router uses', (
   ]);
 });
 
-test('a secondary network cannot modify nodes and mounts only /proc and the machine ID from the host', () => {
+test("the secondary network's pod cannot modify nodes and mounts only /proc and the machine ID from the host", () => {
   const role = second.find(({ kind }) => kind === 'ClusterRole');
   const verbs = ['get', 'list', 'watch'];
   assert.deepEqual(role?.['rules'], [

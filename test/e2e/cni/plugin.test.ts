@@ -94,7 +94,7 @@ e2eOnEitherPath(
 );
 
 e2e(
-  'a pod gets its requested IP and MAC addresses, and can add a second interface',
+  'the CNI plugin gives a pod its requested IP address, MAC address and second interface',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -122,7 +122,7 @@ e2e(
 );
 
 e2e(
-  'ADD honours subnet, gateway, route, hairpin and version settings, and rejects invalid ones',
+  'CNI ADD applies valid subnet, gateway, route, hairpin and version settings and rejects invalid ones',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -182,7 +182,7 @@ e2e(
 );
 
 e2e(
-  'while the router is down, DEL is queued for the next start and ADD asks the runtime to retry',
+  'while the router is down, CNI DEL is queued and CNI ADD asks the runtime to retry',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -244,7 +244,7 @@ e2e('addresses of pods that did not survive a reboot are released', [], async (l
 });
 
 e2e(
-  'concurrent ADDs get distinct addresses, and GC removes attachments that the runtime has lost',
+  'CNI GC releases the addresses of concurrently added pods that the runtime no longer lists',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -271,7 +271,7 @@ e2e(
 );
 
 e2e(
-  'weave-ipam works standalone, and weave-net works with dual-stack host-local IPAM',
+  'the weave-ipam and weave-net CNI plugins can each be used without the other',
   [],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];

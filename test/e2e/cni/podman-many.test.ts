@@ -47,7 +47,7 @@ async function portsOn({ lab, netns }: Host): Promise<string[]> {
 }
 
 e2e(
-  'concurrent Podman containers get distinct addresses, and GC cleans up after SIGKILL',
+  'CNI GC releases the addresses of concurrently started Podman containers that were killed',
   ['podman', 'runc', 'nsenter'],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];

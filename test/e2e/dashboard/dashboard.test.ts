@@ -53,7 +53,7 @@ const summary = "document.getElementById('summary').textContent";
 const textOf = (id: string): string => `document.getElementById('${id}').textContent`;
 
 e2e(
-  'the dashboard shows live traffic for three hosts and reports a killed router',
+  'the dashboard of a three-host network shows live traffic and reports a killed router',
   [],
   async (lab, t) => {
     const program = requireBrowser(t);
@@ -260,7 +260,7 @@ const visibleText = (selector: string): string =>
   `[...document.querySelectorAll('${selector}')]
     .filter((one) => one.getBoundingClientRect().bottom < innerHeight).map((one) => one.textContent)`;
 
-test('the dashboard highlights a slow host and an earlier outage among 300 hosts without interaction', async (t) => {
+test('the dashboard of a 300-host network highlights a slow host and a past outage when first opened', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
   // The slow host is relayed, so only other hosts have measured its latency.

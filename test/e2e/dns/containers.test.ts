@@ -78,7 +78,7 @@ e2e(
 );
 
 e2e(
-  'DNS records are removed when a container dies, even if the event was missed',
+  "a container's DNS records are removed when it dies, even if the router misses the Docker event",
   TOOLS,
   async (lab) => {
     const { host, engine, options, run, becomes, ask } = await start(lab, []);

@@ -41,7 +41,7 @@ function start(lab: Lab): { h1: Host; h2: Host; resolvConf: string } {
 }
 
 e2e(
-  "external DNS queries are forwarded to the host's resolvers and follow changes to resolv.conf",
+  "external DNS queries are forwarded to the resolvers currently listed in the host's resolv.conf",
   TOOLS,
   async (lab) => {
     const { h1, h2, resolvConf } = start(lab);

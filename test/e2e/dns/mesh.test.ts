@@ -42,7 +42,7 @@ function waitForAddresses(
 }
 
 e2e(
-  'DNS records reach five hosts within a second, and expire when their host is killed',
+  'DNS records propagate to five hosts within a second and expire when the publishing host is killed',
   TOOLS,
   async (lab, t) => {
     const { hosts } = switchedHosts(lab, 5);
@@ -104,7 +104,7 @@ e2e(
 );
 
 e2e(
-  'the DNS domain, TTL and listen address are configurable, and DNS works with IPv6 disabled',
+  'the DNS server uses the configured domain, TTL and listen address, even with IPv6 disabled',
   TOOLS,
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2, { underlay: '4' });

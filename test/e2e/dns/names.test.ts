@@ -130,7 +130,7 @@ e2e(
 );
 
 e2e(
-  'DNS records can be added and removed manually, and are deleted with their workload',
+  'manually added DNS records last until they are removed or their workload is deleted',
   TOOLS,
   async (lab) => {
     const { hosts, c1, c2 } = await start(lab);

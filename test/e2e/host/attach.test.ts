@@ -29,7 +29,7 @@ async function processIn(t: TestContext, netns: string): Promise<ChildProcess> {
   return child;
 }
 
-test('attached workloads reach each other and have the documented MTU, routes and sysctls', async (t) => {
+test('attached workloads are reachable and have the documented MTU, routes and sysctls', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -70,7 +70,7 @@ test('a bridge inside a workload learns MAC addresses on the correct ports', asy
   assert.match(entry, /dev port/);
 });
 
-test('attach and detach spawn no child processes', async (t) => {
+test('attaching and detaching a workload spawns no child processes', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -91,7 +91,7 @@ test('attach and detach spawn no child processes', async (t) => {
   assert.ok(started.mock.callCount() > 0);
 });
 
-test('attach sends a gratuitous ARP for a new address, even if the port comes up late', async (t) => {
+test('attaching a workload sends a gratuitous ARP, even if its bridge port is slow to come up', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -115,7 +115,7 @@ test('attach sends a gratuitous ARP for a new address, even if the port comes up
   assert.match(await rig.rules(a), /arp saddr ip 10\.2\.1\.3 counter packets [1-9]/);
 });
 
-test('attach is idempotent, and can add addresses and subnets to an attached workload', async (t) => {
+test('attaching a workload again adds any new addresses and keeps the existing ones', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -132,7 +132,7 @@ test('attach is idempotent, and can add addresses and subnets to an attached wor
   assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/16'], none), ['10.2.1.1/24']);
 });
 
-test('attach rejects invalid addresses and targets without changing any interface', async (t) => {
+test('an attach request with an invalid address or target changes no interface', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -233,7 +233,7 @@ function crashAfterSteps(deps: HostDeps, steps: { left: number }): HostDeps {
   return { ...deps, ip: limited(ip), nft: limited(nft), sysctl: limited(sysctl) };
 }
 
-test('repeating an attach completes it, whichever step the router was killed at', async (t) => {
+test('an attach that was interrupted by a router crash completes when it is retried', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
@@ -263,7 +263,7 @@ test('repeating an attach completes it, whichever step the router was killed at'
   assert.ok(halfAttached > 2);
 });
 
-test('a repeated CNI ADD completes a half-attached pod, even if its port alias has changed', async (t) => {
+test('retrying CNI ADD finishes attaching a pod, even if the alias of its bridge port has changed', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -282,7 +282,7 @@ test('a repeated CNI ADD completes a half-attached pod, even if its port alias h
   assert.doesNotMatch(await rig.ip('link', 'show'), /vethwepl/);
 });
 
-test('detach removes the given addresses, and deletes the interface when none remain', async (t) => {
+test("detaching a workload's last address deletes its interface", async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -327,7 +327,7 @@ test('attach resolves a path, symlink or PID to the same network namespace', asy
   await assert.rejects(wrong, hasErrorCode('netns-invalid'));
 });
 
-test('concurrent attach calls are serialised, and similar namespace names do not collide', async (t) => {
+test('concurrent attach requests do not interfere, even for namespaces with similar names', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
@@ -365,7 +365,7 @@ test('a workload accepts multicast only from its own subnets', async (t) => {
   assert.match(await rig.rules(c as string), /iifname "ethwe" counter packets [1-9].* drop/);
 });
 
-test('attach finds a container through the engine API, and fails if the container has exited', async (t) => {
+test('a container can be attached through the engine API only while it is running', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');

@@ -52,7 +52,7 @@ unshare --mount sh -ec 'mount --bind /bin/false $(command -v kmod)
 echo "after: $(setting)"
 `;
 
-test('br_netfilter is loaded without modprobe, and nf_call_iptables is restored when disabled', async (t) => {
+test('the router loads br_netfilter without modprobe and re-enables nf_call_iptables if it is turned off', async (t) => {
   const uml = requireUserModeLinux(t);
   if (uml === null || !requireTool(t, 'kmod')) return;
   const said = (await uml.run(script(uml.modules), TIMEOUT_MS)).replaceAll('\r', '');

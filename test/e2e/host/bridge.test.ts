@@ -61,7 +61,7 @@ test('a new bridge has the documented MAC address, MTU and options', async (t) =
   assert.equal((await other.bridgeState()).mtu, 1400);
 });
 
-test('the TAP device becomes a port, and the bridge keeps its MTU and MAC', async (t) => {
+test("adding the TAP device to the bridge does not change the bridge's MTU or MAC address", async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
@@ -100,7 +100,7 @@ function udpSum(frame: DataView, frameBytes: number): number {
   return sum;
 }
 
-test('frames reach the TAP device with valid checksums, and an open TAP blocks a second router', async (t) => {
+test('the TAP device delivers frames with valid checksums and can be opened by only one router', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -161,7 +161,7 @@ test('STP and the multicast querier are disabled again after being enabled on th
   assert.equal(await network.reconcile(), false);
 });
 
-test("a pod's port that was removed from the bridge is restored with its rules", async (t) => {
+test("a pod's veth that was removed from the bridge is re-added with its firewall rules", async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -277,7 +277,7 @@ test('a deleted bridge is recreated with its workloads, addresses and rules', as
   assert.equal(await network.reconcile(), false);
 });
 
-test('reset removes interfaces and rules from the host and its workloads, and is idempotent', async (t) => {
+test('weave reset removes interfaces and firewall rules from the host and its workloads', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');

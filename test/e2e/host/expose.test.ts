@@ -44,7 +44,7 @@ async function packetsFrom(rig: HostFixture, external: string, source: string): 
   return Number(match.exec(text)?.[1]);
 }
 
-test('the host reaches workloads only while it is exposed', async (t) => {
+test('the host can reach workloads only while it has an exposed overlay address', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -85,7 +85,7 @@ test('VXLAN traffic to neighbours bypasses conntrack', async (t) => {
   assert.equal(await tracked(6784), false);
 });
 
-test('a link-local address that dhcpcd added to the bridge is not treated as exposed', async (t) => {
+test('a link-local address that dhcpcd adds to the bridge is not listed as an exposed overlay address', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
@@ -98,7 +98,7 @@ test('a link-local address that dhcpcd added to the bridge is not treated as exp
   );
 });
 
-test('exposed addresses in the same subnet can be hidden individually', async (t) => {
+test('weave hide removes one exposed address without removing others in the same subnet', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const network = await rig.up();
@@ -204,7 +204,7 @@ function serve(t: TestContext, netns: string, port: number, text: string): void 
   t.after(() => server.kill());
 }
 
-test('the iptables rules from the Weave Net 2 guide still export and import services', async (t) => {
+test('the iptables rules for exporting and importing services in the Weave Net 2 guide still work', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables')) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
@@ -291,7 +291,7 @@ test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic betwe
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 4);
 });
 
-test('exposed addresses are restored after a reboot, and hidden ones are not', async (t) => {
+test('a reboot restores the addresses added by weave expose, but not those removed by weave hide', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const exposureStore = memoryExposureStore(null);
@@ -343,7 +343,7 @@ test('an exposed address is not restored while its subnet is in use on another i
   assert.doesNotMatch(rig.health.all.join(), /cannot restore an exposed address/);
 });
 
-test('an address that another program added to the bridge is neither adopted nor restored', async (t) => {
+test('the router does not manage an address that another program added to the bridge', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const exposureStore = memoryExposureStore(null);
@@ -430,7 +430,7 @@ test('a route that shadows part of the overlay raises a warning until it is remo
   assert.match(rig.health.all.join(), /\(see "ip rule"\) sends .* 10\.32\.0\.0\/12 over "up0"/);
 });
 
-test('an automatic address is not exposed if it overlaps a VPN route', async (t) => {
+test('the host is not automatically given an overlay address that overlaps a VPN route', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   await rig.ip('tuntap', 'add', 'tun0', 'mode', 'tun');

@@ -444,7 +444,7 @@ test('accept rules are added to a rejecting nftables chain, and restored after a
   assert.equal(await rig.rules(), before);
 });
 
-test('accept rules in a third-party chain are removed when they are no longer needed', async (t) => {
+test('Weave Net removes its accept rules from a third-party chain when they are no longer needed', async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig } = site;
@@ -567,7 +567,7 @@ test('an iptables-legacy DROP policy causes a warning and is not modified', asyn
   assert.deepEqual(rig.health.all, []);
 });
 
-test('a warning gives working commands when iptables-legacy drops DNS queries from workloads', async (t) => {
+test('when iptables-legacy drops DNS queries from workloads, the warning includes commands that fix it', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-legacy')) return;
   const { rig, workload } = await build(t);
   const legacy = (...args: string[]) => rig.inside(rig.host, 'iptables-legacy', ...args);
@@ -600,7 +600,7 @@ test('a warning gives working commands when iptables-legacy drops DNS queries fr
   assert.doesNotMatch(rig.health.all.join(), /iptables-legacy/);
 });
 
-test('a default-deny host accepts DNS queries from Docker networks created after startup', async (t) => {
+test('a host with a default-deny firewall accepts DNS queries from newly created Docker networks', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   await rig.inside(rig.host, 'nft', 'add table inet own');
@@ -653,7 +653,7 @@ test('leftover Weave Net 2 policy rules are removed once the new policy table is
   assert.equal(await network.reconcile(), false);
 });
 
-test('a warning gives working commands to remove Weave Net 2 policy rules from iptables-legacy', async (t) => {
+test('the warning about leftover Weave Net 2 rules in iptables-legacy includes commands that remove them', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-legacy')) return;
   const { rig } = await build(t);
   const legacy = (...args: string[]) => rig.inside(rig.host, 'iptables-legacy', ...args);

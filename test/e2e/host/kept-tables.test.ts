@@ -82,7 +82,7 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
   return kept;
 }
 
-test('a managed nftables table is restored after another program changes a rule, element or flag', async (t) => {
+test('the router restores its nftables table after another program changes a rule, element or flag', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('kept');
@@ -125,7 +125,7 @@ test('a managed nftables table is restored after another program changes a rule,
   assert.equal(kept.repairs, 2 * damages.length + 1);
 });
 
-test("the previous run's nftables table is kept until the initial sync completes", async (t) => {
+test('a restarted router keeps the existing nftables table until its initial sync completes', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('kept');

@@ -39,16 +39,19 @@ const SUMMARY = new RegExp(
   'm',
 );
 
-e2e('npm start prints a join command that works, and npm stop cleans up', ['unshare'], async () => {
-  const second = `${PRELUDE}
+e2e(
+  'npm start prints a working join command, and npm stop undoes its changes to the host',
+  ['unshare'],
+  async () => {
+    const second = `${PRELUDE}
     ip link add eth1 type veth peer name eth0 netns /proc/self/fd/3
     ip address add 192.0.2.2/24 dev eth1; ip link set eth1 up
     nsenter --net=/proc/self/fd/3 sh -c 'ip address add 192.0.2.1/24 dev eth0; ip link set eth0 up'
     echo host2 > /proc/sys/kernel/hostname; echo 22222222222222222222222222222222 > /etc/machine-id
     echo ready >&4
     eval "$(sed -n 's/npm start --/npm start/; /echo weave-/p')"`;
-  const [idle, first, again, joined, stopped, purged, traces] = await onNewHost(
-    `npm stop; echo ==
+    const [idle, first, again, joined, stopped, purged, traces] = await onNewHost(
+      `npm stop; echo ==
     echo host1 > /proc/sys/kernel/hostname
     mkfifo /run/command /run/ready
     exec 3< /proc/self/ns/net
@@ -60,16 +63,17 @@ e2e('npm start prints a join command that works, and npm stop cleans up', ['unsh
     npm stop; npm stop; echo ==
     npm stop --purge; echo ==
     traces`,
-    { SECOND: second },
-  );
-  assert.equal(idle, 'Weave Net is not running.\n');
-  for (const output of [first, again, joined]) assert.match(`${output}`, SUMMARY);
-  assert.match(`${again}`, /already running/);
-  assert.match(`${joined}`, /^Connected to host1, encrypted\.$/m);
-  assert.match(`${stopped}`, /^Weave Net has stopped\.[\s\S]*\nWeave Net is not running\.\n$/);
-  assert.match(`${purged}`, /^Removed the router/m);
-  assert.equal(traces, '');
-});
+      { SECOND: second },
+    );
+    assert.equal(idle, 'Weave Net is not running.\n');
+    for (const output of [first, again, joined]) assert.match(`${output}`, SUMMARY);
+    assert.match(`${again}`, /already running/);
+    assert.match(`${joined}`, /^Connected to host1, encrypted\.$/m);
+    assert.match(`${stopped}`, /^Weave Net has stopped\.[\s\S]*\nWeave Net is not running\.\n$/);
+    assert.match(`${purged}`, /^Removed the router/m);
+    assert.equal(traces, '');
+  },
+);
 
 const BROKEN_HOSTS = {
   '/dev/net/tun': [
@@ -110,7 +114,7 @@ e2e('npm start with an unknown option leaves no password file behind', ['unshare
 });
 
 e2e(
-  'the unprivileged demo serves its dashboard and cleans up on exit',
+  'the demo runs without root, serves the dashboard and cleans up on exit',
   ['setpriv'],
   async (_, t) => {
     // Root without CAP_NET_ADMIN follows the unprivileged code path, but can still read the

@@ -315,7 +315,7 @@ async function prepare(lab: Lab): Promise<Fixture> {
 }
 
 e2e(
-  'existing workloads are configured like new ones after each host reconfiguration',
+  'after a host is reconfigured, existing workloads have the same settings as newly attached ones',
   [],
   async (lab, t) => {
     const fixture = await prepare(lab);
@@ -325,7 +325,7 @@ e2e(
 );
 
 e2e(
-  'existing containers are configured like new ones after Docker restarts and host changes',
+  'after Docker restarts or the host changes, existing containers have the same settings as new ones',
   [],
   async (lab, t) => {
     const fixture = await prepare(lab);

@@ -36,7 +36,7 @@ for (let round = 1; round <= STARTS; round++) {
 }
 
 e2e(
-  'two separately started hosts merge their IPAM rings while allocating, and report duplicates',
+  'two separately started hosts report their duplicate addresses after merging their IPAM rings',
   [],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];

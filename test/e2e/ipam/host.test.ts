@@ -28,7 +28,7 @@ const addressesIn = async (lab: Lab, netns: string): Promise<string> =>
   (await lab.exec(netns, ['ip', '-o', '-4', 'addr', 'show'])).stdout;
 
 e2e(
-  'attach and expose allocate addresses automatically, and detach and hide release them',
+  'addresses allocated by weave attach and weave expose are released by weave detach and weave hide',
   [],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -108,7 +108,7 @@ e2e('a failed attach leaves no address allocated', [], async (lab) => {
 });
 
 e2e(
-  'allocations survive SIGKILL, and are recovered from the bridge if the state file is corrupt',
+  'address allocations are recovered after SIGKILL, even if the state file is corrupt',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];

@@ -16,7 +16,7 @@ const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'
 const FIXED = '10.99.0.7/24';
 
 e2e(
-  'a manually configured address is skipped by IPAM or reported as a conflict',
+  'IPAM skips or reports an address that was configured manually on a workload',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];

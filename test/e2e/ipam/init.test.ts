@@ -27,7 +27,7 @@ const RANGE = ['--ipalloc-range', '10.36.0.0/16'];
 const init = (text: string): { args: string[] } => ({ args: [...RANGE, '--ipalloc-init', text] });
 
 e2e(
-  'IPAM consensus starts with the first request, and needs one peer of one or two of three',
+  'the first allocation request starts IPAM consensus, which requires a majority of the peers',
   [],
   async (lab) => {
     const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
@@ -75,7 +75,7 @@ e2e(
 );
 
 e2e(
-  'an IPAM observer does not vote, but its request triggers consensus among other peers',
+  'an allocation request on a non-voting IPAM observer starts consensus among the other peers',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
@@ -113,7 +113,7 @@ e2e(
 );
 
 e2e(
-  'rings with different seeds are merged, and a different IPAM range is reported as a conflict',
+  'IPAM rings with different seeds are merged only if they cover the same address range',
   [],
   async (lab) => {
     const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
@@ -141,7 +141,7 @@ e2e(
 );
 
 e2e(
-  'changing the peer name or an unused range resets IPAM, and the old state file is backed up',
+  'IPAM state is backed up and reset when the peer name or an unused allocation range is changed',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];

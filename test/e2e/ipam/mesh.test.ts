@@ -35,7 +35,7 @@ const ARGS = ['--ipalloc-range', '10.36.0.0/20', '--ipalloc-init', 'consensus=3'
 const RATE = 10;
 
 e2e(
-  "three hosts allocate 3000 distinct addresses, and a dead host's range can be taken over",
+  'three hosts allocate 3,000 distinct addresses, and the survivors take over the range of a dead host',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];

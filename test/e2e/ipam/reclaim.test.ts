@@ -60,7 +60,7 @@ async function startOwners(hosts: readonly Host[]): Promise<string[]> {
 }
 
 e2e(
-  "a dead host's range is reclaimed, but a partially reachable host keeps its range",
+  'IPAM reclaims the range of a dead host, but not that of a host that some peers can still reach',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
@@ -93,7 +93,7 @@ e2e(
 );
 
 e2e(
-  'a host cut off from the majority pauses allocation before losing its range, and later recovers',
+  'a host cut off from the majority stops allocating addresses before its range is reclaimed',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];

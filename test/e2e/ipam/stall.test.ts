@@ -22,7 +22,7 @@ const PAUSE_MS = Math.max(given, STALL_THRESHOLD_MS + 3_000);
 const MEANWHILE = 200;
 
 e2e(
-  'a router that was frozen allocates no duplicates from a range that was taken over',
+  'a router that resumes after a freeze does not allocate from a range that another peer took over',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];

@@ -33,7 +33,7 @@ function recorded(api: KubernetesApi): ReadonlyMap<string, string> {
 }
 
 e2e(
-  'a deleted Kubernetes node has its addresses reclaimed, and can rejoin the cluster',
+  'a deleted Kubernetes node can rejoin the cluster after its addresses have been reclaimed',
   [],
   async (lab, t) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];

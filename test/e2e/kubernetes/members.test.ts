@@ -16,7 +16,7 @@ import { waitFor } from '../../support/wait.js';
 const LIMIT_MS = 60_000;
 
 e2e(
-  'a rotated password is written to the Secret, and a removed node rejoins by reading it',
+  'a removed node rejoins the network by reading the rotated password from the Kubernetes Secret',
   [],
   async (lab, t) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];

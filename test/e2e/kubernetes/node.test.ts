@@ -23,7 +23,7 @@ const networksIn = (pod: BackgroundProcess): number =>
   logOf(pod).split('node network is ready').length - 1;
 
 e2e(
-  "a pod installs the CNI plugin, marks the node's network ready and hands over to its replacement",
+  "a router pod sets up the node's network and hands it over to a replacement pod",
   ['pkill'],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -118,7 +118,7 @@ e2e(
 );
 
 e2e(
-  'a replaced pod takes over the node again if the new pod crashes',
+  'the old router pod takes over the node again if its replacement crashes',
   ['pgrep'],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -143,7 +143,7 @@ e2e(
 );
 
 e2e(
-  'a new pod with the wrong password aborts the takeover, and the old pod keeps running',
+  'the old router pod keeps running if its replacement has the wrong password',
   [],
   async (lab, t) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];

@@ -35,7 +35,7 @@ const resolve = async (host: Host, name: string): Promise<string> => {
 };
 
 e2e(
-  'each common DHCP client gets an address within two seconds, and a DNS name',
+  'each common DHCP client gets an address within two seconds and is registered in DNS',
   DHCP_CLIENTS,
   async (lab, t) => {
     const [h1, h2] = (await start(lab, 2)) as [Host, Host];

@@ -46,23 +46,19 @@ e2e(
   },
 );
 
-e2e(
-  'a VM is limited to 32 addresses, and weave status reports it for exceeding the limit',
-  [],
-  async (lab) => {
-    const hosts = switchedHosts(lab, 1).hosts as [Host];
-    const [h1] = hosts;
-    await startMesh(hosts, { args: ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'] });
-    await Workload.join(h1, 'container');
-    const machine = new VirtualMachine(h1, 'vm', 1);
-    const use = 'ip address add $a/24 dev eth0; ping -c1 -W0.01 -I $a 10.36.0.$((i + 100))';
-    await machine.exec('sh', '-c', `for i in $(seq 100 139); do a=10.36.0.$i; ${use}; done`);
-    await waitFor('the warning', 10_000, async () =>
-      (await h1.weaveOk('status')).includes('the VM on port tap1 exceeds the limit of 32'),
-    );
-    assert.equal((await h1.weaveOk('ps')).match(/10\.36\.0\.1\d\d/g)?.length, 32);
-  },
-);
+e2e('weave status reports a VM that exceeds the limit of 32 addresses', [], async (lab) => {
+  const hosts = switchedHosts(lab, 1).hosts as [Host];
+  const [h1] = hosts;
+  await startMesh(hosts, { args: ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'] });
+  await Workload.join(h1, 'container');
+  const machine = new VirtualMachine(h1, 'vm', 1);
+  const use = 'ip address add $a/24 dev eth0; ping -c1 -W0.01 -I $a 10.36.0.$((i + 100))';
+  await machine.exec('sh', '-c', `for i in $(seq 100 139); do a=10.36.0.$i; ${use}; done`);
+  await waitFor('the warning', 10_000, async () =>
+    (await h1.weaveOk('status')).includes('the VM on port tap1 exceeds the limit of 32'),
+  );
+  assert.equal((await h1.weaveOk('ps')).match(/10\.36\.0\.1\d\d/g)?.length, 32);
+});
 
 e2eOnBothPaths(
   'a forwarding loop through a LAN bridged on two hosts is rate-limited and reported',

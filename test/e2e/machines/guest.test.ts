@@ -42,7 +42,7 @@ function boot({ lab, netns }: Host, life: number): () => Promise<void> {
 }
 
 e2e(
-  'a stopped VM keeps its address while 300 other addresses are allocated',
+  "a stopped VM's address is not reassigned during 300 other allocations",
   ['linux.uml', 'udhcpc'],
   async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];

@@ -119,7 +119,7 @@ e2e("a host restored from a dead host's disk keeps its peer name", [], async (la
 });
 
 e2e(
-  'a clone with an explicit --name exits, and refuses to start even while the original is down',
+  'a cloned host with an explicit --name refuses to run, even while the original host is down',
   [],
   async (lab) => {
     const { hosts } = await network(lab, 3);
@@ -147,7 +147,7 @@ e2e(
 );
 
 e2e(
-  'a clone that was initially isolated renumbers its workloads when it connects',
+  'a cloned host that started in isolation renumbers its workloads when it joins the network',
   [],
   async (lab) => {
     const { hosts, w1, w2 } = await network(lab, 3);

@@ -80,7 +80,7 @@ const FAILURES: Readonly<Record<string, string>> = {
 };
 
 e2e(
-  'a dual-stack peer name is dialled over IPv6, with fallback to IPv4 if that fails',
+  'a peer with both A and AAAA records is dialled over IPv6 first, then over IPv4',
   ['socat'],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2, { underlay: 'both' }).hosts as [Host, Host];

@@ -19,7 +19,7 @@ async function doctorOn(host: Host): Promise<string> {
 }
 
 e2e(
-  'peers report a cleanly stopped host as healthy, and forget a host that was reset',
+  'peers raise no alarm for a cleanly stopped host and forget a host that was reset',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];

@@ -141,7 +141,7 @@ e2e('a removed host cannot rejoin using a backup of its state', [], async (lab) 
 });
 
 e2e(
-  'a removal on one side of a partition applies to the other side after it heals',
+  'a host removed on one side of a partition is also removed on the other side when the partition heals',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
@@ -169,7 +169,7 @@ e2e(
 );
 
 e2e(
-  'weave remove flags a host that joined with stolen credentials, and a cloned member is refused',
+  'an attacker can neither rejoin with a cloned disk nor keep a second host hidden from weave remove',
   [],
   async (lab) => {
     const kinds = [ownRouter, ownRouter, ownRouter, renamed];
@@ -202,7 +202,7 @@ e2e(
 );
 
 e2e(
-  'a removed host cannot split the network through a member that missed the removal',
+  'a removed host cannot split the network by connecting to a member that is unaware of the removal',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 5).hosts as [Host, Host, Host, Host, Host];
@@ -230,7 +230,7 @@ e2e(
 );
 
 e2e(
-  'a forged departure record does not exclude a host from the next password rotation',
+  'a host still receives the rotated password after an attacker forges a record saying that it left',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];

@@ -15,7 +15,7 @@ const SLOW = { seed: 1, lossPercent: 0, reorderPercent: 0, delayMs: 900 };
 const WATCH_MS = 20_000;
 
 e2e(
-  "duplicate dials to a peer's second address do not break its connection on a high-latency link",
+  'dialling a connected peer at a second address does not break its connection on a slow link',
   [],
   async (lab) => {
     const [h1, h2] = await hostsOnLossyLink(lab, SLOW);

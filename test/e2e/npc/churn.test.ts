@@ -11,7 +11,7 @@ import { PolicyChurnTest } from '../../../bench/npc/churn.js';
 import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 
-test('under policy churn, kernel rules stay correct, allowed connections survive and others are denied', async (t) => {
+test('network policies allow and deny the right connections while they are being changed rapidly', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   await lab.withLogsOnFailure(t, async () => {

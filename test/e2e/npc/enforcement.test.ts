@@ -107,7 +107,7 @@ e2e(
 );
 
 e2e(
-  'a pod that reuses an address does not inherit its conntrack entries',
+  "a pod that reuses an IP address does not inherit the previous pod's conntrack entries",
   ['setpriv'],
   async (lab) => {
     const cluster = new PolicyRouters(lab, 1);

@@ -227,7 +227,7 @@ e2e('randomly generated frames cannot bypass a network policy', [], async (lab) 
 });
 
 e2e(
-  'a new pod is isolated until its policies are known, regardless of startup order',
+  'a new pod is isolated until its network policies are loaded, regardless of startup order',
   [],
   async (lab) => {
     const cluster = new PolicyRouters(lab, 1);

@@ -468,36 +468,44 @@ e2e(
   },
 );
 
-e2e('spoofed frames are still dropped when the counter sets are full', [], async (lab) => {
-  const fixture = await PortFixture.start(lab, true);
-  const [near, mallory, victim] = fixture.pods;
-  // Fill the sets with the ports of deleted pods.
-  const former = Array.from({ length: 16_384 }, (_, index) => `"vethwepl${index}"`).join();
-  for (const set of ['unknown', 'flood', 'blocked']) {
-    lab.nft(fixture.host, `add element bridge weave-ports ${set} { ${former} }`);
-  }
-  const mark = fixture.mark();
-  const datagram = udp({ from: victim.ip, to: near.ip }, [4444, 5555], marked(mark));
-  const packet = ipv4({ from: victim.ip, to: near.ip }, Protocol.udp, datagram);
-  const frames = [frameOf(mallory, near, packet)];
-  assert.deepEqual(await fixture.arrivals(mallory, near, [{ mark, frames }]), [false]);
-});
+e2e(
+  'spoofed frames are still dropped when the nftables sets that count them are full',
+  [],
+  async (lab) => {
+    const fixture = await PortFixture.start(lab, true);
+    const [near, mallory, victim] = fixture.pods;
+    // Fill the sets with the ports of deleted pods.
+    const former = Array.from({ length: 16_384 }, (_, index) => `"vethwepl${index}"`).join();
+    for (const set of ['unknown', 'flood', 'blocked']) {
+      lab.nft(fixture.host, `add element bridge weave-ports ${set} { ${former} }`);
+    }
+    const mark = fixture.mark();
+    const datagram = udp({ from: victim.ip, to: near.ip }, [4444, 5555], marked(mark));
+    const packet = ipv4({ from: victim.ip, to: near.ip }, Protocol.udp, datagram);
+    const frames = [frameOf(mallory, near, packet)];
+    assert.deepEqual(await fixture.arrivals(mallory, near, [{ mark, frames }]), [false]);
+  },
+);
 
-e2e('port and policy rules load without /etc/protocols', ['unshare'], async (lab) => {
-  const host = lab.addNetns('node');
-  const withoutNames = (script: string, input: string) =>
-    lab.exec(
-      host,
-      ['unshare', '-m', 'sh', '-c', `mount --bind /dev/null /etc/protocols && ${script}`],
-      { input },
-    );
-  const ports = await withoutNames('nft -f -', renderPortSecurityRuleset(NO_PORTS));
-  assert.equal(ports.code, 0, ports.stderr);
-  const cluster = clusterOf([{ name: 'victim', ip: '10.36.0.1' }], {
-    ingress: [{ ports: [{ protocol: 'UDP' }, { protocol: 'TCP', port: 80 }] }],
-  });
-  cluster.setPorts([]);
-  const ruleset = compileNodeRuleset(cluster, NODE, { allowMulticast: false });
-  const policies = await withoutNames('nft -f -', renderRuleset(ruleset));
-  assert.equal(policies.code, 0, policies.stderr);
-});
+e2e(
+  'the nftables rules for bridge ports and network policies load on a host without /etc/protocols',
+  ['unshare'],
+  async (lab) => {
+    const host = lab.addNetns('node');
+    const withoutNames = (script: string, input: string) =>
+      lab.exec(
+        host,
+        ['unshare', '-m', 'sh', '-c', `mount --bind /dev/null /etc/protocols && ${script}`],
+        { input },
+      );
+    const ports = await withoutNames('nft -f -', renderPortSecurityRuleset(NO_PORTS));
+    assert.equal(ports.code, 0, ports.stderr);
+    const cluster = clusterOf([{ name: 'victim', ip: '10.36.0.1' }], {
+      ingress: [{ ports: [{ protocol: 'UDP' }, { protocol: 'TCP', port: 80 }] }],
+    });
+    cluster.setPorts([]);
+    const ruleset = compileNodeRuleset(cluster, NODE, { allowMulticast: false });
+    const policies = await withoutNames('nft -f -', renderRuleset(ruleset));
+    assert.equal(policies.code, 0, policies.stderr);
+  },
+);

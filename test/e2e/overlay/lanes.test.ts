@@ -46,7 +46,7 @@ async function waitSpread(host: Host, lanes: number): Promise<void> {
 }
 
 e2e(
-  'flows are spread across lanes, and traffic continues when lanes fail',
+  'flows are spread across parallel data plane lanes and continue when a lane fails',
   TOOLS,
   async (lab, t) => {
     if (!requireBpf(t)) return;
@@ -56,23 +56,19 @@ e2e(
     const [w1, w2] = [plugWorkload(h1, 1), plugWorkload(h2, 2)];
     const streams = await startStreams(w1, w2);
 
-    await t.test(
-      'every lane carries traffic, and the report includes all lanes in its totals',
-      async () => {
-        const sent = async () =>
-          (await h1.report()).WeaveNet?.DataPlane?.Traffic[0]?.BytesSent ?? 0;
-        await waitSpread(h2, 3);
-        const before = await sent();
-        const counted = countLanes(h2);
-        await streams.moved();
-        const arrived = (await counted()).reduce((sum, bytes) => sum + bytes);
-        assert.ok((await sent()) - before > 0.8 * arrived);
-        assert.match(await h1.weaveOk('status', 'connections'), / sleeve .* lanes=3 /);
-      },
-    );
+    await t.test('the traffic totals in weave report include every data plane lane', async () => {
+      const sent = async () => (await h1.report()).WeaveNet?.DataPlane?.Traffic[0]?.BytesSent ?? 0;
+      await waitSpread(h2, 3);
+      const before = await sent();
+      const counted = countLanes(h2);
+      await streams.moved();
+      const arrived = (await counted()).reduce((sum, bytes) => sum + bytes);
+      assert.ok((await sent()) - before > 0.8 * arrived);
+      assert.match(await h1.weaveOk('status', 'connections'), / sleeve .* lanes=3 /);
+    });
 
     await t.test(
-      'lanes with blocked ports are disabled, and the fix from weave doctor restores them',
+      'data plane lanes with blocked UDP ports recover after the fix suggested by weave doctor is applied',
       async () => {
         setFirewall(h2, 'udp dport 6804-6806 drop');
         await waitLanes([h1, h2], 0);
@@ -88,16 +84,19 @@ e2e(
       },
     );
 
-    await t.test("blocking one lane's port leaves the other lanes running", async () => {
-      setFirewall(h2, 'udp dport 6804 drop');
-      await waitLanes([h1, h2], 2);
-      await streams.moved();
-      setFirewall(h2);
-      await waitLanes([h1, h2], 3);
-    });
+    await t.test(
+      'blocking the UDP port of one data plane lane does not affect the other lanes',
+      async () => {
+        setFirewall(h2, 'udp dport 6804 drop');
+        await waitLanes([h1, h2], 2);
+        await streams.moved();
+        setFirewall(h2);
+        await waitLanes([h1, h2], 3);
+      },
+    );
 
     await t.test(
-      'a deleted TAP device is recreated with a working queue for each lane',
+      'a deleted TAP device is recreated with a working queue for each data plane lane',
       async () => {
         lab.ip(h1.netns, ['link delete vethwe-tap']);
         await streams.moved();
@@ -107,15 +106,18 @@ e2e(
       },
     );
 
-    await t.test('two hosts use the smaller of their configured lane counts', async () => {
-      const peers = [h1.address, h2.address];
-      for (const count of [0, 1]) {
-        await h3.stopRouter();
-        await h3.startRouter({ ...withLanes(count), peers });
-        await waitLanes([h1, h3], count);
-      }
-      await waitFullMesh([h1, h2, h3]);
-    });
+    await t.test(
+      'two hosts configured with different numbers of data plane lanes use the smaller number',
+      async () => {
+        const peers = [h1.address, h2.address];
+        for (const count of [0, 1]) {
+          await h3.stopRouter();
+          await h3.startRouter({ ...withLanes(count), peers });
+          await waitLanes([h1, h3], count);
+        }
+        await waitFullMesh([h1, h2, h3]);
+      },
+    );
 
     await t.test('TCP streams continue when a workload moves to another host', async () => {
       await moveWorkload(w2, h3);
@@ -123,24 +125,27 @@ e2e(
       await waitSpread(h3, 1);
     });
 
-    await t.test('a removed host receives no traffic on any lane', async () => {
-      await h1.weaveOk('remove', '--yes', '--keep-new', h3.nickname);
-      const counted = countLanes(h3);
-      let before = '';
-      await waitFor('silence', 10_000, async () => {
-        await w1.reaches(w2.address);
-        const [last, now] = [before, `${await counted()}`];
-        before = now;
-        return last === now;
-      });
-      assert.equal(await w1.reaches(w2.address), false);
-    });
+    await t.test(
+      'a host that was removed from the network receives no traffic on any data plane lane',
+      async () => {
+        await h1.weaveOk('remove', '--yes', '--keep-new', h3.nickname);
+        const counted = countLanes(h3);
+        let before = '';
+        await waitFor('silence', 10_000, async () => {
+          await w1.reaches(w2.address);
+          const [last, now] = [before, `${await counted()}`];
+          before = now;
+          return last === now;
+        });
+        assert.equal(await w1.reaches(w2.address), false);
+      },
+    );
     await streams.stop();
   },
 );
 
 e2e(
-  "lanes work over IPv6, across rekeys, and when one lane's port is already in use",
+  "data plane lanes work over IPv6, across rekeys, and when one lane's UDP port is in use",
   TOOLS,
   async (lab, t) => {
     if (!requireBpf(t)) return;
@@ -169,24 +174,28 @@ e2e(
   },
 );
 
-e2e("the main data plane takes over all flows when a lane's thread dies", TOOLS, async (lab, t) => {
-  if (!requireBpf(t)) return;
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  const env = { NODE_OPTIONS: `--import=data:text/javascript,${encodeURIComponent(END_LANE)}` };
-  await startMesh([h1, h2], { ...withLanes(2), env });
-  await waitLanes([h1, h2], 2);
-  const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
-  await waitSpread(h2, 2);
-  h2.router?.kill('SIGUSR2');
-  await waitLanes([h1, h2], 0);
-  await streams.moved();
-  assert.match(
-    await h2.weaveOk('status'),
-    /0 of 2 additional data plane threads are running, .* an additional data plane thread has stopped/,
-  );
-  assert.equal(await h2.stopRouter(), 0);
-  await h2.startRouter({ ...withLanes(2), peers: [h1.address] });
-  await waitLanes([h1, h2], 2);
-  await waitSpread(h2, 2);
-  await streams.stop();
-});
+e2e(
+  'the main data plane thread takes over all flows when a worker thread dies',
+  TOOLS,
+  async (lab, t) => {
+    if (!requireBpf(t)) return;
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    const env = { NODE_OPTIONS: `--import=data:text/javascript,${encodeURIComponent(END_LANE)}` };
+    await startMesh([h1, h2], { ...withLanes(2), env });
+    await waitLanes([h1, h2], 2);
+    const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
+    await waitSpread(h2, 2);
+    h2.router?.kill('SIGUSR2');
+    await waitLanes([h1, h2], 0);
+    await streams.moved();
+    assert.match(
+      await h2.weaveOk('status'),
+      /0 of 2 additional data plane threads are running, .* an additional data plane thread has stopped/,
+    );
+    assert.equal(await h2.stopRouter(), 0);
+    await h2.startRouter({ ...withLanes(2), peers: [h1.address] });
+    await waitLanes([h1, h2], 2);
+    await waitSpread(h2, 2);
+    await streams.stop();
+  },
+);

@@ -98,7 +98,7 @@ const MINUTES = 6;
 const RATE = 10;
 
 e2e(
-  'receive-only multicast listeners keep their streams beyond the membership timeout',
+  'multicast listeners that never send keep receiving traffic after the group membership timeout',
   [],
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2);

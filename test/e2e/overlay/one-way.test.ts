@@ -58,25 +58,29 @@ async function waitBothPending(h1: Host, h2: Host): Promise<void> {
   );
 }
 
-e2e('a connection with one-way UDP is shown as pending, with the reason', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  denyUdp(h2);
-  await h1.startRouter({ password: PASSWORD });
-  await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-  await waitBothPending(h1, h2);
-  allowUdp(h2);
-  await waitFullMesh(hosts);
-  assert.doesNotMatch(await h2.weaveOk('status', 'connections'), /UDP datagram/);
+e2e(
+  'weave status shows a connection as pending, with the reason, if UDP works in only one direction',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    denyUdp(h2);
+    await h1.startRouter({ password: PASSWORD });
+    await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
+    await waitBothPending(h1, h2);
+    allowUdp(h2);
+    await waitFullMesh(hosts);
+    assert.doesNotMatch(await h2.weaveOk('status', 'connections'), /UDP datagram/);
 
-  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('answer', 5_000, () => w1.reaches(w2.address));
-  denyUdp(h2);
-  await waitBothPending(h1, h2);
-  allowUdp(h2);
-  await waitFullMesh(hosts, 5_000);
-  await waitFor('answer after the interruption', 5_000, () => w1.reaches(w2.address));
-});
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
+    await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+    denyUdp(h2);
+    await waitBothPending(h1, h2);
+    allowUdp(h2);
+    await waitFullMesh(hosts, 5_000);
+    await waitFor('answer after the interruption', 5_000, () => w1.reaches(w2.address));
+  },
+);
 
 e2e(
   'traffic is relayed through a third host when UDP works in only one direction',

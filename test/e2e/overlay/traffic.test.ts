@@ -32,7 +32,7 @@ e2eOnBothPaths(
     const connection = (await w1.host.connections())[0];
     assert.equal(connection?.Attrs?.encrypted === true, !lab.kernelForwards);
     assert.equal(connection?.Attrs?.name, lab.kernelForwards ? 'fastdp' : 'sleeve');
-    await t.test('ping works in both directions', () => pingBothWays(w1, w2));
+    await t.test('workloads on two hosts can ping each other', () => pingBothWays(w1, w2));
     await t.test('IPv6 ping works with small, MTU-sized and fragmented packets', () =>
       ping6(w1, w2),
     );
@@ -41,7 +41,7 @@ e2eOnBothPaths(
     );
     await t.test('batched UDP datagrams arrive intact over IPv4 and IPv6', () => groups(w1, w2));
     await t.test('a VLAN-tagged ping receives a tagged reply', (inner) => vlanPing(inner, w1, w2));
-    await t.test('a TCP stream arrives with a matching SHA-256 hash', () =>
+    await t.test('a TCP stream crosses the overlay without corruption', () =>
       transfer(w1, w2, STREAM_BYTES),
     );
     const down = await w2.host.connections();

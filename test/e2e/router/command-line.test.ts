@@ -36,17 +36,21 @@ e2e('weave attach and weave detach add and remove individual addresses', [], asy
   await waitFor('answer after attaching again', 10_000, () => w1.reaches(w2.address));
 });
 
-e2e('an address that moves to another host becomes reachable there', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
-  await h2.weaveOk('detach', w2.cidr, w2.netns);
-  // Same address, new MAC, announced by gratuitous ARP.
-  await Workload.attach(h1, 'moved', w2.cidr);
-  await waitFor('answer at the new place', 10_000, () => w1.reaches(w2.address));
-});
+e2e(
+  'an IP address that is moved to a workload on another host becomes reachable on that host',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { password: PASSWORD });
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
+    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    await h2.weaveOk('detach', w2.cidr, w2.netns);
+    // Same address, new MAC, announced by gratuitous ARP.
+    await Workload.attach(h1, 'moved', w2.cidr);
+    await waitFor('answer at the new place', 10_000, () => w1.reaches(w2.address));
+  },
+);
 
 e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], async (lab) => {
   const hosts = switchedHosts(lab, 2, {
@@ -78,31 +82,35 @@ e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], asyn
   assert.equal(again.code, 0, 'hiding twice is no error');
 });
 
-e2e('the status commands describe the connection and support JSON output', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { password: PASSWORD });
-  assert.match(await h2.weaveOk('status'), /Connections: 1 \(1 established\)/);
-  assert.match(
-    await h2.weaveOk('--local', 'status', 'targets'),
-    new RegExp(`^${h1.address}$`, 'm'),
-  );
-  assert.match(await h2.weaveOk('status', 'peers'), new RegExp(`^${h1.name}\\(host1\\)$`, 'm'));
-  assert.match(
-    await h2.weaveOk('status', 'connections'),
-    new RegExp(
-      `^-> \\[?${h1.address}\\]?:6783 +established encrypted +sleeve ${h1.name}\\(host1\\) .*mtu=\\d+`,
-      'm',
-    ),
-  );
-  for (const args of [['status'], ['status', 'connections'], ['status', 'peers'], ['report']]) {
-    JSON.parse(await h1.weaveOk(...args, '--output', 'json'));
-  }
-  assert.equal(await h1.weaveOk('report', '-f', '{{.Router.Name}}'), h1.name);
-  assert.match(await h1.weaveOk('version'), /^weave /);
-  const wrong = await h1.weave('status', 'nosuch');
-  assert.equal(wrong.code, 1);
-  assert.match(wrong.stderr, /Invalid 'weave status' sub-command: nosuch/);
-  const metrics = await h1.api('GET', '/metrics');
-  assert.match(metrics.body, /^weave_connections\{.*state="established".*\} 1$/m);
-});
+e2e(
+  'the weave status commands describe a peer connection in both text and JSON',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { password: PASSWORD });
+    assert.match(await h2.weaveOk('status'), /Connections: 1 \(1 established\)/);
+    assert.match(
+      await h2.weaveOk('--local', 'status', 'targets'),
+      new RegExp(`^${h1.address}$`, 'm'),
+    );
+    assert.match(await h2.weaveOk('status', 'peers'), new RegExp(`^${h1.name}\\(host1\\)$`, 'm'));
+    assert.match(
+      await h2.weaveOk('status', 'connections'),
+      new RegExp(
+        `^-> \\[?${h1.address}\\]?:6783 +established encrypted +sleeve ${h1.name}\\(host1\\) .*mtu=\\d+`,
+        'm',
+      ),
+    );
+    for (const args of [['status'], ['status', 'connections'], ['status', 'peers'], ['report']]) {
+      JSON.parse(await h1.weaveOk(...args, '--output', 'json'));
+    }
+    assert.equal(await h1.weaveOk('report', '-f', '{{.Router.Name}}'), h1.name);
+    assert.match(await h1.weaveOk('version'), /^weave /);
+    const wrong = await h1.weave('status', 'nosuch');
+    assert.equal(wrong.code, 1);
+    assert.match(wrong.stderr, /Invalid 'weave status' sub-command: nosuch/);
+    const metrics = await h1.api('GET', '/metrics');
+    assert.match(metrics.body, /^weave_connections\{.*state="established".*\} 1$/m);
+  },
+);

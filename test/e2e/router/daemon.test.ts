@@ -42,7 +42,7 @@ e2e('an existing bridge keeps its MTU when --mtu is not given', [], async (lab) 
 });
 
 e2e(
-  'the router logs its options with the password redacted, and dumps its state on SIGQUIT',
+  'the router logs its options with the password redacted and keeps running after a SIGQUIT state dump',
   [],
   async (lab) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];

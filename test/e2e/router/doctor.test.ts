@@ -182,7 +182,7 @@ e2e(
 );
 
 e2e(
-  'weave doctor reports a port that ufw blocks from the overlay, and suggests a working fix',
+  'weave doctor suggests a working fix when ufw blocks overlay traffic to a port',
   ['ufw', 'dig'],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -229,7 +229,7 @@ e2e(
 const WITH_STATE_IN = 'mkdir -p /var/lib/weave; mount --bind "$0" /var/lib/weave && exec "$@"';
 
 e2e(
-  'weave doctor reports why the last router exited, without needing its log',
+  "weave doctor reports why the router last exited, even without the router's log",
   ['unshare'],
   async (lab) => {
     const withState = (host: Host, argv: readonly string[]): string[] => [

@@ -29,7 +29,7 @@ const withReadOnlySysctls: RouterKind = {
   env: ownRouter.env,
 };
 
-e2e('the router works with a warning when /proc/sys is read-only', ['unshare'], async (lab) => {
+e2e('the router runs and logs a warning when /proc/sys is read-only', ['unshare'], async (lab) => {
   const kinds = [withReadOnlySysctls, ownRouter];
   const hosts = switchedHosts(lab, 2, { kinds }).hosts as [Host, Host];
   await startMesh(hosts, { password: PASSWORD });

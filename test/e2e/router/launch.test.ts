@@ -12,7 +12,7 @@ const HOST = ['unshare', '--net', '--pid', '--mount', '--fork', '--kill-child', 
 const ARGS = '--no-dns --docker-api= --plugin=false --proxy=false --no-expose --no-restart';
 
 e2e(
-  'weave launch preserves a symlinked configuration file, and warns if it is read-only',
+  'weave launch writes through a symlinked configuration file and warns if the file is read-only',
   ['unshare'],
   async () => {
     const script = `

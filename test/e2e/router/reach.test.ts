@@ -42,7 +42,7 @@ e2eOnBothPaths(
   },
 );
 
-e2e('weave ping and weave report reveal an MTU black hole and packet loss', [], async (lab) => {
+e2e('weave ping and weave report detect an MTU black hole and packet loss', [], async (lab) => {
   const { hosts, switchNetns } = switchedHosts(lab, 2);
   const [h1, h2] = hosts as [Host, Host];
   await startMesh(hosts, { password: PASSWORD });

@@ -13,7 +13,7 @@ import { type Host, WEAVER } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
-e2e('a second router on the same host is refused', [], async (lab) => {
+e2e('a second router refuses to start on a host where one is running', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter({ password: PASSWORD });
   const same = [process.execPath, WEAVER, '--name', h1.name, '--nickname', 'again'];
@@ -34,7 +34,7 @@ e2e('a second router on the same host is refused', [], async (lab) => {
 });
 
 e2e(
-  'routers in separate network namespaces can share a file system if their paths differ',
+  'routers in separate network namespaces can run on one file system if they use different paths',
   [],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -47,7 +47,7 @@ e2e(
 );
 
 e2e(
-  "a router with a live peer's name is refused, and the log identifies both hosts",
+  'a router that uses the name of a running peer is refused with a log message that identifies both hosts',
   [],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];

@@ -44,25 +44,29 @@ e2eOnEitherPath('traffic resumes after the restart of a killed router', [], asyn
   }
 });
 
-e2e('the router exits with status 0 on SIGTERM, and local traffic continues', [], async (lab) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  await h1.startRouter({ password: PASSWORD });
-  const [w1] = (await attachWorkloadPerHost([h1])) as [Workload];
-  const near = await Workload.attach(h1, 'near', '10.40.0.9/16');
-  await waitFor('answer on the same host', 5_000, () => w1.reaches(near.address));
-  const log = h1.router?.logPath ?? '';
-  assert.equal(await h1.stopRouter('SIGTERM'), 0);
-  assert.equal(existsSync(h1.socketPath), false, 'the socket file is gone');
-  assert.ok(await w1.reaches(near.address), 'workloads of one host reach each other without it');
-  assert.doesNotMatch(readFileSync(log, 'utf8'), /^(ERRO|FATA)|unhandled|Error:/im);
-  // The restarted router reuses the existing bridge and workloads.
-  await h1.startRouter({ password: PASSWORD });
-  assert.ok(await w1.reaches(near.address));
-  assert.equal(await h1.stopRouter('SIGINT'), 0);
-});
+e2e(
+  'the router exits with status 0 on SIGTERM without interrupting traffic between local workloads',
+  [],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    await h1.startRouter({ password: PASSWORD });
+    const [w1] = (await attachWorkloadPerHost([h1])) as [Workload];
+    const near = await Workload.attach(h1, 'near', '10.40.0.9/16');
+    await waitFor('answer on the same host', 5_000, () => w1.reaches(near.address));
+    const log = h1.router?.logPath ?? '';
+    assert.equal(await h1.stopRouter('SIGTERM'), 0);
+    assert.equal(existsSync(h1.socketPath), false, 'the socket file is gone');
+    assert.ok(await w1.reaches(near.address), 'workloads of one host reach each other without it');
+    assert.doesNotMatch(readFileSync(log, 'utf8'), /^(ERRO|FATA)|unhandled|Error:/im);
+    // The restarted router reuses the existing bridge and workloads.
+    await h1.startRouter({ password: PASSWORD });
+    assert.ok(await w1.reaches(near.address));
+    assert.equal(await h1.stopRouter('SIGINT'), 0);
+  },
+);
 
 e2e(
-  'targets changed by weave connect and weave forget persist across restarts with --resume',
+  'changes made by weave connect and weave forget persist when the router restarts with --resume',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];

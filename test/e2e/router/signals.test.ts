@@ -50,7 +50,7 @@ e2e(
 );
 
 e2e(
-  'SIGHUP applies configuration changes, and warns about those that need a restart',
+  'SIGHUP reloads the configuration and logs a warning for settings that require a restart',
   [],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];

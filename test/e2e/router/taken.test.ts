@@ -36,7 +36,7 @@ const SILENT = `
 const logOf = (host: Host): string => readFileSync(host.router?.logPath ?? '', 'utf8');
 
 e2e(
-  'the router starts when its optional ports and sockets are already in use',
+  'the router starts even if other programs are using its optional ports and sockets',
   [],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -96,7 +96,7 @@ const KINDS: Readonly<Record<string, (path: string) => void>> = {
 };
 
 e2e(
-  'the router starts when a state file is a directory, FIFO, device or oversized file',
+  'the router starts even if a state file is oversized or is a directory, FIFO or device',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];

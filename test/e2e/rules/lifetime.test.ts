@@ -107,7 +107,7 @@ e2e(
 );
 
 e2e(
-  'allow rules outlive the host that added them, and removing the last one deletes their tables',
+  'allow rules stay in force until they are deleted, even if the host that added them is gone',
   [],
   async (lab) => {
     const { hosts } = switchedHosts(lab, 3);

@@ -125,7 +125,7 @@ test('maps each connection state to a host state, a severity and a reason', () =
   }
 });
 
-test("assumes the network's encryption setting until the overlay has established a path", () => {
+test("reports a connection as encrypted or not from the network's setting until its data path is established", () => {
   assert.deepEqual(
     [null, { name: 'sleeve' }, { mtu: 1412 }, { mtu: 1412, encrypted: true }].map((attributes) => [
       isUnencryptedConnection(attributes, true),
@@ -207,7 +207,7 @@ test('lists each host once, even if it has several connections', () => {
   );
 });
 
-test('suggests weave rmpeer for an unreachable host whose nickname is used by another host', () => {
+test('suggests weave rmpeer for an unreachable host whose nickname now belongs to another host', () => {
   const former = { nickname: 'two', absent: 60 };
   const [, first, second] = assessHostHealth(
     reportOf([former, { nickname: 'two', ...established }]),

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { readHostKey, storeHostKey } from '../../../api/io/host-key-file.js';
 
-test('stores the host key with mode 0600 and ignores a truncated key file', (t) => {
+test('the host key is stored with mode 0600 and is ignored if its file is truncated', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'host-key-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const prefix = join(folder, 'state/weave-');

@@ -29,7 +29,7 @@ async function listen(t: TestContext, path: string, handle: RequestListener): Pr
   await new Promise<void>((resolve) => server.listen(path, resolve));
 }
 
-test('skips an endpoint with no listener, and names it in the error if all endpoints fail', async (t) => {
+test('the API client skips endpoints that refuse connections and lists them in the error if all fail', async (t) => {
   const [none, other] = [join(tempDirectory(t), 'none'), join(tempDirectory(t), 'socket')];
   await assert.rejects(createHttpTransport([unix(none)]).send({ method: 'GET', path: '/' }), {
     code: 'router-unreachable',
@@ -68,7 +68,7 @@ test('does not trust an unprivileged process listening on the default API port',
   await assert.rejects(ask(['setpriv', '--reuid=65534', '--clear-groups']), { reason: 'refused' });
 });
 
-test('does not retry a request on another endpoint once it has reached a router', async (t) => {
+test('the API client does not retry a request on another endpoint after a router has received it', async (t) => {
   const [first, second] = [join(tempDirectory(t), 'first'), join(tempDirectory(t), 'second')];
   let seconds = 0;
   await listen(t, first, (request) => request.socket.destroy());
@@ -96,7 +96,7 @@ test('reports a timeout when the router does not respond in time', async (t) => 
   });
 });
 
-test('does not report a connect timeout when the connection succeeded while the client was stalled', async (t) => {
+test('the API client does not report a timeout for a connection that succeeded while the client was paused', async (t) => {
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (_request, response) => response.end('late'));
   t.mock.timers.enable({ apis: ['setTimeout'] });

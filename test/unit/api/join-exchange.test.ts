@@ -78,7 +78,7 @@ function join(
   return host.result;
 }
 
-test("a host with a valid token receives the secrets, with or without the router's peer greeting", () => {
+test('a host with a valid join token receives the network secrets whether or not the router sends a greeting', () => {
   const responder = router();
   assert.deepEqual(join(responder), SECRETS);
   assert.equal(responder.result, 'joined');
@@ -100,7 +100,7 @@ test('the router learns the name and authenticated public key of the joining hos
   assert.deepEqual(seen, [TOKEN.id, { name, publicKey: hostKey.publicKey }]);
 });
 
-test('a rejected host receives the reason why its token was refused', () => {
+test('a host whose join token is refused receives the reason', () => {
   const refused = (text: RegExp) => (error: unknown) =>
     error instanceof ProtocolError && text.test(error.message);
   const because = (reason: JoinRejectionCode) => router({ find: () => reason });
@@ -151,7 +151,7 @@ test('both sides abort the join exchange when the token secret is wrong', () => 
   assert.equal(responder.result, 'refused');
 });
 
-test('an attacker who has read the token cannot impersonate the issuing router', () => {
+test('an attacker who knows a join token cannot impersonate the router that issued it', () => {
   const impostor = router({ identity: identityOf(1) });
   assert.throws(() => join(impostor), { code: 'join-impostor' });
   assert.equal(impostor.result, null, 'it has not learned who called');
@@ -190,7 +190,7 @@ test('random input neither crashes nor completes the join exchange on either sid
   );
 });
 
-test('formats a join token as a single word and rejects truncated or extended tokens', () => {
+test('a join token has no spaces and is rejected if characters are missing or appended', () => {
   const text = formatJoinToken(TOKEN);
   assert.match(text, /^weave-[\w-]{54}$/);
   assert.deepEqual(parseJoinToken(text), TOKEN);

@@ -20,7 +20,7 @@ test('finds all state files and their backups, but not the lock file', (t) => {
   assert.deepEqual(listStateFiles(join(folder, 'absent/weave')), []);
 });
 
-test('removes keys that a killed router copied for its dry run', (t) => {
+test('removing the state files also deletes key copies left behind by an interrupted dry run', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'stored-files-'));
   t.after(() => rmSync(folder, { recursive: true }));
   mkdirSync(join(folder, 'weavedry-run'));

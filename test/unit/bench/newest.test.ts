@@ -92,7 +92,7 @@ for (const [title, host, expected] of CASES) {
   });
 }
 
-test('reports a Nebula offload as on only if both hosts have enabled it', () => {
+test('the benchmark reports a Nebula offload as enabled only if both hosts have it enabled', () => {
   const log = (uso: boolean): string =>
     `level=INFO msg="TUN offload status" tso=true uso=${uso}\nlevel=INFO msg="udp: GSO enabled"\n`;
   assert.equal(

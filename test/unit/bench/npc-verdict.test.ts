@@ -24,7 +24,7 @@ const failed = (change: Partial<PolicyChurnResult>): string[] =>
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 
-test('the policy churn test passes a clean run and reports each kind of failure separately', () => {
+test('the policy churn benchmark reports each kind of failure separately and none for a clean run', () => {
   assert.deepEqual(failed({}), []);
   assert.deepEqual(failed({ late: ['a > b'] }), ['denied connections are blocked in time']);
   assert.deepEqual(failed({ refused: 4 }), ['allowed connections succeed']);

@@ -34,7 +34,7 @@ test('the speeds, ciphers, competitor version and CPU in the README match the re
   );
 });
 
-test("the README compares speeds with Nebula only if the recorded run had Nebula's offloads enabled", () => {
+test('the README compares speeds with Nebula only if Nebula was benchmarked with its offloads enabled', () => {
   const runs = samples.filter(({ system }) => system === 'nebula');
   const hadOffloads =
     runs.length > 0 &&

@@ -38,7 +38,7 @@ async function network(t: TestContext, refusal: JoinRejectionCode | null = null)
   return { folder, ask };
 }
 
-test('an admitted host gets a new key and deletes the member list of its previous network', async (t) => {
+test('a host that joins a new network gets a new key and deletes its previous member list', async (t) => {
   const { folder, ask } = await network(t);
   writeFileSync(join(folder, 'members.json'), '');
   assert.deepEqual(await ask(`${folder}/`), SECRETS);

@@ -97,7 +97,7 @@ test('weave bugreport produces a report whether or not a router is running', asy
   assert.match(direct.stdout, /weave report\n\(none: Weave Net is not running/);
 });
 
-test('weave bugreport redacts the exit reason of the last router', async (t) => {
+test("weave bugreport redacts secrets from the router's last exit reason", async (t) => {
   const { host, weave } = await fixture(t, false);
   host.inspector = { ...host.inspector, lastFault: () => 'bad value s3cret/K7MDENG9 in line' };
   const { stdout } = await weave(['bugreport', '--file', '-']);
@@ -157,7 +157,7 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
   assert.equal(json.hosts.length, 20);
 });
 
-test('truncates a long log at a line boundary', () => {
+test('the bug report truncates a long log at a line boundary', () => {
   const log = 'password: correct-horse\nlast line\n';
   assert.equal(truncateToLastLines(log, 20), 'last line\n');
   assert.equal(truncateToLastLines(log, 10), 'last line\n');

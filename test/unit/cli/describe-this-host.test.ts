@@ -50,7 +50,7 @@ async function describe(
   return await describeThisHost(context as unknown as Parameters<typeof describeThisHost>[0]);
 }
 
-test('waits for an address, a DNS name and a peer, then suggests pinging the peer by name', async () => {
+test('the launch summary waits for an address, a DNS name and a peer before suggesting a ping command', async () => {
   const both = [named(1), named(2)];
   const states = [
     { own: null, isPending: true },
@@ -67,7 +67,7 @@ test('waits for an address, a DNS name and a peer, then suggests pinging the pee
   assert.match((await describe(states, () => '192.0.2.7')) ?? '', /Try: ping 10\.32\.0\.2$/);
 });
 
-test('describes a host that has no peers, no overlay address, or a pending address', async () => {
+test('the launch summary says when the host has no peers or no overlay address yet', async () => {
   const alone = { own: '10.32.0.1', hosts: [named(1)] };
   assert.equal(await describe([alone]), 'This host is 10.32.0.1, p1.weave.local.');
   assert.equal(await describe([{ own: null }]), null);

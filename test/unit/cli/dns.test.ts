@@ -123,7 +123,7 @@ test('weave attach and weave expose register DNS names', async (t) => {
   assert.deepEqual(names.live(), ['host.weave.local. 10.2.1.254 weave:expose']);
 });
 
-test('DNS commands report an error or do nothing when DNS is disabled', async (t) => {
+test('each DNS command either reports an error or does nothing when DNS is disabled', async (t) => {
   const { weave, control } = await fixture(t);
   control.attachments.attached = [
     { target: 'blue', container: null, mac: '', cidrs: ['10.2.1.1/24'] },

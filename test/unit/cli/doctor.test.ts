@@ -144,7 +144,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
   assert.match((await problemIn({ askName: () => Promise.reject(silent) })).text, /: no answer/);
 });
 
-test('weave doctor treats disabled IP forwarding as healthy and shows how to enable it', async () => {
+test('weave doctor explains how to enable IP forwarding without reporting its absence as a fault', async () => {
   const findings = await runDoctorChecks(
     { ...HEALTHY, disabledForwardingSysctl: () => 'net.ipv4.ip_forward' },
     ...([null, true] as const),
@@ -188,7 +188,7 @@ test('weave doctor reports only the root cause when the host cannot reach any pe
   }
 });
 
-test('weave doctor explains connection errors for existing peers and for a HOST argument', async () => {
+test('weave doctor explains connection errors for both known peers and a host given as an argument', async () => {
   assert.equal(
     (await problemIn({ report: async () => withConnection('something-new') })).text,
     'as in the status',
@@ -199,7 +199,7 @@ test('weave doctor explains connection errors for existing peers and for a HOST 
   assert.match(`${named.text} ${named.fix}`, /^connection timed out .*'ufw allow 7000\/tcp'/);
 });
 
-test('weave doctor HOST dials the router port and uses the resolved address in its advice', async () => {
+test("weave doctor HOST connects to the host's router port and shows the resolved address in its advice", async () => {
   const base = emptyReport();
   const WeaveNet = { Warnings: [], Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
   const report = {
@@ -221,7 +221,7 @@ test('weave doctor HOST dials the router port and uses the resolved address in i
   assert.deepEqual(dialled, ['other:7000']);
 });
 
-test('weave doctor suggests only weave launch for a stopped router, so workloads stay attached', async () => {
+test('weave doctor suggests restarting a stopped router with weave launch, which keeps workloads attached', async () => {
   const sources = { ...HEALTHY, report: async () => null, leftovers: () => ['interfaces: weave'] };
   const findings = await runDoctorChecks(sources, null, true);
   assert.deepEqual(

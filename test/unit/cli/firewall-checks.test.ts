@@ -64,7 +64,7 @@ function fixFor(index: number, refusal: FirewallDrop, hasUfw = false): string {
   return finding?.fix ?? '';
 }
 
-test('checks the firewall for unresponsive peers, local services, external networks and workloads', () => {
+test('weave doctor checks whether the firewall blocks peers, local services, external networks or workloads', () => {
   assert.deepEqual(
     buildFirewallProbes(FACTS).map(({ packet: { protocol, from, to, toPort } }) =>
       [protocol, from, to, toPort].join(' '),
@@ -83,7 +83,7 @@ test('checks the firewall for unresponsive peers, local services, external netwo
   assert.deepEqual(buildFirewallProbes({ ...FACTS, report: base, attachments: [] }), []);
 });
 
-test('checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
+test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
   const inKernel = {
     ...report,
     WeaveNet: { Connections: [{ FastdpFault: 'no heartbeat for 5 s' }] },
@@ -103,7 +103,7 @@ test('checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', 
   assert.equal(trials.length, 5);
 });
 
-test('suggests a fix in the syntax of the firewall that rejects the packet', () => {
+test('weave doctor suggests a fix in the syntax of whichever firewall is blocking the traffic', () => {
   const [input, output] = [policyOf('ip filter INPUT'), policyOf('ip filter OUTPUT')];
   assert.equal(fixFor(3, input), 'iptables -I INPUT -p udp --dport 6783 -j ACCEPT');
   assert.equal(fixFor(3, input, true), 'ufw allow 6783/udp');

@@ -46,7 +46,7 @@ test('-h and --help explain every command without running it', async (t) => {
   assert.deepEqual([control.calls, host.launches, host.installed, host.cleanUps], [[], [], [], 0]);
 });
 
-test('-h does not print help when it is the DNS name option or follows --', async (t) => {
+test('-h does not print help when it is used as the hostname option or appears after --', async (t) => {
   const { weave } = await fixture(t);
   for (const name of ['dns-add', 'dns-remove', 'expose']) {
     const { code, stderr } = await weave([name, '10.2.1.1/24', '-h']);

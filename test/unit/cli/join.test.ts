@@ -8,7 +8,7 @@ import { CommandFailure, EXIT_CODES } from '../../../cli/exit.js';
 import { savePassword } from '../../../cli/io/password-file.js';
 import { fixture, setRouterPid } from './fixture.js';
 
-test('join-token prints a command to paste and how long the token is valid', async (t) => {
+test("weave join-token prints a ready-to-paste command and the token's lifetime", async (t) => {
   const { control, weave } = await fixture(t);
   const plain = await weave(['join-token']);
   assert.equal(plain.stdout, 'echo weave-TOKEN | weave join 192.0.2.1\n');
@@ -67,7 +67,7 @@ test('weave join reads the token from standard input, a file or an argument', as
   assert.deepEqual(host.asked, ['h weave-S', 'h weave-S', 'h weave-F', 'h weave-F', 'h weave-A']);
 });
 
-test('weave join prints a launch command that needs no new token if the router fails to start', async (t) => {
+test('if the router fails to start, weave join prints a launch command that works without a new token', async (t) => {
   const { host, weave } = await fixture(t, false);
   const line = / {4}weave launch --password-file=\S+ --ipalloc-range=10\.5\.0\.0\/16 h$/m;
   host.launched = { pid: 42, exited: () => ({ log: 'the port is in use' }) };
@@ -84,7 +84,7 @@ test('weave join does not override options given by the user', async (t) => {
   assert.deepEqual(host.launches, []);
 });
 
-test("weave join with a custom --port still dials the peer on the network's port", async (t) => {
+test("weave join dials the remote peer on that peer's port even if a different local --port is given", async (t) => {
   const { host, weave } = await fixture(t, false);
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
   host.secrets = { password: null, options: { port: '6790' } };

@@ -21,7 +21,7 @@ test('weave reset removes only the settings written by weave launch', () => {
   assert.equal(stripLaunchSettings(mergeSettingsIntoYaml('', given)), null);
 });
 
-test('lists saved settings that are not on the launch command line', () => {
+test('weave launch lists the saved settings that were not given on its command line', () => {
   const text = mergeSettingsIntoYaml('mtu: 1400 # jumbo\npassword-file: /p\n', {
     settings: [setting('dns-ttl', '7')],
     peers: ['192.0.2.1'],
@@ -37,7 +37,7 @@ test('lists saved settings that are not on the launch command line', () => {
   assert.deepEqual(listInheritedSettings(open, ['--password=']), []);
 });
 
-test('rejects files in home directories, which the systemd service cannot read', () => {
+test('weave launch rejects files in home directories because the systemd service cannot read them', () => {
   for (const option of ['--password-file=/root/pw', '--tlscert=/home/me/cert.pem']) {
     assert.throws(() => checkPathsAccessibleToService([option]), /: --.* cannot read \/home/);
   }

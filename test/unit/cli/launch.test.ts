@@ -33,7 +33,7 @@ test('weave launch starts the router and waits for it to respond', async (t) => 
   ]);
 });
 
-test('weave launch prints a join command on a terminal, and still succeeds if no token is available', async (t) => {
+test('weave launch prints a join command on a terminal if a join token is available', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   setRouterPid(control, 42);
   host.isTerminal = true;
@@ -83,7 +83,7 @@ test('weave launch suggests a join token when the peer has a different password'
   assert.doesNotMatch(stderr, /weave join 192/);
 });
 
-test('weave launch forwards --socket and reads the password from the environment', async (t) => {
+test('weave launch passes --socket and the password from the environment to the router', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   setRouterPid(control, 42);
   host.onSleep = startRouter;
@@ -188,7 +188,7 @@ test('weave stop kills a router that does not exit in time', async (t) => {
   assert.deepEqual(host.killed, [42]);
 });
 
-test('weave stop does not kill the reported PID unless it is a Weave router', async (t) => {
+test('weave stop does not kill a process that is not a Weave router, even if the API reports its PID', async (t) => {
   const { control, host, weave } = await fixture(t);
   setRouterPid(control, 1);
   host.alive = true;
@@ -220,7 +220,7 @@ test('weave stop and weave reset refuse to run while a Weave Net 2 router is run
   assert.deepEqual([host.cleanUps, control.calls], [0, []]);
 });
 
-test('weave reset cleans up through the router, and requires --force if the router is stopped', async (t) => {
+test('weave reset requires --force when the router is not running', async (t) => {
   const { control, host, weave, stopRouter } = await fixture(t);
   setRouterPid(control, 42);
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
@@ -301,7 +301,7 @@ test('weave launch warns about Weave Net 2 environment variables that no longer 
   assert.deepEqual(host.launches[0]?.options, ['--port', '7000']);
 });
 
-test('the router process gets a private log file and receives the password through its environment', async (t) => {
+test('weave launch gives the router a private log file and passes the password through the environment', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-launch-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const logFile = join(folder, 'weave.log');

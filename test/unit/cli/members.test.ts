@@ -71,7 +71,7 @@ test('weave remove accepts a nickname, peer name or fingerprint and asks for con
   assert.deepEqual(asked, [[name(2)], [name(3), name(2)]]);
 });
 
-test('weave remove requires confirmation to keep hosts that may have joined with stolen credentials', async (t) => {
+test('weave remove asks before keeping hosts that may have joined with stolen credentials', async (t) => {
   const { control, host, weave, asked } = await network(t, 2);
   const { Members } = control.reporter.base.WeaveNet as { Members: MembershipReport };
   const NewSince = new Date(2026, 1, 1, 21, 4).toISOString();
@@ -115,7 +115,7 @@ test('weave remove lists the hosts still waiting for the new password and prints
   assert.match(alone, /host3 will receive it when it reconnects\.\nKeep this router running/);
 });
 
-test('weave remove --undo readmits the hosts that the removed member had removed', async (t) => {
+test('weave remove --undo HOST readmits the hosts that HOST had removed from the network', async (t) => {
   const { control, weave, asked } = await network(t);
   const Members = control.reporter.base.WeaveNet?.Members as MembershipReport;
   const Removed = [4, 5, 6].map((index) => ({ ...member(index), RemovedBy: name(index - 2) }));
@@ -160,7 +160,7 @@ test('weave remove changes nothing for an unknown or ambiguous name', async (t) 
   assert.deepEqual(asked, [[name(2)], [name(2)], [name(3)]]);
 });
 
-test('weave remove rejects the local host before asking for confirmation', async (t) => {
+test('weave remove refuses to remove the local host without first prompting for confirmation', async (t) => {
   const { control, host, weave, asked } = await network(t);
   control.reporter.base = {
     ...control.reporter.base,
@@ -170,7 +170,7 @@ test('weave remove rejects the local host before asking for confirmation', async
   assert.deepEqual([host.questions, asked], [[], []]);
 });
 
-test('weave password rotate asks for confirmation only if some peers have no host key', async (t) => {
+test('weave password rotate asks for confirmation only if some peers have no public key', async (t) => {
   const { control, host, weave, asked } = await network(t);
   const { stdout } = await weave(['password', 'rotate']);
   assert.equal(stdout, 'Done; both hosts have the new password.\n');

@@ -24,7 +24,7 @@ const route = (name: string, destination: string, metric: number, mask: string):
   `${name}\t${destination}\t010200C0\t0003\t0\t0\t${metric}\t${mask}\t0\t0\t0   \n`;
 const ipv4Only = (routes: string) => ({ route: routes, ipv6_route: '', if_inet6: '' });
 
-test('chooses the address of the interface with the lowest-metric default route', () => {
+test("the host's advertised address is taken from the interface with the lowest-metric default route", () => {
   const routes =
     HEAD +
     route('wlan0', '00000000', 600, '00000000') +
@@ -36,7 +36,7 @@ test('chooses the address of the interface with the lowest-metric default route'
   assert.equal(chooseUnderlayAddress({ weave: [ipv4('10.32.0.1')] }, ipv4Only(HEAD)), null);
 });
 
-test('chooses a stable IPv6 address when there is no IPv4 default route', () => {
+test('the host advertises a stable IPv6 address when it has no IPv4 default route', () => {
   // eth1 has a temporary, a stable global and a link-local address.
   const if_inet6 = `
 20010db8000000001c9a5ab7cd0e1f22 02 40 00 01     eth1

@@ -41,7 +41,7 @@ test('keeps numeric-looking arguments exactly as typed', async () => {
   ]);
 });
 
-test('rejects an invalid option with its name and the reason', async () => {
+test("the error for an invalid option includes the option's name and the reason", async () => {
   const cases: [string[], string][] = [
     [['--nope'], 'unknown option --nope'],
     [['-z', '3'], 'unknown option -z'],

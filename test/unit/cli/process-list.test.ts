@@ -57,7 +57,7 @@ async function watchJoin(
   return { shown: first, stderr: (await ended).stderr };
 }
 
-test('a join token passed as an argument is hidden from the process list before it is used', async (t) => {
+test('a join token passed as an argument is hidden from the process list before the join starts', async (t) => {
   if (!requireRoot(t)) return;
   // Like sudo and npx, the parent shell keeps running with the token in its own arguments.
   const { shown, stderr } = await watchJoin(t, (line) => run(['bash', '-c', line]), TOKEN);

@@ -18,7 +18,7 @@ const { cases } = loadVectors<{
 
 const ok = (stdout: string) => ({ code: 0, stdout, stderr: '' });
 
-test('weave status surrounds the main view with blank lines and prints subcommand output unchanged', async (t) => {
+test('weave status adds blank lines around its main output but not around subcommand output', async (t) => {
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);
@@ -240,7 +240,7 @@ test('attach, expose and hide validate their address arguments', async (t) => {
   ]);
 });
 
-test('weave attach asks for the reason when address allocation is slow', async (t) => {
+test('weave attach shows why it is waiting when address allocation is slow', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   const ipam = new FakeIpam();
   ipam.findings = [{ code: null, text: '2 of 3 peers have to agree first', subject: '' }];
@@ -260,7 +260,7 @@ test('weave attach asks for the reason when address allocation is slow', async (
   assert.deepEqual(host.later, [], 'nothing is left to do');
 });
 
-test('prime, rmpeer and ipam check call the allocator and print its results', async (t) => {
+test('weave prime, weave rmpeer and weave ipam check print the results from the address allocator', async (t) => {
   const { control, weave, startRouter, stopRouter } = await fixture(t);
   for (const words of [['prime'], ['ipam', 'check'], ['status', 'ipam']]) {
     assert.notEqual((await weave(words)).code, 0, `${words} with the allocator off`);
@@ -453,7 +453,7 @@ test('commands report a stopped router with the same exit codes as Weave Net 2',
   assert.deepEqual(await weave(['version']), ok('weave 3.0.0\n'));
 });
 
-test('weave attach configures a gateway for a namespace, and prints a note if that fails', async (t) => {
+test('weave attach sets a default gateway in a network namespace or prints a note if it cannot', async (t) => {
   const { control, weave } = await fixture(t);
   await weave(['attach', 'blue']);
   assert.deepEqual(control.attachments.gateways, ['blue']);

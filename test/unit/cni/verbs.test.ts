@@ -133,7 +133,7 @@ test('CNI ADD returns its result in the format of the requested CNI version', as
   assert.equal(host.held.size, 1, 'the same address each time');
 });
 
-test("the first pod causes the bridge to get an address in the pod's subnet", async () => {
+test("adding the first pod assigns the bridge an address in the pod's subnet", async () => {
   const host = new FakeHost();
   // dhcpcd assigns a link-local address like this to any interface.
   host.bridgeCidrs = ['169.254.7.7/16'];
@@ -183,7 +183,7 @@ test('concurrent CNI ADD calls assign the bridge address only once', async () =>
   assert.equal(host.pods.size, ids.length);
 });
 
-test('a failed CNI ADD releases the address only if it was newly allocated', async () => {
+test("a failed CNI ADD releases the pod's address only if that same call allocated it", async () => {
   const host = new FakeHost();
   host.failure = new Error('no');
   assert.equal(codeOf(await host.call('ADD')), 100);
@@ -281,7 +281,7 @@ test('CNI ADD accepts a static IP and MAC from runtimeConfig, args or CNI_ARGS',
   }
 });
 
-test('CNI ADD rejects unsupported settings by field name, while DEL still succeeds', async () => {
+test("an unsupported setting makes CNI ADD fail with the field's name but does not affect CNI DEL", async () => {
   const refusals: [object, RegExp][] = [
     [{ vlan: 7 }, /^2 vlan is not supported/],
     [{ ipam: { ranges: [[{ subnet: '10.32.7.0/24' }]] } }, /^2 ipam\.ranges is not supported/],
@@ -320,7 +320,7 @@ test('CNI ADD rejects unsupported settings by field name, while DEL still succee
   assert.ok('result' in (await host.call('ADD', bridge, { plugin: 'weave-ipam' })));
 });
 
-test("does not validate a third-party IPAM plugin's settings and uses its dual-stack addresses", async () => {
+test('CNI ADD accepts dual-stack addresses from a third-party IPAM plugin without validating its settings', async () => {
   const host = new FakeHost();
   const routes = [{ dst: '0.0.0.0/0' }, { dst: '::/0' }];
   const config = { ipam: { type: 'host-local', ranges: [[{ subnet: '10.5.0.0/24' }]], routes } };
@@ -339,7 +339,7 @@ test("does not validate a third-party IPAM plugin's settings and uses its dual-s
   );
 });
 
-test('the CNI result omits routes that already go through another interface', async () => {
+test('the CNI result omits routes that the pod has on another interface', async () => {
   const host = new FakeHost();
   host.routedElsewhere = [parseCidr('0.0.0.0/0')];
   const reply = await host.call('ADD');
@@ -404,7 +404,7 @@ test("CNI ADD fails with a reason if no address in the cluster's family is avail
   assert.equal(host.held.size, 0);
 });
 
-test('a configured gateway provides the only default route, and each route may set its own gateway', async () => {
+test('CNI ADD installs one default route through the configured gateway and honours per-route gateways', async () => {
   const host = dualHost();
   const routesFor = async (ipam: object): Promise<string[]> => {
     assert.equal(codeOf(await host.call('ADD', { ipam })), 0);

@@ -35,7 +35,7 @@ test('a warning whose text keeps changing cannot flood the log', () => {
   assert.deepEqual(board.all, ['the name 999 is wrong']);
 });
 
-test('a periodic check never overlaps itself, and raises a warning after two failures until it succeeds', async (t) => {
+test('a periodic health check runs one at a time and shows a warning after two consecutive failures', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });
   const { board } = boardWithLog();
   const scheduler = new Scheduler(board);

@@ -10,7 +10,7 @@ const off = new Ipv6Mapping(null);
 const cidrs = (...texts: string[]): Cidr[] => texts.map(parseCidr);
 const texts = (some: readonly Cidr[]): string[] => some.map(formatCidr);
 
-test('a derived IPv6 address appends the IPv4 address to the prefix and keeps the subnet size', () => {
+test('a derived IPv6 address embeds the IPv4 address in the prefix and has a subnet of the same size', () => {
   const deriveIpv6 = (text: string) => formatCidr(ipv6Mapping.toIpv6(parseCidr(text)) as Cidr);
   assert.equal(deriveIpv6('10.32.0.5/12'), 'fd00:1:2::a20:5/108');
   assert.equal(deriveIpv6('10.2.1.5/24'), 'fd00:1:2::a02:105/120');
@@ -25,7 +25,7 @@ test('a derived IPv6 address appends the IPv4 address to the prefix and keeps th
   );
 });
 
-test('an IPv4 address implies its derived IPv6 address, but not the reverse', () => {
+test('an IPv6 address is derived from each IPv4 address, but no IPv4 address is derived from an IPv6 one', () => {
   const both = ['10.32.0.5/12', 'fd00:1:2::a20:5/108'];
   assert.deepEqual(texts(ipv6Mapping.withDerived(cidrs('10.32.0.5/12'))), both);
   assert.deepEqual(texts(ipv6Mapping.withDerived(cidrs(...both))), both);
@@ -33,7 +33,7 @@ test('an IPv4 address implies its derived IPv6 address, but not the reverse', ()
   assert.deepEqual(texts(off.withDerived(cidrs('10.32.0.5/12'))), ['10.32.0.5/12']);
 });
 
-test('a dual-stack address pair counts as one allocation, and IPv6 addresses outside the prefix are ignored', () => {
+test('an IPv4 address and its derived IPv6 address count as a single allocation', () => {
   const present = cidrs(
     ...['10.32.0.5/12', 'fd00:1:2::a20:5/108', 'fd00:1:2::a20:6/108'],
     ...['2001:db8::a20:7/64', 'fd00:1:2:3::a20:8/108'],

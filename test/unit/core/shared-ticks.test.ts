@@ -7,7 +7,7 @@ function useFakeTimers({ mock }: TestContext): void {
   mock.timers.enable({ apis: ['setInterval'] });
 }
 
-test('a periodic task runs at its interval until it is stopped, even from its own callback', (t) => {
+test('a periodic task runs at its interval until it is stopped, even if its own callback stops it', (t) => {
   useFakeTimers(t);
   const runs = { often: 0, seldom: 0, twice: 0 };
   const often = new PeriodicTask(500, () => runs.often++);
@@ -26,7 +26,7 @@ test('a periodic task runs at its interval until it is stopped, even from its ow
   assert.deepEqual(runs, { often: 16, seldom: 5, twice: 2 });
 });
 
-test('a new periodic task runs after all earlier tasks have been stopped', (t) => {
+test('the shared timer restarts when a periodic task is added after all others have stopped', (t) => {
   useFakeTimers(t);
   let runs = 0;
   new PeriodicTask(500, () => {}).stop();

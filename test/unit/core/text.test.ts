@@ -3,14 +3,14 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { escapeUnprintable, truncateText } from '../../../core/text.js';
 
-test('clip returns a prefix of its input', () => {
+test('clip() truncates a string to a prefix of its input', () => {
   assert.equal(truncateText('abc', 3), 'abc');
   assert.equal(truncateText('abcdef', 3), 'abc');
   assert.equal(truncateText('äöü€😀', 4), 'äöü€');
   assert.equal(truncateText('', 0), '');
 });
 
-test('a clipped string does not keep the original string in memory', () => {
+test('a string truncated by clip() does not keep the original string in memory', () => {
   const kept: string[] = [];
   const before = process.memoryUsage().heapUsed;
   for (let i = 0; i < 64; i++) {

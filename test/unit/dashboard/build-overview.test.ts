@@ -58,7 +58,7 @@ test('the dashboard headline shows only the most severe problem', () => {
   });
 });
 
-test('groups hosts with the same fault into one problem and sorts problems by severity', () => {
+test('the dashboard groups hosts that have the same fault and lists the most severe problems first', () => {
   const problems = findNetworkProblems(
     hostsOf('self poor dead good dead'),
     [],
@@ -74,13 +74,13 @@ test('groups hosts with the same fault into one problem and sorts problems by se
   );
 });
 
-test('limits the number of problems listed for a partitioned network', () => {
+test('the dashboard limits the number of problems that it lists for a partitioned network', () => {
   const links = Array.from({ length: 3000 }, (_, at) => [(at % 50) + 1, 51 + (at % 49), 2]).flat();
   const hosts = hostsOf(['self', ...Array(100).fill('good')].join(' '));
   assert.equal(findNetworkProblems(hosts, links, []).length, 20);
 });
 
-test("the overview includes every host's address usage and omits healthy links in a large network", () => {
+test("the overview of a large network omits healthy links but includes every host's address usage", () => {
   const small = buildDashboardOverview(syntheticReport(20, { oneWay: [3, 5] }), [], null);
   assert.equal(small.links.length / 3, (20 * 19) / 2);
   const large = buildDashboardOverview(syntheticReport(60, { oneWay: [3, 5] }), [], null);

@@ -33,7 +33,7 @@ function watcher(events: NetworkEventLog) {
     }).flat();
 }
 
-test('logs one event each when a host joins, fails, recovers or leaves', () => {
+test('the event log records one event whenever a host joins, fails, recovers or leaves', () => {
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   assert.deepEqual(see(3), [`${one} has joined`, `${two} has joined`]);
@@ -50,7 +50,7 @@ test('logs one event each when a host joins, fails, recovers or leaves', () => {
   assert.equal(events.list[0]?.text, `was removed by ${one}`, 'newest first');
 });
 
-test('logs a join event for any host that has exchanged data, whatever its state at the first poll', () => {
+test('the event log records a join for any host that has exchanged data, even if it is unhealthy when first seen', () => {
   const isPresent: Record<Exclude<HostState, 'self'>, boolean> = {
     connected: true,
     unencrypted: true,
@@ -86,7 +86,7 @@ test('logs both a join and a failure for a host that joins and dies between two 
   );
 });
 
-test('forged peer names produce no events, and the number of tracked departures is limited', () => {
+test('the event log ignores forged peer names and tracks only a limited number of departed hosts', () => {
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   see(2);
@@ -97,7 +97,7 @@ test('forged peer names produce no events, and the number of tracked departures 
   assert.equal(see(3, { stopped: 2 }).length, 2, 'a look makes room');
 });
 
-test('keeps events across a restart without duplicates, and logs a version upgrade', () => {
+test('the event log survives a router restart without duplicates and records a version upgrade', () => {
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   watcher(events)(3);
   watcher(events)(3, { stopped: 2 });
@@ -125,7 +125,7 @@ test('logs a password change, even if it happened while the router was stopped',
   );
 });
 
-test('logs a host as relayed only if its direct connection has failed', () => {
+test('the event log records a host as relayed only if its direct connection has failed', () => {
   const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
   see(3);
   assert.deepEqual(see(3, { relayed: 1 }, 3, { relayedPeers: new Set() }), []);

@@ -12,7 +12,7 @@ const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as
   string,
 ];
 
-test('publishes RTTs after the first measurements and again only after a large change', () => {
+test('a host republishes its RTT measurements only when they change significantly', () => {
   const pages: Uint8Array[] = [];
   let reader: RecordSubscriber<unknown> | null = null;
   const book: RecordPubSub = {

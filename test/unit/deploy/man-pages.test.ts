@@ -31,7 +31,7 @@ test('the man pages document every command and option', () => {
   assert.doesNotMatch(settings, /^\.B (password|help|take-over): /m, 'not allowed in the file');
 });
 
-test('only known roff macros start a man page line with a dot', () => {
+test('no man page line starts with a dot unless it is a known roff macro', () => {
   for (const page of [renderWeaveManPage, renderWeaverManPage, renderConfigFileManPage]) {
     const macros = page('3.0.0').match(/^[.'].*/gm) ?? [];
     const known = /^\.(TH|SH|SS|TP|PP|RS|RE|EX|EE|br|B|BR|I)\b/;

@@ -73,7 +73,7 @@ test('the Debian and RPM packages install the same world-readable files, even wh
   }
 });
 
-test('the minimum version of each Debian dependency follows from the newest symbol used', () => {
+test('each Debian dependency requires the version that provides the newest symbol used', () => {
   const dependencies = (libraries: Record<string, string[]>): string[] =>
     listDebianLibraryDependencies(
       new Map(Object.entries(libraries).map(([soname, versions]) => [soname, new Set(versions)])),

@@ -88,12 +88,12 @@ for (const [title, host, args, mode, text] of CASES) {
   });
 }
 
-test('the demo uses a user namespace only if it lacks privileges', () => {
+test('the demo creates a user namespace only when it is run without root privileges', () => {
   assert.equal(planStart(ROOT, ['--demo']).inUserNamespace, false);
   assert.equal(planStart({ ...ROOT, ...USER }, ['--demo']).inUserNamespace, true);
 });
 
-test('the advice for missing tools uses the package manager of the distribution', () => {
+test("the advice for installing missing tools names the distribution's package manager", () => {
   const endings = [
     ['apt-get', 'sudo apt-get update && sudo apt-get install iproute2 nftables'],
     ['dnf', 'sudo dnf install iproute nftables'],

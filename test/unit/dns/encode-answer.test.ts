@@ -57,7 +57,7 @@ test('an SRV response omits additional address records if there are too many to 
   assert.deepEqual([answer.records.length, answer.additionals.length], [2, 0]);
 });
 
-test('the reverse DNS name of a workload has only a PTR record', () => {
+test('a reverse DNS lookup of a workload returns only a PTR record', () => {
   const zone = zoneOfMany();
   const typesIn = (type: string): string[] => {
     const answer = zone.resolve('1.0.32.10.in-addr.arpa.', type);

@@ -47,7 +47,7 @@ test('merging DNS entries is commutative', () => {
   );
 });
 
-test('merging DNS updates in transit gives the same result as applying them one by one', () => {
+test('merging queued DNS updates gives the same result as applying them one by one', () => {
   fc.assert(
     fc.property(entries, entries, entries, (a, b, c) => {
       const news = [a, b, c].map((list) => new DnsGossipUpdate(list, 1));

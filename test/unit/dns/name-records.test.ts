@@ -121,7 +121,7 @@ const unsigned = (...entries: DnsNameEntry[]): Sent => [
   nameserverGossipCodec.encode({ timestamp: START_MS / 1000, entries }),
 ];
 
-test('unsigned gossip cannot add or remove the DNS names of a host that has a key', () => {
+test('unsigned gossip cannot add or remove the DNS names of a host whose public key is known', () => {
   const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   alice.add('web');
@@ -143,7 +143,7 @@ test('unsigned gossip cannot add or remove the DNS names of a host that has a ke
   assert.deepEqual(bob.of(ALICE), []);
 });
 
-test('legacy peers receive all DNS names, and their own unsigned names are accepted', () => {
+test('v3 peers exchange DNS names with Weave Net 2 peers through unsigned gossip', () => {
   const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   alice.add('web');
@@ -169,7 +169,7 @@ test('legacy peers receive all DNS names, and their own unsigned names are accep
   );
 });
 
-test('unsigned DNS names are accepted for a host only while its key is unknown', () => {
+test('unsigned DNS names are accepted for a host only while its public key is unknown', () => {
   const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   const key = world.keys.get(ALICE) as HostKey;
@@ -221,7 +221,7 @@ test('DNS changes are not broadcast on the legacy channel when all peers are v3 
   );
 });
 
-test('DNS names are batched into signed records, and a change republishes only one record', () => {
+test('changing one DNS name republishes only the signed record that contains it', () => {
   const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   for (let i = 0; i < 300; i++) alice.add(`n${i}`);

@@ -210,7 +210,7 @@ test('DNS tombstones are kept for 30 minutes', () => {
   }
 });
 
-test('expiry removes a DNS tombstone dated far in the future', () => {
+test('a DNS tombstone with a timestamp far in the future still expires', () => {
   const table = new DnsNameTable();
   const dayS = 86_400;
   table.merge([entry({ tombstone: 1_700_000_000 + 365 * dayS, version: 1 })]);
@@ -241,7 +241,7 @@ test('a DNS entry repeated within one message is merged only once', () => {
   assert.deepEqual(result?.news, [entry({ version: 1 })]);
 });
 
-test('an expired tombstone removes a live DNS entry but is not learned again', () => {
+test('an expired DNS tombstone received by gossip deletes the live entry without being kept', () => {
   const rig = new NamesFixture();
   const old = entry({ tombstone: rig.nowS - TOMBSTONE_LIFETIME_SECONDS - 1, version: 1 });
   rig.gossip([old]);
@@ -292,7 +292,7 @@ test('a forged entry with the maximum version cannot remove or resurrect a local
   assert.deepEqual([...others.lookUp('old.weave.local.')], [], 'nor does one come back');
 });
 
-test('DNS entries from an unknown peer are held until that peer joins the topology', () => {
+test('DNS entries from an unknown peer are queued until that peer appears in the topology', () => {
   const rig = new NamesFixture();
   const unknownPeer = 77 as PeerName;
   assert.deepEqual(rig.gossip([entry({ origin: unknownPeer })]), { news: [], relayed: [] });
@@ -304,7 +304,7 @@ test('DNS entries from an unknown peer are held until that peer joins the topolo
   assert.deepEqual(rig.news, [[entry({ origin: unknownPeer })]], 'and are passed on then');
 });
 
-test('DNS entries held for unknown peers are limited in number and expire', () => {
+test('DNS entries queued for unknown peers are limited in number and eventually expire', () => {
   const rig = new NamesFixture();
   const names = Array.from({ length: MAX_PENDING_DNS_ENTRIES + 10 }, (_, i) =>
     entry({ origin: (100 + (i % 50)) as PeerName, hostname: `h${i}.` }),
@@ -356,7 +356,7 @@ test('DNS gossip from a peer with excessive clock skew is ignored without closin
   assert.notEqual(rig.gossip([entry()], rig.nowS - 899), null);
 });
 
-test('clock skew raises no DNS warning for a peer that publishes signed records', () => {
+test('clock skew raises no DNS warning if the peer publishes its names as signed records', () => {
   const rig = new NamesFixture();
   rig.names.publishesSignedNames = () => true;
   assert.equal(rig.gossip([entry()], rig.nowS + 31_536_000), null);
@@ -373,7 +373,7 @@ test('DNS names from a different domain are stored unchanged and raise a warning
   assert.equal(rig.names.counters['names-other-domain'], 1, 'told when it is new');
 });
 
-test('DNS entries are limited per peer, and tombstones are evicted to make room for live entries', () => {
+test('when a peer reaches its DNS entry limit, its tombstones are evicted to make room for live entries', () => {
   const rig = new NamesFixture();
   const many = Array.from({ length: MAX_DNS_ENTRIES_PER_PEER + 5 }, (_, i) =>
     entry({ hostname: `h${i}.weave.local.`, tombstone: i < 100 ? rig.nowS : 0 }),
@@ -412,7 +412,7 @@ test('hostile peers cannot exceed the DNS table limit or block local registratio
   assert.equal(table.merge([own]).refused, 0);
 });
 
-test('registering more DNS names than the per-host limit fails with names-full', () => {
+test('registering more DNS names than the per-host limit fails with the error code names-full', () => {
   const rig = new NamesFixture();
   const add = (i: number) =>
     rig.names.register(`h${i}.weave.local.`, 'c1', parseAddressRecord('10.0.0.1'));
@@ -458,7 +458,7 @@ test('removing a DNS name does not scan the whole table', () => {
   assert.equal(names.own().length, 8_998);
 });
 
-test('a large DNS update is marked as bulk, but a small one is not', () => {
+test('only large DNS updates are flagged as bulk gossip', () => {
   const names = Array.from({ length: 100 }, (_, i) => entry({ containerId: `c${i}` }));
   const news = [names.slice(0, 3), names].map((entries) => new DnsGossipUpdate(entries, 0).isBulk);
   assert.deepEqual(news, [false, true]);

@@ -14,7 +14,7 @@ test('a client that floods the DNS server is rate-limited without affecting othe
   assert.equal(limits.admit('b', 1500), 'serve');
 });
 
-test('a newly allowed DNS client is served immediately, and a disallowed one until the cache is cleared', () => {
+test('granting a DNS client access takes effect immediately, while revoking it requires a cache flush', () => {
   let isServed = false;
   const limits = new DnsQueryLimiter(() => isServed);
   assert.equal(limits.admit('a', 0), 'stranger');
@@ -33,7 +33,7 @@ test('DNS error responses are limited to 10 per second per client, with a burst 
   assert.deepEqual([allowedErrors(1000), allowedErrors(1000), allowedErrors(2000)], [20, 0, 10]);
 });
 
-test('access is checked once for each of 10,000 distinct DNS clients', () => {
+test('the DNS server caches its access decision for each of 10,000 distinct clients', () => {
   let asked = 0;
   const limits = new DnsQueryLimiter(() => {
     asked++;
@@ -55,7 +55,7 @@ function upstreamsWith(...addresses: string[]) {
   return { upstreams, loops, probed };
 }
 
-test('a failed upstream resolver is temporarily tried last, and is reported after repeated failures', () => {
+test('a failing upstream resolver is moved to the end of the list and reported if it keeps failing', () => {
   const { upstreams } = upstreamsWith('a', 'b', 'c', 'a');
   upstreams.noteSlow('b', 1000);
   assert.deepEqual(upstreams.order(1000), ['a', 'c', 'b']);
@@ -70,7 +70,7 @@ test('a failed upstream resolver is temporarily tried last, and is reported afte
   assert.deepEqual([upstreams.order(50_000), upstreams.silent], [['a', 'b', 'c'], []]);
 });
 
-test('an upstream resolver is marked as a loop if the probe query comes back and gets no answer', () => {
+test('a DNS forwarding loop is detected when an unanswered probe query returns to the router that sent it', () => {
   const { upstreams, loops, probed } = upstreamsWith('a', 'b', 'c');
   const [a, b, c] = upstreams.dueProbes(0);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
@@ -92,7 +92,7 @@ test('an upstream resolver is marked as a loop if the probe query comes back and
   assert.deepEqual(upstreams.loops, []);
 });
 
-test('a DNS forwarding loop is detected when it appears and cleared when it is fixed', () => {
+test('the DNS forwarding loop warning is raised when a loop appears and cleared when the loop is fixed', () => {
   const { upstreams, probed } = upstreamsWith('127.0.0.53');
   const probe = (nowMs: number, comesBack: boolean): void => {
     const [sent] = upstreams.dueProbes(nowMs);

@@ -133,7 +133,7 @@ test('the Docker proxy delivers buffered output to a slow client after the engin
   assert.deepEqual(await Promise.all(received), sizes);
 });
 
-test('the Docker proxy closes the connection after one request, so later requests cannot bypass rewriting', async (t) => {
+test('the Docker proxy allows one request per connection so that no request can bypass rewriting', async (t) => {
   const { seen, send, socketPath } = await start(t);
   const { response } = await send('GET', '/info');
   assert.equal(response.headers.connection, 'close');
@@ -147,7 +147,7 @@ test('the Docker proxy closes the connection after one request, so later request
   assert.equal(seen.at(-1)?.headers.connection, 'Upgrade, close', 'the engine ends it, too');
 });
 
-test('the Docker proxy rewrites a create request and removes the container if connecting it fails', async (t) => {
+test('the Docker proxy removes a newly created container if it cannot be connected to the network', async (t) => {
   const steps: string[] = [];
   let failure: Error | null = null;
   const { seen, send } = await start(t, async (body, name) => {

@@ -77,7 +77,7 @@ test("releases a stopped container's address when it conflicts with another host
   assert.deepEqual([leases(), held.size], [[], 0]);
 });
 
-test('does not open the plugin socket if the engine responds after the service has stopped', async (t) => {
+test('the Docker plugin socket is not opened if the engine first responds after shutdown has begun', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-docker-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const asked: string[] = [];

@@ -191,7 +191,7 @@ test('the IPAM driver accepts the release of an IPv6 address with an empty pool 
   assert.deepEqual(await rig.ask('IpamDriver.ReleaseAddress', release), {});
 });
 
-test("removes non-overlay addresses for a container's own hostname from its hosts file", async () => {
+test("the Docker plugin removes /etc/hosts entries that map a container's hostname to a non-overlay address", async () => {
   const rig = new PluginRig();
   const path = `/var/lib/docker/containers/${'c'.repeat(64)}/hosts`;
   const others = '127.0.0.1\tlocalhost web.weave.local\n172.17.0.2\tdb web db\n';
@@ -215,7 +215,7 @@ test("removes non-overlay addresses for a container's own hostname from its host
   }
 });
 
-test("reserves a stopped container's address for its restart instead of giving it to a new container", async () => {
+test("a stopped container's address is reserved for its restart rather than given to a new container", async () => {
   const rig = new PluginRig();
   const [a, b, c] = [container('a').id, container('b').id, container('c').id];
   assert.equal(await rig.start('a', 1), '10.36.0.1/16');
@@ -243,7 +243,7 @@ test('does not reserve an address for a container that never ran', async () => {
   assert.deepEqual(rig.leases.list(), []);
 });
 
-test('reuses the address of the longest-stopped container when the subnet is full', async () => {
+test('when the subnet is full, a new container gets the address of the container that stopped first', async () => {
   const rig = new PluginRig();
   const pool = 'weave-10.36.0.0/30-10.36.0.0/30';
   assert.equal(await rig.start('a', 1, pool), '10.36.0.1/30');
@@ -269,7 +269,7 @@ test('rejects a static address that is already in use on this host', async () =>
   assert.equal(await rig.start('b', 4, POOL, '10.36.4.4'), '10.36.4.4/16');
 });
 
-test('keeps an address allocated if it is reassigned while a release is in progress', async () => {
+test('an address stays allocated if it is reassigned while its release is in progress', async () => {
   const rig = new PluginRig();
   for (const [digit, address] of ['10.36.4.4', '10.36.4.5'].entries()) {
     await rig.start('a', digit, POOL, address);
@@ -299,7 +299,7 @@ test('keeps an address allocated if it is reassigned while a release is in progr
   assert.deepEqual([...rig.addresses.held.values()], ['10.36.4.5']);
 });
 
-test('claims an address chosen by the engine and releases it when the endpoint is deleted', async () => {
+test('an address chosen by the Docker engine is reserved in IPAM until its endpoint is deleted', async () => {
   const rig = new PluginRig();
   const create = (digit: number) =>
     rig.ask('NetworkDriver.CreateEndpoint', {

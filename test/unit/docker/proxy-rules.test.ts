@@ -81,14 +81,14 @@ test("WEAVE_CIDR selects a container's networks and addresses", () => {
   assert.throws(() => withCidr('10.2.1.5'), /invalid CIDR address: 10\.2\.1\.5/);
 });
 
-test('does not rewrite containers that use another network mode or lack a required WEAVE_CIDR', () => {
+test('the Docker proxy leaves a container unchanged if it uses another network mode or lacks a required WEAVE_CIDR', () => {
   for (const mode of ['host', 'container:a', 'shop']) assert.equal(withCidr('', mode), null, mode);
   const rules = { ...RULES, isDefault: false };
   assert.equal(plan({ Env: null }, 'a', rules), null);
   assert.notEqual(plan({ Env: ['WEAVE_CIDR='] }, 'a', rules), null);
 });
 
-test("returns a container's own hostname unless ExtraHosts already maps it to an address", () => {
+test("the Docker proxy adds no hosts entry for a container's hostname if ExtraHosts has one", () => {
   const [Hostname, Domainname] = ['web', 'weave.local'];
   const withHosts = (...ExtraHosts: string[]) =>
     getContainerFqdn({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { ProxyService } from '../../../docker/proxy-service.js';
 import { testEnv } from '../../support/env.js';
 
-test("the proxy socket takes on the engine socket's permissions when the engine starts after the router", async (t) => {
+test("the proxy socket copies the Docker socket's permissions when Docker starts after the router", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [engine, path] = [join(folder, 'engine'), join(folder, 'proxy')];

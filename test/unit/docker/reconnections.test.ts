@@ -74,7 +74,7 @@ test('retries a failed container reconnection and shows a warning until it succe
   assert.equal(state.calls.length, 5);
 });
 
-test('resumes a pending reconnection after a router restart, unless it is no longer needed', async () => {
+test('a container reconnection interrupted by a router restart is resumed if it is still needed', async () => {
   const next = rig([WEB]);
   next.state.isConnected = false;
   next.state.sockets = [];

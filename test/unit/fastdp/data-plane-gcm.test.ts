@@ -88,7 +88,7 @@ for (const cipher of ['nacl', 'aes-256-gcm', 'aegis-256'] as const) {
   });
 }
 
-test('the connection fails when its key reaches the encryption limit', (t) => {
+test('a connection fails when its key has encrypted the maximum permitted amount of data', (t) => {
   const { network, a, b, aId, bId } = pair('aes-256-gcm');
   t.mock.getter(SendKeys.prototype, 'isExhausted', () => network.nowMs > 30_000);
   network.run(20_000);
@@ -98,7 +98,7 @@ test('the connection fails when its key reaches the encryption limit', (t) => {
   assert.equal(b.failed.get(bId), 'key-worn-out');
 });
 
-test('drops and counts forged datagrams and replays from any key epoch', () => {
+test('the data plane drops and counts forged or replayed datagrams, including those under an old key', () => {
   const here = pair('aes-256-gcm');
   const { network, a, b, aId } = here;
   exchangeArp(here);

@@ -78,7 +78,7 @@ test('a GSO frame arrives as correctly formed segments with every cipher', () =>
   }
 });
 
-test('a GSO frame with an unknown destination or an unusual segment size falls back to per-frame processing', () => {
+test('a GSO frame is processed segment by segment if its destination is unknown or its segment size is unusual', () => {
   const here = pair('aes-256-gcm');
   const { network, a, b } = here;
   const shape = { ipv6: false, payload: payloadOf(5000), segmentBytes: 1200 };
@@ -94,7 +94,7 @@ test('a GSO frame with an unknown destination or an unusual segment size falls b
   assert.equal(b.tap.frames.length, 5);
 });
 
-test('completes partial checksums for a neighbour that does not support them', () => {
+test('the data plane completes partial checksums before sending to a neighbour without checksum offload', () => {
   const network = new DataPlaneNetwork();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
@@ -122,7 +122,7 @@ test('completes partial checksums for a neighbour that does not support them', (
   assert.deepEqual(hexList(c.tap.frames.slice(1)), hexList([whole]));
 });
 
-test('drops TCP GSO frames with segments under 48 bytes and rate-limits those with small segments', () => {
+test('TCP GSO frames with small segments are rate-limited, or dropped if the segments are under 48 bytes', () => {
   const here = pair('aes-256-gcm');
   exchangeArp(here);
   const { network, a, b } = here;
@@ -146,7 +146,7 @@ test('drops TCP GSO frames with segments under 48 bytes and rate-limits those wi
   assert.equal(b.tap.frames.length, 40);
 });
 
-test('accepts UDP GSO frames with tiny segments but limits the segment rate', () => {
+test('UDP GSO frames with tiny segments are forwarded at a limited segment rate', () => {
   const here = pair('aes-256-gcm');
   exchangeArp(here);
   const { network, a } = here;

@@ -133,7 +133,7 @@ function bulk({ network, a, b }: DataPlanePair, forMs: number): number {
   return longestMs;
 }
 
-test('PMTU discovery detects a decrease with or without ICMP, and a later increase', () => {
+test('PMTU discovery detects both decreases and increases of the path MTU, with or without ICMP', () => {
   const here = pair('nacl');
   const { network, a, aId } = here;
   exchangeArp(here);

@@ -54,7 +54,7 @@ test('forwards frames in both directions and learns their source MACs', () => {
   }
 });
 
-test('does not forward frames between local workloads or spanning tree BPDUs', () => {
+test('the data plane does not forward spanning tree BPDUs or frames between local workloads', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
   exchangeArp(here);
@@ -233,7 +233,7 @@ test('never forwards a frame back to the neighbour that sent it', () => {
   assert.equal(a.tap.frames.length, 0);
 });
 
-test("the accepting side waits to learn the peer's UDP address, and tracks NAT rebinding", () => {
+test("the side that accepted a connection learns the peer's UDP address and follows NAT rebinding", () => {
   const network = new DataPlaneNetwork();
   const a = network.addNode(NAME_A);
   const b = network.addNode(NAME_B);

@@ -17,7 +17,7 @@ import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-plane
 const [A, B, C] = [NAME_A, NAME_B, NAME_C] as PeerName[] as [PeerName, PeerName, PeerName];
 
 for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
-  test(`every lane of a connection encrypts with a different key (${cipher})`, () => {
+  test(`each parallel lane of a connection encrypts with a different key (${cipher})`, () => {
     const keys: string[] = [];
     const watched: AeadFactory = {
       ...aead,
@@ -53,7 +53,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
   });
 }
 
-test('a lane rejects NaCl and unencrypted connections', () => {
+test('additional data plane lanes are not used for NaCl or unencrypted connections', () => {
   for (const key of [KEY, null]) {
     const network = new DataPlaneNetwork();
     const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
@@ -64,7 +64,7 @@ test('a lane rejects NaCl and unencrypted connections', () => {
   }
 });
 
-test('a lane accepts only unicast frames from its neighbour to the local host', () => {
+test('an additional data plane lane accepts only unicast frames sent by its neighbour to the local host', () => {
   const network = new DataPlaneNetwork();
   const [a, b, c] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 }), C];
   const peers = new Set([A, B, c]);
@@ -81,7 +81,7 @@ test('a lane accepts only unicast frames from its neighbour to the local host', 
   assert.equal(network.drops(b)['not-for-lane'], 2);
 });
 
-test('a blocked lane probes twice a minute and recovers when its port opens', () => {
+test('a data plane lane whose UDP port is blocked probes twice a minute until the port opens', () => {
   const network = new DataPlaneNetwork();
   const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
   network.underlay.loss = 1;
@@ -101,7 +101,7 @@ function laneMacs() {
   return { table, heard, macs: new SharedMacTableReader(A, table, (each) => heard.push(each)) };
 }
 
-test('a lane sees MAC table updates immediately and reports active MACs once a minute', () => {
+test('a data plane lane receives MAC table updates immediately and reports its active MACs once a minute', () => {
   const { table, heard, macs } = laneMacs();
   table.learnLocal(MAC_A, 0);
   table.learnRemote(MAC_B, B, 0);
@@ -121,13 +121,13 @@ test('a lane sees MAC table updates immediately and reports active MACs once a m
   assert.equal(macs.lookup(MAC_B), C);
 });
 
-test('a flood of spoofed MACs causes at most 1,024 reports from a lane', () => {
+test('a data plane lane reports at most 1,024 MACs to the main thread during a flood of spoofed MACs', () => {
   const { heard, macs } = laneMacs();
   for (let index = 0; index < 50_000; index++) macs.learnRemote(MAC_B + index, B, 1_000);
   assert.equal(heard.length, 1024);
 });
 
-test('lane reports refresh a MAC table entry, but change its peer only when flagged as a move', () => {
+test('a MAC reported by a data plane lane is reassigned to another peer only if the report says that it moved', () => {
   const network = new DataPlaneNetwork();
   const { plane } = network.addNode(A);
   plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });

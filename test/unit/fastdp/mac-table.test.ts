@@ -23,7 +23,7 @@ test('learns unicast MACs but not broadcast, multicast or all-zero addresses', (
   assert.equal(table.size, 2);
 });
 
-test('a MAC moves to a remote peer on the first frame from that peer', () => {
+test('the MAC table reassigns an address to a remote peer on the first frame from that peer', () => {
   const table = new MacTable({ localPeer: LOCAL });
   table.learnRemote(MAC_A, P, 0);
   table.learnRemote(MAC_A, Q, 1);
@@ -68,7 +68,7 @@ test('a VRRP virtual MAC is never reported as flapping', () => {
   assert.deepEqual(table.contested(20), []);
 });
 
-test('a remote MAC becomes local only after its peer goes silent, not because of a reflected frame', () => {
+test('a remote MAC is relearned as local only after the remote peer stops sending from it', () => {
   const table = new MacTable({ localPeer: LOCAL });
   table.learnRemote(MAC_A, P, 0);
   for (let ms = 0; ms < 10_000; ms += 500) {
@@ -134,7 +134,7 @@ test('rate-limits MAC learning per peer without affecting other peers', () => {
   assert.equal(table.lookup(5001), LOCAL);
 });
 
-test('a full MAC table evicts from the peer with the most entries', () => {
+test('a full MAC table evicts an entry of the peer that has the most entries', () => {
   const table = new MacTable({ localPeer: LOCAL, maxMacs: 4, maxMacsPerPeer: 3 });
   for (let i = 1; i <= 3; i++) table.learnRemote(i * 16, P, i);
   table.learnRemote(MAC_A, Q, 4);

@@ -33,7 +33,7 @@ const keyOf = (index: number) => {
   };
 };
 
-test('keeps pair keys for 1,024 peers and wipes the least recently used key when full', () => {
+test('the least recently used end-to-end key is wiped when keys are held for more than 1,024 peers', () => {
   const { pairs, recording } = make();
   for (let i = 0; i < 1024; i++) pairs.install(peer(i), keyOf(i), i);
   assert.notEqual(pairs.toSeal(peer(0), 2_000), null);
@@ -43,7 +43,7 @@ test('keeps pair keys for 1,024 peers and wipes the least recently used key when
   assert.equal(pairs.toSeal(peer(1), 2_000), null);
 });
 
-test('queues at most 1,024 frames awaiting a pair key and drops them after 3 s', () => {
+test('at most 1,024 frames are queued, for up to 3 s, while waiting for end-to-end keys', () => {
   const { pairs, wanted, counters } = make();
   const results = Array.from({ length: 1100 }, (_, i) => {
     const name = peer(i % 20);

@@ -121,7 +121,7 @@ test('a relay can read the traffic between hosts that lack end-to-end encryption
   assert.notEqual(sentBy(relay).indexOf(MARKER), -1);
 });
 
-test('without a pair key, up to 64 frames are queued for 3 s and none is sent in plaintext', () => {
+test('frames for a peer without an end-to-end key are queued briefly and never sent in plaintext', () => {
   const { network, a, relay, b, keyRequests } = chain({ agrees: false });
   const before = a.datagrams.sent.length;
   network.capture(a, ...new Array(70).fill(marked()));
@@ -139,7 +139,7 @@ test('without a pair key, up to 64 frames are queued for 3 s and none is sent in
   assert.ok(a.datagrams.sent.length > before, 'heartbeats and probes go on');
 });
 
-test('queued frames are sent in order once the pair key is installed', () => {
+test('queued frames are sent in order once the end-to-end key is installed', () => {
   const { network, a, b } = chain();
   const frames = Array.from({ length: 64 }, (_, i) => udp(100 + i, true));
   assert.deepEqual(network.capture(a, ...frames), new Array(64).fill(0));
@@ -151,7 +151,7 @@ test('queued frames are sent in order once the pair key is installed', () => {
   assert.deepEqual(a.tap.frames, [marked(MAC_B, MAC_A)]);
 });
 
-test('the peer with the lower name rotates the pair key every three minutes without losing frames', () => {
+test('the peer with the lower name rotates the end-to-end key every three minutes without losing frames', () => {
   const { network, a, b, keyRequests } = chain();
   const epochs = new Set<number>();
   for (let second = 0; second < 10 * 60; second++) {
@@ -167,7 +167,7 @@ test('the peer with the lower name rotates the pair key every three minutes with
   assert.deepEqual([keyRequests.get(a), keyRequests.get(b)], [4, 1]);
 });
 
-test('a pair key is wiped after five idle minutes', () => {
+test('an end-to-end key is wiped after five minutes without traffic', () => {
   const { network, a, keyRequests } = chain();
   network.capture(a, marked());
   network.run(END_TO_END_REKEY_INTERVAL_MS - MINUTE);
@@ -180,7 +180,7 @@ test('a pair key is wiped after five idle minutes', () => {
   assert.equal(network.drops(a)['no-pair-key'], undefined);
 });
 
-test('a peer that lost its pair key requests a new one when the next frame arrives', () => {
+test('a peer that lost its end-to-end key requests a new one when the next frame arrives', () => {
   const { network, a, b, keyRequests } = chain();
   network.capture(a, marked());
   network.run(1_000);
@@ -194,7 +194,7 @@ test('a peer that lost its pair key requests a new one when the next frame arriv
   assert.equal(b.tap.frames.length, 2);
 });
 
-test('a relay cannot replay or modify a frame, or replace a key by replaying a key request', () => {
+test('a malicious relay cannot modify frames or replay frames and key requests', () => {
   const { network, a, relay, b } = chain();
   network.capture(a, marked());
   network.run(10);
@@ -272,7 +272,7 @@ test('a relayed GSO frame falls back to software segmentation so that each segme
   assert.equal(a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs), 0);
 });
 
-test('the sender learns a smaller downstream MTU from the relay', () => {
+test('the sender lowers its MTU when a relay reports a smaller MTU on the next hop', () => {
   const { network, a, relay, b } = chain({ farMtu: 1400 });
   network.capture(a, marked());
   network.run(10);

@@ -150,7 +150,7 @@ test('a 60,001-byte encrypted frame matches the Weave Net 2 vector byte for byte
   assert.deepEqual(open(shape, expected), [new Uint8Array(60_001)]);
 });
 
-test("the NaCl nonce distinguishes the DF class and the sender's direction", () => {
+test('the NaCl nonce encodes both the DF flag and the direction of the connection', () => {
   const key = '11'.repeat(32);
   const receiver = linkFor(true, key, false);
   for (const vector of sleeveVectors.df_and_polarity) {
@@ -185,7 +185,7 @@ interface Transcript {
   }[];
 }
 
-test('decodes and re-encodes every datagram of the recorded Weave Net 2 sessions', () => {
+test('every datagram captured from Weave Net 2 sessions can be decoded and re-encoded', () => {
   for (const file of ['transcript-plain.json', 'transcript-password.json']) {
     const transcript = loadVectors<Transcript>(file);
     assert.ok(transcript.udp.length > 20);
@@ -244,7 +244,7 @@ test('fragments oversized packets and builds ICMP errors exactly as Weave Net 2 
   }
 });
 
-test('delivers the frames that precede the error in a malformed datagram, as Weave Net 2 does', () => {
+test('the valid frames at the start of a malformed datagram are delivered, as in Weave Net 2', () => {
   for (const { name, body_hex, frames_delivered, error } of sleeveVectors.malformed) {
     let count = 0;
     const body = fromHex(body_hex);

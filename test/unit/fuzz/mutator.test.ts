@@ -5,7 +5,7 @@ import { MAX_INPUT_BYTES, Mutator } from '../../fuzz/mutator.js';
 
 const seeds = [Buffer.from('a first seed of some length'), Buffer.from('and another')];
 
-test('the fuzz mutator produces the same input for a seed number regardless of earlier calls', () => {
+test('the fuzz mutator always produces the same input for the same seed', () => {
   const one = new Mutator(seeds);
   const other = new Mutator(seeds);
   for (let seed = 0; seed < 500; seed += 1) one.make(seed);

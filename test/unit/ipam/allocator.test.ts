@@ -14,7 +14,7 @@ import { ipamCheckLines } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 
-test('an address claimed before the ring exists stays reserved after the ring is created', () => {
+test('an address claimed before the IPAM ring exists stays reserved after the ring is created', () => {
   const rig = new IpamRig([1, 2], { init: { mode: 'consensus', peers: 2 } });
   assert.equal(rig.resultOf(1, rig.claim(1, 'c1', '10.0.0.1', true)), 'granted');
   rig.pass(20 * SECOND);
@@ -23,7 +23,7 @@ test('an address claimed before the ring exists stays reserved after the ring is
   assert.equal(rig.get(1).allocator.gauges().stranded, 0);
 });
 
-test('an address discovered at startup is released when its workload is removed', () => {
+test('an address found in use at startup is released when its workload is removed', () => {
   const rig = new IpamRig([1]);
   const cidr = parseIpv4Cidr('10.0.0.9/24');
   const peer = rig.add(1, null, [{ ident: 'c9', cidr, watched: true }]);
@@ -32,7 +32,7 @@ test('an address discovered at startup is released when its workload is removed'
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
-test('a workload that also has an unwatched address still releases all its addresses on removal', () => {
+test('removing a workload releases all its addresses, including those allocated without liveness tracking', () => {
   const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
   const subnet = parseIpv4Cidr('10.0.0.128/25');
@@ -42,7 +42,7 @@ test('a workload that also has an unwatched address still releases all its addre
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
-test('a denied space request does not fail a claim that is waiting for a different peer', () => {
+test("one peer's refusal to donate addresses does not fail a claim that is waiting for a different peer", () => {
   const rig = new IpamRig([1, 2, 3]);
   const id = rig.claim(1, 'c1', '10.0.0.200');
   const range = { start: parseIpv4('10.0.0.0'), end: parseIpv4('10.0.0.0') + 256 };
@@ -54,7 +54,7 @@ test('a denied space request does not fail a claim that is waiting for a differe
   assert.equal(rig.resultOf(1, id), 'granted');
 });
 
-test('unknown and empty IPAM unicasts are counted and ignored', () => {
+test('empty or unrecognised IPAM messages are counted and ignored', () => {
   const { allocator, name } = new IpamRig([1]).get(1);
   allocator.onGossipUnicast(new Uint8Array(), name, 0);
   allocator.onGossipUnicast(Uint8Array.of(99, 1), name, 0);
@@ -94,7 +94,7 @@ test('an allocation result reports whether the address was newly allocated', () 
   assert.deepEqual(fresh, [true, false]);
 });
 
-test('an allocation still succeeds when the first peers asked for space have none left', () => {
+test('an allocation succeeds even if the first peers asked for addresses have none left', () => {
   const rig = new IpamRig([1, 2, 3, 4], { universe: '10.0.0.0/28' });
   for (const name of [2, 3]) {
     for (let i = 0; i < 4; i++) rig.allocate(name, `${name}-${i}`);
@@ -119,7 +119,7 @@ test('a peer does not donate a range that contains only the network or broadcast
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.4 2']);
 });
 
-test('a new peer receives half of the free addresses of the donor', () => {
+test("a new peer that asks for address space receives half of the donor's free addresses", () => {
   const rig = new IpamRig([1, 2], { init: { mode: 'seed', peers: [1] as never } });
   rig.allocate(1, 'c1');
   rig.allocate(2, 'd1');
@@ -127,7 +127,7 @@ test('a new peer receives half of the free addresses of the donor', () => {
   assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
 });
 
-test('claims for adjacent addresses need only one range transfer', () => {
+test('claiming several adjacent addresses from another peer needs only one range transfer', () => {
   const rig = new IpamRig([1, 2]);
   for (let last = 192; last < 200; last++) {
     const id = rig.claim(1, `c${last}`, `10.0.0.${last}`);
@@ -159,7 +159,7 @@ test('persisted IPAM state for a different peer name or range is neither used no
   assert.deepEqual(start('10.0.0.0/23', 1), [0, disk]);
 });
 
-test('a Paxos voter keeps its identity and its promise across a restart', () => {
+test('a Paxos acceptor remembers its identity and its promised proposal across a restart', () => {
   const rig = new IpamRig([1, 2], { init: { mode: 'consensus', peers: 3 } });
   rig.allocate(1, 'c1');
   const [proposal] = rig.sent.splice(0);
@@ -176,14 +176,14 @@ test('a Paxos voter keeps its identity and its promise across a restart', () => 
   assert.equal(nodes, 2);
 });
 
-test('a request to initialise the ring completes as soon as the ring exists', () => {
+test('a request to initialise the IPAM ring completes as soon as the ring exists', () => {
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const id = rig.get(1).allocator.prime(rig.nowMs);
   rig.drain(rig.get(1));
   assert.equal(rig.resultOf(1, id), 'granted');
 });
 
-test('a released address is given to a pending allocation', () => {
+test('a released address is given to an allocation request that is waiting for one', () => {
   const rig = new IpamRig([1], { universe: '10.0.0.0/30' });
   assert.equal(rig.allocate(1, 'a'), '10.0.0.1');
   rig.allocate(1, 'b');
@@ -203,7 +203,7 @@ test('allocating many addresses increments the ring version only occasionally', 
   assert.ok(version() <= before + 3);
 });
 
-test('an optimistic claim that the range owner later denies is reported as a duplicate address', () => {
+test('an address claimed while its range owner is unreachable is reported as a duplicate if the owner uses it', () => {
   const rig = new IpamRig([1, 2]);
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
   rig.down.add(rig.get(2).name);
@@ -233,7 +233,7 @@ test('a lost Paxos proposal is retransmitted within one second', () => {
   assert.ok(owners.has('1') && owners.size >= 2, [...owners].join());
 });
 
-test('a peer that only asks whether a ring exists is not counted as a voter', () => {
+test('a peer that only asks whether an IPAM ring exists does not count towards the Paxos quorum', () => {
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const { allocator } = rig.get(1);
   const question = { nowSeconds: 0n, nicknames: new Map(), paxos: [], ring: null, v3: null };
@@ -254,7 +254,7 @@ test('a pending allocation is cancelled when its container dies', () => {
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.2']);
 });
 
-test('a static address outside the range is denied on a second host, with the current owner named', () => {
+test("a second host's claim to a static address outside the allocation range fails with the owner's name", () => {
   const rig = new IpamRig([1, 2]);
   const first = rig.claim(1, 'c1', '10.9.9.9');
   rig.deliver();
@@ -285,7 +285,7 @@ test('only one host wins when several claim the same static address concurrently
   assert.deepEqual(results, ['granted', 'ipam-address-in-use', 'ipam-address-in-use']);
 });
 
-test('a static address is denied if an unresponsive host previously reported using it', () => {
+test('a claim for a static address is denied if an unresponsive host last reported using that address', () => {
   const rig = new IpamRig([1]);
   rig.add(2, null, [{ ident: 'theirs', cidr: parseIpv4Cidr('10.9.9.9/24'), watched: true }]);
   rig.introduce();
@@ -400,7 +400,7 @@ test('an address used by an unmanaged device is reported and temporarily exclude
   assert.equal(accepted, MAX_UNMANAGED_ADDRESSES);
 });
 
-test('a pending claim fails if a newly connected peer is using the address', () => {
+test('a pending address claim fails if a newly connected peer is using the address', () => {
   const rig = new IpamRig([1]);
   rig.add(2, null, [{ ident: 'theirs', cidr: parseIpv4Cidr('10.0.0.9/24'), watched: true }]);
   const owner = rig.get(1);

@@ -47,7 +47,7 @@ function takeOverWhileUnreachable(originals: readonly number[] = []): IpamRig {
 
 for (const originals of [[], [1]]) {
   const by = originals.length > 0 ? 'by a legacy peer ' : '';
-  test(`a peer whose range was taken over ${by}gives it up and reclaims the addresses it is using`, () => {
+  test(`a peer whose range was taken over ${by}gives up the range but asks for the addresses that it still uses`, () => {
     const rig = takeOverWhileUnreachable(originals);
     rig.gossip();
     rig.pass(20 * SECOND);
@@ -68,7 +68,7 @@ for (const originals of [[], [1]]) {
   });
 }
 
-test('a range that a legacy peer also claims is kept, reported and excluded from allocation', () => {
+test('no addresses are allocated from a range that both this host and a legacy peer claim to own', () => {
   const rig = new IpamRig([1, 2], { legacyPeers: [1] });
   rig.gossip();
   rig.claim(2, 'd1', '10.0.0.200');
@@ -136,7 +136,7 @@ test('a range with the maximum version number can still be taken over', () => {
   }
 });
 
-test('a ring with the maximum number of entries is not split further', () => {
+test('an IPAM ring with the maximum number of entries is not split further', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const state = decodeIpamState([...allocator.completeState().encode()][0] as Uint8Array);
@@ -157,7 +157,7 @@ test('a ring with the maximum number of entries is not split further', () => {
   assert.equal(decodeIpamState(own as Uint8Array).ring?.entries.length, MAX_RING_ENTRIES);
 });
 
-test('the ranges of a reachable peer cannot be taken over, even with force', () => {
+test('the address ranges of a reachable peer cannot be taken over, even with force', () => {
   const rig = new IpamRig([1, 2]);
   const { allocator } = rig.get(1);
   const ids = [
@@ -168,7 +168,7 @@ test('the ranges of a reachable peer cannot be taken over, even with force', () 
   for (const id of ids) assert.equal(rig.resultOf(1, id), 'ipam-take-over-refused');
 });
 
-test('only one of two concurrent takeovers of the same peer succeeds', () => {
+test("when two hosts try to take over the same peer's address ranges concurrently, only one succeeds", () => {
   const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(4).name);
@@ -187,7 +187,7 @@ test('only one of two concurrent takeovers of the same peer succeeds', () => {
   assert.ok(!rig.ringOf(1).some((line) => line.endsWith(' 4')));
 });
 
-test('a host that dies during a takeover blocks other takeovers for 30 seconds', () => {
+test("a host that dies while taking over a peer's ranges blocks other takeovers for 30 seconds", () => {
   const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(4).name);
@@ -213,7 +213,7 @@ test('a host that dies during a takeover blocks other takeovers for 30 seconds',
   assert.deepEqual(outcomes, ['ipam-take-over-refused', 'granted']);
 });
 
-test('a legacy peer that owns an address in use locally is asked for it once a minute', () => {
+test("a host that uses an address in a legacy peer's range requests that address once a minute", () => {
   const rig = new IpamRig([1, 2], { legacyPeers: [1] });
   assert.equal(rig.allocate(1, 'theirs'), '10.0.0.1');
   rig.gossip();
@@ -227,7 +227,7 @@ test('a legacy peer that owns an address in use locally is asked for it once a m
   assert.equal(rig.sent.filter(({ from, to }) => from === 2 && to === 1).length, 5);
 });
 
-test('a peer that missed a takeover does not restore the ranges of the dead peer', () => {
+test("a peer that missed the takeover of a dead peer's ranges does not undo the takeover", () => {
   const rig = new IpamRig([1, 2, 3, 4], { keys: new HostKeys() });
   rig.gossip();
   rig.pass(MINUTE);
@@ -271,7 +271,7 @@ test('a peer that returns after its ranges were taken over can allocate again wi
   assert.notEqual(rig.resultOf(3, id), null);
 });
 
-test('taking over an unknown peer succeeds and transfers no addresses', () => {
+test('taking over the ranges of an unknown peer succeeds without transferring any addresses', () => {
   const rig = new IpamRig([1, 2]);
   const { allocator } = rig.get(1);
   const id = allocator.takeOver('nobody', { force: false, isDeleted: true }, rig.nowMs);
@@ -299,7 +299,7 @@ test('IPAM status shows how long a range owner has been unreachable and how many
   );
 });
 
-test('the majority automatically reclaims the ranges of an unreachable peer after the timeout', () => {
+test('the ranges of an unreachable peer are reclaimed after the timeout if a majority of peers is connected', () => {
   const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
   rig.gossip();
   rig.pass(3 * MINUTE);
@@ -341,7 +341,7 @@ test('a restarted peer waits a limited time for other peers before allocating', 
   assert.deepEqual(rig.addressesOf(2), ['10.0.0.128']);
 });
 
-test('the address exhaustion warning reports local and remote address counts', () => {
+test('the warning about running out of addresses includes the address counts of this host and its peers', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   for (let i = 0; i < 3; i++) rig.allocate(1, `c${i}`);
   rig.gossip();
@@ -386,7 +386,7 @@ test('allocation is paused with a warning while another host has the same peer n
   assert.deepEqual(rig.addressesOf(2), ['10.0.0.128']);
 });
 
-test('a peer restored from stale state learns from a third peer which ranges it gave away', () => {
+test('a peer restored from an old backup learns from other peers which ranges it no longer owns', () => {
   const rig = new IpamRig([1, 2, 3]);
   rig.gossip();
   const old = rig.get(1).disk;
@@ -406,7 +406,7 @@ test('a peer restored from stale state learns from a third peer which ranges it 
   assert.notEqual(rig.allocate(1, 'c2'), null);
 });
 
-test('releasing a duplicate address immediately transfers it to the other peer that uses it', () => {
+test('when one of two hosts releases a duplicate address, ownership passes immediately to the other host', () => {
   const rig = takeOverWhileUnreachable();
   rig.gossip();
   rig.pass(20 * SECOND);
@@ -454,7 +454,7 @@ test('a peer downgraded to Weave Net 2 is not sent v3 IPAM messages', () => {
   assert.notEqual(rig.allocate(1, 'c1'), undefined);
 });
 
-test('a range assigned to a forged peer is returned when its real owner reconnects', () => {
+test('an address range that an attacker assigned to a fake peer is returned when its real owner reconnects', () => {
   const rig = new IpamRig([1, 2, 3]);
   rig.pass(20_000);
   const before = rig.ringOf(2);

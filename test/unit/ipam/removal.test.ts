@@ -30,7 +30,7 @@ function remove(rig: IpamRig, by: number, peer: string, force = false): string |
 const adviceFor = (rig: IpamRig, name: number): string =>
   ipamCheckLines(rig.get(name).allocator, rig.nowMs).join('\n');
 
-test('a host that reaches no peers is advised to check its own network, and rmpeer requires --force', () => {
+test('on a host that reaches no peers, weave rmpeer requires --force and advises checking the local network', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
   disconnect(rig, 2);
@@ -60,7 +60,7 @@ test('a host that reaches no peers is advised to check its own network, and rmpe
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.128 1']);
 });
 
-test('the suggested rmpeer command works on any host, but only after the peer has been down long enough', () => {
+test('the suggested weave rmpeer command succeeds on any host once the peer has been down long enough', () => {
   const rig = new IpamRig([1, 2, 3]);
   rig.gossip();
   disconnect(rig, 3);
@@ -80,7 +80,7 @@ test('the suggested rmpeer command works on any host, but only after the peer ha
   assert.ok(!rig.ringOf(1).some((line) => line.endsWith(' 3')));
 });
 
-test('rmpeer is refused on a side of a partition that has no majority', () => {
+test('weave rmpeer is refused on the minority side of a partition', () => {
   for (const [hosts, lost] of [
     [
       [1, 2, 3, 4],

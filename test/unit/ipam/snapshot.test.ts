@@ -19,7 +19,7 @@ function change(
   return { head, holders: new Map(holders), snapshot: () => ({ uid }) as IpamSnapshot };
 }
 
-test('merging pending IPAM changes keeps the latest change per owner without copying the map', () => {
+test('merging unsaved IPAM changes keeps the latest change for each address owner without copying the map', () => {
   const first = change(
     [
       ['a', holder('a')],

@@ -73,7 +73,7 @@ test('SECOND_NETWORK selects a separate address range and a loopback DNS listene
   assert.match(wrong.kind === 'exit' ? wrong.stderr : '', /SECOND_NETWORK: expected 0 or 1/);
 });
 
-test('applies manifest variables and lets EXTRA_ARGS override them', () => {
+test('EXTRA_ARGS overrides the router options that other manifest variables set', () => {
   const { config, password, given } = load({
     ...NODE,
     IPALLOC_RANGE: '10.40.0.0/16',
@@ -139,7 +139,7 @@ test("an empty WEAVE_PASSWORD does not fall back to the host's password file", (
   assert.equal(Buffer.from(chosen.password ?? []).toString(), 'of /p');
 });
 
-test('names the manifest variable that has an invalid value', () => {
+test("the error for an invalid manifest variable includes the variable's name", () => {
   const wrong = (env: Readonly<Record<string, string>>, text: RegExp): void => {
     const request = start({ ...NODE, ...env });
     assert.match(request.kind === 'exit' ? request.stderr : '', text);

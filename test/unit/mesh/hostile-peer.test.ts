@@ -183,7 +183,7 @@ test('random or corrupted messages from an admitted peer never crash the mesh', 
   );
 });
 
-test('a valid message after an invalid overlay control message is processed', () => {
+test('an invalid transport control message does not prevent the next valid message from being processed', () => {
   const { sendMessage, isClosed, status } = setUp();
   for (const bad of [[], [0], [9, 9], [255]]) sendMessage(7, Uint8Array.from(bad));
   sendMessage(99, encodeUtf8('unknown tag'));
@@ -192,7 +192,7 @@ test('a valid message after an invalid overlay control message is processed', ()
   assert.equal(status().peers.length, 8);
 });
 
-test('a former neighbour is rejected while fake peers fill the topology table', () => {
+test('a peer without a topology entry is refused while fake peers fill the topology table', () => {
   const former = 7 as PeerName;
   const { sendMessage, call, pass, mesh } = setUp([former], false);
   const links = Array.from({ length: MAX_PEERS - 2 }, (_, i) => link(1_000 + i));
@@ -242,7 +242,7 @@ test('a neighbour that relays an invalid gossip payload is not disconnected', ()
   assert.equal(status().counters['gossip-failed'], 6);
 });
 
-test('a multi-megabyte topology is processed in chunks, and an error in a later chunk closes the session', () => {
+test('a multi-megabyte topology update closes the session if any of its chunks is invalid', () => {
   const links = (at: number) =>
     linkMap([link(remoteName), ...[1, 2, 3, 4, 5].map((i) => link(at + i))]);
   const peers = Array.from({ length: 4_000 }, (_, i) => entry(100 + i, { connections: links(i) }));
@@ -273,7 +273,7 @@ test('malformed topology gossip closes the session', () => {
   assert.equal(status().peers.length, 1, 'and the peer is forgotten');
 });
 
-test('one of two connections to the same peer is kept, unless their connection UIDs are equal', () => {
+test('when two connections to the same peer have equal UIDs, neither is kept', () => {
   assert.equal(setUp().call(remoteName), true);
   // With equal UIDs there is no tie-breaker, so each side might keep a different connection.
   const unlucky = Object.assign(new SeededRandom(1), { uint64: () => 7n });

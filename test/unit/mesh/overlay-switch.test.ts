@@ -90,7 +90,7 @@ function setUp(names: readonly string[], theirs: readonly string[] | null, isSea
   return { overlays: overlays as [Recorder, Recorder], overlaySwitch, poll };
 }
 
-test('overlays common to both peers are numbered in local preference order', () => {
+test('transports supported by both peers are numbered in local preference order', () => {
   assert.deepEqual(findSharedTransports(['fastdp', 'sleeve'], ['sleeve', 'fastdp']), [
     'fastdp',
     'sleeve',
@@ -101,7 +101,7 @@ test('overlays common to both peers are numbered in local preference order', () 
   assert.deepEqual(findSharedTransports(['sleeve'], []), []);
 });
 
-test('control messages are routed to an overlay by index, regardless of their tag', () => {
+test("a control message is delivered to the transport with the given index, regardless of the message's tag", () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   overlaySwitch.confirm(7);
@@ -142,7 +142,7 @@ test('rate-limits control messages before they reach the data plane', () => {
   assert.equal(overlays[0].calls.length, 2 + OVERLAY_CONTROL_MESSAGE_BURST, 'later ones do again');
 });
 
-test('a peer that advertises no overlays uses the old sleeve control message format', () => {
+test('a peer that advertises no transports uses the old sleeve control message format', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], null);
   const [fastdp, sleeve] = overlays;
   overlaySwitch.handleControl(7, 1, new Uint8Array(0), 0);
@@ -155,7 +155,7 @@ test('a peer that advertises no overlays uses the old sleeve control message for
   assert.equal(overlaySwitch.counters['overlay-control-not-sendable'], 1);
 });
 
-test('the first working overlay establishes the connection, and a preferred overlay takes over later', () => {
+test('a connection starts on the first working transport and switches to a preferred one when that works', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   const used = () => overlaySwitch.choice(7)?.overlay;
@@ -173,7 +173,7 @@ test('the first working overlay establishes the connection, and a preferred over
   ]);
 });
 
-test('a failed overlay is skipped, and the connection closes when all overlays have failed', () => {
+test('a connection closes only when all of its transports have failed', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.onEvent({ type: 'failed', connId: 7, code: 'a', reason: 'no device' });
@@ -189,7 +189,7 @@ test('a failed overlay is skipped, and the connection closes when all overlays h
   assert.equal(overlaySwitch.choice(7), null);
 });
 
-test('each overlay gets its own copy of the session key, and its events are ignored after stop()', () => {
+test('each transport gets its own copy of the session key and has its events ignored after stop()', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.key?.fill(0);
@@ -201,7 +201,7 @@ test('each overlay gets its own copy of the session key, and its events are igno
   assert.deepEqual(sleeve.calls, ['prepare 7', 'stop 7']);
 });
 
-test('traffic falls back to the next overlay while the preferred one is down, and then returns', () => {
+test('traffic uses the next transport only while the preferred transport is down', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.onEvent({ type: 'established', connId: 7 });
@@ -221,7 +221,7 @@ test('traffic falls back to the next overlay while the preferred one is down, an
   assert.equal(overlaySwitch.counters['overlay-switched'], 2);
 });
 
-test('the connection status explains why the preferred overlay is not in use', () => {
+test('the connection status explains why the preferred transport is not in use', () => {
   const fault = (
     names: readonly string[],
     theirs: readonly string[],
@@ -235,7 +235,7 @@ test('the connection status explains why the preferred overlay is not in use', (
   assert.equal(fault(['fastdp', 'sleeve'], ['fastdp', 'sleeve']), 'no heartbeat received yet');
 });
 
-test('a partial overlay alone cannot establish or sustain a connection', () => {
+test('a transport that carries only some of the traffic cannot keep a connection established on its own', () => {
   const { overlays, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.isPartial = true;
@@ -247,7 +247,7 @@ test('a partial overlay alone cannot establish or sustain a connection', () => {
   assert.equal(poll()[0]?.type, 'exhausted');
 });
 
-test('a new key is ready once every overlay that has not failed has installed it', () => {
+test('a new session key is ready once every working transport has installed it', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   const ready = (epoch: number): OverlayEvent => ({ type: 'key-ready', connId: 7, epoch });
@@ -273,7 +273,7 @@ test('a new key is ready once every overlay that has not failed has installed it
   assert.deepEqual(poll(), []);
 });
 
-test('rekeying an unencrypted connection completes without involving the overlays', () => {
+test('rekeying an unencrypted connection completes without involving its transports', () => {
   const { overlays, overlaySwitch, poll } = setUp(['sleeve'], ['sleeve'], false);
   overlaySwitch.renewKey(7, 2, new Uint8Array(32));
   assert.deepEqual(poll(), [{ type: 'key-ready', connId: 7, epoch: 2 }]);
@@ -281,7 +281,7 @@ test('rekeying an unencrypted connection completes without involving the overlay
   assert.deepEqual(overlays[0].calls, ['prepare 7']);
 });
 
-test('lanes are reported as attributes of the active overlay and are never selected themselves', () => {
+test('parallel lanes are reported as part of the active transport rather than as separate transports', () => {
   const names = ['sleeve', 'lane1', 'lane2'];
   const { overlays, overlaySwitch } = setUp(names, names);
   const [sleeve, first, second] = [...overlays] as Recorder[] as [Recorder, Recorder, Recorder];

@@ -32,7 +32,7 @@ const inbound = (connId: number) => ({
   localAddr: '192.0.2.1:6783',
 });
 
-test('accepts a burst of inbound connections immediately, then one every 50 ms', () => {
+test('the listener accepts a burst of inbound connections immediately, then one every 50 ms', () => {
   const gate = new AcceptRateLimiter();
   for (let i = 1; i <= ACCEPT_RATE_LIMIT_BURST + 3; i++) assert.equal(gate.add(inbound(i)), null);
   let entered = 0;
@@ -46,7 +46,7 @@ test('accepts a burst of inbound connections immediately, then one every 50 ms',
   assert.equal(gate.nextTimeout(2000), null);
 });
 
-test('a queued connection is accepted at its scheduled time, even with fractional milliseconds', () => {
+test('a rate-limited connection is accepted on schedule even if the delay is a fractional number of milliseconds', () => {
   const random = new SeededRandom(3);
   const gate = new AcceptRateLimiter();
   let nowMs = 1000;
@@ -163,7 +163,7 @@ test('a host that floods the accept queue does not starve other hosts', () => {
   assert.equal(taken[1], '198.51.100.7:21', 'the oldest has its turn, too');
 });
 
-test('data received on a queued connection is buffered up to a limit', () => {
+test('data received on a connection in the accept queue is buffered up to a limit', () => {
   const gate = new AcceptRateLimiter();
   gate.add(inbound(1));
   assert.equal(gate.hold(1, encodeUtf8('wea')), true);
@@ -173,7 +173,7 @@ test('data received on a queued connection is buffered up to a limit', () => {
   assert.deepEqual(gate.take(0)?.early, encodeUtf8('weave'));
 });
 
-test('a protocol header received while the connection is queued is processed after it is accepted', () => {
+test('a protocol header received while a connection is in the accept queue is processed once it is accepted', () => {
   const mesh = newMesh({ name: 1 as PeerName });
   const written = new Set<number>();
   const closed = new Set<number>();
@@ -216,7 +216,7 @@ test('repeated log lines are rate-limited and report the number suppressed', () 
   assert.deepEqual(lines.slice(10), ['else {}', 'refused {"suppressed":40}']);
 });
 
-test('recent refusals are recorded per address, expire and are limited in number', () => {
+test('the list of recently refused addresses is limited in size and its entries expire', () => {
   const refusals = new RefusedConnectionLog();
   const refusal = (port: number) => ({ address: `192.0.2.1:${port}`, code: 'c', text: 't' });
   refusals.note('192.0.2.1', refusal(1), 0);
@@ -229,7 +229,7 @@ test('recent refusals are recorded per address, expire and are limited in number
   assert.equal(refusals.list(0).length, MAX_REMEMBERED_REFUSALS - 1);
 });
 
-test('the number of surrogates for unknown gossip channels is limited', () => {
+test('a router relays only a limited number of unknown gossip channels', () => {
   const gossip = new Gossip(
     { localPeer: 1 as PeerName },
     {
@@ -255,7 +255,7 @@ test('the number of surrogates for unknown gossip channels is limited', () => {
   assert.equal(gossip.counters['gossip-channel-name-too-long'], 1);
 });
 
-test('idle surrogate channels are evicted, and digest messages from other peers are never relayed', () => {
+test('a router forgets idle unknown gossip channels and never relays digest messages', () => {
   const ends = new Map([
     [2, 20],
     [3, 30],

@@ -18,7 +18,7 @@ const B = 2 as PeerName;
 const G = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
 const G6 = readMulticastGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
 
-test("a subscription record applies only while its UID matches the host's UID in the topology", () => {
+test("a host's multicast subscriptions apply only while their UID matches the host's UID in the topology", () => {
   let uid: bigint | null = 20n;
   let reader = null as RecordSubscriber<unknown> | null;
   const records = {
@@ -41,7 +41,7 @@ test("a subscription record applies only while its UID matches the host's UID in
   assert.deepEqual(changes, [new Set([G]), null, new Set([G6]), null]);
 });
 
-test('subscription records survive a round trip, and oversized or malformed ones are rejected', () => {
+test('multicast subscription records survive a round trip unless they are oversized or malformed', () => {
   const all: readonly GroupSubscription[] = [new Set(), new Set([G]), new Set([G, G6]), 'why not'];
   const encode = (needs: GroupSubscription): Uint8Array => encodeGroupRecord({ uid: 5n, needs });
   for (const needs of all) assert.deepEqual(decodeGroupRecord(encode(needs)), { uid: 5n, needs });

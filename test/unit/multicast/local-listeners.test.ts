@@ -91,7 +91,7 @@ function settled(): Bridge {
   return bridge;
 }
 
-test('the listener table is complete after three general queries at startup', () => {
+test('the multicast listener table is considered complete after three general queries at startup', () => {
   const bridge = new Bridge();
   bridge.listening.set(A, new Set([G]));
   assert.equal(bridge.table.incompleteReason, 'it has just started');
@@ -122,7 +122,7 @@ test('a multicast group is removed two seconds after its last listener leaves', 
   assert.deepEqual(bridge.journal, queries);
 });
 
-test('a listener that suppressed its report is discovered when another listener leaves the group', () => {
+test('a multicast listener that suppressed its IGMP report is discovered when another listener leaves the group', () => {
   const bridge = settled();
   bridge.join(A, G);
   // An IGMPv2 listener suppresses its report when it hears one from another listener.
@@ -142,7 +142,7 @@ test('a forged IGMP leave does not remove a group that still has a listener', ()
   }
 });
 
-test('a group does not expire while reports are waiting to be read after a stall', () => {
+test('a multicast group does not expire while its IGMP reports are still unread after a process stall', () => {
   const bridge = settled();
   bridge.join(A, G);
   bridge.leave(A, G);
@@ -156,7 +156,7 @@ test('a group does not expire while reports are waiting to be read after a stall
   assert.equal(bridge.groups, '239.1.0.1');
 });
 
-test('a listener that stops responding expires after 210 s, while active listeners remain', () => {
+test('a multicast listener expires after 210 s without answering queries', () => {
   const bridge = settled();
   bridge.join(A, G, groupOf(2));
   bridge.join(B, groupOf(3));
@@ -169,7 +169,7 @@ test('a listener that stops responding expires after 210 s, while active listene
   assert.equal(bridge.groups, '239.1.0.3');
 });
 
-test('a newly seen MAC address receives a unicast general query', () => {
+test('a newly seen MAC address is sent a unicast IGMP general query', () => {
   const bridge = settled();
   bridge.listening.set(A, new Set([G]));
   bridge.table.handle({ type: 'arrived', mac: A }, bridge.nowMs);
@@ -179,7 +179,7 @@ test('a newly seen MAC address receives a unicast general query', () => {
   assert.deepEqual(bridge.journal, ['15000 IPv4 all of 10', '15000 IPv6 all of 10']);
 });
 
-test('a local multicast router makes the host subscribe to all groups', () => {
+test('a host with a local multicast router subscribes to all multicast groups', () => {
   const bridge = settled();
   bridge.table.handle({ type: 'router', mac: A }, bridge.nowMs);
   assert.equal(bridge.table.incompleteReason, 'it has a multicast router');
@@ -189,7 +189,7 @@ test('a local multicast router makes the host subscribe to all groups', () => {
   assert.equal(bridge.table.incompleteReason, null);
 });
 
-test('the listener table is marked incomplete and rebuilt after too many groups or missed messages', () => {
+test('the multicast listener table is rebuilt after it overflows or misses IGMP messages', () => {
   const bridge = settled();
   const many = Array.from({ length: MAX_MULTICAST_GROUPS }, (_, i) => groupOf(i + 10));
   bridge.join(A, ...many);
@@ -206,7 +206,7 @@ test('the listener table is marked incomplete and rebuilt after too many groups 
   assert.equal(bridge.table.incompleteReason, 'its workloads join and leave groups too often');
 });
 
-test('the listener table is rebuilt after a long process stall', () => {
+test('the multicast listener table is rebuilt after a long process stall', () => {
   const bridge = settled();
   bridge.join(A, G);
   bridge.nowMs += 20_000;
@@ -217,7 +217,7 @@ test('the listener table is rebuilt after a long process stall', () => {
   assert.equal(bridge.groups, '239.1.0.1');
 });
 
-test('group-specific queries are rate-limited, and no group expires before it is queried', () => {
+test('a multicast group does not expire while its group-specific query is delayed by the rate limit', () => {
   const bridge = settled();
   const many = Array.from({ length: 1_000 }, (_, i) => groupOf(i));
   bridge.join(A, ...many);

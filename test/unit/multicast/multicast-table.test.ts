@@ -57,7 +57,7 @@ class Host {
   }
 }
 
-test('joins that arrive close together are published in a single record', () => {
+test('multicast joins that occur close together are announced to peers in a single update', () => {
   const host = new Host();
   host.published.length = 0;
   host.report(false, 1);
@@ -71,7 +71,7 @@ test('joins that arrive close together are published in a single record', () => 
   assert.equal(host.published.length, 1);
 });
 
-test('a host that exceeds the update rate limit subscribes to all groups instead of delaying joins', () => {
+test('a host whose multicast joins exceed the update rate limit subscribes to all groups instead', () => {
   const host = new Host();
   host.report(false, 0);
   host.run(10_000);

@@ -11,7 +11,7 @@ const header = (...lines: string[]): string =>
   `/**\n${lines.map((line) => ` * ${line}\n`).join('')} */\n`;
 const filesOf = (...args: string[]): string[] => selectFiles(parseRunOptions(args));
 
-test('unit tests are in the short suite by default, and a header overrides the default', () => {
+test('a unit test file belongs to the short suite unless its header says otherwise', () => {
   const isShort = (name: string, line: string) => parseDeclarations(name, header(line)).isShort;
   assert.equal(isShort('unit/a', 'Text.'), true);
   assert.equal(isShort('unit/a', '@suite full'), false);
@@ -19,23 +19,23 @@ test('unit tests are in the short suite by default, and a header overrides the d
   assert.equal(isShort('e2e/a', '@suite short'), true);
 });
 
-test('tools are read from the header only, and a misspelt declaration is an error', () => {
+test("the test runner reads required tools from a file's header and rejects misspelt declarations", () => {
   const source = header('@tools dig socat', '@tools zsh') + header('@tools fish');
   assert.deepEqual(parseDeclarations('unit/a', source).tools, ['dig', 'socat', 'zsh']);
   assert.throws(() => parseDeclarations('unit/a', header('@tools dog')), /unknown tool "dog"/);
   assert.throws(() => parseDeclarations('unit/a', header('@suite shrt')), /unknown suite "shrt"/);
 });
 
-test('the short suite and the rest together contain every file exactly once', () => {
+test('every test file is run by exactly one of the short suite and --rest', () => {
   const both = [...filesOf(), ...filesOf('--all', '--rest')];
   assert.deepEqual(both.sort(), filesOf('--all').sort());
 });
 
-test('every declaration is valid, and every tool is declared by some file', () => {
+test('every test file header is valid, and every known tool is required by at least one test file', () => {
   assert.deepEqual(declaredTools(filesOf(...GROUPS)), Object.keys(TOOLS).sort());
 });
 
-test('a partial run needs only the tools of its own files', () => {
+test('running a subset of the tests requires only the tools that those test files declare', () => {
   assert.deepEqual(declaredTools(filesOf('unit', '--only', 'gob')), []);
   assert.deepEqual(declaredTools(filesOf('unit', '--only', 'completion')), ['fish', 'zsh']);
 });

@@ -14,7 +14,7 @@ import { requireRealRoot } from '../../support/requirements.js';
 
 const SLICE_NS = 150_000;
 
-test('requesting a short time slice affects only the calling thread', async (t) => {
+test('requesting a short scheduler time slice affects only the calling thread', async (t) => {
   const before = getTimeSliceNanoseconds();
   const module = new URL('../../../sys/scheduling.js', import.meta.url).href;
   const source = `
@@ -36,7 +36,7 @@ test('requesting a short time slice affects only the calling thread', async (t) 
   assert.equal(turn, SLICE_NS);
 });
 
-test('a time slice below the kernel minimum is rejected or clamped', () => {
+test('a scheduler time slice below the kernel minimum is rejected or clamped', () => {
   const before = getTimeSliceNanoseconds();
   requestShortTimeSlice(1);
   assert.ok(getTimeSliceNanoseconds() === before || getTimeSliceNanoseconds() >= 100_000);

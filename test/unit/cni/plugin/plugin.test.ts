@@ -55,7 +55,7 @@ test('the CNI plugin answers VERSION without a router, even with empty input', a
   }
 });
 
-test('the CNI plugin spools DEL and fails other commands when the router is down', async () => {
+test('when the router is down, the CNI plugin queues DEL requests and fails all other commands', async () => {
   const deleted = await call({ env: { CNI_COMMAND: 'DEL' } });
   assert.deepEqual([deleted.exitCode, deleted.left], [0, ['cni:net:pod1:eth0']]);
   for (const [command, code] of [
@@ -70,7 +70,7 @@ test('the CNI plugin spools DEL and fails other commands when the router is down
   }
 });
 
-test('runs a third-party IPAM plugin first, and rolls it back if the router request fails', async () => {
+test('the CNI plugin releases an address from a third-party IPAM plugin if the router request fails', async () => {
   const config = { name: 'net', ipam: { type: 'host-local' } };
   const good = await call({ config, reply: { result: { done: true } } });
   assert.deepEqual(good.delegated, ['ADD host-local']);

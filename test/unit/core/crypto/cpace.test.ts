@@ -123,7 +123,7 @@ test('CPace session keys match if and only if the passwords and associated data 
   );
 });
 
-test('CPace rejects a reflected share, and throws only DecodeError on random shares', () => {
+test('CPace rejects its own share when an attacker echoes it back, and handles random shares safely', () => {
   const { a } = exchange(['x', 'x'], ['', '']);
   assert.throws(() => a.finish(a.share.slice(), encodeUtf8('')), { code: 'public-key-invalid' });
   fc.assert(

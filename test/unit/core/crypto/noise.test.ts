@@ -181,7 +181,7 @@ test('a Noise handshake rejects a message created with a different prologue', ()
   assert.throws(() => other.read(renew(true, a, b, encodeUtf8('pair')).write()), DecodeError);
 });
 
-test('an attacker who steals the key of a host cannot impersonate other peers to that host', () => {
+test("an attacker who steals a host's private key cannot impersonate other peers to that host", () => {
   const [victim, other, attackerKey] = [newKey(), newKey(), newKey()];
   // The attacker can compute the static secret that the victim shares with the other peer. For
   // every other key agreement, it has to use its own key.
@@ -195,7 +195,7 @@ test('an attacker who steals the key of a host cannot impersonate other peers to
   assert.throws(() => attacker.read(asked.write()), DecodeError);
 });
 
-test('a man in the middle who knows the PSK cannot hide its own static key', () => {
+test("a man in the middle who knows the pre-shared key cannot present another host's static key as its own", () => {
   const meet = (initiator: boolean, own: X25519KeyPair): NoiseHandshake => {
     const options: NoiseOptions = {
       initiator,

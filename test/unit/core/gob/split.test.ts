@@ -35,7 +35,7 @@ test('splitting a gob stream keeps each group of related values in one part', ()
   );
 });
 
-test('splitting a gob struct distributes its trailing list and repeats its other fields', () => {
+test('splitting a gob struct divides its last list among the parts and copies the other fields to each part', () => {
   fc.assert(
     fc.property(someItems, fc.integer({ min: 1, max: 200 }), (Items, partBytes) => {
       const stream = new GobEncoder().encode(message, { Time: -7, Note: 'all', Items }).finish();

@@ -29,7 +29,7 @@ function createFixture() {
   return { disk, save, change };
 }
 
-test('changes made during a slow write are saved by a second write', async () => {
+test('state changes made during a slow disk write are saved by a second write', async () => {
   const { disk, save, change } = createFixture();
   change();
   await waitFor('write', 5000, () => disk.writes.length === 1);
@@ -68,7 +68,7 @@ test('closing a DebouncedSaver waits for the pending write and prevents further 
   assert.equal(disk.writes.length, 1);
 });
 
-test('a failed write is retried even if nothing else changes', async (t) => {
+test('a failed state write is retried even if the state does not change again', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const { disk, save, change } = createFixture();
   change();
@@ -82,7 +82,7 @@ test('a failed write is retried even if nothing else changes', async (t) => {
   assert.equal(disk.content, 1);
 });
 
-test('after a slow write, the next write starts within one second', async (t) => {
+test('a slow state write delays the next write by at most one second', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const { disk, save, change } = createFixture();
   change();

@@ -18,7 +18,7 @@ import {
 import { requireNetns } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
 
-test('at the connection limit, idle connections are evicted and pending requests are kept', async (t) => {
+test('at its connection limit, the HTTP server closes idle connections but keeps those with pending requests', async (t) => {
   const waiting: ServerResponse[] = [];
   const listening = await listen(
     { kind: 'tcp', host: '127.0.0.1', port: 0 },
@@ -45,7 +45,7 @@ test('at the connection limit, idle connections are evicted and pending requests
   assert.equal(await (await slow).text(), 'at last');
 });
 
-test('after an event loop stall, a pending request is served and an idle connection times out', async (t) => {
+test('after an event loop stall, the HTTP server times out idle connections but serves pending requests', async (t) => {
   const module = new URL('../../../../core/io/listen.js', import.meta.url);
   // Stall inside setImmediate, so that Node runs expired timers before it polls the sockets again.
   const program = `import { listen } from '${module}';

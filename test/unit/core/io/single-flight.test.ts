@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { singleFlight } from '../../../../core/io/single-flight.js';
 
-test('callers that arrive during a singleFlight run share one fresh run', async () => {
+test('singleFlight calls made during a run wait for one shared follow-up run', async () => {
   let [count, state] = [0, 'old'];
   const ask = singleFlight(async () => {
     count += 1;

@@ -84,7 +84,7 @@ test('malformed DNS queries are counted and either dropped or answered with an e
   assert.equal(rig.server.status().counts.drops['too-large'], 1);
 });
 
-test('the DNS server answers valid queries among fuzzed packets and counts every packet', async (t) => {
+test('the DNS server keeps answering valid queries while it receives fuzzed packets', async (t) => {
   const { rig } = await withUpstream(t, 100);
   rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
   const client = createSocket('udp4');
@@ -271,7 +271,7 @@ test('the DNS server answers pipelined TCP queries and closes idle connections',
   assert.ok(performance.now() - startedMs < 30_000);
 });
 
-test('the DNS server reports why it cannot bind an address, and binds it once it is free', async (t) => {
+test('the DNS server reports a listen address that is in use and binds to it when it becomes free', async (t) => {
   const other = createSocket('udp4');
   await new Promise<void>((resolve) => other.bind(0, '127.0.0.1', resolve));
   const { port } = other.address();

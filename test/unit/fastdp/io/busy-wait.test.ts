@@ -47,7 +47,7 @@ test('sleeps without busy-polling when events are further apart than the busy-po
   assert.deepEqual([poll.sleeps, poll.polls, poll.yields], [11, 0, 0]);
 });
 
-test('probe replies alone do not trigger busy-polling', () => {
+test('replies to latency probes do not trigger busy-polling', () => {
   const poll = new FakePoll();
   for (let i = 0; i < 10; i++) {
     poll.await(400, false);
@@ -56,7 +56,7 @@ test('probe replies alone do not trigger busy-polling', () => {
   assert.deepEqual([poll.sleeps, poll.polls], [20, 0]);
 });
 
-test('starts busy-polling after one short sleep, and yields the CPU between polls', () => {
+test('the event loop starts busy-polling when an event arrives after only a short sleep', () => {
   const poll = new FakePoll();
   poll.await(BUSY_POLL_MS / 2);
   assert.equal(poll.sleeps, 1);
@@ -66,14 +66,14 @@ test('starts busy-polling after one short sleep, and yields the CPU between poll
   assert.ok(poll.yields >= 10 * 40, `${poll.yields} yields`);
 });
 
-test('an event that is already pending needs only one poll', () => {
+test('the event loop polls only once if an event is ready immediately', () => {
   const poll = new FakePoll();
   poll.await(0);
   poll.await(0);
   assert.deepEqual([poll.sleeps, poll.polls, poll.yields], [1, 1, 0]);
 });
 
-test('stops busy-polling after three consecutive misses', () => {
+test('the event loop stops busy-polling after three consecutive attempts find no event', () => {
   const poll = new FakePoll();
   poll.await(0);
   poll.polls = 0;
@@ -85,7 +85,7 @@ test('stops busy-polling after three consecutive misses', () => {
   assert.deepEqual([poll.sleeps, poll.polls], [9, polls]);
 });
 
-test('a successful busy-poll resets the count of misses', () => {
+test('a busy-poll that finds an event resets the count of unsuccessful attempts', () => {
   const poll = new FakePoll();
   poll.await(0);
   for (let i = 0; i < 5; i++) {

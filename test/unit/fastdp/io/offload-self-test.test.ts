@@ -46,7 +46,7 @@ function off(offloads: Offloads): OffloadName[] {
   return OFFLOAD_NAMES.filter((name) => !offloads.enabled(name));
 }
 
-test('the self-test disables only the UDP offload that corrupts, drops or reorders datagrams', () => {
+test('the offload self-test disables only the UDP offload that corrupts, drops or reorders datagrams', () => {
   const good = { cut: copies, joined: copies };
   const cases: [Parameters<typeof verifyUdpOffloads>[1], OffloadName[]][] = [
     [good, []],
@@ -72,7 +72,7 @@ test('the self-test disables only the UDP offload that corrupts, drops or reorde
   assert.deepEqual(asked, [false]);
 });
 
-test('the self-test disables only the TAP offloads affected by a faulty device', () => {
+test('the offload self-test disables only the TAP offloads that the device handles incorrectly', () => {
   const good = { toPlain: completed, toCutting: completed };
   const all: OffloadName[] = ['tap-checksum', 'tap-segmentation', 'tap-join', 'tap-udp'];
   const cases: [Parameters<typeof verifyTapOffloads>[1], OffloadName[]][] = [

@@ -11,7 +11,7 @@ import {
 const enabled = (offloads: Offloads): OffloadName[] =>
   OFFLOAD_NAMES.filter((name) => offloads.enabled(name));
 
-test('disabling an offload also disables its dependents, without marking them as failed', () => {
+test('disabling an offload also disables the offloads that depend on it, without marking them as failed', () => {
   const cases: [DataPathFeature[], OffloadName[]][] = [
     [[], [...OFFLOAD_NAMES]],
     [['busy-poll', 'directed-arp'], [...OFFLOAD_NAMES]],
@@ -26,7 +26,7 @@ test('disabling an offload also disables its dependents, without marking them as
   }
 });
 
-test('an offload keeps its first recorded reason, and a failure propagates to dependent offloads', () => {
+test('when an offload fails, the offloads that depend on it are marked as failed with the original reason', () => {
   const offloads = new Offloads(['udp-gro', 'tap-join']);
   offloads.fail('udp-gro', 'never seen');
   offloads.confirm('udp-gro', 'never seen');

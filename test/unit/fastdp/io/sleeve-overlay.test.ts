@@ -232,7 +232,7 @@ test('a deleted TAP device is reported, recreated and carries traffic again', {
   await waitFor(() => seen.at(-1)?.type === 'tap-up', 'tap-up');
 });
 
-test('a failed overlay start reports the cause and releases its port and device', async (t) => {
+test('if the sleeve transport fails to start, it reports the cause and releases its UDP port and TAP device', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
@@ -255,7 +255,7 @@ test('a failed overlay start reports the cause and releases its port and device'
   await assert.rejects(SleeveOverlay.start(second, deps), { message: /in use by another/ });
 });
 
-test('closing the overlay frees the UDP port and makes later calls safe', async (t) => {
+test('closing the sleeve transport frees its UDP port, and calls made after closing do not throw', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
@@ -274,7 +274,7 @@ test('closing the overlay frees the UDP port and makes later calls safe', async 
   }
 });
 
-test('commands for unknown connections and an invalid address do not crash the event loop', async (t) => {
+test('the data plane loop survives commands that name an unknown connection or an invalid address', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
@@ -305,7 +305,7 @@ test('commands for unknown connections and an invalid address do not crash the e
   assert.equal((await overlay.status()).io.loopErrors, 0);
 });
 
-test('the overlay opens its TAP device only after `openAfter` resolves, and fails to start if it rejects', async (t) => {
+test('the sleeve transport opens its TAP device only if the `openAfter` promise resolves', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'g');
   const options = { localPeer, port: 6783, tapName: 'weave-tap', netnsPath: netns.path };

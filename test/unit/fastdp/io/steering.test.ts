@@ -49,7 +49,7 @@ function flow(family: 4 | 6, index: number, isReply = false): Uint8Array {
   return ethernet(family === 4 ? 0x0800 : 0x86dd, packet, MAC_A, MAC_B);
 }
 
-test('flows are spread across the working lanes, and replies use the same lane as requests', (t) => {
+test('flows are spread across the working TAP queues, with both directions of a flow on the same queue', (t) => {
   if (!requireBpf(t)) return;
   const { steering, queueOf } = setUp(t);
   for (const lanes of [[], [1], [1, 2, 3], [3, 1], []]) {
@@ -69,7 +69,7 @@ test('flows are spread across the working lanes, and replies use the same lane a
   }
 });
 
-test('frames other than TCP or UDP unicast from a local to a remote MAC go to queue 0', (t) => {
+test('all frames go to TAP queue 0 except TCP and UDP unicast frames from a local to a remote MAC', (t) => {
   if (!requireBpf(t)) return;
   const { steering, macs, queueOf } = setUp(t);
   steering.setLane(B, 1, true);

@@ -161,7 +161,7 @@ function readFrames({ tap }: Pick<Side, 'tap'>): Uint8Array[] {
 
 for (const family of [4, 6] as const) {
   const over = `over IPv${family}`;
-  test(`the kernel forwards frames for known MACs and punts the rest to the router, ${over}`, (t) => {
+  test(`the kernel forwards frames for known MACs and passes all others to the router, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     assert.equal(pings(a, 2), 0, 'nothing is known yet');
@@ -209,7 +209,7 @@ for (const family of [4, 6] as const) {
     assert.equal(pings(a, 2), 0);
   });
 
-  test(`frames from a new or moved MAC are punted to the router with their VNI, ${over}`, (t) => {
+  test(`frames from a new or moved MAC are passed to the router with their VNI, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -243,7 +243,7 @@ for (const family of [4, 6] as const) {
     assert.equal(readFrames(b).length, 0);
   });
 
-  test(`frames above the path MTU are punted, and TCP GSO frames are checked by segment size, ${over}`, (t) => {
+  test(`the kernel passes a frame to the router if it or its GSO segments exceed the path MTU, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t) || !requireTool(t, 'socat')) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -369,7 +369,7 @@ test('drops VXLAN packets from unspecified or unknown source addresses', (t) => 
   assert.equal(readFrames(b).length, 0);
 });
 
-test('a crafted GSO frame with tiny segments is punted to the router', (t) => {
+test('the kernel passes a crafted GSO frame with tiny segments to the router instead of forwarding it', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -419,7 +419,7 @@ test('the TAP device works as a normal bridge port after the kernel data path is
   }
 });
 
-test('the VXLAN device, eBPF programs and maps survive a router restart until they are removed', (t) => {
+test('the VXLAN device, eBPF programs and eBPF maps stay in the kernel across a router restart', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -446,7 +446,7 @@ test('the VXLAN device, eBPF programs and maps survive a router restart until th
   assert.throws(() => a.host.ip('link', 'show', 'vethwe-vxlan'));
 });
 
-test('an older version that supports only tc filters cannot adopt a device that uses tcx', (t) => {
+test('an older router that supports only tc filters cannot reuse a device whose eBPF programs use tcx', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const { host, device } = addSide(t, 'a', 1);
   withNetns(host.path, () => {
@@ -508,7 +508,7 @@ test('disables VXLAN checksum offload when the NIC driver is known to corrupt ch
   assert.equal(pings(a, 2), 3);
 });
 
-test('replaces a leftover Weave Net 2 VXLAN device, but reports a port conflict with any other device', (t) => {
+test('a VXLAN device that occupies the port is replaced only if Weave Net 2 left it behind', (t) => {
   if (!requireBpf(t) || !requireTun(t) || !requireTool(t, 'ip')) return;
   const host = addNetns(t, 'left');
   const device = (name: string, ...options: string[]): void => {

@@ -260,7 +260,7 @@ test('a kernel path to a link-local address fails with `address-link-local`', ()
   }
 });
 
-test('both hosts flag the kernel path as suspect within a second when replies are lost', () => {
+test('both hosts suspect a failure of the kernel data path within a second when replies are lost', () => {
   const network = new Network();
   const doubts = ({ events }: End): boolean => events.some(({ type }) => type === 'path-in-doubt');
   network.connect();
@@ -295,7 +295,7 @@ for (const [broken, workloads] of [
   });
 }
 
-test('an idle kernel path sends no heartbeats, and a blocked one sends two per minute', () => {
+test('the kernel data path sends no heartbeats while idle and two per minute while blocked', () => {
   const network = new Network();
   const { a, b } = network;
   const sentInTenMinutes = (): number => {
@@ -333,7 +333,7 @@ test('the kernel path stays in use while the remote router process is stalled', 
   assert.deepEqual(kinds(a), ['established']);
 });
 
-test('the kernel path lowers its frame size limit when large frames are lost, and later restores it', () => {
+test('the kernel data path lowers its frame size limit only while large frames are being lost', () => {
   const network = new Network();
   const { a, b } = network;
   a.maxDeliveredBytes = 1400;
@@ -397,7 +397,7 @@ test('a kernel path in a trusted subnet ignores heartbeats from a different addr
   assert.ok([...a.tables.pairs.keys()].every((pair) => pair.startsWith(`${ipOf(B)} `)));
 });
 
-test('an encrypted connection never uses the kernel path and removes any earlier plaintext path', () => {
+test('an encrypted connection removes any existing plaintext kernel data path to the same peer', () => {
   const network = new Network();
   const { a, b } = network;
   network.stop(network.connect({ cipher: 'nacl', sessionKey: new Uint8Array(32) }));
@@ -413,7 +413,7 @@ test('an encrypted connection never uses the kernel path and removes any earlier
   }
 });
 
-test('a kernel path survives the loss of its connection and a restart of the remote router', () => {
+test('the kernel data path keeps working when the control connection drops and the remote router restarts', () => {
   const network = new Network();
   const { a, b } = network;
   const first = network.connect();
@@ -442,7 +442,7 @@ test('in a password-protected network, a plaintext kernel path is removed as soo
   assert.deepEqual([a.tables.routes.size, a.tables.pairs.size], [0, 0]);
 });
 
-test('a kernel path without a connection is removed when another route appears or its linger time expires', () => {
+test('a kernel data path whose control connection closed is removed after a timeout or when another route appears', () => {
   const network = new Network();
   const { a, b } = network;
   network.stop(network.connect());

@@ -198,7 +198,7 @@ test('rejects a datagram that was sealed for a different sender or direction', (
   assert.equal(ends.open(new KeyEndpoints(aead, back).seal()), DropReason.forged);
 });
 
-test('the 16-bit epoch field wraps around to zero', () => {
+test('the 16-bit key epoch field wraps around to zero', () => {
   const ends = new KeyEndpoints(aead, direction, 0xfffe);
   const fields = Array.from({ length: 4 }, () => {
     const datagram = ends.seal();

@@ -40,7 +40,7 @@ function seal(keys: EndToEndKeyring): Uint8Array {
 const open = (keys: EndToEndKeyring, sealed: Uint8Array, nowMs = 0): DropReason =>
   keys.open(sealed.slice(), 0, sealed.length, nowMs);
 
-test('frames sealed with a pair key match an independent implementation', () => {
+test('frames encrypted with an end-to-end key match the output of an independent implementation', () => {
   const [a, b] = ends();
   a.install({ ...AES, key: PAIR_KEY, epoch: 33, isReady: true }, 0);
   b.install({ ...AES, key: PAIR_KEY, epoch: 33, isReady: false }, 0);
@@ -52,7 +52,7 @@ test('frames sealed with a pair key match an independent implementation', () => 
   }
 });
 
-test('AEGIS-256 and AES-256-GCM derive different keys from the same pair key', () => {
+test('AEGIS-256 and AES-256-GCM derive different cipher keys from the same end-to-end key', () => {
   const ciphers = { aead, aegis: aead };
   const [a, b] = [A, B].map((name, i) => {
     const keys = new EndToEndKeyring({ localPeer: name, remotePeer: i === 0 ? B : A }, ciphers);
@@ -64,7 +64,7 @@ test('AEGIS-256 and AES-256-GCM derive different keys from the same pair key', (
   assert.equal(open(b, sealed), DropReason.none);
 });
 
-test('the responder starts using a new pair key only after decrypting a frame with it', () => {
+test('the responder sends with a new end-to-end key only after receiving a frame encrypted with it', () => {
   const [a, b] = ends();
   for (const keys of [a, b]) assert.equal(keys.canSeal, false);
   a.install({ ...AES, key: PAIR_KEY, epoch: 1, isReady: true }, 0);
@@ -77,7 +77,7 @@ test('the responder starts using a new pair key only after decrypting a frame wi
   assert.equal(open(a, seal(b)), DropReason.none);
 });
 
-test('the previous pair key decrypts late frames for one minute, and destroy() wipes all keys', () => {
+test('the previous end-to-end key can decrypt delayed frames for one minute after a rekey', () => {
   const recording = new RecordingAead(aead);
   const [a, b] = ends(recording);
   a.install({ ...AES, key: PAIR_KEY, epoch: 255, isReady: true }, 0);
@@ -96,7 +96,7 @@ test('the previous pair key decrypts late frames for one minute, and destroy() w
   for (const secret of recording.secrets) assert.ok(secret.every((byte) => byte === 0));
 });
 
-test('no frames are lost when both peers request a new pair key in quick succession', () => {
+test('no frames are lost when both peers request a new end-to-end key in quick succession', () => {
   const [a, b] = ends();
   const other = new Uint8Array(32).fill(3);
   a.install({ ...AES, key: PAIR_KEY, epoch: 1, isReady: true }, 0);
@@ -111,7 +111,7 @@ test('no frames are lost when both peers request a new pair key in quick success
   assert.equal(open(b, seal(a)), DropReason.none);
 });
 
-test('rejects a replay of the frame that activates a new key', () => {
+test('the first frame encrypted with a new end-to-end key cannot be replayed', () => {
   const [a, b] = ends();
   for (const epoch of [1, 2]) {
     const key = new Uint8Array(32).fill(epoch);

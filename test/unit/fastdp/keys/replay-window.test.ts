@@ -19,7 +19,7 @@ test('the replay window covers at least 65,536 datagrams', () => {
   assert.ok(!offer(window, 1));
 });
 
-test('isFresh() does not mark a counter as seen', () => {
+test('checking a counter with isFresh() does not record it in the replay window', () => {
   const window = new ReplayWindow();
   assert.ok(window.isFresh(5));
   assert.ok(offer(window, 5));

@@ -62,7 +62,7 @@ function actions(lifecycle: LinkLifecycle): LinkAction[] {
 
 const types = (lifecycle: LinkLifecycle): string[] => actions(lifecycle).map(({ type }) => type);
 
-test('the accepting side waits for a heartbeat and acknowledges it once', () => {
+test('the side that accepted a connection waits for the first heartbeat and acknowledges it once', () => {
   const lifecycle = make(0);
   lifecycle.confirm(0);
   assert.deepEqual(types(lifecycle), []);
@@ -89,7 +89,7 @@ test('a plaintext link in a trusted subnet may change its remote port but not it
   }
 });
 
-test('ignores heartbeats from a different address family', () => {
+test('a link ignores heartbeats that arrive over a different IP address family', () => {
   const lifecycle = make(6783);
   lifecycle.confirm(0);
   assert.equal(hear(lifecycle, at(6783, '2001:db8::2'), 10), false);
@@ -133,7 +133,7 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
   );
 });
 
-test('probes a new remote port, with backoff, when frames arrive from that port', () => {
+test('a link probes a new remote UDP port, with backoff, when frames start arriving from that port', () => {
   const link = makeV3Link();
   link.confirm(0);
   hear(link, at(6783), 10, ReachabilityFrame.answer);
@@ -183,7 +183,7 @@ test('a dead link is declared down within a second, but a lossy link stays up', 
   );
 });
 
-test('probes the neighbour when sent frames get no frames in return', () => {
+test('a link probes its neighbour when it sends frames but receives none', () => {
   const probe = { datagramsReceived: 1 };
   const frames = { datagramsReceived: 1, framesReceived: 1 };
   const probesAfter = (heard: Partial<PeerTrafficCounters>, isOptional = false): number => {
@@ -254,7 +254,7 @@ test('a link fails 60 s after the last heartbeat', () => {
   assert.deepEqual(types(lifecycle), []);
 });
 
-test('kernel fragmentation is trusted from an acknowledged fragmentation probe until the next probe', () => {
+test('a link relies on kernel IP fragmentation only while its latest fragmentation probe is acknowledged', () => {
   const traffic = new PeerTrafficCounters();
   const lifecycle = makeV3Link({ traffic, isV3Peer: false });
   lifecycle.confirm(0);
@@ -339,7 +339,7 @@ test('a link tolerates control messages with any tag and length', () => {
 const reasons = (lifecycle: LinkLifecycle): string[] =>
   actions(lifecycle).flatMap((next) => (next.type === 'held' ? [next.reason] : []));
 
-test('a link that works in only one direction stays in probing and reports which direction is blocked', () => {
+test('a link that works in only one direction keeps probing and reports which direction is blocked', () => {
   const heardOnly = make(6783);
   heardOnly.confirm(0);
   hear(heardOnly, at(6783), 1);
@@ -369,7 +369,7 @@ test('a link that works in only one direction stays in probing and reports which
   assert.equal(heardOnly.state, 'established');
 });
 
-test('a link to a silent legacy peer returns to probing and recovers on the next heartbeat', () => {
+test('a link resumes probing when a legacy peer goes silent and recovers on the next heartbeat', () => {
   const lifecycle = make(6783);
   lifecycle.confirm(0);
   hear(lifecycle, at(6783), 0);

@@ -121,7 +121,7 @@ test('the MTU stays at 65,535 on a path without a size limit', () => {
   assert.equal(path.pmtu.maxPayloadBytes, 65_507);
 });
 
-test('a silently dropped initial probe triggers a sweep of smaller sizes', () => {
+test('PMTU discovery tries smaller sizes when its first probe is silently dropped', () => {
   const path = new Path(86, 70_000, 1_414);
   path.pmtu.start(0);
   path.run(4_000);
@@ -140,7 +140,7 @@ test('the path MTU is unchanged after a total outage', () => {
   assert.equal(path.pmtu.mtu, 1414);
 });
 
-test('without large frames, the only PMTU probe is the periodic check for an increase', () => {
+test('a link that carries no large frames sends PMTU probes only to check periodically for an increase', () => {
   const path = new Path(86, 1500, 1414);
   path.pmtu.start(0);
   path.run(100);
@@ -151,7 +151,7 @@ test('without large frames, the only PMTU probe is the periodic check for an inc
   assert.deepEqual(path.sentProbes, [59_986]);
 });
 
-test('ignores a kernel-reported MTU that probing has disproved, but detects a real increase', () => {
+test('PMTU discovery ignores a kernel-reported MTU that probes have shown to be too large', () => {
   const path = new Path(86, 1500, 1300);
   path.pmtu.start(0);
   path.run(20_000);

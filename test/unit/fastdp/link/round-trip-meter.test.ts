@@ -24,7 +24,7 @@ function sendTraffic({ network, a }: DataPlanePair, forMs: number): void {
   }
 }
 
-test('measures the RTT to every neighbour, using control message replies for legacy peers', () => {
+test('the RTT is measured to every neighbour, including legacy peers', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     exchangeArp(here);
@@ -82,7 +82,7 @@ test('measured loss tracks the underlay loss and returns to zero after recovery'
   assert.equal(linkOf(here)?.roundTripMs, null, 'an old figure would look like a working path');
 });
 
-test('a ping is answered only if it fits the path MTU', () => {
+test('a latency probe is answered only if it fits the path MTU', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
@@ -132,7 +132,7 @@ test('detects corrupted UDP GSO batches without mistaking random loss for corrup
   assert.equal(sends(false, 0.3, 600), null);
 });
 
-test('the loss statistics include every probe when probes are 30 s apart', () => {
+test('the packet loss statistics count every probe, even when probes are 30 s apart', () => {
   const meter = new RoundTripMeter(true);
   for (let probe = 0; probe <= 150; probe++) meter.probe(probe * 30_000);
   assert.equal(meter.status()?.probes, 150);

@@ -27,7 +27,7 @@ function run(days: number, isLost: (isGrouped: boolean, place: number) => boolea
   return null;
 }
 
-test('100 days of 8% packet loss are not mistaken for broken UDP GSO', () => {
+test('100 days of 8% packet loss do not cause UDP GSO to be diagnosed as broken', () => {
   const random = new SeededRandom(1);
   assert.equal(
     run(100, () => random.chance(0.08)),

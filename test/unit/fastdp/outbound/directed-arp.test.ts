@@ -106,7 +106,7 @@ const destinationOf = ({ tap }: DataPlaneNode): number => {
 for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
   const { name } = protocol;
 
-  test(`${name}: a request is unicast to the known owner and not flooded if the owner replies`, () => {
+  test(`${name}: a request is sent only to the host known to own the address, provided that it replies`, () => {
     const { network, a, b, send } = start(protocol);
     assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 0]);
     assert.equal(destinationOf(b.node), b.mac);
@@ -127,7 +127,7 @@ for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
     assert.deepEqual(ask(), [1, 0]);
   });
 
-  test(`${name}: an unanswered unicast request is flooded, which finds an owner that moved silently`, () => {
+  test(`${name}: a request is flooded if the last known owner of the address does not reply`, () => {
     const { a, b, c, send } = start(protocol);
     const request = protocol.request(a.mac, 1, 2);
     assert.deepEqual(send(a, request.slice(), 2 * ARP_REPLY_TIMEOUT_MS), [2, 1]);

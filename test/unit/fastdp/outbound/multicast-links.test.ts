@@ -95,7 +95,7 @@ test('link-local multicast, broadcast and non-IP multicast reach every host rega
   assert.deepEqual(all.map(reached), ['bcd', 'bcd', 'bcd', 'bcd']);
 });
 
-test('IGMP reports go only to hosts that receive all groups, and reach workloads only if delivery is enabled', () => {
+test('IGMP reports are sent only to hosts that subscribe to all multicast groups', () => {
   const { nodes, reached } = star();
   const [a, b] = nodes as [DataPlaneNode, DataPlaneNode];
   assert.equal(reached(igmp(REPORT)), 'bcd');

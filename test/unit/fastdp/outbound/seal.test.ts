@@ -73,7 +73,7 @@ const frames = fc.array(
   { maxLength: 60 },
 );
 
-test('frames of any size arrive unchanged and in order for each next hop and DF class', () => {
+test('frames of any size arrive intact and in order for each combination of next hop and DF flag', () => {
   fc.assert(
     fc.property(frames, fc.constantFrom(...ALL_CIPHERS), fc.boolean(), (list, cipher, known) => {
       const datagrams = new FakeDatagrams();
@@ -156,7 +156,7 @@ test('small frames share a datagram, with separate sequence numbers for DF and n
   assert.equal(link.traffic.datagramsSent, 2);
 });
 
-test('discard() drops the queued frames of the given link only', () => {
+test('discard() drops only the frames queued for the given link', () => {
   const datagrams = new FakeDatagrams();
   const counters = new DataPlaneCounters();
   const sealer = new DatagramSealer(

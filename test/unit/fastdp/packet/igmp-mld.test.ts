@@ -100,7 +100,7 @@ test('parses the complete records of a truncated membership report', () => {
   }
 });
 
-test('classifies multicast frames as flooded traffic, subscriber-only traffic, reports or queries', () => {
+test('multicast frames are classified as always flooded, subscribers only, membership reports or queries', () => {
   const to = (group: string): string => {
     const packet = ipv4Packet({ payloadBytes: 20, df: true });
     packet.set(fromHex(group), 16);
@@ -121,7 +121,7 @@ test('classifies multicast frames as flooded traffic, subscriber-only traffic, r
   assert.deepEqual(scopes, [0, 0, 0, ...Array(13).fill(MulticastFrameKind.stream)]);
 });
 
-test('builds IGMP and MLD queries in the format that Linux answers', () => {
+test('generated IGMP and MLD queries have a format that Linux responds to', () => {
   const from = 0x8a00_0000_0001 as Mac;
   const v4 = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
   const queryHex = (overrides: Partial<MulticastMembershipQuery>): string =>

@@ -59,7 +59,7 @@ test('completes a partial UDP checksum and writes zero as 0xffff', () => {
   }
 });
 
-test('finds no partial checksum in complete, fragmented, padded or truncated frames', () => {
+test('no partial checksum is detected in frames that are fully checksummed, fragmented, padded or truncated', () => {
   const open = new PartialChecksum();
   const built = buildIpFrame({ payload: Uint8Array.of(1, 2, 3, 4) });
   assert.equal(open.find(built.bytes, 0, built.bytes.length), false);

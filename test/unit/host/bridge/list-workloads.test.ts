@@ -56,7 +56,7 @@ function rig(open: (pid: string) => boolean) {
   return { attachments: new AttachedWorkloadScanner(required, deps), deps };
 }
 
-test('a workload is found through another of its processes if the first one has exited', async () => {
+test('a workload is still found if its first process has exited but another is running', async () => {
   const { attachments } = rig((pid) => pid === '4000');
   assert.deepEqual(
     (await attachments.list()).map(({ portName }) => portName),
@@ -64,7 +64,7 @@ test('a workload is found through another of its processes if the first one has 
   );
 });
 
-test('listing workloads fails on EMFILE instead of reporting them as dead', async () => {
+test('listing workloads throws on EMFILE instead of reporting the workloads as dead', async () => {
   const { attachments, deps } = rig(() => {
     throw EMFILE;
   });

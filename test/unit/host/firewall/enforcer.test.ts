@@ -61,7 +61,7 @@ function enforcing(): Fixture {
   return r;
 }
 
-test('nftables rules from the previous run are kept until the full state is known', () => {
+test('nftables rules from before a restart are kept until the router has finished its initial sync', () => {
   const r = createFixture();
   r.enforcer.handleFound(true, r.nowMs);
   r.enforcer.handleChange(r.nowMs);
@@ -79,7 +79,7 @@ test('the startup ruleset is applied first if no nftables tables exist', () => {
   assert.deepEqual(r.next(), { kind: 'apply', change: '-1 to 1' });
 });
 
-test('the startup ruleset is restored if it is removed before the full state is known', () => {
+test('the startup nftables rules are restored if they are deleted before the initial sync finishes', () => {
   const r = createFixture();
   r.enforcer.handleFound(true, r.nowMs);
   r.enforcer.handleExternalChange(r.nowMs);
@@ -121,7 +121,7 @@ test('a change that affects no rule triggers no nftables transaction', () => {
   assert.deepEqual(r.events, ['none 3']);
 });
 
-test('a failed incremental update is retried immediately as a full update, then with backoff', () => {
+test('a failed incremental nftables update is retried as a full update, first immediately and then with backoff', () => {
   const r = enforcing();
   r.wanted = 2;
   r.enforcer.handleChange(r.nowMs);
@@ -145,7 +145,7 @@ test('a failed incremental update is retried immediately as a full update, then 
   assert.equal(r.enforcer.lastError, null);
 });
 
-test('after an external nftables change, the rules are reapplied only if they differ', () => {
+test('after another program changes nftables, the Weave Net rules are reapplied only if they were affected', () => {
   const r = enforcing();
   r.nowMs = 5000;
   r.enforcer.handleExternalChange(5000);
@@ -161,7 +161,7 @@ test('after an external nftables change, the rules are reapplied only if they di
   assert.equal(r.events.at(-1), 'repaired 30');
 });
 
-test('an external nftables change right after a transaction always triggers a repair', () => {
+test('the rules are always reapplied if another program changes nftables just after they were applied', () => {
   const r = enforcing();
   const change = (): void => {
     r.wanted += 1;
@@ -183,7 +183,7 @@ test('an external nftables change right after a transaction always triggers a re
   assert.equal(r.events.filter((line) => line.startsWith('repaired')).length, 2);
 });
 
-test('the nftables fingerprint is read only after one second without changes', () => {
+test('the checksum of the installed nftables rules is read only after one second without changes', () => {
   const r = enforcing();
   const reads: number[] = [];
   let changedMs = 0;
@@ -228,7 +228,7 @@ test('repairs are rate-limited when another program keeps changing the nftables 
   }
 });
 
-test('a failed nftables repair is reported as a repair once its retry succeeds', () => {
+test('restoring externally modified nftables rules emits a "repaired" event, even if it takes a retry', () => {
   const r = enforcing();
   r.enforcer.handleExternalChange(r.nowMs);
   r.next();

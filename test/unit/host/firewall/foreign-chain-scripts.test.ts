@@ -43,7 +43,7 @@ function only(listing: NftChainInfo): ThirdPartyNftChain {
   return found;
 }
 
-test('third-party forward and input filter chains are found, except those whose names need quoting', () => {
+test('third-party forward and input filter chains are detected unless their names need quoting', () => {
   const found = selectThirdPartyFilterChains([
     chain('ip', 'filter', 'FORWARD', { drops: true }),
     chain('inet', 'firewalld', 'filter_FORWARD'),
@@ -114,7 +114,7 @@ test('the script for a third-party firewall replaces only the Weave chain and th
   ]);
 });
 
-test('the single jump to the Weave chain must follow DOCKER-USER and precede the default drop', () => {
+test('a third-party chain gets one jump to the Weave chain, after DOCKER-USER and before the default drop', () => {
   const [ours, guard, drop] = [rule('jump weave/F'), rule('jump DOCKER-USER'), rule('drop')];
   const one = rule('meta', '== eth0', 'drop');
   for (const [rules, isRight] of [
@@ -130,7 +130,7 @@ test('the single jump to the Weave chain must follow DOCKER-USER and precede the
   }
 });
 
-test('iptables chains get only iptables-compatible rules, and IPv6 chains only the rule for bridged traffic', () => {
+test('rules added to third-party iptables and ip6tables chains use only iptables-compatible syntax', () => {
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,

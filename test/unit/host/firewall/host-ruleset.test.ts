@@ -53,7 +53,7 @@ test('the host ruleset replaces the whole nftables table in one transaction', ()
   );
 });
 
-test('the host ruleset has no API protection rule if the API has no TCP port', () => {
+test('the host ruleset omits the rule that protects the HTTP API if the API has no TCP port', () => {
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 6783, exposures: [] };
   const script = renderHostRuleset(input);
   assert.doesNotMatch(script, /tcp dport 678[24]/);
@@ -66,7 +66,7 @@ test('the host ruleset avoids the fib expression, which some distribution kernel
   assert.doesNotMatch(script, /\bfib\b/);
 });
 
-test('only VXLAN traffic to and from neighbours bypasses conntrack, and only if conntrack is in use', () => {
+test('only VXLAN traffic to and from neighbours is exempted from conntrack', () => {
   const neighbours = [parseIp('192.0.2.2')];
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 6783, canUntrackVxlan: true };
   assert.doesNotMatch(renderHostRuleset({ ...input, neighbours, exposures: [] }), /notrack/);
@@ -144,7 +144,7 @@ test('VXLAN traffic from the underlay is accepted early unless the underlay is a
   assert.doesNotMatch(renderHostRuleset({ ...input, containerBridges: ['eth0'] }), early);
 });
 
-test('NATed and non-root traffic to mesh ports in trusted subnets is dropped', () => {
+test("traffic to the router's ports in a trusted subnet is dropped if it is NATed or sent by a non-root user", () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   assert.doesNotMatch(renderHostRuleset(input), /router-only/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
@@ -158,7 +158,7 @@ test('NATed and non-root traffic to mesh ports in trusted subnets is dropped', (
   assert.doesNotMatch(renderHostRuleset({ ...input, trustedSubnets }), /\bct /);
 });
 
-test('the IPv6 host ruleset mirrors the IPv4 one, and each contains only its own address family', () => {
+test('the IPv4 and IPv6 host rulesets are equivalent and each uses only its own address family', () => {
   const input = {
     bridge: 'weave',
     bridgeMac,

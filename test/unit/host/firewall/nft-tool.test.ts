@@ -15,7 +15,7 @@ import { addNetns, addVethPair } from '../../sys/netns-lab.js';
 
 const handleOf = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 
-test('the multicast filter of a workload accepts only its own subnets and leaves other chains intact', async (t) => {
+test("a workload's multicast filter accepts only traffic from the workload's own subnets", async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const { name, path } = addNetns(t, 'w');
   const netns = handleOf(path);

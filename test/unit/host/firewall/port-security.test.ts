@@ -80,7 +80,7 @@ class Fixture {
 const createFixture = (t: TestContext): Fixture | null =>
   requireNetns(t) && requireRealRoot(t) ? new Fixture(t) : null;
 
-test('a new pod stays isolated until its port is opened, even across a router restart', async (t) => {
+test('a new pod stays isolated until its bridge port is unblocked, even across a router restart', async (t) => {
   const fixture = createFixture(t);
   if (fixture === null) return;
   const hooks = async (): Promise<boolean> => /priority -249/.test(await fixture.table());
@@ -111,7 +111,7 @@ test('a new pod stays isolated until its port is opened, even across a router re
   assert.equal(fixture.repairs, 0);
 });
 
-test('pods that stay isolated raise a warning that points to weave status npc', async (t) => {
+test('a pod that stays isolated for too long raises a warning that suggests weave status npc', async (t) => {
   const fixture = createFixture(t);
   if (fixture === null) return;
   const security = await fixture.start(new Set());
@@ -161,7 +161,7 @@ for (const [version, error] of [
   });
 }
 
-test('a pod added while nftables updates are failing gets its rules after recovery', async (t) => {
+test('a pod added while nftables updates are failing gets its rules once updates succeed again', async (t) => {
   const fixture = createFixture(t);
   if (fixture === null) return;
   let isRefusing = false;
@@ -183,7 +183,7 @@ test('a pod added while nftables updates are failing gets its rules after recove
   assert.deepEqual(notifications, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
 });
 
-test('an unexpected nftables error is reported and does not trigger the fallback rules', async (t) => {
+test('an unexpected nftables error is reported instead of causing a fallback to simpler rules', async (t) => {
   const error = 'Error: Could not process rule: Operation not supported';
   const fixture = createFixture(t);
   if (fixture === null) return;

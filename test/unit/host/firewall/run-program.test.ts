@@ -18,7 +18,7 @@ test('a child process can open /dev/stdin, as older versions of nft do', async (
   assert.deepEqual(result, { exitCode: 0, stdout: 'input', stderr: '' });
 });
 
-test('runProgram tolerates unread input and fails if the child is killed by a signal', async () => {
+test('runProgram tolerates a child that ignores its input but fails if the child is killed by a signal', async () => {
   assert.equal((await of('true', [], 'x'.repeat(1_000_000))).exitCode, 0);
   await assert.rejects(of('sh', ['-c', 'kill -9 $$']), /killed by SIGKILL/);
 });

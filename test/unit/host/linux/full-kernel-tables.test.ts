@@ -22,7 +22,7 @@ test('neighbour table overflows are summed across all CPUs', () => {
   assert.equal(parseNeighbourOverflows('entries\n00000003\n'), null);
 });
 
-test('a recently full kernel table raises a warning that names the sysctl to increase', () => {
+test('a recent overflow of a kernel table raises a warning that names the sysctl to increase', () => {
   const tables = new KernelTableMonitor();
   // Overflows from before the router started are ignored, because they may be old.
   assert.deepEqual(tables.check(EMPTY), []);
@@ -35,7 +35,7 @@ test('a recently full kernel table raises a warning that names the sysctl to inc
   assert.deepEqual([later[57]?.length, later[59]], [2, []]);
 });
 
-test('no full-table warning is raised if the kernel statistics are unavailable', () => {
+test('no warning about kernel table overflows is raised if the kernel statistics are unavailable', () => {
   const tables = new KernelTableMonitor();
   const nothing = { neighbourOverflows: null, maxNeighbours: null };
   for (let i = 0; i < 3; i++) {

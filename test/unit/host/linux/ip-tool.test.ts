@@ -64,7 +64,7 @@ test('a batch of link changes stops at the first failure and reports the interfa
   assert.throws(() => ip.addVethPair({ ...pair, bridge: 'br0' }), { code: 'EEXIST' });
 });
 
-test('EXFULL from the kernel is reported as the bridge reaching its port limit', (t) => {
+test('an EXFULL error from the kernel is explained as the bridge having too many ports', (t) => {
   if (!requireNetns(t)) return;
   const netns = handle(addNetns(t, 'h').path);
   const ip = createIpTool(netns);
@@ -95,7 +95,7 @@ function hostWithOverlay(t: TestContext) {
   return netns;
 }
 
-test('policy routing keeps mesh ports on the underlay and preserves unrelated rules', (t) => {
+test('policy routing keeps router-to-router traffic on the underlay without changing unrelated rules', (t) => {
   if (!requireNetns(t)) return;
   const netns = hostWithOverlay(t);
   const host = handle(netns.path);

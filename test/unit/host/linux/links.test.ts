@@ -124,7 +124,7 @@ test('readRoutes returns the routes in the main table with their interfaces and 
   );
 });
 
-test('a bridge with a pinned MTU does not inherit a smaller MTU from its ports', (t) => {
+test('a bridge with an explicitly set MTU does not inherit a smaller MTU from its ports', (t) => {
   if (!requireNetns(t)) return;
   const host = addNetns(t, 'h');
   const there = handle(host.path);

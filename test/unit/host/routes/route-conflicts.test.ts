@@ -24,7 +24,7 @@ const LAN = routes('0.0.0.0/0 eth0 192.168.1.1', '192.168.1.0/24 eth0', '10.0.0.
 /** Routes on Google Cloud, which assigns /32 addresses to hosts. */
 const CLOUD = routes('0.0.0.0/0 ens4 10.128.0.1', '10.128.0.1/32 ens4');
 
-test('exposing a subnet is rejected if it would capture the LAN or the default gateway', () => {
+test('exposing a subnet is rejected if it overlaps the LAN or contains the default gateway', () => {
   const conflict = (cidr: string, present = LAN, own: readonly string[] = []): string =>
     findSubnetConflict(parseCidr(cidr), present, own.map(parseCidr)) ?? '';
   assert.match(
@@ -46,7 +46,7 @@ test('exposing a subnet is rejected if it would capture the LAN or the default g
   }
 });
 
-test('an automatically assigned address must not shadow part of a wider route', () => {
+test('an automatically assigned subnet is reported as a conflict if it shadows part of an existing route', () => {
   const conflict = (cidr: string): string => findWiderRouteConflict(parseCidr(cidr), LAN) ?? '';
   assert.match(
     conflict('10.32.0.1/12'),
@@ -56,7 +56,7 @@ test('an automatically assigned address must not shadow part of a wider route', 
   for (const cidr of ['172.20.0.1/16', '192.168.7.1/16']) assert.equal(conflict(cidr), '', cidr);
 });
 
-test('exposing a subnet is rejected if it would capture the underlay address of a peer', () => {
+test('exposing a subnet is rejected if it contains the underlay address of a peer', () => {
   const routers = [parseIp('10.40.1.5')];
   const conflict = (...more: readonly string[]): string =>
     findSubnetConflict(parseCidr('10.32.0.1/12'), [...LAN, ...routes(...more)], [], routers) ?? '';
@@ -66,7 +66,7 @@ test('exposing a subnet is rejected if it would capture the underlay address of 
   assert.notEqual(conflict('10.41.0.0/16 eth0'), '');
 });
 
-test('a conflicting route left by another pod network is identified as such', () => {
+test('a route conflict message says when the route was left behind by another pod network', () => {
   const [left, own] = ['10.42.1.0/24 cni0', '10.42.0.0/16 eth1'].map((line) =>
     describeOverlappingRoutes(parseCidr('10.32.0.0/12'), routes(line)).join(),
   );

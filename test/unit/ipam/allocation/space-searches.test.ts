@@ -13,7 +13,7 @@ function peersOf(...names: PeerName[]) {
 }
 
 describe('IPAM space requests', () => {
-  it('retries the same peer with backoff, then chooses a peer again', () => {
+  it('an unanswered request for address space is retried with backoff before a peer is chosen again', () => {
     const searches = new FreeSpaceRequestTracker();
     const asked: [number, PeerName][] = [];
     let peers = peersOf(ONE, TWO);
@@ -34,7 +34,7 @@ describe('IPAM space requests', () => {
     ]);
   });
 
-  it('asks the next peer after a denial, and does not ask the denying peer again', () => {
+  it('a request for address space that one peer denies is sent to a different peer', () => {
     const searches = new FreeSpaceRequestTracker();
     assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 0), ONE);
     searches.handleDenied(RANGE, ONE);
@@ -44,7 +44,7 @@ describe('IPAM space requests', () => {
     assert.equal(searches.choose(RANGE, peersOf(ONE), 3), ONE);
   });
 
-  it('retries with backoff while all peers with free addresses are unreachable', () => {
+  it('a request for address space is retried with backoff while all peers with free addresses are unreachable', () => {
     const searches = new FreeSpaceRequestTracker();
     let isReachable = false;
     const peers = { isReachable: () => isReachable, rank: () => [ONE] };
@@ -60,7 +60,7 @@ describe('IPAM space requests', () => {
     assert.equal(searches.nextRepeatMs(), 4_100);
   });
 
-  it('reports the next retry time and clears it once it has passed', () => {
+  it('a pending request for address space reports its next retry time until that time has passed', () => {
     const searches = new FreeSpaceRequestTracker();
     assert.equal(searches.nextRepeatMs(), Number.POSITIVE_INFINITY);
     searches.choose(RANGE, peersOf(ONE), 1_000);

@@ -8,7 +8,7 @@ import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.
 const decoded = (data: GossipData | null | undefined): string[] =>
   [...(data?.encode() ?? [])].map((payload) => fromUtf8(payload));
 
-test('every kind of IPAM gossip carries the persisted state while a disk write is in progress', () => {
+test('all IPAM gossip messages use the last saved state while a disk write is in progress', () => {
   const current: GossipData = { encode: () => [encodeUtf8('current')], merge: () => current };
   const channel: GossipChannel = {
     name: 'IPallocation',

@@ -81,7 +81,7 @@ function rig(log: Logger = silentLogger) {
 const SUBNET = parseCidr('10.32.0.0/12');
 const any = (ident: string) => ({ ident, subnet: SUBNET, watched: true });
 
-test('an allocation completes only after it is saved, and concurrent allocations share one write', async () => {
+test('concurrent allocations complete only after a single shared disk write has saved them', async () => {
   const { store, runner } = rig();
   const answers: Cidr[] = [];
   const note = async (ident: string): Promise<void> => {
@@ -102,7 +102,7 @@ test('an allocation completes only after it is saved, and concurrent allocations
   assert.equal(store.saved[1]?.owned.length, 3);
 });
 
-test('traffic stays on hold until address conflicts have been saved and reported', async () => {
+test('workload traffic is blocked until address conflicts have been saved and reported', async () => {
   const { machine, store, runner } = rig();
   const granted = runner.allocate(any('c1'));
   await store.finishWrite();
@@ -140,7 +140,7 @@ test('IPAM gossip sent during a disk write contains only state that has been sav
   assert.equal(encode(broadcasts[0] ?? null), 'state of 2');
 });
 
-test('a full disk delays allocations and is logged once, and allocation resumes when a write succeeds', async () => {
+test('allocations wait while the disk is full and resume when a write succeeds', async () => {
   const errors: string[] = [];
   const { store, runner } = rig({ ...silentLogger, error: (text) => errors.push(text) });
   store.failures = 2;
@@ -189,7 +189,7 @@ test('freeing an address completes only after the change is saved', async () => 
   await assert.rejects(runner.free('c1', cidr.address), { code: 'ipam-not-found' });
 });
 
-test('an aborted allocation request releases its address or is cancelled', async () => {
+test('an aborted allocation request leaves no address allocated', async () => {
   const { machine, store, runner } = rig();
   const gone = new AbortController();
   const request = runner.allocate(any('c1'), { signal: gone.signal });
@@ -258,7 +258,7 @@ test('an address that answers an ARP probe is not allocated', async () => {
   assert.deepEqual(machine.noted, [used, second].map(toIpv4));
 });
 
-test('an allocation made just before the host was suspended is redone after it resumes', async () => {
+test('an allocation made just before the host was suspended is repeated after the host resumes', async () => {
   const machine = new ScriptedAllocator();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
@@ -285,7 +285,7 @@ test('an allocation made just before the host was suspended is redone after it r
   assert.equal(runner.holderOf(parseIp('10.32.0.1')), null);
 });
 
-test('unusable persisted IPAM state is moved aside at startup', () => {
+test('an unusable IPAM state file is renamed to a backup at startup', () => {
   const machine = new ScriptedAllocator();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };

@@ -32,7 +32,7 @@ for (const [name, passed, expected] of [
   });
 }
 
-test('stall detection reports no stall with the real system clocks', async () => {
+test('the process stall detector raises no false alarm with the real system clocks', async () => {
   const before = readClocks();
   const soon = readClocks();
   await sleep(1_200);

@@ -59,7 +59,7 @@ test('a truncated value from a Weave Net 2 database always causes a DecodeError'
   }
 });
 
-test('an uninitialised Weave Net 2 ring yields no state to import', () => {
+test('a Weave Net 2 database with an uninitialised IPAM ring has no IPAM state to import', () => {
   const empty = cases.find(({ name }) => name === 'ring before initialisation');
   const ring = decodeStoredRing(Buffer.from(empty?.hex ?? '', 'hex'));
   assert.equal(legacyStateToSnapshot(12 as PeerName, ring, [], 7n), null);

@@ -125,7 +125,7 @@ test('encoded IPAM gossip state matches the values written by Weave Net 2', () =
   }
 });
 
-test('an encoded space request matches Weave Net 2 byte for byte, apart from type IDs', () => {
+test('an encoded request for address space matches Weave Net 2 byte for byte, apart from gob type IDs', () => {
   const range = rangeFromVector(['10.32.0.0', '10.48.0.0']);
   const payload = encodeIpamUnicast({ type: 'space-request', range });
   assert.equal(payload[0], 0);
@@ -160,7 +160,7 @@ test('v3 IPAM fields survive a round trip and are ignored by a legacy decoder', 
   assert.deepEqual(Nicknames, state.nicknames);
 });
 
-test('unknown and empty IPAM unicasts decode to null', () => {
+test('empty or unrecognised IPAM messages decode to null', () => {
   assert.equal(decodeIpamUnicast(new Uint8Array()), null);
   assert.equal(decodeIpamUnicast(Uint8Array.of(77, 1, 2, 3)), null);
 });

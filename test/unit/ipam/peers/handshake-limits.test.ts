@@ -64,7 +64,7 @@ test('IPAM messages stay small when the topology contains thousands of fake peer
   assert.ok(rig.sent.length >= 3_000 && largest < 1_500, `${rig.sent.length} of ${largest} bytes`);
 });
 
-test('a stream of handshakes from unknown peers does not block allocation indefinitely', () => {
+test('a continuous stream of IPAM handshakes from unknown peers does not block allocation indefinitely', () => {
   const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const word = claim(rig, []);

@@ -6,7 +6,7 @@ import { chooseRing } from '../../../../ipam/ring/choose-ring.js';
 
 const NONE: ReadonlySet<bigint> = new Set();
 
-test('ring selection prefers a ring with legacy peers, then the most peers, then the highest ID', () => {
+test('competing IPAM rings are ranked by whether they have legacy peers, then by peer count, then by ID', () => {
   assert.equal(chooseRing([0n, 0n], NONE), null);
   assert.equal(chooseRing([0n, 4n], NONE), 4n);
   assert.equal(chooseRing([4n, 9n], NONE), 9n);
@@ -15,7 +15,7 @@ test('ring selection prefers a ring with legacy peers, then the most peers, then
   assert.equal(chooseRing([3n, 5n, 4n, 4n], new Set([3n, 5n])), 5n);
 });
 
-test('ring selection does not depend on the order in which rings were seen', () => {
+test('the choice between competing IPAM rings does not depend on the order in which they were seen', () => {
   const rings = fc.array(fc.bigInt(0n, 4n), { minLength: 1, maxLength: 8 });
   const world = rings.chain((all) =>
     fc.tuple(

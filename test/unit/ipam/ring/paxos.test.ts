@@ -66,7 +66,7 @@ function showText({ node, promise, accepted, accepted_val: value }: EntryText): 
   ].join(' | ');
 }
 
-test('Paxos state matches the exchanges recorded from Weave Net 2', () => {
+test('Paxos state matches the message exchanges captured from Weave Net 2', () => {
   const { scenarios } = loadVectors<{ scenarios: { name: string; steps: Step[] }[] }>(
     'ipam/paxos.json',
   );
@@ -105,7 +105,7 @@ test('Paxos state matches the exchanges recorded from Weave Net 2', () => {
   }
 });
 
-test('a restored Paxos node remembers its promise', () => {
+test('a Paxos node restored from saved state remembers the proposal that it promised to honour', () => {
   const first = { name: 1 as PeerName, uid: 7n };
   const other = new PaxosNode({ name: 2 as PeerName, uid: 9n });
   other.setQuorum(2);

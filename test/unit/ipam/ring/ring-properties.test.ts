@@ -75,7 +75,7 @@ function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
 const owners = (ring: RingState): string[] =>
   ring.entries.map(({ token, peer, version }) => `${token} ${peer} ${version}`);
 
-test('ring merging on an observer is commutative, associative and idempotent', () => {
+test('merging IPAM rings is commutative, associative and idempotent on a peer that owns no ranges', () => {
   fc.assert(
     fc.property(fc.array(event, { maxLength: 30 }), fc.boolean(), (events, mayTake) => {
       const [a, b, c] = copiesAfter(events, mayTake).map(({ state }) => state) as [
@@ -95,7 +95,7 @@ test('ring merging on an observer is commutative, associative and idempotent', (
   );
 });
 
-test('without takeovers, two peers never own overlapping ranges', () => {
+test('two peers never own overlapping address ranges unless a takeover has occurred', () => {
   fc.assert(
     fc.property(fc.array(event, { maxLength: 40 }), (events) => {
       const taken = new RangeSet();
@@ -152,7 +152,7 @@ test('a RangeSet behaves like a plain set of addresses', () => {
   );
 });
 
-test('a donated range contains only free addresses, and losing ownership reports the lost ranges', () => {
+test('a peer donates only free addresses and reports every range that it stops owning', () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 64, max: 127 }), { maxLength: 40 }), (claims) => {
       const space = new LocalAddressSpace(0);

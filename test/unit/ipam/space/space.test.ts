@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import type { Ipv4 } from '../../../../core/ipv4.js';
 import { LocalAddressSpace } from '../../../../ipam/space/space.js';
 
-test('the most recently freed address is reallocated last', () => {
+test('the most recently freed address is the last one to be allocated again', () => {
   const space = new LocalAddressSpace(2);
   const all = { start: 100, end: 104 };
   space.setOwned([all]);

@@ -66,7 +66,7 @@ test('the Kubernetes client picks up a rotated CA certificate and service accoun
   assert.equal(await patchAs(client, next), 'Bearer two');
 });
 
-test('the Kubernetes client names the missing permission on a 403 and times out on an unresponsive server', async (t) => {
+test('Kubernetes client errors identify a missing permission or an unresponsive API server', async (t) => {
   const api = KubernetesApi.start();
   t.after(() => api.down());
   const client = new KubernetesClient({ KUBE_API: api.url });

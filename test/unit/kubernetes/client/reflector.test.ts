@@ -56,7 +56,7 @@ function watching(): Rig {
   return r;
 }
 
-test('delivers a paginated list as one snapshot and starts the watch at its resource version', () => {
+test('the reflector delivers a paginated list as one snapshot and watches from its resource version', () => {
   const r = rig();
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
   assert.equal(r.reflector.nextTimeout(), null);
@@ -70,7 +70,7 @@ test('delivers a paginated list as one snapshot and starts the watch at its reso
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
 });
 
-test('resumes a watch that timed out normally from the last resource version, including bookmarks', () => {
+test('the reflector resumes a timed-out watch from the last resource version, including one from a bookmark', () => {
   const r = watching();
   r.reflector.handleEvent('MODIFIED', object('11'));
   r.reflector.handleEvent('DELETED', object('12'));
@@ -81,7 +81,7 @@ test('resumes a watch that timed out normally from the last resource version, in
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '20' });
 });
 
-test('relists when a watch ends early or fails', () => {
+test('the reflector lists all resources again when a watch ends early or fails', () => {
   const ends: ((r: Rig) => void)[] = [
     // The API server shuts down, for example to restore etcd from a backup.
     (r) => r.reflector.handleWatchEnd(r.nowMs),
@@ -103,7 +103,7 @@ test('relists when a watch ends early or fails', () => {
   }
 });
 
-test('keeps its state during a long API outage, backs off, and reports recovery', () => {
+test('the reflector keeps its cached objects and retries with backoff during a long API server outage', () => {
   const r = watching();
   r.reflector.handleFailure('refused', r.nowMs);
   const waits: number[] = [];
@@ -125,7 +125,7 @@ test('keeps its state during a long API outage, backs off, and reports recovery'
   assert.equal(r.sinkCalls.at(-1), 'failing null');
 });
 
-test('backs off and reports a failure when the API server keeps dropping watches', () => {
+test('the reflector backs off and reports a failure when the API server keeps dropping watches', () => {
   const r = watching();
   let lists = 0;
   const startMs = r.nowMs;
@@ -142,7 +142,7 @@ test('backs off and reports a failure when the API server keeps dropping watches
   assert.ok(r.sinkCalls.includes('failing broken'));
 });
 
-test('restarts a paginated list from the first page if a later page fails', () => {
+test('the reflector restarts a paginated list from the first page if any page fails', () => {
   const r = rig();
   r.next();
   r.reflector.handlePage(page(500, 'more'), r.nowMs);
@@ -153,7 +153,7 @@ test('restarts a paginated list from the first page if a later page fails', () =
   assert.equal(r.sinkCalls.at(-1), 'all 3');
 });
 
-test('treats an unknown resource type as empty until the API server supports it', () => {
+test('the reflector treats a resource type as empty until the API server supports it', () => {
   const r = rig();
   r.next();
   r.reflector.handleMissingKind(r.nowMs);

@@ -82,7 +82,7 @@ class Rig {
 }
 
 describe('the peer list in the ConfigMap', () => {
-  it('uses the Weave Net 2 peer list format and preserves unrelated annotations', () => {
+  it('the peer list in the ConfigMap uses the Weave Net 2 format and leaves other annotations intact', () => {
     const stored = { ...annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A }), other: 'x' };
     const record = decodeClusterRecord(stored);
     assert.deepEqual(record.peers[1], { peer: B, node: 'node-b' });
@@ -97,7 +97,7 @@ describe('the peer list in the ConfigMap', () => {
     assert.deepEqual(encodeClusterRecord(removed, reserveRangeTakeover(back, B, A)), stored);
   });
 
-  it('records in the ConfigMap that the cluster uses a password', () => {
+  it('a node records in the ConfigMap that the cluster uses a password', () => {
     const listed = annotations({ [A]: 'node-a', [B]: 'node-b' });
     const plain = new Rig();
     assert.equal(plain.read(listed), null);
@@ -119,7 +119,7 @@ describe('the peer list in the ConfigMap', () => {
     );
   });
 
-  it('removes the reclaim locks held by a peer when that peer is removed', () => {
+  it('removing a peer also removes the address reclaim locks that it held', () => {
     const record = decodeClusterRecord(
       annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }),
     );
@@ -127,7 +127,7 @@ describe('the peer list in the ConfigMap', () => {
     assert.equal(reserveRangeTakeover(record, B, A).reclaimers.get(B), A);
   });
 
-  it('treats a peer as gone if its node was deleted or it is a former identity of the local node', () => {
+  it("a peer's addresses can be reclaimed if its node was deleted or the local node has replaced it", () => {
     const record = decodeClusterRecord(
       annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }),
     );
@@ -144,7 +144,7 @@ describe('the peer list in the ConfigMap', () => {
 });
 
 describe('address reclamation', () => {
-  it('creates the ConfigMap and adds the local node to the peer list', () => {
+  it('the first node creates the ConfigMap and adds itself to the peer list', () => {
     const rig = new Rig();
     const action = rig.read(null);
     assert.deepEqual(action, {
@@ -158,7 +158,7 @@ describe('address reclamation', () => {
     assert.ok(rig.isIdle);
   });
 
-  it("reclaims a deleted node's addresses by locking, rechecking, removing the peer and updating the list", () => {
+  it('a node takes a lock and confirms that another node was deleted before reclaiming its addresses', () => {
     const rig = new Rig(['node-a']);
     const before = annotations({ [A]: 'node-a', [B]: 'node-b' });
     assert.deepEqual(rig.read(before), { kind: 'look-up', node: 'node-b' });
@@ -177,7 +177,7 @@ describe('address reclamation', () => {
     assert.ok(rig.isIdle);
   });
 
-  it('skips a peer that another node is reclaiming, unless that node is gone too', () => {
+  it("a node does not reclaim a peer's addresses while another live node is reclaiming them", () => {
     const peers = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-c' };
     const rig = new Rig(['node-a', 'node-c']);
     assert.equal(rig.read(annotations(peers, { [B]: C })), null);
@@ -187,7 +187,7 @@ describe('address reclamation', () => {
     assert.deepEqual(later.read(without), { kind: 'look-up', node: 'node-b' });
   });
 
-  it('resumes after a write conflict without reclaiming the addresses twice', () => {
+  it('address reclaim resumes after a ConfigMap write conflict without reclaiming the addresses twice', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
@@ -201,7 +201,7 @@ describe('address reclamation', () => {
     assert.deepEqual(action, { kind: 'write', annotations: after, resourceVersion: '7' });
   });
 
-  it('checks a removed peer again after five minutes for addresses that it has acquired since', () => {
+  it('a removed peer is rechecked after five minutes in case it has acquired more addresses', () => {
     const rig = new Rig(['node-a']);
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     assert.equal(rig.read(after), null);
@@ -217,7 +217,7 @@ describe('address reclamation', () => {
     assert.deepEqual(rig.next(), { kind: 'write', annotations: cleared, resourceVersion: '1' });
   });
 
-  it('does not clear a removed peer while its node exists and has no replacement peer', () => {
+  it('a removed peer stays on the list of removed peers while its node exists and has no new peer', () => {
     const rig = new Rig();
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(after), null);
@@ -230,7 +230,7 @@ describe('address reclamation', () => {
     assert.deepEqual(rig.read(replaced), { kind: 'clear', peer: B });
   });
 
-  it("lets a replacement host with the same node name reclaim the old peer's addresses", () => {
+  it("a replacement host with the same node name can reclaim the old peer's addresses", () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
@@ -263,7 +263,7 @@ describe('address reclamation', () => {
     });
   });
 
-  it('completes a reclaim if the node returns before the final ConfigMap write', () => {
+  it('an address reclaim completes even if the deleted node returns before the final ConfigMap write', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     rig.read(marked);
@@ -281,14 +281,14 @@ describe('address reclamation', () => {
     });
   });
 
-  it('does not reclaim addresses when a direct lookup shows that the node list is stale', () => {
+  it("a node's addresses are not reclaimed if a direct API lookup shows that the node still exists", () => {
     const rig = new Rig(['node-a']);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
     rig.membership.handleNode(true, rig.nowMs);
     assert.ok(rig.isIdle);
   });
 
-  it('waits for the node list before reclaiming, and checks again when a node is deleted', () => {
+  it('address reclaim runs once the node list has loaded and again whenever a node is deleted', () => {
     const rig = new Rig(null);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
     assert.match(rig.membership.problem ?? '', /not been listed yet/);
@@ -302,7 +302,7 @@ describe('address reclamation', () => {
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
   });
 
-  it('backs off while the router refuses to remove a peer', () => {
+  it('address reclaim retries with backoff while the router refuses to remove a peer', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     const waits: number[] = [];
@@ -318,7 +318,7 @@ describe('address reclamation', () => {
     assert.ok(waits.every((wait, index) => wait >= (waits[index - 1] ?? 0) && wait <= 60_000));
   });
 
-  it('keeps reclaiming from other peers while a deleted node is still running', () => {
+  it('a deleted node that is still running does not block reclaiming the addresses of other nodes', () => {
     const rig = new Rig(['node-a']);
     const peers = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-c', [D]: 'node-d' };
     const marked = annotations(peers, { [B]: A, [C]: A, [D]: A });
@@ -333,7 +333,7 @@ describe('address reclamation', () => {
     assert.deepEqual(tried, [B, C, D, B, C, D]);
   });
 
-  it('reports a duplicate peer name and a missing local Node object', () => {
+  it('address reclaim reports an error for a duplicate peer name or a missing local Node object', () => {
     const clone = new Rig();
     assert.equal(clone.read(annotations({ [A]: 'node-b' })), null);
     assert.match(

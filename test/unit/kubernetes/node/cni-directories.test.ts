@@ -80,7 +80,7 @@ test('uses the CNI directories that containerd reports, as on Debian and MicroK8
   assert.deepEqual(await find(t, { settings }), { plugins, configurations });
 });
 
-test('uses the mounted CNI directories if the runtime lists them or reports no settings', async (t) => {
+test('uses the mounted CNI directories if the container runtime also uses them or does not report its own', async (t) => {
   const settings = { ...SETTINGS, PluginDirs: ['/usr/lib/cni', '/opt/cni/bin'] };
   assert.deepEqual(await find(t, { settings }), MOUNTED);
   assert.deepEqual(await find(t, { settings: null }), MOUNTED);

@@ -52,7 +52,7 @@ test('ignores invalid CNI configurations and files with other extensions when de
   assert.equal(findInvalidCniConfig([...unused, WEAVE_CONFIG, file('99.conf', '')]), null);
 });
 
-test('allows an earlier CNI configuration that delegates to Weave Net, such as Multus', () => {
+test('a CNI configuration that takes precedence is accepted if it delegates to Weave Net, as Multus does', () => {
   assert.equal(
     findOverridingCniConfig([file('00-multus.conf', { type: 'multus-shim' }), WEAVE_CONFIG]),
     null,

@@ -86,7 +86,7 @@ test('installs the CNI plugin as a single binary and rewrites it only when it ch
   assert.deepEqual(readdirSync(bin), ['bridge']);
 });
 
-test('installs missing reference CNI plugins and removes them on uninstall', async (t) => {
+test('missing reference CNI plugins are installed during setup and removed on uninstall', async (t) => {
   const { files, bin, plugin } = fakeHost(t);
   const reference = join(plugin, '../reference');
   mkdirSync(reference);
@@ -149,7 +149,7 @@ test('installs a CNI plugin with bundled glibc on a host without glibc', async (
   }
 });
 
-test('installs the bundled-glibc plugin in a non-default plugin directory, as on Alpine', async (t) => {
+test('on Alpine-like hosts, the CNI plugin with bundled glibc is installed in a non-default directory', async (t) => {
   if (!requireRoot(t) || !requireTool(t, 'chroot')) return;
   const { files, bin, plugin, proc } = fakeHost(t, 'proc/1/root/usr/libexec/cni');
   copyFileSync('/bin/true', plugin);
@@ -169,7 +169,7 @@ test('installs the bundled-glibc plugin in a non-default plugin directory, as on
   }
 });
 
-test('writes a CNI configuration whose version old reference plugins support', async (t) => {
+test('the CNI configuration uses a specification version that old reference plugins support', async (t) => {
   const { files, conflist } = fakeHost(t);
   await files.writeConflist();
   // The CNI versions supported by release 0.9.1 of the reference plugins.
@@ -189,7 +189,7 @@ test("reports another network's leftover CNI configuration that takes precedence
   assert.match((await files.overruled()) ?? '', /uses 10-flannel\.conflist.*remove that file/);
 });
 
-test('as a secondary network, installs the CNI plugin only if Multus is present', async (t) => {
+test('when Weave Net is a secondary network, the CNI plugin is installed only if Multus is present', async (t) => {
   const { files, bin, conflist } = fakeHost(t);
   const folder = dirname(conflist);
   mkdirSync(folder, { recursive: true });
@@ -232,7 +232,7 @@ test('detects CNI files that other software deletes after node setup', async (t)
   assert.equal(await files.overruled(), null);
 });
 
-test('suspends the CNI configuration after a reboot until the node is set up', async (t) => {
+test('the CNI configuration is disabled after a reboot until node setup completes', async (t) => {
   const { files, conflist, run } = fakeHost(t);
   assert.equal(await files.suspendConflist(), false, 'there is none yet');
   assert.equal(await files.writeConflist(), true);
@@ -249,7 +249,7 @@ test('suspends the CNI configuration after a reboot until the node is set up', a
   assert.deepEqual(readdirSync(join(conflist, '..')), ['10-weave.conflist']);
 });
 
-test("does not assume a reboot while the router's interfaces still exist", async (t) => {
+test("the CNI configuration is not disabled as after a reboot if the router's interfaces still exist", async (t) => {
   if (!requireNetns(t)) return;
   const { files, run } = fakeHost(t);
   await files.writeConflist();
@@ -265,7 +265,7 @@ test("does not assume a reboot while the router's interfaces still exist", async
   assert.equal(await files.suspendConflist(), true);
 });
 
-test('keeps the CNI configuration after a reboot if another network would otherwise take over', async (t) => {
+test('the CNI configuration stays enabled after a reboot if disabling it would activate another CNI plugin', async (t) => {
   const { files, conflist, run } = fakeHost(t);
   await files.writeConflist();
   await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
@@ -278,7 +278,7 @@ test('keeps the CNI configuration after a reboot if another network would otherw
   assert.equal(await files.suspendConflist(), true);
 });
 
-test('does not suspend or overwrite a CNI configuration written by Weave Net 2', async (t) => {
+test('a CNI configuration written by Weave Net 2 is neither disabled nor overwritten', async (t) => {
   const { files, conflist } = fakeHost(t);
   mkdirSync(join(conflist, '..'), { recursive: true });
   writeFileSync(conflist, 'of Weave Net 2');
@@ -306,7 +306,7 @@ test('deletes all state except the lock file when a node moves to another cluste
   assert.equal(deleted.at(-1), 'weave-netcluster.json');
 });
 
-test('reports a Weave Net 2 database as not yet imported until v3 state exists', async (t) => {
+test('a Weave Net 2 database is reported as awaiting import until a v3 state file exists', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
   assert.equal(files.hasUnusedLegacyDatabase(), false);

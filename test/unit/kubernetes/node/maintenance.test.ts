@@ -78,7 +78,7 @@ class FakeNode {
   }
 }
 
-test('restores deleted CNI files, but waits while more files are still being deleted', async () => {
+test('deleted CNI files are restored once no more files are being deleted', async () => {
   const node = new FakeNode();
   node.missing = ['weave-net'];
   await node.look();
@@ -101,7 +101,7 @@ test("shows a warning while another network's CNI configuration takes precedence
   assert.equal(await node.look(), '');
 });
 
-test('suggests a fix that matches the cause when the runtime reports an uninitialised network', async () => {
+test('when the container runtime reports an uninitialised network, the warning suggests a fix for the cause', async () => {
   const node = new FakeNode();
   node.object = { ...HEALTHY, runtimeError: 'cni plugin not initialized' };
   assert.equal(await node.look(), '', 'it may just have started');
@@ -132,7 +132,7 @@ test('clears the NetworkUnavailable condition once the router is ready', async (
   assert.equal(node.announced.length, 2);
 });
 
-test('removes the previous bridge address only after the last pod in its subnet is gone', async () => {
+test('an old bridge address is removed only after the last pod in its subnet is deleted', async () => {
   const node = new FakeNode();
   node.noted = [FORMER];
   node.workloads = ['10.40.0.7/12', '10.50.0.2/16'];

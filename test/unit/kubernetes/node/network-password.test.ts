@@ -88,7 +88,7 @@ test('rejects a password Secret that contains NUL bytes or invalid UTF-8', async
   }
 });
 
-test('a running node restores the password to an emptied Secret', async () => {
+test('a running node writes the password back to the Secret if the Secret is emptied', async () => {
   const secret = new FakeSecret();
   const deps = { ...secret.deps(), isEncryptedRouterRunning: async () => true };
   await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });
@@ -133,7 +133,7 @@ test('replaces an outdated password in the Secret with the current one', async (
   assert.equal(stored, 1);
 });
 
-test('a cluster of 1,000 nodes restores an emptied Secret within five minutes', async () => {
+test('a cluster of 1,000 nodes restores the password within five minutes after its Secret is emptied', async () => {
   const count = 1000;
   let [nowMs, isStored, restoredMs] = [0, true, Number.POSITIVE_INFINITY];
   const sleepers: { readonly atMs: number; readonly wake: () => void }[] = [];

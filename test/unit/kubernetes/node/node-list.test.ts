@@ -18,7 +18,7 @@ function nodeList(): { readonly list: NodeList; readonly seen: { changes: number
   return { list: new NodeList({ changed, failing: () => {} }), seen };
 }
 
-test('prefers internal over external and IPv4 over IPv6 node addresses, and excludes the local node', () => {
+test('peer nodes are dialled at internal rather than external addresses, and over IPv4 rather than IPv6', () => {
   const { list } = nodeList();
   assert.equal(list.isComplete, false);
   list.replaceAll([
@@ -37,7 +37,7 @@ test('prefers internal over external and IPv4 over IPv6 node addresses, and excl
   assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
 });
 
-test('counts but does not dial a node that shares no address family with the local node', () => {
+test('a node with no IP family in common with the local node counts towards the cluster size but is not dialled', () => {
   const { list } = nodeList();
   list.replaceAll([
     node('a', address('InternalIP', '198.51.100.11')),
@@ -55,7 +55,7 @@ test('counts but does not dial a node that shares no address family with the loc
   }
 });
 
-test('neither dials nor counts Windows, virtual-kubelet and Fargate nodes', () => {
+test('Windows, virtual-kubelet and Fargate nodes are not dialled and do not count towards the cluster size', () => {
   const { list } = nodeList();
   const labelled = (name: string, labels: object): object => ({
     metadata: { name, labels },
@@ -73,7 +73,7 @@ test('neither dials nor counts Windows, virtual-kubelet and Fargate nodes', () =
   assert.equal(list.names.size, 4);
 });
 
-test('counts but does not dial a node that has the same address as the local node', () => {
+test('a node with the same address as the local node counts towards the cluster size but is not dialled', () => {
   const { list } = nodeList();
   const nat = address('InternalIP', '10.0.2.15');
   list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
@@ -83,7 +83,7 @@ test('counts but does not dial a node that has the same address as the local nod
   assert.deepEqual(list.peers('c'), ['10.0.2.15', '10.0.2.15']);
 });
 
-test('uses the first address of a node that has several', () => {
+test('a node with several addresses is dialled at the first one', () => {
   const { list } = nodeList();
   // Later addresses may move between nodes, as a load balancer's address does.
   const moving = address('InternalIP', '198.51.100.99');
@@ -106,7 +106,7 @@ test('does not report a non-Linux node as a peer or as unreachable', () => {
   assert.ok(list.names.has('w'));
 });
 
-test('reports a change only when node names or addresses change', () => {
+test('the node list reports a change only when node names or addresses change', () => {
   const { list, seen } = nodeList();
   list.replaceAll([]);
   assert.equal(seen.changes, 1);
@@ -121,7 +121,7 @@ test('reports a change only when node names or addresses change', () => {
   assert.equal(seen.changes, 4);
 });
 
-test('accepts or skips arbitrary JSON from the API server without throwing', () => {
+test('the node list never throws on arbitrary JSON from the API server', () => {
   fc.assert(
     fc.property(fc.array(fc.jsonValue()), (values) => {
       const { list } = nodeList();

@@ -28,7 +28,7 @@ const view = (
 const peersOf = (gone: ReturnType<DeletedNodeTracker['due']>): string =>
   gone.map(({ peer }) => peer).join('');
 
-test('the first ready node removes a deleted node after one minute', () => {
+test('a deleted Kubernetes node is removed from the network by the first ready node after one minute', () => {
   const [a, b] = [new DeletedNodeTracker('a'), new DeletedNodeTracker('b')];
   const now = view(['a', 'b', 'd'], {});
   for (const one of [a, b]) assert.equal(peersOf(one.due(now, 0)), '');
@@ -52,7 +52,7 @@ test('rotates the password at most once every ten minutes when nodes are deleted
   assert.equal(peersOf(one.due({ ...later, record }, 11 * MINUTE)), 'b');
 });
 
-test('does not remove a re-registered node or a host outside the cluster', () => {
+test('cleanup of deleted nodes does not remove a re-registered node or a host outside the cluster', () => {
   const one = new DeletedNodeTracker('a');
   one.due(view(['a', 'b', 'd'], { former: ['c'] }), 0);
   one.due(view(['a', 'b', 'c', 'd'], { former: ['c'] }), MINUTE / 2);

@@ -68,7 +68,7 @@ class FakeNode {
   }
 }
 
-test('runs the node setup steps in order and sets the node condition last', async () => {
+test("node setup runs its steps in order and updates the node's network condition last", async () => {
   const node = new FakeNode();
   await setUpNode(OPTIONS, node.deps);
   const order = 'ready,listed,clash,expose,plugin,conflist,overruled,condition 10.32.0.1';
@@ -76,7 +76,7 @@ test('runs the node setup steps in order and sets the node condition last', asyn
   assert.deepEqual(node.waits, []);
 });
 
-test('installs nothing before the router is ready', async () => {
+test('node setup installs nothing before the router is ready', async () => {
   const node = new FakeNode({ ready: 3 });
   await setUpNode(OPTIONS, node.deps);
   const failed = ['ready failed', 'ready failed', 'ready failed'];
@@ -111,7 +111,7 @@ test('continues node setup after about 30 seconds if the peer list cannot be wri
   assert.ok(waitedMs > 20_000 && waitedMs < 40_000, `${waitedMs}`);
 });
 
-test('detects a Service address inside the pod address range', () => {
+test('node setup detects a Service IP that falls inside the pod address range', () => {
   const fault = (service: string | undefined, network: string, own = '192.0.2.1') => {
     const ipv6Range = parseCidr('fd00:10::/48');
     const ipam = { defaultSubnet: parseCidr(network), ipv6Range, allowOverlap: false };

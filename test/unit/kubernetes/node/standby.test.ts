@@ -20,18 +20,18 @@ function runFor(
   return null;
 }
 
-test('does not roll back once the new router has been ready, even if it later becomes unready', () => {
+test('the old router does not take over again once the new router has been ready, even if only briefly', () => {
   assert.equal(
     runFor(600, (second) => (second === 58 ? 'ready' : 'not-ready')),
     null,
   );
 });
 
-test('rolls back after one minute if the new router never becomes ready', () => {
+test('an upgrade is rolled back after one minute if the new router never becomes ready', () => {
   assert.match(runFor(600, () => 'not-ready') ?? '', /^60: .*not become ready/);
 });
 
-test('if the old router was not ready either, rolls back only when the new router stops responding', () => {
+test('when neither router is ready, an upgrade is rolled back only if the new router stops responding', () => {
   assert.equal(
     runFor(600, () => 'not-ready', false),
     null,
@@ -39,7 +39,7 @@ test('if the old router was not ready either, rolls back only when the new route
   assert.match(runFor(600, () => 'silent', false) ?? '', /^16: .*not responding/);
 });
 
-test('rolls back when the new router is unresponsive for 15 seconds, but tolerates a restart', () => {
+test('an upgrade is rolled back if the new router is unresponsive for 15 seconds, but not if it restarts', () => {
   assert.match(
     runFor(600, (second) => (second < 100 ? 'ready' : 'silent')) ?? '',
     /^116: .*not responding/,
@@ -50,7 +50,7 @@ test('rolls back when the new router is unresponsive for 15 seconds, but tolerat
   );
 });
 
-test('rolls back promptly when the new router exits, but tolerates a restart', () => {
+test('an upgrade is rolled back promptly if the new router exits and does not restart', () => {
   assert.match(runFor(600, (second) => (second < 100 ? 'ready' : 'ended')) ?? '', /^102: .*exited/);
   assert.equal(
     runFor(600, (second) => (second % 20 === 0 ? 'ended' : 'ready')),
@@ -58,7 +58,7 @@ test('rolls back promptly when the new router exits, but tolerates a restart', (
   );
 });
 
-test('gives the new router time to respond after the whole node was suspended', () => {
+test('an upgrade is not rolled back just because the whole node was suspended', () => {
   const standby = new StandbyFailoverMonitor(true, 0);
   assert.equal(standby.handleProbe('ready', 2_000), null);
   assert.equal(standby.handleProbe('silent', 3_600_000), null);

@@ -144,7 +144,7 @@ test('handles the StateChange call used by runtimes before NRI 0.12', () => {
   );
 });
 
-test('replies before the NRI deadline and never rejects a pod sandbox', () => {
+test("the NRI plugin replies before the runtime's deadline and never rejects a pod sandbox", () => {
   const session = connected();
   session.handleBytes(fromHex(RUNTIME.run), 100);
   take(session);

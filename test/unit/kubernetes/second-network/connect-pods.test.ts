@@ -51,7 +51,7 @@ class FakeCni implements PodCniOperations {
   };
 }
 
-test('concurrent requests give a pod one secondary interface, with only a multicast route', async () => {
+test('concurrent requests to connect a pod create only one secondary interface', async () => {
   const cni = new FakeCni();
   const connector = new PodConnector(cni);
   const spec = parseNetworkAnnotation('true') ?? assert.fail();
@@ -78,7 +78,7 @@ test('concurrent requests give a pod one secondary interface, with only a multic
   assert.deepEqual(cni.pods, []);
 });
 
-test("picks the next free interface name unless the pod's annotation specifies one", async () => {
+test("a pod's secondary interface gets the next free name unless the pod's annotation specifies one", async () => {
   const cni = new FakeCni();
   cni.names = ['lo', 'eth0', 'net1'];
   const connector = new PodConnector(cni);
@@ -119,7 +119,7 @@ test('parses the IP address and interface name from the pod annotation', () => {
   }
 });
 
-test('releases an address that has no interface one minute after its pod is gone', () => {
+test('a secondary address without an interface is released one minute after its pod is gone', () => {
   const lost = new LeakedAttachmentTracker();
   const [a, b] = ['a', 'b'].map((id) => formatCniAttachmentId('weave', id, 'net1')) as [
     string,
@@ -133,7 +133,7 @@ test('releases an address that has no interface one minute after its pod is gone
   assert.deepEqual(lost.due([a], new Set(), 120_000), [a]);
 });
 
-test("rejects a range that overlaps the cluster's node, pod or Service addresses", () => {
+test('the secondary network rejects an address range that overlaps node, pod or Service addresses', () => {
   const range = parseCidr('198.18.0.0/16');
   const free = { nodes: ['192.0.2.1', 'fd00::1'], pods: ['10.42.0.0/24'], services: ['10.96.0.1'] };
   assertNoClusterOverlap(range, free);

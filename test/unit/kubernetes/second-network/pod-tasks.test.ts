@@ -64,7 +64,7 @@ test('connects annotated pods that do not have a secondary interface yet', () =>
   );
 });
 
-test("writes a pod's status once, including for pods connected by Multus", () => {
+test("a pod's secondary network status is written only once, even if Multus connected the pod", () => {
   const review = new PodReconciler();
   const one = pod('a', { annotation: undefined });
   assert.deepEqual(due(review, [one], [podInterface('a')]), ['tell a True 198.18.0.1']);
@@ -93,7 +93,7 @@ test("records a connection failure in the pod's status and retries with backoff"
   ]);
 });
 
-test("reports an invalid annotation or host networking in the pod's status", () => {
+test("a pod's status reports an error if its annotation is invalid or it uses host networking", () => {
   const [first = ''] = due(new PodReconciler(), [
     pod('a', { annotation: '198.18.0.7, 198.18.0.8' }),
   ]);
@@ -106,7 +106,7 @@ test("reports an invalid annotation or host networking in the pod's status", () 
   ]);
 });
 
-test("sets the pod's condition to False when its secondary interface is gone", () => {
+test("a pod's secondary network condition becomes False when its secondary interface disappears", () => {
   const condition = buildConnectedCondition([podInterface('a')]);
   const former = pod('a', { annotation: undefined, condition });
   assert.deepEqual(due(new PodReconciler(), [former]), [

@@ -79,7 +79,7 @@ function compare(first: Versions, second: Versions): number {
   return bytes;
 }
 
-test('a digest exchange converges both peers, and costs under 30 bytes when they already agree', () => {
+test('a digest exchange synchronises two peers, using under 30 bytes if their state is identical', () => {
   forSeeds(9100, 30, (random) => {
     const [a, b] = [new Versions(), new Versions()];
     const count = 1 + random.below(600);
@@ -100,7 +100,7 @@ test('a digest exchange converges both peers, and costs under 30 bytes when they
   });
 });
 
-test('the initial digests of all channels are merged into one message', () => {
+test('the initial digests of all gossip channels are sent in one message', () => {
   const [a, b] = [new Versions(), new Versions()];
   a.known.set(1, 1);
   const other = { ...b, name: 'other', parts: a.parts };
@@ -122,7 +122,7 @@ test('the initial digests of all channels are merged into one message', () => {
   );
 });
 
-test('a peer that only relays a channel requests its full state', () => {
+test('a peer that receives a digest for a gossip channel that it only relays requests the full state', () => {
   const channel = new Versions();
   channel.known.set(1, 1);
   const [request] = [...createDigestCompareMessage(channel).encode()] as [Uint8Array];
@@ -132,7 +132,7 @@ test('a peer that only relays a channel requests its full state', () => {
   assert.deepEqual([...(answer.state?.encode() ?? [])], [...channel.completeState().encode()]);
 });
 
-test('a corrupt digest message either gets a response or throws a DecodeError', () => {
+test('a corrupt digest message never causes an error other than DecodeError', () => {
   const random = new SeededRandom(9200);
   const channel = new Versions();
   for (let key = 0; key < 100; key++) channel.known.set(key, 1);

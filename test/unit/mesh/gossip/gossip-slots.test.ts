@@ -24,7 +24,7 @@ function drain(slots: GossipSendQueue): string[] {
   return messages;
 }
 
-test('pending updates are merged per channel, and pending broadcasts per source', () => {
+test('queued gossip updates are merged per channel, and queued broadcasts are merged per source peer', () => {
   const slots = newSlots();
   slots.offerGossip('a', new WordSetGossip(['one']));
   slots.offerBroadcast('a', name(5), new WordSetGossip(['b1']));
@@ -51,7 +51,7 @@ test('the send queue serves gossip channels round-robin', () => {
   ]);
 });
 
-test('gossip data that encodes to zero or several payloads yields one message per payload', () => {
+test('the send queue emits one message for each payload that a gossip update encodes to', () => {
   const slots = newSlots();
   const data = (payloads: readonly string[]) => ({
     encode: () => payloads.map(encodeUtf8),
@@ -62,7 +62,7 @@ test('gossip data that encodes to zero or several payloads yields one message pe
   assert.deepEqual(drain(slots), ['gossip double 1: x', 'gossip double 1: y']);
 });
 
-test('queued unicasts keep their order, do not starve other gossip and are rejected above the limit', () => {
+test('queued unicast gossip is sent in order without starving other gossip, up to a queue limit', () => {
   const slots = newSlots();
   slots.offerGossip('a', new WordSetGossip(['news']));
   for (let i = 0; i < MAX_QUEUED_UNICASTS; i++) {
@@ -80,7 +80,7 @@ test('queued unicasts keep their order, do not starve other gossip and are rejec
   assert.equal(slots.offerUnicast('a', name(2), name(3), encodeUtf8('x')), true, 'room again');
 });
 
-test('the pending byte count returns to zero when the send queue is drained or shed', () => {
+test("the send queue's byte count returns to zero when its messages are sent or dropped", () => {
   const slots = newSlots();
   const large = new Uint8Array(1000);
   slots.offerGossip('a', new OpaqueGossipData(large));
@@ -102,7 +102,7 @@ test('the pending byte count returns to zero when the send queue is drained or s
   assert.equal(slots.shed(), false);
 });
 
-test('a small pending message does not keep a large buffer alive', () => {
+test('a small message in the send queue does not prevent a large buffer from being garbage collected', () => {
   const slots = newSlots();
   slots.offerUnicast('a', name(2), name(3), new Uint8Array(1024 * 1024).subarray(7, 17));
   assert.equal(slots.next()?.payload.buffer.byteLength, 10);
@@ -111,7 +111,7 @@ test('a small pending message does not keep a large buffer alive', () => {
   assert.equal(news.encode()[0]?.buffer.byteLength, 10);
 });
 
-test("rejects a unicast that would exceed the queue's byte limit", () => {
+test('the send queue rejects a unicast message that would exceed its byte limit', () => {
   const slots = newSlots();
   const large = new Uint8Array(9 * 1024 * 1024);
   assert.equal(slots.offerUnicast('a', name(2), name(3), large), true);

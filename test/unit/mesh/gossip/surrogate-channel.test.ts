@@ -14,7 +14,7 @@ import {
   RelayOnlyGossipChannel,
 } from '../../../../mesh/gossip/surrogate-channel.js';
 
-test('a surrogate channel relays a duplicate payload at most once in 30 s', () => {
+test('a duplicate payload on an unknown gossip channel is relayed at most once in 30 s', () => {
   const channel = new RelayOnlyGossipChannel('x');
   const gossip = (text: string, nowMs: number) =>
     channel.onGossip(encodeUtf8(text), UNKNOWN_PEER, nowMs)?.encode().map(toHex) ?? null;
@@ -28,20 +28,20 @@ test('a surrogate channel relays a duplicate payload at most once in 30 s', () =
   assert.equal(gossip('b', RELAY_DEDUP_WINDOW_MS + 7), null);
 });
 
-test('a surrogate channel relays broadcasts without deduplication', () => {
+test('broadcasts on an unknown gossip channel are relayed without deduplication', () => {
   const channel = new RelayOnlyGossipChannel('x');
   assert.notEqual(channel.onGossipBroadcast(encodeUtf8('a')), null);
   assert.notEqual(channel.onGossipBroadcast(encodeUtf8('a')), null);
 });
 
-test('a surrogate channel keeps a bounded number of payload hashes', () => {
+test('the deduplication cache for an unknown gossip channel holds a bounded number of hashes', () => {
   const channel = new RelayOnlyGossipChannel('x');
   for (let i = 0; i < MAX_SEEN_PAYLOAD_HASHES + 100; i++)
     channel.onGossip(encodeUtf8(`${i}`), UNKNOWN_PEER, i);
   assert.equal(channel.rememberedCount, MAX_SEEN_PAYLOAD_HASHES);
 });
 
-test('merging surrogate data appends payloads up to a limit without mutating the inputs', () => {
+test('merging gossip for an unknown channel appends payloads up to a limit without mutating the inputs', () => {
   const [a, b] = [new OpaqueGossipData(encodeUtf8('a')), new OpaqueGossipData(encodeUtf8('b'))];
   const merged = a.merge(b);
   assert.deepEqual(merged.encode().map(toHex), ['61', '62']);

@@ -74,7 +74,7 @@ for (const [name, password] of [
   });
 }
 
-test('a rejected handshake probe reports the password or cipher mismatch', async (t) => {
+test('a rejected handshake probe reports whether the password or the cipher did not match', async (t) => {
   for (const [password, own, maxVersion, reason] of [
     [CORRECT_PASSWORD, encodeUtf8('other'), 3, /do the passwords of both ends differ/],
     [CORRECT_PASSWORD, encodeUtf8('other'), 2, /do the passwords of both ends differ/],

@@ -29,7 +29,7 @@ function dial(t: TestContext, addresses: readonly string[]) {
   return { attempt, sockets, outcomes, fail, isOpen };
 }
 
-test('the second address is dialled after a delay, and a slow first address can still win', (t) => {
+test('Happy Eyeballs dials the second address after a delay but still uses the first if it connects sooner', (t) => {
   const { sockets, outcomes, isOpen } = dial(t, ['a', 'b', 'c']);
   mock.timers.tick(CONNECTION_ATTEMPT_DELAY_MS - 1);
   assert.deepEqual([...sockets.keys()], ['a']);
@@ -42,14 +42,14 @@ test('the second address is dialled after a delay, and a slow first address can 
   assert.deepEqual([isOpen('a'), isOpen('b'), isOpen('c')], [true, false, false]);
 });
 
-test('the next address is dialled immediately after a connection failure', (t) => {
+test('Happy Eyeballs dials the next address immediately after a connection failure', (t) => {
   const { sockets, outcomes, fail } = dial(t, ['a', 'b']);
   fail('a', 'ENETUNREACH');
   sockets.get('b')?.emit('connect');
   assert.deepEqual(outcomes, ['connected b']);
 });
 
-test('reports the most informative error when all addresses fail', (t) => {
+test('Happy Eyeballs reports the most informative error when all addresses fail', (t) => {
   const { outcomes, fail } = dial(t, ['a', 'b', 'c']);
   fail('a', 'ENETUNREACH');
   fail('b', 'ECONNREFUSED');
@@ -58,7 +58,7 @@ test('reports the most informative error when all addresses fail', (t) => {
   assert.deepEqual(outcomes, ['ECONNREFUSED b']);
 });
 
-test('giveUp() reports a timeout, while cancel() reports nothing', (t) => {
+test('a dial ended by giveUp() reports a timeout, while one ended by cancel() reports nothing', (t) => {
   const first = dial(t, ['a', 'b']);
   first.attempt.giveUp();
   assert.deepEqual([first.outcomes, first.isOpen('a')], [['timeout a'], false]);

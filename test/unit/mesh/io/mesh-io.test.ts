@@ -127,7 +127,7 @@ test('control connections limit their TCP MSS so that they survive PMTU black ho
   assert.ok(getIntOption(fd, IPPROTO_TCP, TCP_MAXSEG) <= TCP_MSS_BYTES);
 });
 
-test('three routers discover each other, deliver a large broadcast and notice when one stops', async (t) => {
+test('three routers form a mesh over real TCP sockets that delivers a large broadcast and detects a stopped peer', async (t) => {
   const port = await freePort();
   const password = encodeUtf8('wfvAwt7sj');
   const [a, b, c] = [
@@ -333,7 +333,7 @@ test('slow message processing yields to the event loop between chunks', async (t
   assert.equal(bytes, 100_000);
 });
 
-test('a connection whose local address no longer matches the route is reported as rerouted once', async (t) => {
+test('a connection is reported once when the route to its peer starts using a different source address', async (t) => {
   const tcp = new TcpTransport(
     { addresses: [parseIp('127.0.0.9')], port: 0 },
     { log: silentLogger },

@@ -50,7 +50,7 @@ class Fixture {
 }
 
 describe('LAN announcement encoding', () => {
-  it('an announcement survives an encode and decode round trip and does not contain the password', () => {
+  it('a LAN discovery announcement can be decoded but does not contain the password', () => {
     const announcement = { name: OTHER, port: 16783, atMs: 1_790_000_000_123 };
     const bytes = encodeLanAnnouncement(announcement, key);
     assert.equal(bytes.length, LAN_ANNOUNCEMENT_BYTES);
@@ -58,7 +58,7 @@ describe('LAN announcement encoding', () => {
     assert.ok(!Buffer.from(bytes).includes('of this network'));
   });
 
-  it('an announcement with a different password or any flipped bit is rejected', () => {
+  it('a LAN discovery announcement is rejected if it uses a different password or has any bit flipped', () => {
     const bytes = encodeLanAnnouncement({ name: OTHER, port: PORT, atMs: 5 }, key);
     for (const password of ['another', '']) {
       const wrong = deriveLanAnnouncementKey(encodeUtf8(password));
@@ -74,7 +74,7 @@ describe('LAN announcement encoding', () => {
 });
 
 describe('LAN neighbour discovery', () => {
-  it('announcements are sent frequently at startup, then about every ten seconds', () => {
+  it('LAN discovery announcements are sent frequently at startup, then about every ten seconds', () => {
     const { neighbours } = new Fixture();
     const times: number[] = [];
     let nowMs = 0;
@@ -90,7 +90,7 @@ describe('LAN neighbour discovery', () => {
     assert.ok(gaps.every((gap) => gap >= 8_000 && gap <= 12_000));
   });
 
-  it('an announced router is dialled only while it is not already in the mesh', () => {
+  it('a router found by LAN discovery is dialled only if it is not part of the mesh', () => {
     const fixture = new Fixture();
     fixture.receive(OTHER, 1, 0);
     const text = 'lan 198.51.100.2:6783';
@@ -108,7 +108,7 @@ describe('LAN neighbour discovery', () => {
     assert.deepEqual(fixture.actions(), [{ type: 'connect', item: moved }]);
   });
 
-  it('a router announced over both IPv4 and IPv6 becomes a single dial target', () => {
+  it('a router discovered on the LAN over both IPv4 and IPv6 is dialled as a single target', () => {
     const fixture = new Fixture();
     fixture.receive(OTHER, 1, 0, '2001:db8::2');
     fixture.receive(OTHER, 1, 1, '198.51.100.2');
@@ -122,7 +122,7 @@ describe('LAN neighbour discovery', () => {
     ]);
   });
 
-  it('a router that stops announcing itself is forgotten', () => {
+  it('LAN discovery forgets a router that stops announcing itself', () => {
     const fixture = new Fixture();
     fixture.receive(OTHER, 1, 0);
     fixture.actions();
@@ -131,7 +131,7 @@ describe('LAN neighbour discovery', () => {
     assert.deepEqual(kinds, ['announce', 'forget']);
   });
 
-  it("ignores the local router's own announcements, replays and floods", () => {
+  it("LAN discovery ignores the local router's own announcements, replayed announcements and floods", () => {
     const fixture = new Fixture();
     fixture.receive(SELF, 1, 0);
     fixture.receive(OTHER, 5, 0);

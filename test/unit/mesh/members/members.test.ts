@@ -120,7 +120,7 @@ test('rejects truncated or oversized membership messages before allocating memor
   assert.throws(() => decodeMembershipMessage(Uint8Array.of(9)), { code: 'members-message' });
 });
 
-test('rejects a host whose admission tag uses the wrong secret or belongs to another host', () => {
+test('a host is rejected if its proof of admission uses the wrong secret or belongs to another host', () => {
   const members = membersOf(1);
   const [first, second] = cards(2) as [MemberIdentity, MemberIdentity];
   const right = computeAdmissionTag(password.secret as Uint8Array, first.id);
@@ -163,7 +163,7 @@ test('rejects a membership message that contains too many signed votes', () => {
   assert.throws(() => decodeMembershipMessage(many), { code: 'members-message' });
 });
 
-test('state for hosts that joined by token and were later removed does not accumulate', () => {
+test('membership state does not grow as hosts repeatedly join by token and are removed', () => {
   const members = membersOf(1);
   for (let i = 2; i < 10; i++) {
     members.admit(nameOf(i), hostKeyOf(nameOf(i)).publicKey);
@@ -192,7 +192,7 @@ test('membership state survives a restart but is discarded when the password cha
   assert.notEqual(restarted.passwordId, members.passwordId);
 });
 
-test('a host that downgrades to Weave Net 2 has no host key until it upgrades again', () => {
+test('peers forget the public key of a host that downgrades to Weave Net 2 until it upgrades again', () => {
   const [a, b] = [membersOf(1), membersOf(2)];
   a.learn({ roster: null, hosts: [b.own] }, null);
   assert.deepEqual(a.keyOf(nameOf(2)), b.hostKey.publicKey);
@@ -205,7 +205,7 @@ test('a host that downgrades to Weave Net 2 has no host key until it upgrades ag
   assert.deepEqual(a.keyOf(nameOf(2)), b.hostKey.publicKey);
 });
 
-test('a 1,500-member list reaches every host and causes no traffic while idle', () => {
+test('a membership list of 1,500 hosts reaches every host and then causes no further traffic', () => {
   const world = new MembersWorld(new SeededRandom(1));
   const [a, b, c] = world.addMany(3);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);

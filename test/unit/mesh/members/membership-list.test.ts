@@ -32,7 +32,7 @@ test('both removals take effect when two members remove different hosts concurre
   assert.deepEqual([...merged.members.values()], [1, 2]);
 });
 
-test('ignores a concurrent removal made by a host that was itself removed', () => {
+test('a removal is ignored if the member that issued it was being removed at the same time', () => {
   const merged = mergeMembershipLists(listWithout(3, 1), listWithout(4, 3));
   assert.deepEqual([...merged.members.values()], [1, 2, 4]);
 });

@@ -144,7 +144,7 @@ test('both hosts start hole punching simultaneously with the same key', () => {
   assert.deepEqual([...a.links.open], [B]);
 });
 
-test('the responder starts hole punching after 1.5 s if the start message is lost', () => {
+test("the responder starts hole punching after 1.5 s if the initiator's start message is lost", () => {
   const fixture = new Fixture();
   fixture.pair(1, 0);
   fixture.wire.splice(0);
@@ -206,7 +206,7 @@ test('when a direct link goes silent, traffic is relayed and hole punching resta
   assert.deepEqual(a.take(), ['confirm']);
 });
 
-test("rate-limits hole punching when a peer advertises a third party's address", () => {
+test('hole punching is rate-limited so that a peer cannot use it to flood a third party', () => {
   const attempts = (theirs: NatCandidate[]): number => {
     const fixture = new Fixture();
     const { a } = fixture;
@@ -224,7 +224,7 @@ test("rate-limits hole punching when a peer advertises a third party's address",
   assert.ok(attempts([...REMOTE_CANDIDATES, candidate('192.0.2.1:53')]) <= 5);
 });
 
-test('failed hole punching attempts back off until an address changes', () => {
+test("failed hole punching attempts are retried with backoff until either host's address changes", () => {
   const fixture = new Fixture();
   const { a } = fixture;
   let epoch = 0;
@@ -289,7 +289,7 @@ test('an idle direct link closes after five minutes and stops its keepalives', (
   assert.equal(a.links.nextTimeout(), null);
 });
 
-test('when one host closes a direct link, the other stops using it', () => {
+test('when one host closes a direct link, the other host stops sending over that link', () => {
   const fixture = new Fixture();
   fixture.open();
   const { a, b } = fixture;
@@ -300,7 +300,7 @@ test('when one host closes a direct link, the other stops using it', () => {
   assert.deepEqual(b.take(), ['stop'], 'the end that gave up asks for another one, if it wants');
 });
 
-test('ignores loopback, multicast, link-local and overlay candidates, and limits ports per address', () => {
+test('hole punching ignores loopback, multicast, link-local and overlay addresses and tries few ports per address', () => {
   const theirs = [
     ...['203.0.113.9:1', '203.0.113.9:2', '203.0.113.9:3', '10.32.0.5:6783', '127.0.0.1:22'],
     ...['224.0.0.1:5', '[fe80::1]:6783', '[ff02::1]:6783'],
@@ -316,7 +316,7 @@ test('ignores loopback, multicast, link-local and overlay candidates, and limits
   assert.ok(addresses([candidate('203.0.113.9:7')]).includes('192.168.1.5 6783'));
 });
 
-test('local candidates include both observed public addresses and interface addresses', () => {
+test("hole punching candidates include both the host's observed public addresses and its interface addresses", () => {
   const port = 6783;
   const local = parseIp('192.168.1.5');
   const seen = (text: string) => ({ local, seen: parseEndpoint(text) });

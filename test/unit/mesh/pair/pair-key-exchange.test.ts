@@ -90,7 +90,7 @@ const last = (host: Host): string => {
   return `${toHex(key.key)} ${key.epoch}`;
 };
 
-test('one request and one response give both hosts the same pair key', () => {
+test('one request and one response give both hosts the same end-to-end key', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
   b.pairing.requestKey(A, 0);
@@ -132,7 +132,7 @@ test('when both hosts request a key simultaneously, the request from the lower p
   assert.equal(a.keys[0]?.isReady, true);
 });
 
-test('key requests that cross on a slow path still result in a single key', () => {
+test('two hosts agree on one end-to-end key even if their requests cross on a slow path', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
   a.pairing.requestKey(B, 0);
@@ -145,7 +145,7 @@ test('key requests that cross on a slow path still result in a single key', () =
   assert.equal(last(a), last(b));
 });
 
-test('a retransmitted key request gets the same response, which is accepted even if it is late', () => {
+test('a retransmitted key request gets the same response as the original request', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
   a.pairing.requestKey(B, 0);
@@ -212,7 +212,7 @@ test('rejects modified or reflected key exchange messages', () => {
   assert.equal(last(a), last(b));
 });
 
-test("a host neither sends nor answers key requests until it knows the peer's host key", () => {
+test("a host neither sends nor answers key requests until it knows the peer's public key", () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
   b.theirKey = null;
@@ -237,7 +237,7 @@ test('no key request is sent to a member with an invalid public key', () => {
   assert.equal(a.counts.get('pair-key-invalid'), 1);
 });
 
-test('a flood of forged key requests costs at most 200 checks, and a genuine request within that budget is answered', () => {
+test('a flood of forged key requests triggers at most 200 authentication checks', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
   a.pairing.requestKey(B, 0);

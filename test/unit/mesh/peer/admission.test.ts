@@ -51,7 +51,7 @@ function refusal(overrides: Partial<AdmissionRequest>, state: Partial<AdmissionM
   return decision.type === 'refuse' ? { ...decision.reason, closes: decision.closes } : null;
 }
 
-test('a new peer with a common overlay is admitted', () => {
+test('a new peer that supports a common transport is admitted', () => {
   assert.deepEqual(decideAdmission(request, view), {
     type: 'admit',
     replaces: null,
@@ -60,14 +60,14 @@ test('a new peer with a common overlay is admitted', () => {
   assert.equal(decideAdmission({ ...request, overlays: null }, view).type, 'admit');
 });
 
-test('rejects a legacy peer over IPv6, which its data path does not support', () => {
+test('a Weave Net 2 peer is rejected over IPv6 because its data path supports only IPv4', () => {
   const remoteAddr = '[2001:db8::2]:6783';
   assert.equal(decideAdmission({ ...request, remoteAddr }, view).type, 'admit');
   assert.equal(refusal({ remoteAddr, seniorityMs: null })?.code, CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
   assert.equal(decideAdmission({ ...request, seniorityMs: null }, view).type, 'admit');
 });
 
-test("selects the best common cipher, or rejects the peer with an error that lists both sides' ciphers", () => {
+test("admission selects the best common cipher, or fails with an error that lists both peers' ciphers", () => {
   const ciphers = (
     theirs: readonly string[] | null,
     ours: AdmissionMeshState['ciphers'],
@@ -98,14 +98,14 @@ test("selects the best common cipher, or rejects the peer with an error that lis
   }
 });
 
-test('rejects an unknown peer at an address that was learnt from gossip', () => {
+test('a connection to an address learnt from gossip is rejected if the peer there is not in the topology', () => {
   const found = refusal({ mayBeUnknown: false });
   assert.equal(found?.text, 'Found unknown remote name: 00:00:00:00:00:02 at 10.0.0.2:6783');
   const known = decideAdmission({ ...request, mayBeUnknown: false }, { ...view, known: true });
   assert.equal(known.type, 'admit');
 });
 
-test('a peer name collision error identifies both hosts, and suggests --name for a legacy peer', () => {
+test('the error for a peer name collision identifies both hosts and suggests --name if one runs Weave Net 2', () => {
   const found = refusal({ name: 1 as PeerName }, { known: true });
   assert.equal(found?.code, 'name-taken');
   assert.match(
@@ -123,7 +123,7 @@ test('a peer with the local name and UID is rejected as a self-connection', () =
   }
 });
 
-test('rejects a peer that has no overlay in common or advertises none', () => {
+test('a peer is rejected if it advertises no transport that the local router supports', () => {
   assert.match(refusal({ overlays: ['fastdp'] })?.text ?? '', /^no overlays in common with peer/);
   assert.equal(refusal({ overlays: [] })?.code, 'no-common-overlay');
   assert.equal(refusal({ overlays: null }, { overlays: ['fastdp'] })?.code, 'no-common-overlay');
@@ -131,13 +131,13 @@ test('rejects a peer that has no overlay in common or advertises none', () => {
   assert.ok((long?.text.length ?? 0) < 300, 'what the peer says is cut');
 });
 
-test('a connection that the dialling peer has lost is replaced regardless of its UID', () => {
+test('a new connection always replaces an existing one that the dialling peer no longer has open', () => {
   const existing = { connId: 7, connectionUid: 400n, isLost: true };
   const decision = decideAdmission(request, { ...view, existing });
   assert.equal(decision.type === 'admit' && decision.replaces?.code, 'lost-by-peer');
 });
 
-test('a connection is considered lost if it predates the dial and the dialling peer does not list it', () => {
+test('an existing connection is considered stale if the peer dials again without listing it as open', () => {
   const uids = [1n, 2n ** 63n + 5n];
   const advertised = parseOpenConnectionsFeature(
     buildOpenConnectionsFeature(uids)[OPEN_CONNECTIONS_FEATURE_KEY],

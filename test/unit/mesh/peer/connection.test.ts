@@ -162,7 +162,7 @@ test('a peer without the protocol header is refused', () => {
   assert.equal(rig.reason?.code, 'not-weave');
 });
 
-test('the protocol header must arrive within 10 s, even if bytes keep trickling in', () => {
+test('a connection closes if the protocol header takes over 10 s to arrive, even if bytes keep trickling in', () => {
   const rig = new ConnectionRig().start();
   rig.advanceTo(9_000).feed(encodeUtf8('wea')).advanceTo(9_999);
   assert.notEqual(rig.connection.state, 'closed');
@@ -172,7 +172,7 @@ test('the protocol header must arrive within 10 s, even if bytes keep trickling 
   assert.equal(rig.connection.nextTimeout(), null);
 });
 
-test('the handshake must be complete within 60 s of the header', () => {
+test('a connection closes if the handshake is not complete within 60 s of the protocol header', () => {
   const rig = new ConnectionRig().start();
   rig.advanceTo(5_000).feed(encodeUtf8('weave\x01\x02')).advanceTo(60_000).feed(Uint8Array.of(0));
   rig.advanceTo(64_999);
@@ -181,7 +181,7 @@ test('the handshake must be complete within 60 s of the header', () => {
   assert.equal(rig.reason?.code, 'handshake-timeout');
 });
 
-test('heartbeats are sent every 30 s, and 60 s of silence closes the session', () => {
+test('a session sends a heartbeat every 30 s and closes after 60 s of silence from the peer', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.advanceTo(29_999);
@@ -233,7 +233,7 @@ test('only one heartbeat is sent after the process resumes from a suspend', () =
   assert.ok(a.connection.nextTimeout()!.atMs > 100_000);
 });
 
-test('blank messages and unknown tags are counted, not delivered', () => {
+test('empty messages and messages with unknown tags are counted but not delivered', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.feed(fromHex('00000000' + '000000010a' + '00000002ff01' + '0000000200aa'));
@@ -263,7 +263,7 @@ test('sending or receiving a control message above 10 MiB closes the session', (
   assert.equal(b.reason?.code, 'frame-too-large');
 });
 
-test('rejects a feature map that exceeds the size limit', () => {
+test('the handshake rejects a feature map that exceeds the size limit', () => {
   const rig = new ConnectionRig().start().feed(fromHex('7765617665010200' + '00010001'));
   assert.equal(rig.reason?.code, 'frame-too-large');
 });
@@ -280,7 +280,7 @@ test('a replayed encrypted message closes the session', () => {
   assert.equal(b.reason?.code, 'decrypt-failed');
 });
 
-test('no message is processed before admission', () => {
+test('no message from a peer is processed before the peer is admitted', () => {
   const [a, b] = holdingPair();
   b.connection.send(CONTROL_TAG.gossip, Uint8Array.of(9));
   b.collect();
@@ -307,7 +307,7 @@ test('a session awaiting admission closes after 60 s or when its input buffer ov
   }
 });
 
-test('a refused connection closes with the reason given', () => {
+test('a refused connection reports the refusal reason when it closes', () => {
   const [a] = holdingPair();
   const reason = {
     code: 'self',
@@ -321,7 +321,7 @@ test('a refused connection closes with the reason given', () => {
   assert.equal(a.connection.pollAction(), null);
 });
 
-test('closing a connection keeps pending writes and drops undelivered messages', () => {
+test('closing a connection still sends queued output but discards unprocessed input', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.connection.handleBytes(fromHex('0000000204aa'), 0);
@@ -344,7 +344,7 @@ test('valid messages that precede an invalid one are still delivered', () => {
   assert.equal(a.reason?.code, 'frame-too-large');
 });
 
-test('the error message for a closed socket depends on the session phase', () => {
+test('the error for a closed socket says which phase the session was in', () => {
   const reset = Object.assign(new Error('read ECONNRESET'), { code: 'ECONNRESET' });
   const early = new ConnectionRig().start();
   early.connection.handleSocketClosed(reset, 0);

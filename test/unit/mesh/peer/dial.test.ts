@@ -84,7 +84,7 @@ const item = (text: string, ips: string, port: number | null = null) => ({
 const stateOf = (dialer: Dialer, address: string) =>
   dialer.targets().find((target) => target.address === address);
 
-test("direct peers are dialled immediately, on the local router's port unless a port is specified", () => {
+test("configured peers are dialled immediately, on the local router's port unless a port is specified", () => {
   const { dialer } = setup({ ownPort: 7000 });
   dialer.connect(
     [item('a', '10.0.0.1'), item('b:9', '10.0.0.2', 9), item('c', 'fe80::1')],
@@ -195,7 +195,7 @@ test('redials immediately after a session that lasted over a minute, and with ba
   assert.ok(delayMs >= 1000 && delayMs < 3000);
 });
 
-test('an address that turned out to be the local host is redialled with a backoff starting at 30 s', () => {
+test('an address that belongs to the local host is redialled with a backoff starting at 30 s', () => {
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1'), item('b', '10.0.0.2')], false, 0);
   dials(dialer);
@@ -235,7 +235,7 @@ test("a peer's second address is not redialled until the connection to its first
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct', '10.1.0.1:6783 direct']);
 });
 
-test('all addresses of a hostname form one dial target, keyed by the first address', () => {
+test('all addresses of a hostname are treated as a single peer to dial', () => {
   const { dialer, world } = setup();
   const [both, ipv4] = ['[2001:db8::1]:6783,10.0.0.1:6783 direct', '10.0.0.1:6783'];
   dialer.connect([item('a', '2001:db8::1 10.0.0.1')], false, 0);
@@ -263,7 +263,7 @@ test('all addresses of a hostname form one dial target, keyed by the first addre
   assert.deepEqual(dials(dialer), [both]);
 });
 
-test('skips addresses of a hostname that lead to the local host or to an incompatible peer', () => {
+test('the dialer skips addresses of a hostname that belong to the local host or to an incompatible peer', () => {
   const { dialer } = setup();
   const key = '[2001:db8::1]:6783';
   dialer.connect([item('a', '2001:db8::1 10.0.0.1 10.0.0.2')], false, 0);
@@ -299,7 +299,7 @@ test('a peer discovered with both IPv4 and IPv6 addresses is dialled over IPv6 f
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
 });
 
-test('an address that already has a connection is not dialled', () => {
+test('the dialer does not dial an address to which it has an open connection', () => {
   const { dialer, world } = setup();
   world.connections.push({ remoteAddr: '10.0.0.1:6783', outbound: true });
   dialer.connect([item('a', '10.0.0.1')], false, 0);
@@ -309,14 +309,14 @@ test('an address that already has a connection is not dialled', () => {
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
-test('an inbound connection from a host suppresses dialling it, unless a port was specified', () => {
+test('a host with an inbound connection is not dialled unless it was configured with an explicit port', () => {
   const { dialer, world } = setup();
   world.connections.push({ remoteAddr: '10.0.0.1:40123', outbound: false });
   dialer.connect([item('a', '10.0.0.1'), item('a:6784', '10.0.0.1', 6784)], false, 0);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6784 direct']);
 });
 
-test('an unneeded direct target is suspended, while an unneeded discovered target is dropped', () => {
+test('when a connection is not needed, the dialer pauses a configured target but forgets a discovered one', () => {
   const { dialer, world } = setup();
   world.peers = [entry(2, { connections: linkMap([link(3)]) })];
   dialer.connect([item('a', '10.0.0.1')], false, 0);
@@ -336,7 +336,7 @@ test('an unneeded direct target is suspended, while an unneeded discovered targe
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
-test('replacing or forgetting direct peers stops retries but keeps existing sessions', () => {
+test('replacing or forgetting configured peers stops retries but keeps existing sessions', () => {
   const { dialer, world } = setup();
   dialer.connect([item('a', '10.0.0.1'), item('b', '10.0.0.2')], false, 0);
   dials(dialer);
@@ -357,7 +357,7 @@ test('replacing or forgetting direct peers stops retries but keeps existing sess
   assert.equal(dialer.nextTimeout(), null);
 });
 
-test("discovery dials gossiped addresses, substituting the local router's port for inbound links", () => {
+test("peer discovery dials the gossiped address of an inbound connection on the local router's port", () => {
   const { dialer, world } = setup({ ownPort: 7000 });
   world.connectedPeers.add(2 as PeerName);
   const links = [
@@ -390,7 +390,7 @@ test('the number of dial targets learnt from gossip is limited', () => {
   assert.equal(dials(dialer).length, MAX_CONCURRENT_DISCOVERY_DIALS);
 });
 
-test('at the connection limit, a direct peer is dialled only if no other peer is connected to it', () => {
+test('at the connection limit, a configured peer is dialled only if no other peer is connected to it', () => {
   const { dialer, world } = setup({ connLimit: 1 });
   world.connections.push({ remoteAddr: '10.0.0.9:6783', outbound: true });
   world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
@@ -402,7 +402,7 @@ test('at the connection limit, a direct peer is dialled only if no other peer is
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct', '10.0.0.4:6783']);
 });
 
-test('backoff still applies when peers take turns rejecting the last free connection slot', () => {
+test('a router with one free connection slot still backs off when several peers reject it in turn', () => {
   const { world, dialer } = setup({ connLimit: 1 });
   world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
   dialer.refresh(0);
@@ -482,14 +482,14 @@ function simulate(seed: number): void {
   assert.equal(dialled.size, 5);
 }
 
-test('the dialer never dials twice, dials early or gives up under random failures', () => {
+test('under random failures, the dialer keeps retrying without duplicate or premature attempts', () => {
   fc.assert(
     fc.property(fc.integer({ min: 0, max: 2 ** 31 }), (seed) => simulate(seed)),
     { numRuns: 30 },
   );
 });
 
-test('concurrent dial attempts are limited for discovered addresses but not for direct peers', () => {
+test('concurrent dial attempts are limited for discovered addresses but not for configured peers', () => {
   const { dialer, world } = setup();
   const count = 3 * MAX_CONCURRENT_DISCOVERY_DIALS;
   const links = Array.from({ length: count }, (_, i) =>
@@ -512,7 +512,7 @@ test('concurrent dial attempts are limited for discovered addresses but not for 
   assert.equal(seen.size, count, 'each had its turn');
 });
 
-test('repeated refreshes do not rescan a large topology each time', () => {
+test('refreshing the dial targets repeatedly does not rescan a large topology each time', () => {
   const { world } = setup();
   let scans = 0;
   const peers = Array.from({ length: 50 }, (_, p) =>

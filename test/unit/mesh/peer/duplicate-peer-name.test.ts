@@ -56,7 +56,7 @@ function ask(owner: ReturnType<typeof host>, older: ReturnType<typeof host>): Ui
   return owner.sent.at(-1) as Uint8Array;
 }
 
-test('forged name claims from another member cannot take the name of a running host', () => {
+test('a member cannot take the peer name of a running host by forging name claims', () => {
   const owner = host(5n, ownKey);
   const attacker = hostKeyOf(neighbour);
   const claim = { name, uid: 7n, seniorityMs: 9e14, about: 5n, nickname: '' };
@@ -75,7 +75,7 @@ test('forged name claims from another member cannot take the name of a running h
   assert.equal(owner.isLost, false);
 });
 
-test('a recently started host yields its name to a conflicting topology entry only in an all-legacy mesh', () => {
+test('a newly started host gives up a duplicate peer name seen in gossip only if all its neighbours are legacy peers', () => {
   for (const hasOnlyLegacyNeighbours of [false, true]) {
     const young = host(5n, ownKey, false, hasOnlyLegacyNeighbours);
     // A v3 neighbour would have checked with this host before admitting another with the same name.
@@ -86,7 +86,7 @@ test('a recently started host yields its name to a conflicting topology entry on
   }
 });
 
-test('rate-limits replies to a flood of name claims', () => {
+test('replies to a flood of peer name claims are rate-limited', () => {
   const owner = host(5n, ownKey);
   const claim = { name, uid: 7n, seniorityMs: 1, about: 0n, proof: new Uint8Array(64) };
   const query = encodePeerNameMessage({ ...claim, kind: 'question', nickname: '' });
@@ -94,7 +94,7 @@ test('rate-limits replies to a flood of name claims', () => {
   assert.ok(owner.sent.length > 10 && owner.sent.length < 100, `${owner.sent.length}`);
 });
 
-test('a connected host keeps its name even if a clone claims to be older', () => {
+test('a connected host keeps its peer name even if a clone claims a longer uptime', () => {
   const [owner, clone] = [host(5n, ownKey), host(7n, ownKey, true)];
   const old = { name, uid: 7n, seniorityMs: 9e14, nickname: '', hostKey: ownKey.publicKey };
   owner.claims.handleSameNamePeer(old, { ownSeniorityMs: HOUR, remoteAddr: '' }, HOUR);
@@ -105,7 +105,7 @@ test('a connected host keeps its name even if a clone claims to be older', () =>
   assert.equal(clone.isLost, true, 'an honest copy takes another name');
 });
 
-test('a new host with a different key yields the name to its current owner', () => {
+test('a new host gives up its peer name if a host with a different key is using that name', () => {
   const newcomer = host(7n, hostKeyOf(neighbour), true);
   const answer = ask(host(5n, ownKey), newcomer);
   const refuse = (nowMs: number): void =>
@@ -116,7 +116,7 @@ test('a new host with a different key yields the name to its current owner', () 
   assert.equal(newcomer.isLost, true);
 });
 
-test("a reply to a name query is accepted only if it is signed by the name's owner", () => {
+test("a reply to a peer name query is accepted only if it is signed by the name's owner", () => {
   const asking = host(9n, hostKeyOf(neighbour));
   const newcomer = { name, uid: 7n, seniorityMs: 0, nickname: '' };
   asking.claims.queryOwner(newcomer, 0);

@@ -91,7 +91,7 @@ test('the feature map contains the Weave Net 2 keys and the v3 keys in sorted or
   ]);
 });
 
-test('the feature map omits ShortID when there is none, and Ciphers when only NaCl is accepted', () => {
+test('the handshake feature map omits ShortID and Ciphers when they carry no information', () => {
   const features = buildHandshakeFeatureMap({
     identity: { ...identity, shortId: null },
     connectionId: 1n,
@@ -107,7 +107,7 @@ test('the feature map omits ShortID when there is none, and Ciphers when only Na
   assert.equal(parseFeatures(features).trustsUs, true);
 });
 
-test("digests are enabled when the peer's list of digest versions includes the local version", () => {
+test('gossip digests are enabled only if the peer supports the local digest version', () => {
   const required = { PeerNameFlavour: 'mac', Name: '::1', NickName: '', UID: '1', ConnID: '1' };
   const compares = (Digests: string): boolean =>
     parseFeatures(new Map(Object.entries({ ...required, Digests }))).digests;

@@ -87,7 +87,7 @@ test('both peers report a password mismatch for any mix of generated and user-ch
   }
 });
 
-test('a handshake probe confirms that the password is accepted without starting a session', () => {
+test('a handshake probe verifies the password without starting a session', () => {
   const ends = [end(true, PASSWORDS.made, { isProbe: true }), end(false, PASSWORDS.made)] as const;
   connect(ends);
   assert.deepEqual(codes(ends), [undefined, 'trial']);
@@ -141,7 +141,7 @@ test('rejects a replay of a recorded initiator handshake', () => {
   }
 });
 
-test('rejects low-order points in the greeting or the ephemeral key', () => {
+test('the handshake rejects low-order curve points in the initial greeting or the ephemeral key', () => {
   const zeros = new Uint8Array(32);
   const [own, fresh] = [
     connectAltered(PASSWORDS.own, (_, index) => (index === 1 ? zeros : null)),

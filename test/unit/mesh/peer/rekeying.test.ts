@@ -91,7 +91,7 @@ function exchange(
   responderSide.read(initiatorSide, nowMs);
 }
 
-test('both sides derive the same new key every three minutes', () => {
+test('both ends of a session derive the same new key every three minutes', () => {
   const [initiatorSide, responderSide] = ends();
   const seen = new Set<string>();
   for (let round = 1; round <= 3; round++) {

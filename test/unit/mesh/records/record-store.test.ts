@@ -131,7 +131,7 @@ test('the highest version of a record wins regardless of arrival order', () => {
   assert.equal(bob.of(ALICE), 'new');
 });
 
-test('rejects records that are not signed by their origin', () => {
+test('a replicated record is rejected unless it is signed by the host that published it', () => {
   const [alice, bob] = hosts();
   alice.write('true');
   bob.receive(...alice.sent);
@@ -149,7 +149,7 @@ test('rejects records that are not signed by their origin', () => {
   assert.equal(bob.pages().length, 1);
 });
 
-test("a record takes effect only while its origin's key is known and the origin is in the topology", () => {
+test('a replicated record applies only while its publisher is in the topology and has a known key', () => {
   const [alice, bob, world] = hosts();
   alice.write('web');
   world.keys.delete(ALICE);
@@ -177,7 +177,7 @@ test("a record takes effect only while its origin's key is known and the origin 
   assert.equal(bob.book.nextTimeout(), null);
 });
 
-test("a record is valid only while the key that signed it is the origin's current key", () => {
+test('a replicated record becomes invalid when its publisher changes its signing key', () => {
   const [alice, bob, world] = hosts();
   alice.write('mine');
   const [own] = alice.pages() as [SignedRecord];
@@ -228,7 +228,7 @@ test('all hosts pick the same winner when two different records have the same ve
   assert.equal(bob.of(ALICE), carol.of(ALICE));
 });
 
-test("persistent records outlive their origin's absence for as long as it remains a member", () => {
+test('persistent records are kept while their publisher is offline, as long as it remains a member', () => {
   const [alice, bob, world] = hosts();
   const LASTING = 200;
   alice.write('I run', 0, LASTING);
@@ -249,7 +249,7 @@ test("persistent records outlive their origin's absence for as long as it remain
   assert.equal(bob.pages().length, 0);
 });
 
-test('without a password, a persistent record expires after a week', () => {
+test('in a network without a password, a persistent record expires after a week', () => {
   const world = new SharedState();
   world.hasKeys = false;
   const [alice, bob] = hosts(world);
@@ -264,7 +264,7 @@ test('without a password, a persistent record expires after a week', () => {
   assert.equal(bob.pages().length, 0);
 });
 
-test('stores records of unknown types and records that fail to decode', () => {
+test('the record store keeps records even if their type is unknown or their content cannot be decoded', () => {
   const [alice, bob] = hosts();
   alice.write('from the future', 0, 77);
   alice.write('poison');
@@ -274,7 +274,7 @@ test('stores records of unknown types and records that fail to decode', () => {
   assert.deepEqual(bob.counts, ['records-unreadable']);
 });
 
-test('without a password, records are unsigned and a forged maximum version does not block the origin', () => {
+test('in a network without a password, a forged record with the maximum version does not block real updates', () => {
   const world = new SharedState();
   world.hasKeys = false;
   const [alice, bob] = hosts(world);
@@ -289,7 +289,7 @@ test('without a password, records are unsigned and a forged maximum version does
   assert.equal(bob.of(ALICE), 'web');
 });
 
-test('signature checks are rate-limited per neighbour, and deferred records are processed later', () => {
+test("records that exceed a neighbour's signature verification rate limit are deferred rather than dropped", () => {
   const [alice, bob, world] = hosts();
   alice.write('first');
   const [own] = alice.pages() as [SignedRecord];
@@ -302,7 +302,7 @@ test('signature checks are rate-limited per neighbour, and deferred records are 
   assert.equal(bob.of(ALICE), 'first');
 });
 
-test('drops all records of an origin that exceeds its storage quota', () => {
+test('the record store drops all records of a host that exceeds its storage quota', () => {
   const [alice, bob, world] = hosts();
   const text = 'x'.repeat(32 * 1024);
   for (let number = 0; number < 520; number++) alice.write(text, number);

@@ -34,7 +34,7 @@ function changeLink(table: PeerTable, random: SeededRandom): void {
   }
 }
 
-test('complete entries and deltas survive a round trip, and corrupt input throws only DecodeError', () => {
+test('full topology entries and deltas survive a round trip, while corrupt ones throw only DecodeError', () => {
   const links = [
     link(7, { remoteTcpAddr: '192.0.2.1:6783' }),
     link(8, { remoteTcpAddr: '[fd00::1]:6783', established: false }),
@@ -69,7 +69,7 @@ test('complete entries and deltas survive a round trip, and corrupt input throws
   }
 });
 
-test('skipping known entries does not break the decoding of later entries that refer to them', () => {
+test('the topology decoder can skip a known entry and still decode the entries that refer to it', () => {
   forSeeds(9400, 200, (random) => {
     const updates = Array.from({ length: 8 }, (_, index): TopologyEntryUpdate => {
       const links = Array.from({ length: random.below(6) }, () => {
@@ -125,7 +125,7 @@ test('a peer either applies a topology delta correctly or requests the complete 
   assert.ok(bytes < whole / 5, `${bytes} bytes instead of ${whole}`);
 });
 
-test("a topology delta from a peer's previous run is not applied to its current entry", () => {
+test("a topology delta sent before a peer restarted is not applied to the peer's current entry", () => {
   const [before, after, reader] = [tableOf(OWNER, 5n), tableOf(OWNER, 6n), tableOf(READER)];
   for (const table of [before, after]) {
     for (let remote = 2; remote < 12; remote++) {

@@ -51,7 +51,7 @@ test("an IPv6 link address can also carry the neighbour's IPv4 address", () => {
   ]);
 });
 
-test('an invalid link address yields nothing to dial', () => {
+test('an invalid link address in the topology is not dialled', () => {
   const wrong = ['', 'host:1', '192.0.2.1', '[2001:db8::7].0', '[2001:db8::7].70000', '[host].1'];
   // The last address is the form used for an IPv6 link between two legacy peers.
   for (const remoteTcpAddr of [...wrong, '[2001:db8::7]:6783']) {

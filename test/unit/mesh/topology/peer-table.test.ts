@@ -117,7 +117,7 @@ for (const item of vectors.cases) {
   });
 }
 
-test('short ID ownership matches the Weave Net 2 vectors', () => {
+test('short peer ID collisions are resolved as in the Weave Net 2 test vectors', () => {
   const { self, self_short_id: shortId, steps } = vectors.short_id_ownership;
   const topology = newTopology({ name: parsePeerName(self), shortId });
   for (const step of steps) {
@@ -146,7 +146,7 @@ test("adding, establishing or removing a local connection increments the local e
   assert.equal(topology.self.version, 3n);
 });
 
-test('a handshake creates a peer entry or fills in a placeholder, but does not overwrite an existing entry', () => {
+test('a handshake adds a peer to the topology but does not overwrite an existing complete entry', () => {
   const topology = newTopology();
   const created = topology.introduce(2 as PeerName, 'two', 7n, 9);
   assert.deepEqual([created.created, created.restarted], [true, false]);
@@ -173,7 +173,7 @@ test('a nickname from a handshake is truncated to the maximum length', () => {
   assert.equal(introduced.nickname.length, 1024);
 });
 
-test('the local peer picks a new short ID when a peer with a lower name has the same one', () => {
+test('the local peer picks a new short ID when a peer with a lower name uses the same ID', () => {
   const topology = newTopology({ name: 5 as PeerName, shortId: 70 });
   const result = topology.introduce(2 as PeerName, 'two', 7n, 70);
   assert.deepEqual([result.selfChanged, result.mappingChanged], [true, true]);
@@ -195,7 +195,7 @@ test('when no short ID is free, the local peer keeps its conflicting ID until on
   assert.ok(topology.shortIds.owns(9999 as PeerName, topology.self.shortId));
 });
 
-test('garbage collection keeps neighbours and every peer reachable through them', () => {
+test('topology garbage collection keeps neighbours and every peer reachable through them', () => {
   const topology = newTopology();
   const peers = [
     entry(2, { connections: linkMap([link(3, { established: false })]) }),
@@ -228,7 +228,7 @@ test('short IDs wider than 12 bits are relayed unchanged', () => {
   assert.equal(decodeTopology(topology.encode([2 as PeerName]))[0]?.shortId, 60000);
 });
 
-test("the local entry's version does not overflow at 2^64 - 1", () => {
+test('the version of the local topology entry does not overflow at 2^64 - 1', () => {
   const topology = newTopology();
   const former = entry(1, { uid: 5n, version: 2n ** 64n - 1n });
   topology.applyUpdate(encodeTopology([former]));
@@ -275,7 +275,7 @@ test('a topology update that exceeds the peer limit is rejected as a whole', () 
   assert.throws(() => topology.introduce(3 as PeerName, '', 1n, null), ProtocolError);
 });
 
-test('a newer entry with the local name but a different UID is reported as a name conflict', () => {
+test('a newer topology entry with the local peer name but a different UID is reported as a name conflict', () => {
   const topology = newTopology();
   const rival = (version: bigint) => encodeTopology([entry(1, { uid: 5n, version })]);
   assert.equal(topology.applyUpdate(rival(topology.self.version + 1n)).rival?.uid, 5n);

@@ -58,7 +58,7 @@ test('route recalculation is throttled in a large topology that keeps changing',
   assert.ok(refused > 900);
 });
 
-test('broadcasts from many new sources do not exceed the route calculation budget', () => {
+test('broadcasts from many new sources do not make route calculation exceed its CPU budget', () => {
   const { scheduler } = createScheduler(2_000, 100);
   const ask = (nowMs: number): number => {
     const { broadcastHops } = scheduler.forGossip(nowMs);

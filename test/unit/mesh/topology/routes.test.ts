@@ -261,7 +261,7 @@ test('gossip neighbours are chosen in proportion to the number of peers reached 
   assert.ok(heavyFirst > 860 && heavyFirst < 940, `${heavyFirst} of 1000, 900 expected`);
 });
 
-test('a local peer or broadcast source that is missing from the topology has no routes', () => {
+test('no routes are calculated for a local peer or broadcast source that is missing from the topology', () => {
   const view = viewOf([1, 2], [{ from: 1, to: 2, established: true }]);
   const unknownPeerRoutes = computeRoutes(view, 9 as PeerName);
   assert.equal(unknownPeerRoutes.unicast.size + unknownPeerRoutes.unicastAll.size, 0);

@@ -8,7 +8,7 @@ import { seededRandom } from '../../../support/topology.js';
 
 const [A, B, C] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 
-test('the peer with the lowest name owns a contested short ID, and the next lowest inherits it', () => {
+test('a short ID claimed by several peers belongs to the remaining peer with the lowest name', () => {
   const ids = new ShortIdRegistry();
   assert.equal(ids.add(B, 5), false, 'a fresh id changes no mapping');
   assert.equal(ids.add(C, 5), false, 'a higher name waits');
@@ -23,7 +23,7 @@ test('the peer with the lowest name owns a contested short ID, and the next lowe
   assert.equal(ids.add(C, 5), true, 'an id that was used before counts as changed');
 });
 
-test('a missing short ID or one wider than 12 bits has no owner', () => {
+test('looking up an absent short ID or one wider than 12 bits returns no peer', () => {
   const ids = new ShortIdRegistry();
   for (const id of [SHORT_ID_COUNT, 65535, null]) {
     assert.equal(ids.add(A, id), false);

@@ -131,7 +131,7 @@ test('any topology survives an encode and decode round trip', () => {
 const code = (wanted: string) => (error: unknown) =>
   error instanceof DecodeError && error.code === wanted;
 
-test('rejects a peer summary that lacks its connection list, unlike Weave Net 2', () => {
+test('the topology decoder rejects a peer entry without a connection list, unlike Weave Net 2', () => {
   const summary = gob.struct('peerSummary', { NameByte: gob.bytes });
   const payload = new GobEncoder().encode(summary, { NameByte: new Uint8Array(6) }).finish();
   assert.throws(() => decodeTopology(payload), code('gob-end'));

@@ -7,7 +7,7 @@ import { seededRandom } from '../../../support/topology.js';
 
 const [SELF, NEIGHBOUR] = [1 as PeerName, 2 as PeerName];
 
-test('an established link is announced to that neighbour immediately and to other peers after a delay', () => {
+test('a new link is announced immediately to the peer at its other end, and to all other peers after a delay', () => {
   const sent: string[] = [];
   const topology = new Topology(
     { self: { name: SELF, nickname: 'self', uid: 1n, shortId: 1 } },

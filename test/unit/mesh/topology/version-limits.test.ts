@@ -56,7 +56,7 @@ test('a host overrides every forged topology entry without running out of versio
   assert.ok(owner.self.version < 2n ** 63n + 2n ** 35n);
 });
 
-test("a forged topology entry is replaced once the host's key becomes known", () => {
+test("a forged topology entry for a host is replaced once that host's public key becomes known", () => {
   const { reader, withKey, sendOwnEntry } = twoHosts();
   withKey.delete(OWNER);
   reader.applyUpdate(forgedEntry(LAST));
@@ -67,7 +67,7 @@ test("a forged topology entry is replaced once the host's key becomes known", ()
   assert.ok(hasGenuineEntry(reader));
 });
 
-test('topology entries are limited for peers without a host key but not for members', () => {
+test('the topology table limits the number of unauthenticated peers but not the number of members', () => {
   const { reader, withKey } = twoHosts();
   const names = Array.from({ length: 9_000 }, (_, i) => (100 + i) as PeerName);
   for (const name of names.slice(-500)) withKey.add(name);

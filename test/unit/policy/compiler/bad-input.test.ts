@@ -23,7 +23,7 @@ test('rejects a policy with an invalid pod selector or policy type, reporting it
   }
 });
 
-test('an invalid peer or port allows no traffic and leaves the pods isolated', () => {
+test('a network policy rule with an invalid peer or port allows no traffic', () => {
   const rules: readonly (readonly [ReturnType<typeof policy>, RegExp])[] = [
     [from({}), /^ingress rule 1, peer 1 allows nothing: .*neither a selector nor an ipBlock/],
     [from({ podSelector: unknownSelector }), /unknown selector operator "Near"/],
@@ -41,7 +41,7 @@ test('an invalid peer or port allows no traffic and leaves the pods isolated', (
   }
 });
 
-test('keeps the valid parts of a partly invalid policy', () => {
+test('the valid parts of a partly invalid network policy still apply', () => {
   const peers = [{ later: {} }, { podSelector: {} }];
   const parsed = policy({
     podSelector: {},
@@ -64,7 +64,7 @@ test('clears host bits in an ipBlock CIDR and logs a warning', () => {
   ]);
 });
 
-test('the parsers return an object or an error for any input', () => {
+test('the Kubernetes object parsers return an object or an error for any input', () => {
   const inputs = fc.oneof(
     fc.anything(),
     fc.record({ metadata: fc.anything(), spec: fc.anything() }),
@@ -80,7 +80,7 @@ test('the parsers return an object or an error for any input', () => {
   );
 });
 
-test('a late delete event for an old pod does not remove a new pod with the same name', () => {
+test('a delayed delete event for an old pod does not remove a new pod with the same name', () => {
   const cluster = new ClusterState();
   const pod = (uid: string) => {
     const parsed = parsePod({ metadata: { name: 'p', namespace: 'x', uid } });

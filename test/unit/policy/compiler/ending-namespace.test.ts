@@ -73,7 +73,7 @@ test('a recreated namespace does not inherit the policies of its predecessor', (
   assert.ok(!isIsolated(cluster), 'a namespace that stays lets its policies go');
 });
 
-test('restores a deleted policy if a late event shows that its namespace was already terminating', () => {
+test('a deleted policy is enforced again if a delayed event shows that namespace termination caused the deletion', () => {
   const cluster = clusterWithPod();
   // Here the administrator deletes the policy first and the namespace afterwards.
   cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1', version: 20 });

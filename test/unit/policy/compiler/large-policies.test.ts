@@ -49,7 +49,7 @@ test('compiles 5,000 ipBlock exceptions in under 10 seconds of CPU time', () => 
 const manyBlocks = (length: number) =>
   Array.from({ length }, (_, at) => ({ ipBlock: { cidr: `10.${at >> 8}.${at & 255}.0/24` } }));
 
-test('the rule count grows with the number of CIDRs, not with CIDRs times named ports', () => {
+test('the nftables rule count grows with the number of CIDRs but is not multiplied by the number of named ports', () => {
   const ports = Array.from({ length: 1000 }, (_, at) => ({ port: `p${at}` }));
   const parsed = parsePolicy({
     metadata: { name: 'in', namespace: 'x' },
@@ -70,7 +70,7 @@ test('the rule count grows with the number of CIDRs, not with CIDRs times named 
   assert.deepEqual(source?.elementsOf(pod.value, 4), ['10.0.0.1 . 7', '10.0.0.1 . 999']);
 });
 
-test('an oversized rule allows no traffic, and the rest of the policy still applies', () => {
+test("an oversized network policy rule allows no traffic but does not disable the policy's other rules", () => {
   const ports = [{ port: 80 }, { port: 'web' }, { protocol: 'UDP' }, { protocol: 'SCTP' }];
   const parsed = parsePolicy({
     metadata: { name: 'in', namespace: 'x' },

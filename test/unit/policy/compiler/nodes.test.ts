@@ -54,7 +54,7 @@ function clusterWith(ipBlock: object): ClusterState {
 
 const attempt = { to: parseIp('10.32.5.5'), protocol: 'TCP', port: 80 } as const;
 
-test("an ipBlock that contains a node's address also allows its bridge address", () => {
+test("an ipBlock that contains a node's IP address also allows traffic from that node's bridge address", () => {
   const cluster = clusterWith({ cidr: '192.0.2.0/24', except: ['192.0.2.128/25'] });
   const compiler = new PolicyCompiler(cluster, 'n1', { allowMulticast: true });
   const before = compiler.compile();

@@ -43,7 +43,7 @@ const port = (name: string, pod: string, address: string, isClosed = false): Pod
 const addressesOf = (cluster: ClusterState, name: string): readonly string[] =>
   cluster.pods.get(`x/${name}`)?.addresses ?? [];
 
-test('a pod gets the address of its bridge port before the API server reports it', () => {
+test("network policies use a pod's address from its bridge port before the API server reports the address", () => {
   const cluster = new ClusterState();
   addPod(cluster, 'a', '');
   cluster.setPorts([port('p1', 'uid-a', '10.0.0.1', true)]);
@@ -54,7 +54,7 @@ test('a pod gets the address of its bridge port before the API server reports it
   assert.deepEqual(addressesOf(cluster, 'a'), ['10.0.0.1']);
 });
 
-test('a reused address belongs to the pod whose bridge port has it, not to the previous pod', () => {
+test('a reused IP address is attributed to the pod that currently has it on its bridge port', () => {
   const cluster = new ClusterState();
   addPod(cluster, 'old', '10.0.0.1');
   addPod(cluster, 'new', '');
@@ -78,7 +78,7 @@ test("matches bridge ports to pods by name, by address, or by a static pod's con
   assert.deepEqual(addressesOf(cluster, 'static'), ['10.0.0.3']);
 });
 
-test('a pod cannot impersonate another pod with a forged mirror annotation', () => {
+test('a pod cannot impersonate a static pod by forging the mirror pod annotation', () => {
   const cluster = new ClusterState();
   const victim = '0f1e2d3c-4b5a-4697-8877-665544332211';
   const annotations = { 'kubernetes.io/config.mirror': victim };
@@ -91,7 +91,7 @@ test('a pod cannot impersonate another pod with a forged mirror annotation', () 
   assert.deepEqual(addresses, [[], [], ['10.0.0.1'], ['10.0.0.2']]);
 });
 
-test('filters by bridge port only for pods whose policies can deny traffic', () => {
+test('per-port filter rules are installed only for pods whose policies can deny traffic', () => {
   const cluster = new ClusterState();
   const compiler = new PolicyCompiler(cluster, NODE, { allowMulticast: false });
   assert.equal(compiler.compile().ports, null, 'no ports are filed');
@@ -111,7 +111,7 @@ test('filters by bridge port only for pods whose policies can deny traffic', () 
   assert.ok(ingress.has(parseIp('fe80::3')), 'its link-local address is isolated like the others');
 });
 
-test('opens a closed bridge port once its pod is known to the ruleset', () => {
+test("a new pod's bridge port is unblocked once the policy ruleset includes the pod", () => {
   const cluster = new ClusterState();
   const compiler = new PolicyCompiler(cluster, NODE, { allowMulticast: false });
   addPod(cluster, 'known', '');
@@ -130,7 +130,7 @@ const isolated = (cluster: ClusterState): readonly string[] =>
     .filter((address) => !address.includes(':'))
     .sort();
 
-test('a pod keeps its policies while its bridge port exists, even after it fails or is deleted', () => {
+test('a failed or deleted pod stays subject to its network policies while its bridge port exists', () => {
   const cluster = new ClusterState();
   addPolicy(cluster, 'a', { policyTypes: ['Ingress'] });
   addPod(cluster, 'a', '10.0.0.1');
@@ -159,7 +159,7 @@ test('a pod keeps its policies while its bridge port exists, even after it fails
   assert.equal(cluster.pods.size, 0);
 });
 
-test('after a restart, isolates running pods that no longer exist in the API', () => {
+test('after a router restart, pods that are still running but missing from the Kubernetes API are isolated', () => {
   const cluster = new ClusterState();
   addPod(cluster, 'a', '10.0.0.1');
   const ports = [

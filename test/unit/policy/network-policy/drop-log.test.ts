@@ -37,7 +37,7 @@ function rig() {
   return { lines, log };
 }
 
-test('parses IPv4 and IPv6 flows, including extension headers and fragments', () => {
+test('the drop log parses IPv4 and IPv6 packets, including those with extension headers or fragments', () => {
   const { opens, ...flow } = parseFlow(SYN) ?? assert.fail();
   assert.equal(opens, true);
   assert.deepEqual(flow, {
@@ -101,7 +101,7 @@ test('does not log dropped router solicitations or MLD reports as blocked connec
   assert.equal(lines.length, 1);
 });
 
-test('limits log lines and metric series during a port scan', () => {
+test('the drop log limits its log lines and metric series during a port scan', () => {
   const { lines, log } = rig();
   for (let port = 1; port <= 60_000; port++)
     log.handlePacket(syn(port, port % 250), 'p', port / 60);

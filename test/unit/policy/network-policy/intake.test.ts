@@ -20,7 +20,7 @@ import { NetworkPolicyCounters } from '../../../../policy/network-policy/counter
 import { ClusterObjectIntake } from '../../../../policy/network-policy/intake.js';
 import { testEnv } from '../../../support/env.js';
 
-test('strips pod fields that policies do not need while listing pods', () => {
+test('pod fields that network policies do not need are discarded when pods are listed', () => {
   const cluster = new ClusterState();
   const deps = {
     sources: PRIMARY_NETWORK_RESOURCES,
@@ -56,7 +56,7 @@ test('strips pod fields that policies do not need while listing pods', () => {
   assert.equal(intake.problems().length, 1, 'what is malformed is still named');
 });
 
-test('on the secondary network, takes pod addresses from the status and selects policies by the policy-for annotation', () => {
+test("the secondary network enforces policies with the policy-for annotation on pods' secondary addresses", () => {
   const cluster = new ClusterState();
   const deps = {
     cluster,

@@ -45,7 +45,7 @@ const REPORT: NetworkPolicyReport = {
   lost: { packets: 1, malformed: 0 },
 };
 
-test('exports the Weave Net 2 policy metrics alongside the new ones', async () => {
+test('the network policy metrics include all those that Weave Net 2 exported', async () => {
   const text = await renderPolicyMetrics(REPORT);
   for (const line of [
     'weavenpc_blocked_connections_total{protocol="tcp",dport="80"} 11',

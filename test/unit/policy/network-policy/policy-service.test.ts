@@ -9,7 +9,7 @@ import {
 } from '../../../../policy/network-policy/policy-service.js';
 import { testEnv } from '../../../support/env.js';
 
-test('deletes leftover per-port rules at startup if bridge ports are no longer tracked', async () => {
+test('leftover per-port nftables rules are deleted at startup if per-port filtering is now disabled', async () => {
   for (const ports of [null, []]) {
     const done: string[] = [];
     const kept = { start: () => void done.push('start'), handleChange: () => {} };

@@ -24,7 +24,7 @@ test('aggregates sampled frames into flow rates, sorted with the largest first',
   assert.deepEqual(table.largest(5), [], 'silence');
 });
 
-test('records a fragment without a port number and ignores truncated frames', () => {
+test('the flow table records an IP fragment without port numbers and ignores truncated frames', () => {
   const table = new FlowTable(0);
   const fragment = fromHex(TCP);
   fragment[21] = 100;

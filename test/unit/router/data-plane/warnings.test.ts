@@ -5,7 +5,7 @@ import { Offloads } from '../../../../fastdp/io/offloads.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
 import { newHealth } from '../../../support/env.js';
 
-test('warns about a failed offload but not about a disabled one', () => {
+test('the router warns about an offload that failed but not about one that was disabled', () => {
   const offloads = new Offloads(['udp-segment']);
   offloads.fail('tap-join', 'a joined frame arrived changed');
   const board = newHealth();

@@ -59,7 +59,7 @@ for (const host of ['127.0.0.1', '::1']) {
   });
 }
 
-test('treats a client as unprivileged if it disconnects before its UID is looked up', async (t) => {
+test('the HTTP API treats a client as unprivileged if it disconnects before its UID is looked up', async (t) => {
   if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const { control, counters, port } = await listen(t, '127.0.0.1', lookUpClientUid);
   // The kernel reports UID 0 for an orphaned socket.

@@ -50,7 +50,7 @@ function control() {
   return { fake, counters, app, send, json };
 }
 
-test('the HTTP API responds to recorded requests exactly as Weave Net 2 did', async () => {
+test("the HTTP API's responses match those captured from Weave Net 2", async () => {
   const { send } = control();
   const { calls } = loadVectors<{ calls: Call[] }>('http-api-calls.json');
   // Skip requests that depend on IPAM or DNS, which are disabled here, and invalid templates,
@@ -91,7 +91,7 @@ test('Docker API requests to the router get a 404 that points to weave env', asy
   }
 });
 
-test('the routes of disabled services return 404', async () => {
+test('the HTTP endpoints of disabled services return 404', async () => {
   const { send } = control();
   for (const url of [
     '/ip',
@@ -189,7 +189,7 @@ test('an invalid request gets a 400 response that names the field', async () => 
   assert.deepEqual(counters.rejections(), { 'bad-request': 11, 'too-large': 1 });
 });
 
-test('the HTTP API exposes and hides addresses, and returns 500 on internal errors', async () => {
+test("the HTTP endpoints for expose and hide change the host's addresses or return 500 on an internal error", async () => {
   const { fake, counters, send } = control();
   await send({ method: 'POST', url: '/expose/10.2.1.1/24?skipNAT=1' });
   const { body } = await send({ method: 'GET', url: '/exposures' });
@@ -261,7 +261,7 @@ test('the HTTP API rejects an unknown query parameter and names it', async () =>
   assert.deepEqual(fake.peers.targets, []);
 });
 
-test('the status and metrics listeners serve only their own routes', async () => {
+test('the status and metrics ports do not serve the rest of the HTTP API', async () => {
   const fake = new FakeRouter();
   const deps = { counters: new ApiRejectionCounters(), log: silentLogger };
   const status = createApiHandler(selectRoutesForListener('status', fake.routes()), {}, deps);
@@ -279,7 +279,7 @@ test('the status and metrics listeners serve only their own routes', async () =>
   assert.equal(await code(metrics, 'GET', '/status'), 404);
 });
 
-test('creates the API socket with mode 0600, replacing a stale socket but not one in use', async (t) => {
+test('the API socket is created with mode 0600 and replaces an existing socket only if that socket is stale', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-api-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'run', 'weave.sock');

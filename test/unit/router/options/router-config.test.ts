@@ -152,7 +152,7 @@ test('parses and validates the DNS options', () => {
   }
 });
 
-test('reduces the number of lanes when their ports would collide with DNS or exceed 65535', () => {
+test('the number of data plane lanes is reduced if their ports would collide with DNS or exceed 65535', () => {
   const most = (...argv: string[]): number => loaded(argv).config.maxLanes;
   assert.deepEqual([most(), most('--dns-listen-address=:6805'), most('--port=65513')], [3, 1, 2]);
   assert.equal(loaded([], { files: { [YAML]: 'lanes: 0\n' } }).config.lanes, 0);
@@ -261,7 +261,7 @@ test('rejects invalid option values and conflicting options', () => {
   );
 });
 
-test('--min-protocol-version=3 requires a password, and a weak password causes a warning', () => {
+test('--min-protocol-version=3 is rejected without a password and causes a warning with a weak one', () => {
   assert.match(refused(['--min-protocol-version=3']), /^--min-protocol-version: .*password/);
   const strong = 'gJ8mTq2ZrXw5VhLs9KdPcYb4';
   const { config, warnings } = loaded(['--min-protocol-version=3'], {
@@ -298,7 +298,7 @@ test('warns about legacy Docker API proxy options that have no effect', () => {
   assert.equal(loaded(argv).warnings.length, 3);
 });
 
-test('parses the IPAM options', () => {
+test('valid IPAM options are parsed into the router configuration', () => {
   const ipam = (...argv: string[]) => loaded(argv).config.ipam;
   assert.equal(ipam('--ipalloc-range='), null);
   assert.equal(ipam('--ipalloc-range=', '--ipalloc-init='), null);
@@ -410,7 +410,7 @@ test('--check-config reports all errors in one run', () => {
   assert.match(bad, /^--nope: unknown option; see 'weaver --help'\n--port: expected/);
 });
 
-test('selects the password from the source with the highest precedence', () => {
+test('when several sources supply a password, the router uses the one with the highest precedence', () => {
   const files = { '/p1': 'file1\n', '/p2': 'file2\r\n', [YAML]: 'password-file: /p2\n' };
   const env = { WEAVE_PASSWORD: 'env', WEAVE_PASSWORD_FILE: '/p1' };
   const found = (argv: string[], given: Given): string | null => {
@@ -445,7 +445,7 @@ test('selects the password from the source with the highest precedence', () => {
   assert.match(refused([], empty), /^--password-file: expected a password of 1 to/);
 });
 
-test('uses the exact password bytes, as Weave Net 2 does, and strips only trailing newlines from a file', () => {
+test('the password is used byte for byte, except that trailing newlines are stripped from a password file', () => {
   const keys = [' a ', 'schlüssel 密码 \u0301', 'two\n', 'x'.repeat(10_240)];
   for (const text of keys) {
     const env = { WEAVE_PASSWORD: text };

@@ -61,7 +61,7 @@ test('--save-config refuses to save a password or an invalid option', () => {
   assert.doesNotMatch(refused, /secret-of-ours/);
 });
 
-test('--check-config reports a config file setting that is overridden, and by what', () => {
+test('--check-config reports which source overrides a setting in the config file', () => {
   const check = (argv: readonly string[], env: Record<string, string> = {}): string => {
     const readFile = () => ({ ok: true, text: 'mtu: 1400\npeers: [a]\n', mode: 0o644 }) as const;
     const how = { readFile, hostName: 'host1', version: '3' };

@@ -20,7 +20,7 @@ test('derives the same peer name from the system ID as Weave Net 2', () => {
   assert.throws(() => derivePeerName(systemIdsOf('', '')), { code: 'system-id-missing' });
 });
 
-test('hosts that share hardware and have no machine ID get different peer names', () => {
+test('hosts with the same hardware ID and no machine ID get different peer names', () => {
   for (const machineId of ['', 'uninitialized\n']) {
     const names = ['k3d-a-server-0', 'k3d-a-agent-0'].map((hostName) =>
       formatPeerName(derivePeerName(systemIdsOf(machineId, 'uuid\n', hostName))),

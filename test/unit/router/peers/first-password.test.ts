@@ -11,7 +11,7 @@ import type { LoadedConfig } from '../../../../router/options/router-config.js';
 import { ensureNetworkPassword } from '../../../../router/peers/first-password.js';
 import { systemRandom } from '../../../../sys/random.js';
 
-test('generates a password into an empty password file, unless the host has peers or a member list', (t) => {
+test('an empty password file is filled with a generated password unless the host has peers or a member list', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-password-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [dbPrefix, passwordFile] = [join(folder, 'db-'), join(folder, 'password')];

@@ -127,7 +127,7 @@ test('rejects a token that has expired or was issued before a password rotation'
   assert.equal(members.list().length, 1);
 });
 
-test('rejects tokens that the host issued before it moved to another network', (t) => {
+test('a host rejects join tokens that it issued before moving to another network', (t) => {
   const { service, start, membersOf } = serve(t);
   const token = tokenOf(service);
   const text = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
@@ -135,7 +135,7 @@ test('rejects tokens that the host issued before it moved to another network', (
   assert.throws(() => startJoin(t, elsewhere, token).proceed(), /the token is no longer valid/);
 });
 
-test("a clone that joins with the issuer's peer name does not replace the issuer's key", (t) => {
+test("a clone that joins under the token issuer's peer name does not replace the issuer's key", (t) => {
   for (let i = 0; i < 10; i++) {
     const { service, members } = serve(t);
     startJoin(t, service, tokenOf(service), '192.0.2.9:1', ISSUER).proceed();
@@ -162,7 +162,7 @@ test('rejects a join without crashing if the token file is unreadable', (t) => {
   assert.throws(() => startJoin(t, service, token).proceed(), { code: 'join-refused' });
 });
 
-test('admits a full burst of hosts that join concurrently', (t) => {
+test('the join service admits as many concurrent hosts as its burst limit allows', (t) => {
   const { service } = serve(t);
   const token = tokenOf(service, ANY);
   const calls = Array.from({ length: ACCEPT_RATE_LIMIT_BURST }, (_, i) =>

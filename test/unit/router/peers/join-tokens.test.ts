@@ -25,7 +25,7 @@ test('an expired token stays invalid when the clock resets to 1970', () => {
   assert.equal(typeof tokens.find(id, issuedMs - 60_000, ''), 'object', 'the clock was corrected');
 });
 
-test('a token for two hosts admits exactly two, even across a restart', () => {
+test('a join token limited to two uses admits exactly two hosts, even across a restart', () => {
   const tokens = new JoinTokenRegistry([], systemRandom);
   const { id } = tokens.issue({ validMs: DAY_MS, uses: 2 }, 0, '');
   tokens.use(id);
@@ -42,7 +42,7 @@ test('a token becomes invalid after a host is removed or the password changes', 
   assert.equal(tokens.find(id, 0, 'second'), JoinRejectionCode.replaced);
 });
 
-test('evicts the token that expires first when the token limit is reached', () => {
+test('when too many join tokens exist, the one closest to expiry is discarded', () => {
   const tokens = new JoinTokenRegistry([], systemRandom);
   const first = tokens.issue(ANY, 0, '');
   const last = tokens.issue({ validMs: DAY_MS / 2, uses: null }, 0, '');

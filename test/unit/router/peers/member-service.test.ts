@@ -74,7 +74,7 @@ function service(
   return { made, calls };
 }
 
-test('a membership change waits for all reachable hosts and lists the unreachable ones', async () => {
+test('a membership change waits for confirmation from all reachable hosts and lists the unreachable ones', async () => {
   const { made, calls } = service();
   const reply = await made.change({ remove: [formatPeerName(ATTACKER)], back: [] });
   assert.deepEqual(reply, { members: 3, awaited: ['off'], addresses: 256, faults: [] });
@@ -86,7 +86,7 @@ test('does not count a host that has left permanently as a member', async () => 
   assert.equal((await made.change({ remove: [], back: [] })).members, 3);
 });
 
-test("retries releasing a removed host's addresses, and reports the reason if that times out", async () => {
+test("releasing a removed host's addresses is retried until it succeeds or times out with a reason", async () => {
   let refusals = 2;
   const release = async (): Promise<number> => {
     if (refusals-- > 0) throw new RequestError('refused', 'it is alive', 409);
@@ -108,7 +108,7 @@ test("retries releasing a removed host's addresses, and reports the reason if th
   );
 });
 
-test('the host that removed a member later releases any addresses that the member still owns', async () => {
+test('any addresses that a removed member still owns are released by the host that removed it', async () => {
   const released: string[] = [];
   const one = (name: PeerName, removedBy: PeerName | null) => ({
     name,
@@ -139,7 +139,7 @@ test('refuses to remove a host that is still a Kubernetes node', async () => {
   assert.deepEqual(calls, []);
 });
 
-test('a host cannot remove itself, and cannot remove others once it has been removed', async () => {
+test('a host cannot remove itself from the network, and a removed host cannot remove other hosts', async () => {
   const request = { remove: [formatPeerName(SELF)], back: [] };
   await assert.rejects(service().made.change(request), /can't remove itself/);
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });

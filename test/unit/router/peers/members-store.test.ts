@@ -42,7 +42,7 @@ function hostWith(t: TestContext, password: string) {
   return { folder, passwordFile, start, health };
 }
 
-test('keeps the host key across restarts and generates a new one after a reset', async (t) => {
+test('the host key persists across restarts and is regenerated only after a reset', async (t) => {
   const { folder, start } = hostWith(t, 'sesame');
   const store = start();
   const first = store.open(NAME)?.hostKey.publicKey;
@@ -61,7 +61,7 @@ test('the router starts even if the host key cannot be stored', (t) => {
   assert.ok(start().open(NAME));
 });
 
-test('updates the password file after a rotation and uses the new password on restart', async (t) => {
+test('a rotated password is saved to the password file and used after a restart', async (t) => {
   const { passwordFile, start } = hostWith(t, 'sesame');
   const store = start();
   const members = store.open(NAME);

@@ -24,7 +24,7 @@ const member = (name: number, changed: Partial<MemberSummary> = {}): MemberSumma
   ...changed,
 });
 
-test('lists members and removed hosts with their fingerprints and the host that admitted or removed them', () => {
+test("the member report shows each host's fingerprint and which host admitted or removed it", () => {
   const members = [
     member(5, { letInBy: own }),
     member(own),
@@ -55,7 +55,7 @@ test('lists members and removed hosts with their fingerprints and the host that 
   assert.equal(statusViewRenderers.get('members')?.(buildReport(sampleReportInput())), null);
 });
 
-test('a removed host shows a warning with rejoin instructions while it has no established connection', () => {
+test('a host that was removed from the network shows rejoin instructions while it has no connections', () => {
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   const pageOf = (...connections: ReturnType<typeof connection>[]): string =>
     renderStatus(buildReport(sampleReportInput({ mesh: mesh({ connections }) })));

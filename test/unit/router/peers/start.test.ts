@@ -48,7 +48,7 @@ test('a host with no stable identity gets a random, locally administered unicast
   }
 });
 
-test('resumes with the stored targets unless different peers are given', () => {
+test('a resumed router dials its saved peers unless different peers are given', () => {
   const stored = { given: ['a'], targets: ['a', 'b'] };
   assert.deepEqual(chooseInitialPeers({ given: ['a'], resume: false, stored }), ['a', 'b']);
   assert.deepEqual(chooseInitialPeers({ given: ['c'], resume: false, stored }), ['c']);

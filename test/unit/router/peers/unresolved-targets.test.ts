@@ -11,7 +11,7 @@ async function settle(): Promise<void> {
   for (let i = 0; i < 20; i++) await Promise.resolve();
 }
 
-test('retries unresolved targets with backoff and picks up DNS address changes', async (t) => {
+test('peer hostnames that fail to resolve are retried with backoff, and address changes are picked up', async (t) => {
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
   const known = new Map([['host1', '192.0.2.1']]);
@@ -69,7 +69,7 @@ test('retries unresolved targets with backoff and picks up DNS address changes',
   assert.equal(lookups, before);
 });
 
-test('a hanging DNS lookup does not delay other targets', async (t) => {
+test('a hanging DNS lookup for one peer does not delay dialling the others', async (t) => {
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
   const late: string[] = [];

@@ -47,7 +47,7 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
   return { machine, watch, poll };
 }
 
-test('detects a VM clone from the kernel log and does not count the later clock jumps again', () => {
+test('a VM clone is detected only once when both the kernel log and a clock jump indicate it', () => {
   const { machine, watch, poll } = watched({ log: true, hardware: true });
   machine.texts.push('eth0: link is up', NOTICE, 'eth0: link is down');
   assert.equal(poll(), 1);
@@ -74,7 +74,7 @@ test('detects a VM clone from a hardware clock jump when the hypervisor gives no
   watch.stop();
 });
 
-test('falls back to system clock jumps to detect a VM clone, ignoring small corrections', () => {
+test('a large system clock jump is treated as a VM clone when no other signal is available', () => {
   const { watch, poll } = watched({ log: false, hardware: false });
   for (let i = 0; i < 100; i++) assert.equal(poll({ wall: i % 2 === 0 ? 900 : -400 }), 0);
   assert.equal(poll({ wall: -HOUR }), 0);

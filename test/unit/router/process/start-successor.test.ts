@@ -10,7 +10,7 @@ import { waitFor } from '../../../support/wait.js';
 
 const DEADLINE_MS = 10_000;
 
-test("starts a newly installed version once, with the current router's arguments", async (t) => {
+test('the router starts a newly installed version only once and passes it the same arguments', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];
@@ -60,7 +60,7 @@ test("starts a newly installed version once, with the current router's arguments
   assert.equal(errors.length, 2, 'it was asked for twice, and may have missed what was new');
 });
 
-test('signals the new process to reload if settings change while it is starting', async (t) => {
+test('the old router tells its replacement to reload if settings change while the replacement is starting', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];

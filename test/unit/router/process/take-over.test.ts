@@ -66,7 +66,7 @@ async function running(
   return calls;
 }
 
-test('acquires the state lock immediately when no router is running, and then holds it exclusively', async (t) => {
+test('a router acquires the exclusive state lock immediately when no other router is running', async (t) => {
   const where = tempLocation(t);
   const first = new RouterHandover({ ...where, takeOver: true }, deps);
   await first.begin();
@@ -78,7 +78,7 @@ test('acquires the state lock immediately when no router is running, and then ho
   second.release();
 });
 
-test('requests a handover from the running router only after the new router has loaded', async (t) => {
+test('a new router requests a handover from the running router only after it has finished loading', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
   const next = new RouterHandover({ ...where, takeOver: true }, deps);
@@ -98,7 +98,7 @@ for (const [name, answers, isReplaced] of [
   ['one peer refuses', { '192.0.2.1:7783': 'accepted', '192.0.2.2:6783': 'refused' }, false],
   ['no peer responds', {}, false],
 ] as const) {
-  test(`takes over only if the new router can connect to the existing peers (${name})`, async (t) => {
+  test(`a new router takes over only if it can connect to the existing peers (${name})`, async (t) => {
     const where = tempLocation(t);
     const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
     let nowMs = 0;
@@ -157,7 +157,7 @@ test('refuses to take over from a router that uses a different state directory',
   next.release();
 });
 
-test('takes over despite unresponsive peers if the running router has only inbound connections', async (t) => {
+test('a takeover proceeds even if peers cannot be dialled when the running router has only inbound connections', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
   const next = new RouterHandover({ ...where, takeOver: true }, deps);

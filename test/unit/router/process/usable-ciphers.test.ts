@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
 import { filterSupportedCiphers } from '../../../../router/process/usable-ciphers.js';
 
-test('drops AEGIS when it is unavailable, and fails if no other cipher is configured', () => {
+test('an unavailable AEGIS cipher is skipped, or causes an error if it is the only configured cipher', () => {
   assert.deepEqual(filterSupportedCiphers(CIPHERS, true), CIPHERS);
   assert.deepEqual(filterSupportedCiphers(CIPHERS, false), ['aes-256-gcm', 'nacl']);
   assert.throws(() => filterSupportedCiphers(['aegis-256'], false), /add aes-256-gcm to --cipher/);

@@ -54,7 +54,7 @@ function readiness(scenario: Scenario): {
 const isReady = async (scenario: Scenario): Promise<boolean> =>
   (await readiness(scenario).subject.ready()).ok;
 
-test('a router with peers is ready only if a connection is established', async () => {
+test('a router with configured peers is ready only once it has an established connection', async () => {
   const peers = [SELF, OTHER];
   assert.equal(await isReady({ peers, states: ['established'] }), true);
   assert.equal(await isReady({ peers, states: ['pending'] }), false);
@@ -94,7 +94,7 @@ test('a router with no reachable peers is ready if a probe frame passes through 
   assert.equal(probes(), 2);
 });
 
-test('the router is not ready if peers reject its password or have removed it', async () => {
+test('the router is not ready if its peers reject its password or have removed it from the network', async () => {
   for (const error of ['wrong-password', 'password-only-theirs', 'password-only-ours']) {
     const { ok, text } = await readiness({ states: ['retrying'], error }).subject.ready();
     assert.deepEqual(

@@ -79,7 +79,7 @@ test('warns about a duplicate MAC address and names both hosts', () => {
   );
 });
 
-test('lists relayed peers and their relays after the direct connections', () => {
+test('the connection status lists direct connections first, then relayed peers with their relays', () => {
   const far = Array.from({ length: 25 }, (_, i) => (HOST1_PEER + 100 + i) as PeerName);
   const unicast = [
     { dest: HOST2_PEER, via: HOST2_PEER },
@@ -145,7 +145,7 @@ test('the report has the same keys as Weave Net 2, in the same order', () => {
   }
 });
 
-test('the JSON report keeps 64-bit integers exact and encodes empty lists as null, except TrustedSubnets', () => {
+test('the JSON report encodes 64-bit integers exactly and empty lists other than TrustedSubnets as null', () => {
   const text = stringifyReportJson(
     buildReport(sampleReportInput({ mesh: mesh({ targets: [] }) })),
     4,
@@ -162,7 +162,7 @@ test('the JSON report keeps 64-bit integers exact and encodes empty lists as nul
   );
 });
 
-test('reproduces recorded Weave Net 2 reports byte for byte', () => {
+test('the report matches output captured from Weave Net 2 byte for byte', () => {
   const { cases } = loadVectors<{ cases: { title: string; report: string }[] }>(
     'status-pages.json',
   );
@@ -181,7 +181,7 @@ test('reproduces recorded Weave Net 2 reports byte for byte', () => {
   }
 });
 
-test('exports the Weave Net 2 router metrics alongside the new ones', async () => {
+test('the router metrics include all those that Weave Net 2 exported', async () => {
   const failed = connection({ state: 'failed', overlay: null, attributes: {}, peer: null });
   const text = await renderSampleMetrics({ mesh: mesh({ connections: [connection({}), failed] }) });
   for (const expected of [

@@ -34,7 +34,7 @@ const normal = (page: string): string =>
     .replaceAll(/retry: \d{4}-.*/g, 'retry: TIME ');
 
 for (const { title, report, pages } of cases) {
-  test(`status output matches the Weave Net 2 recording: ${title}`, () => {
+  test(`status output matches output captured from Weave Net 2: ${title}`, () => {
     const data = JSON.parse(report) as RouterStatusReport;
     for (const [path, expected] of Object.entries(pages)) {
       const render = path === '/status' ? renderStatus : statusViewRenderers.get(path.slice(8));
@@ -60,7 +60,7 @@ for (const { title, report, pages } of cases) {
   });
 }
 
-test('formats the version check, proxy and plugin status, which the recordings do not cover', () => {
+test('weave status formats its version check, proxy and plugin sections', () => {
   const report = emptyReport();
   const check = { ...report.VersionCheck, Enabled: true, NextCheckAt: '2022-04-06T12:30:00.5Z' };
   const page = (changed: Partial<RouterStatusReport>): string =>

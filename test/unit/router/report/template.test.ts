@@ -71,7 +71,7 @@ test('limits the output size of a report template', () => {
   );
 });
 
-test('an arbitrary template either runs or fails with a RequestError', () => {
+test('any report template either renders or fails with a RequestError', () => {
   const piece = fc.constantFrom(
     ...['{{', '}}', '.Router', '.', ' ', 'range', 'end', 'json', 'len', '"a"', '{{end}}', '\n'],
     ...['{{range .Router.Peers}}', '{{.Name}}', '.__proto__', '.constructor'],

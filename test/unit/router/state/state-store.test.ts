@@ -72,7 +72,7 @@ test('drops invalid peer names and addresses from the state file with a warning'
   assert.match(JSON.stringify(warnings), /host1.*host2.*nowhere/);
 });
 
-test('logs a corrupt state file and keeps it under a different name', async (t) => {
+test('a corrupt state file is logged and renamed to a backup', async (t) => {
   const store = makeStore(t);
   store.update({ targets: ['192.0.2.1'] });
   await store.flush();

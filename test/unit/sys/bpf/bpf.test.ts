@@ -183,7 +183,7 @@ test('an eBPF program can be attached to an interface, inspected, replaced and d
   });
 });
 
-test('attaching an eBPF program replaces a tc filter left by an earlier version', (t) => {
+test('attaching an eBPF program replaces a tc filter left by an older Weave Net release', (t) => {
   if (!requireBpf(t)) return;
   const netns = addNetns(t, 'tc');
   const { program } = countingProgram(t);

@@ -62,7 +62,7 @@ function reference(sealed: Uint8Array, library: string): Uint8Array {
   return Buffer.concat([cipher.update(sealed.subarray(8, 8 + textBytes)), cipher.final()]);
 }
 
-test('the OpenSSL library inside Node can be called directly', () => {
+test('the OpenSSL library bundled with Node can be called directly through FFI', () => {
   assert.match(loadOpensslGcmBackend()?.library ?? '', /^OpenSSL 3/);
   assert.notEqual(loadAead().library, 'node:crypto');
 });

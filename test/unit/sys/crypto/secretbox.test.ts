@@ -18,7 +18,7 @@ async function available(): Promise<Secretbox[]> {
   return all.filter((box) => box !== null);
 }
 
-test('every secretbox library matches the reference output and opens it again', async () => {
+test('every secretbox library produces the reference ciphertext and can decrypt it', async () => {
   const boxes = await available();
   fc.assert(
     fc.property(

@@ -156,7 +156,7 @@ test('a TAP device queues a burst of frames without loss', (t) => {
   assert.equal(read, burst);
 });
 
-test('a single-queue TAP device is replaced by a multi-queue one, which can also be opened with one queue', (t) => {
+test('a single-queue TAP device is replaced with a multi-queue device when several queues are requested', (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const netns = addNetns(t, 'queues');
   const leave = (options: Partial<TapOptions>): string => {

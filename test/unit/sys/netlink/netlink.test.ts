@@ -33,7 +33,7 @@ test('an interrupted netlink dump is retried until it is consistent', () => {
   assert.equal(readings.length, 1);
 });
 
-test('a netlink dump that is always interrupted returns the last result after limited retries', () => {
+test('a netlink dump that keeps being interrupted returns its last result after a limited number of retries', () => {
   let readings = 0;
   const last = readConsistentDump(() => [
     message(RTM_NEWLINK, `${++readings}`, NLM_F_DUMP_INTR),

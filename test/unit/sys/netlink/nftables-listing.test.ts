@@ -32,7 +32,7 @@ table ip t {
 table inet t { chain input { }; }
 `;
 
-test('chains are listed with their hooks, and the table fingerprint changes only with the configuration', async (t) => {
+test("an nftables table's fingerprint changes only when its configuration changes", async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');

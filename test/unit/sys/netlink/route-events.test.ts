@@ -12,7 +12,7 @@ import { requireNetns } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
 import { addNetns } from '../netns-lab.js';
 
-test('address, route and link changes are reported, but bridge port changes are ignored', async (t) => {
+test('the netlink monitor reports address, route and link changes but ignores bridge port changes', async (t) => {
   if (!requireNetns(t)) return;
   const netns = addNetns(t, 'ev');
   // Give the bridge a fixed MAC address. Otherwise it would inherit the lowest one of its ports,

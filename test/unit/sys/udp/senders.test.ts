@@ -15,7 +15,7 @@ const senderIp = (number: number, isIpv6: boolean): Ip =>
     }),
   );
 
-test('the sender cache returns the correct address even when flooded with new senders', () => {
+test('the UDP sender address cache stays correct during a flood of new senders', () => {
   const [senders, memory] = [new SenderAddressCache(), new Memory(SOCKADDR_BYTES)];
   const find = (ip: Ip, port: number): SocketAddress => {
     memory.setSocketAddress(0, SocketAddress.of({ ip, port }));

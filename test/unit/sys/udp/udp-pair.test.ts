@@ -104,7 +104,7 @@ for (const family of FAMILIES) {
   }
 }
 
-test('an empty UDP datagram is delivered like any other', async (t) => {
+test('an empty UDP datagram is delivered to the receiver', async (t) => {
   const pair = UdpSocketPair.open({ port: 0 });
   const socket = createSocket('udp4');
   t.after(() => [pair, socket].map((each) => each.close()));
@@ -141,7 +141,7 @@ for (const grouping of [true, false]) {
 }
 
 for (const family of FAMILIES) {
-  test(`datagrams from all senders arrive on the first socket of the pair (IPv${family})`, async (t) => {
+  test(`datagrams from all senders arrive on the first of two sockets that share a port (IPv${family})`, async (t) => {
     if (!requireIpv6(t, family)) return;
     const pair = open(family);
     t.after(() => pair.close());
@@ -346,7 +346,7 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
   );
 });
 
-test('GSO is disabled for one minute only for a destination where it keeps failing', (t) => {
+test('UDP GSO is disabled for one minute for a destination where it keeps failing, but not for others', (t) => {
   const SO_NO_CHECK = 11;
   const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
   t.after(() => [a, b].map((pair) => pair.close()));

@@ -64,7 +64,7 @@ function rig() {
   return { state, clock, probes, warnings, late };
 }
 
-test('an unanswered ARP probe means the address is free, and the next candidates are probed in parallel', async () => {
+test('an address is considered free if its ARP probe is unanswered, and further candidates are probed in parallel', async () => {
   const { state, clock, probes } = rig();
   const third = nextIp(FIRST, 2);
   state.used.add(third);
@@ -81,7 +81,7 @@ test('an unanswered ARP probe means the address is free, and the next candidates
   assert.equal(await probes.findOwner(third), null);
 });
 
-test('a burst of allocations probes each address only once, with limited lookahead', async () => {
+test('a burst of allocations sends ARP probes for each address once and for only a few spare addresses', async () => {
   const { state, probes } = rig();
   for (let count = 0; count < 200; count++) {
     const address = nextIp(FIRST, count);
@@ -91,7 +91,7 @@ test('a burst of allocations probes each address only once, with limited lookahe
   assert.ok(state.asked.length < 400);
 });
 
-test('only a late ARP reply for a probed address triggers the late-reply callback', async () => {
+test('an ARP reply that arrives after the timeout is reported only if its address was probed', async () => {
   const { state, probes, late } = rig();
   const lateReplies: ArpReply[] = [];
   probes.onLateReply = (answer) => lateReplies.push(answer);

@@ -62,7 +62,7 @@ async function claimed(
   return claims.slice(1).map(({ ident, cidr }) => `${ident} ${formatCidr(toCidr(cidr))}`);
 }
 
-test('addresses that a pod assigned to itself are not claimed at startup', async () => {
+test('addresses that a pod assigned to itself are not reserved in IPAM at startup', async () => {
   const taken = Array.from({ length: 5000 }, (_, i) => `10.33.${i >> 8}.${i & 255}/12`);
   const greedy = ['cni-1', 'vethwepl1', ['10.32.0.7/12', '10.32.0.8/12', ...taken]] as const;
   const pods = { vethwepl1: ['10.32.0.7'] };
@@ -72,7 +72,7 @@ test('addresses that a pod assigned to itself are not claimed at startup', async
   assert.deepEqual(await claimed(host([greedy], pods), new Map()), ['cni-1 10.32.0.7/12']);
 });
 
-test('an address leased to a container engine is not tied to its container, even if IPAM state is lost', async () => {
+test("an address allocated through Docker's IPAM driver is not reassigned to the container ID when state is rebuilt", async () => {
   const found = host([['c1', 'vethwepg1', ['10.32.0.7/12']]]);
   const { claims } = await findExistingAllocations(
     found,
@@ -94,7 +94,7 @@ test('an address leased to a container engine is not tied to its container, even
   );
 });
 
-test('the number of self-assigned addresses claimed for a non-pod workload is limited', async () => {
+test('IPAM reserves only a limited number of addresses that a non-pod workload assigned to itself', async () => {
   const many = Array.from({ length: 5000 }, (_, i) => `10.33.${i >> 8}.${i & 255}/12`);
   const filed = filedAs({ '10.32.0.9': 'c1' });
   const found = await claimed(host([['c1', 'vethwepl1', [...many, '10.32.0.9/12']]]), filed);
@@ -102,7 +102,7 @@ test('the number of self-assigned addresses claimed for a non-pod workload is li
   assert.equal(found.at(-1), 'c1 10.32.0.9/12');
 });
 
-test('an address that a workload copied from another workload stays with its owner', async () => {
+test('an address stays allocated to its original workload when another workload configures the same address', async () => {
   const workloads: Workload[] = [
     ['c1', 'vethwepl1', ['10.32.0.7/12']],
     ['c2', 'vethwepl2', ['10.32.0.8/12', '10.32.0.7/12']],
@@ -124,7 +124,7 @@ test('an address that a workload copied from another workload stays with its own
   );
 });
 
-test('a derived IPv6 address is claimed once, as its IPv4 address', async () => {
+test('an IPv4 address and its derived IPv6 address are reserved in IPAM as one IPv4 address', async () => {
   const both = ['10.32.0.7/12', 'fd00:1:2::a20:7/108'];
   const workloads: Workload[] = [
     ['c1', 'vethwepl1', [...both, '2001:db8::a20:9/64']],

@@ -121,7 +121,7 @@ test('IPAM changes are appended to the journal and replayed on top of the snapsh
   assert.deepEqual(rig.lines, []);
 });
 
-test('an IPAM journal truncated at any byte loads as the last fully written state', async (t) => {
+test('an IPAM journal truncated at any byte is loaded up to its last complete entry', async (t) => {
   const rig = new Rig(t);
   const states: string[] = [];
   const ends: number[] = [];
@@ -138,7 +138,7 @@ test('an IPAM journal truncated at any byte loads as the last fully written stat
   }
 });
 
-test('a corrupted IPAM journal loads as an earlier valid state, and a copy is kept', async (t) => {
+test('a corrupt IPAM journal is backed up and loaded up to its last valid state', async (t) => {
   const rig = new Rig(t);
   const states: string[] = [];
   for (let n = 0; n < 6; n++) {
@@ -225,7 +225,7 @@ test('every change is saved as a snapshot if the IPAM journal cannot be opened',
   assert.equal(serialise(rig.open().load()), serialise(rig.state()));
 });
 
-test('moving IPAM state aside folds the journal into a single backup file', async (t) => {
+test('backing up the IPAM state merges the snapshot and the journal into a single file', async (t) => {
   const rig = new Rig(t);
   await rig.hold('a', 0x0a000001);
   await rig.hold('b', 0x0a000002);

@@ -102,7 +102,7 @@ test('renumbering attaches the new address and moves DNS names before detaching 
   assert.deepEqual(said, ['blue: 10.32.0.5 -> 10.40.0.3']);
 });
 
-test('a container is renumbered with its original attach options, or through its container engine', async () => {
+test('a container is renumbered either with its original attach options or through its container engine', async () => {
   const attached = await replace({ ident: CONTAINER, attachment: {} });
   assert.equal(attached.done[1], 'attach blue net:10.32.0.0/12 nameless');
   assert.deepEqual(attached.said, ['web: 10.32.0.5 -> 10.40.0.3']);
@@ -130,14 +130,14 @@ test('a pod is disconnected only if its address is confirmed to be in use elsewh
   assert.match(said.join(), /^pod 0123456789ab: 10\.32\.0\.5 -> none/);
 });
 
-test('a conflicting address is detached and reported even if no replacement is available', async () => {
+test('a conflicting address is detached and reported even if no replacement address is available', async () => {
   const { done, said } = await replace({ ident: 'blue', attachment: {}, fails: true });
   assert.equal(done.at(-1), 'detach blue 10.32.0.5/12');
   assert.match(said.join(), /^blue: 10\.32\.0\.5 -> none/);
   assert.deepEqual(await replace({ ident: 'elsewhere' }), { done: [], said: [] });
 });
 
-test('when no address is free, only the first renumbered workload waits the full 30 seconds', async (t) => {
+test('when no address is free, renumbering waits 30 seconds for the first workload but not for the rest', async (t) => {
   const limits: number[] = [];
   t.mock.method(AbortSignal, 'timeout', (limitMs: number) => {
     limits.push(limitMs);

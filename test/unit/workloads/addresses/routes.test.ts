@@ -63,7 +63,7 @@ test('the IPAM API allocates, claims, looks up, lists and frees addresses', asyn
   assert.deepEqual(await ask('GET', '/ring'), [200, '']);
 });
 
-test('the IPAM API returns the exact error messages that existing clients match on', async () => {
+test('the IPAM API returns the exact error messages that existing clients depend on', async () => {
   const { ipam, ask } = api();
   assert.deepEqual(await ask('DELETE', '/ip/c9'), [400, 'Delete: no addresses for c9\n']);
   assert.deepEqual(await ask('DELETE', '/ip/c9/10.32.0.7'), [
@@ -83,7 +83,7 @@ test('the IPAM API returns the exact error messages that existing clients match 
   }
 });
 
-test('DELETE /peer takes over the ranges of another peer or gives up the local ones', async () => {
+test("DELETE /peer takes over another peer's address ranges or gives away the local peer's ranges", async () => {
   const { control, ipam, ask } = api();
   assert.deepEqual(await ask('DELETE', '/peer/host9'), [200, '262144 IPs taken over from host9\n']);
   assert.deepEqual(await ask('DELETE', '/peer/nobody?force=true'), [
@@ -147,7 +147,7 @@ test('invalid IPAM API requests get a 4xx response and change nothing', async ()
   assert.equal(rejected, cases.length);
 });
 
-test('pending IPAM requests are limited, and a client that disconnects frees its slot', async (t) => {
+test('the limit on pending IPAM requests does not count clients that have disconnected', async (t) => {
   const control = new FakeRouter();
   const ipam = new FakeIpam();
   control.ipam = ipam;

@@ -99,7 +99,7 @@ test('addresses attached without DNS get no automatic name', async () => {
   assert.deepEqual(live(), named, 'by hand, and for another network');
 });
 
-test('a renamed container loses its old DNS name unless it is also an alias or the hostname', async () => {
+test('a renamed container loses its old DNS name unless that name is also its alias or hostname', async () => {
   const { engine, workloads, live, names } = rig();
   const cidrs = ['10.1.0.1/24'];
   const rename = async (before: string, name: string, given: string[], hostname?: string) => {

@@ -30,7 +30,7 @@ function rig(first: readonly string[] | null) {
   };
 }
 
-test('subscribers are notified once when bridge ports change, and again if they failed', async () => {
+test('subscribers are notified of a bridge port change once, with a retry if their handler fails', async () => {
   const { state, workloads } = rig(['a']);
   const calls: string[] = [];
   let fails = true;
@@ -52,7 +52,7 @@ test('subscribers are notified once when bridge ports change, and again if they 
   assert.deepEqual(calls, ['changed', 'changed']);
 });
 
-test('all subscribers are notified of a container listing, even if one of them throws', async () => {
+test('every subscriber receives the container list, even if one subscriber throws', async () => {
   const { workloads } = rig([]);
   let notified = 0;
   const handleContainersListed = async (): Promise<void> => {
@@ -64,7 +64,7 @@ test('all subscribers are notified of a container listing, even if one of them t
   assert.equal(notified, 2);
 });
 
-test('a workload whose port disappears loses its DNS names, pending requests and addresses', async () => {
+test('a workload whose bridge port disappears loses its DNS names, pending requests and addresses', async () => {
   const { state, workloads } = rig(['a']);
   const calls: string[] = [];
   workloads.use({

@@ -65,7 +65,7 @@ function rig(t: TestContext) {
   return { folder, path: join(folder, 'db-workloads.json'), errors, open, write };
 }
 
-test('many workload changes are batched into one write that preserves the other sections', async (t) => {
+test('many workload changes are saved in one write that preserves the rest of the state file', async (t) => {
   const { path, open, write } = rig(t);
   await write();
   assert.equal(statSync(path).mode & 0o777, 0o600);
@@ -86,7 +86,7 @@ test('many workload changes are batched into one write that preserves the other 
   assert.deepEqual([names, workloads], [[], [ENTRY]]);
 });
 
-test('a closed workload store cannot overwrite the state of the next router', async (t) => {
+test('a closed workload store cannot overwrite state saved by the router that replaced it', async (t) => {
   const { open, write } = rig(t);
   const former = open();
   await write(former);
@@ -134,7 +134,7 @@ test('repeated failures to write the workload state file are logged only once', 
   assert.equal(errors.length, 1);
 });
 
-test('the stored state of a feature survives a run in which the feature is disabled', async (t) => {
+test("a feature's saved state is preserved while the router runs with that feature disabled", async (t) => {
   const { open, write } = rig(t);
   const enabled = open();
   assert.deepEqual(enabled.section(LEASE_SECTION).loaded.lent, []);

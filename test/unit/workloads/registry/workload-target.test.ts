@@ -85,7 +85,7 @@ test('a workload gets the same identifier regardless of how the target is specif
   }
 });
 
-test('a failed target lookup leaks no namespace handle', async () => {
+test('a failed lookup of an attach target leaks no network namespace handle', async () => {
   const expected: Record<string, string> = {
     '': 'target-invalid',
     'a/b': 'target-invalid',

@@ -21,7 +21,7 @@ const OPTIONS = '3501013d07015254000000013902024037070103060c0f1c2a3c0c756468637
 const NAME = '0c0477656231ff';
 const DISCOVER = Buffer.from(HEAD + IP + UDP + BOOTP + OPTIONS + NAME, 'hex');
 
-test('a DHCPDISCOVER is parsed, and the offer includes netmask, gateway, DNS server and MTU', () => {
+test('the offer for a DHCPDISCOVER includes the netmask, gateway, DNS server and MTU', () => {
   const question = parseDhcp(DISCOVER);
   assert.deepEqual(
     { ...question, client: Buffer.from(question.client).toString('hex') },

@@ -63,7 +63,7 @@ test('the host that holds the DHCP lease replies immediately, wherever the VM is
   }
 });
 
-test('without a lease, the local host of the VM allocates an address after a delay unless another server is chosen', () => {
+test('a VM without a lease gets an address from its own host after a delay, unless it selects another DHCP server', () => {
   assert.deepEqual(ask({ wanted: A }), [`later: obtain ${A}`]);
   assert.deepEqual(ask({}, { isBeside: false }), []);
   assert.deepEqual(ask({}, {}, request({ wanted: A, server: OTHER })), []);
@@ -71,14 +71,14 @@ test('without a lease, the local host of the VM allocates an address after a del
   assert.deepEqual(ask(request({ wanted: A })), [`later: obtain ${A}`]);
 });
 
-test('a DHCP request for a wrong address gets a NAK only from the selected server or the local lease holder', () => {
+test('a DHCP request for a wrong address gets a NAK only from the selected server or a local host holding the lease', () => {
   const after = request({ wanted: B });
   assert.deepEqual(ask(after, { held: [A] }), ['at once: answer none']);
   assert.deepEqual(ask(after, { held: [A], isBeside: false }), []);
   assert.deepEqual(ask(request({ wanted: B, server: OWN })), ['at once: answer none']);
 });
 
-test('a DHCP lease that lost an address conflict is refused at the next renewal', () => {
+test('a DHCP lease is not renewed if its address was given up because of a conflict', () => {
   const taken = { held: [A], lost: [A] };
   assert.deepEqual(ask(request({ current: A }), taken), ['at once: answer none']);
   assert.deepEqual(ask({ wanted: A }, taken), [`later: obtain ${A}`]);

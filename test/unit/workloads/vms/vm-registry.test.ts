@@ -61,7 +61,7 @@ test('the address of a VM stays reserved until the VM has been gone for 30 days'
   assert.equal(fixture.held.size, 0);
 });
 
-test('an allocated address seen on a VM or LAN port is reported as a conflict', () => {
+test('a conflict is reported when a VM or LAN device uses an address allocated to another workload', () => {
   const fixture = new Fixture();
   fixture.held.set('10.32.0.7', 'some container');
   assert.deepEqual(fixture.look(0, ['tap1', '10.32.0.7']), ['contest']);

@@ -126,7 +126,7 @@ test('a segment with a bad checksum is passed through unchanged and not coalesce
   assert.deepEqual(join(badIp).writes, [1, 1]);
 });
 
-test('does not coalesce UDP datagrams that are empty, lack a checksum or grow in size', () => {
+test('UDP datagrams are not coalesced if they are empty, have no checksum or are larger than the previous one', () => {
   const udp = { udp: true };
   assert.deepEqual(join(flow([700, 701, 701, 699, 699], udp)).writes, [1, 3, 1]);
   assert.deepEqual(join(flow([5, 0, 5, 5], udp)).writes, [1, 1, 2]);

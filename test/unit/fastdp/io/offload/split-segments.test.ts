@@ -142,12 +142,12 @@ test('completes a partial checksum and writes a zero UDP checksum as 0xffff', ()
   assert.deepEqual([...(frames[0] as Uint8Array).subarray(20, 22)], [0xff, 0xff]);
 });
 
-test('a frame without offload flags passes through the splitter unchanged', () => {
+test('GSO segmentation leaves a frame without offload flags unchanged', () => {
   const frame = Uint8Array.from({ length: 60 }, (_, i) => i);
   assert.deepEqual(split(withHeader(plain, frame)), { count: 1, frames: [frame] });
 });
 
-test('segmentation stops when the callback returns false', () => {
+test('GSO segmentation stops when the per-segment callback returns false', () => {
   const built = buildIpFrame({ payload: new Uint8Array(5000) });
   const vnet = { flags: 1, gsoType: 1, gsoSize: 1000, start: built.transportAt, offset: 16 };
   assert.deepEqual(split(withHeader(vnet, built.bytes), 2).frames.length, 2);

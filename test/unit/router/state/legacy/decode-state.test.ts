@@ -66,7 +66,7 @@ test('reads BoltDB branch pages and overflow pages, and skips nested buckets', (
   assert.equal(readBoltBucket(legacyDatabase('wide'), 'other').size, 0);
 });
 
-test('tolerates one corrupt BoltDB meta record but fails if both are corrupt', () => {
+test('a BoltDB file can be read with one corrupt meta page but not with two', () => {
   for (const at of META_AT) {
     const file = legacyDatabase('small');
     file.fill(0xff, at, at + 64);

@@ -80,7 +80,7 @@ for (const suffix of ['data.db', '-netdata.db']) {
   });
 }
 
-test('repeats a database import that was interrupted', async (t) => {
+test('an interrupted Weave Net 2 database import is repeated at the next start', async (t) => {
   const rig = new Rig(t);
   writeFileSync(`${rig.prefix}data.db`, legacyDatabase('small'));
   await rig.import();
