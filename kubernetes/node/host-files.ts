@@ -364,7 +364,7 @@ export class NodeFileManager {
     });
   }
 
-  /** Deletes the bridge and all pod interfaces. */
+  /** Deletes the bridge and all `vethwe*` interfaces, including the TAP and VXLAN devices. */
   removeInterfaces(): void {
     withRoutes((netlink) => {
       const next = () =>

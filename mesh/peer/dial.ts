@@ -162,7 +162,8 @@ export interface DialTargetStatus {
    */
   readonly tryAtMs: number | null;
   /**
-   * Why the last attempt or session failed, or null before the first attempt and while connected.
+   * The last recorded failure of an attempt or session, or null if there is none or while
+   * connected.
    */
   readonly lastError: DialError | null;
 }

@@ -75,8 +75,8 @@ export class AllowRuleEnforcer {
   #rules: readonly AllowRule[];
   /**
    * The services that provide the names and addresses of this host and its workloads. Null while
-   * the router is starting. Rules cannot be matched to workloads during that time, so all bridge
-   * ports stay blocked.
+   * the router is starting. Tables that are compiled during that time block new connections to all
+   * local workloads and VMs.
    */
   #identities: LocalIdentitySources | null = null;
   #lastPorts: readonly BridgePort[] = [];
