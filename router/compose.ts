@@ -18,98 +18,41 @@
  */
 import { resolve } from 'node:path';
 import type { RouterFeature } from '../api/feature.js';
-import { type CniFeature, createCni } from '../cni/index.js';
+import { createCni } from '../cni/index.js';
 import { cniStoreSection } from '../cni/state.js';
 import { type Cidr, FAMILIES } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
-import {
-  createDashboard,
-  type Dashboard,
-  type RttMeasurementExchange,
-  subscribeToPeerRtts,
-} from '../dashboard/index.js';
+import { createDashboard, subscribeToPeerRtts } from '../dashboard/index.js';
 import {
   createDockerFeature,
-  type DockerFeature,
   type ManagedPluginSocket,
   openManagedPluginSocket,
   preloadDockerModules,
 } from '../docker/index.js';
 import { dockerStateSection } from '../docker/state.js';
 import type { HostFeature } from '../host/index.js';
-import { createLanGateway, type LanGateway } from '../host/lan-gateway/index.js';
+import { createLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
-import { createMulticast, type Multicast } from '../multicast/index.js';
-import { type AllowRules, createAllowRules } from '../policy/allow/index.js';
-import { createNetworkPolicies, type NetworkPolicies } from '../policy/network-policy/index.js';
+import { createMulticast } from '../multicast/index.js';
+import { createAllowRules } from '../policy/allow/index.js';
+import { createNetworkPolicies } from '../policy/network-policy/index.js';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,
   startWorkloads,
-  type WorkloadsFeature,
 } from '../workloads/index.js';
-import { type DataPlaneFeature, startDataPlane } from './data-plane/index.js';
-import { type Api, createApi } from './http/index.js';
+import { startDataPlane } from './data-plane/index.js';
+import { createApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
 import { lockAndLoadState } from './open-state.js';
-import {
-  createPeerApi,
-  createPeers,
-  type Membership,
-  type PeerApi,
-  type Peers,
-  startMembership,
-} from './peers/index.js';
+import { createPeerApi, createPeers, startMembership } from './peers/index.js';
 import { createRouterHandover } from './process/create-take-over.js';
 import { createLifecycleRoutes } from './process/routes.js';
 import { ServiceManager } from './process/service-manager.js';
 import type { RouterHandover } from './process/take-over.js';
 import { type Reporting, startReporting } from './report/index.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
-
-/**
- * The components of a running router that are needed after startup, to handle signals and
- * configuration reloads.
- */
-export interface RunningComponents {
-  readonly service: ServiceManager;
-  readonly peering: Peers['peering'];
-  readonly flows: DataPlaneFeature['flows'];
-}
-
-/**
- * The components that exist once the router has started forwarding frames (step 2 in the file
- * header). Each later startup step extends this interface with the components that it creates.
- */
-interface ForwardingParts {
-  readonly found: HostFeature;
-  readonly rules: AllowRules;
-  readonly dataPlane: DataPlaneFeature;
-  /**
-   * Whether the nftables rules of the previous router process are still installed. If they are,
-   * installing the new rules can wait until traffic is flowing again.
-   */
-  readonly hasOldRules: boolean;
-}
-
-interface MeshParts extends ForwardingParts {
-  readonly peers: Peers;
-  readonly multicast: Multicast;
-  readonly roundTrips: RttMeasurementExchange;
-  readonly lans: LanGateway;
-  readonly workloads: WorkloadsFeature;
-  readonly membership: Membership | null;
-}
-
-interface Parts extends MeshParts {
-  readonly policies: NetworkPolicies | null;
-  readonly cni: CniFeature;
-  readonly docker: DockerFeature | null;
-  readonly api: Api;
-  readonly reporting: Reporting;
-  readonly dashboard: Dashboard;
-  readonly peerApi: PeerApi;
-}
+import type { AllParts, ForwardingParts, MeshParts, RunningComponents } from './started-parts.js';
 
 export class RouterInstance {
   /**
@@ -268,7 +211,10 @@ export class RouterInstance {
     peering.watchNetwork();
   }
 
-  async #startServices(parts: MeshParts, pluginSocket: ManagedPluginSocket | null): Promise<Parts> {
+  async #startServices(
+    parts: MeshParts,
+    pluginSocket: ManagedPluginSocket | null,
+  ): Promise<AllParts> {
     const { config, env, store, version } = this.context;
     const { processEnv, kubernetes } = this.#deps;
     const { found, dataPlane, peers, roundTrips, workloads } = parts;
@@ -318,7 +264,7 @@ export class RouterInstance {
     return { ...parts, policies, cni, docker, api, reporting, dashboard, peerApi };
   }
 
-  async #startApi(parts: Parts): Promise<void> {
+  async #startApi(parts: AllParts): Promise<void> {
     const { found, dataPlane, peers, multicast, workloads, cni, api } = parts;
     await cni.start({
       expose: (addresses, options) => workloads.attachments.expose(addresses, options),
@@ -340,7 +286,7 @@ export class RouterInstance {
     this.#isReady = true;
   }
 
-  async #startBackgroundWork(parts: Parts, previousRange: Cidr | null): Promise<void> {
+  async #startBackgroundWork(parts: AllParts, previousRange: Cidr | null): Promise<void> {
     const { dashboard, workloads, docker, cni, rules } = parts;
     dashboard.start();
     await workloads.serve(previousRange);
@@ -348,7 +294,7 @@ export class RouterInstance {
     workloads.finishStart({ docker, cni, rules });
   }
 
-  #notifyServiceManager({ found, dataPlane }: Parts): ServiceManager {
+  #notifyServiceManager({ found, dataPlane }: AllParts): ServiceManager {
     const { env, shutdown } = this.context;
     const { processEnv } = this.#deps;
     const service = new ServiceManager(
@@ -360,7 +306,7 @@ export class RouterInstance {
     return service;
   }
 
-  #startKubernetesNode(parts: Parts): void {
+  #startKubernetesNode(parts: AllParts): void {
     const { kubernetes } = this.#deps;
     if (kubernetes === null) return;
     const { found, workloads, membership, cni, reporting, peerApi } = parts;
@@ -377,7 +323,7 @@ export class RouterInstance {
   }
 
   /** Implements `weave stop`: asks the process to shut down. */
-  #requestStop({ workloads }: Parts): void {
+  #requestStop({ workloads }: AllParts): void {
     workloads.names?.forgetHosts();
     this.#deps.onEnd(null);
   }
@@ -387,7 +333,7 @@ export class RouterInstance {
    * workloads' interfaces. Returns the path prefix of the state files, which are deleted later,
    * when the router stops.
    */
-  async #reset(parts: Parts): Promise<string> {
+  async #reset(parts: AllParts): Promise<string> {
     const { found, rules, dataPlane, peers, lans, workloads, policies, docker } = parts;
     workloads.stopExposing();
     this.#isReady = false;

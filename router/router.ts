@@ -7,13 +7,14 @@ import { errorText } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { ShutdownCoordinator } from '../core/shutdown.js';
 import type { PeerNameOwner } from '../mesh/peer/duplicate-peer-name.js';
-import { RouterInstance, type RunningComponents } from './compose.js';
+import { RouterInstance } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
 import { replacePeerIdentity } from './peers/change-identity.js';
 import { MembersStore } from './peers/members-store.js';
 import { createPeerNameConflictError } from './peers/name-taken.js';
 import { filterSupportedCiphers } from './process/usable-ciphers.js';
 import type { RouterDeps, RouterInstanceContext } from './run-context.js';
+import type { RunningComponents } from './started-parts.js';
 import { StateStore } from './state/state-store.js';
 
 export class Router {

@@ -1,0 +1,61 @@
+/** The results of the startup steps in compose.ts. Each step passes its result to the next. */
+import type { CniFeature } from '../cni/index.js';
+import type { Dashboard, RttMeasurementExchange } from '../dashboard/index.js';
+import type { DockerFeature } from '../docker/index.js';
+import type { HostFeature } from '../host/index.js';
+import type { LanGateway } from '../host/lan-gateway/index.js';
+import type { Multicast } from '../multicast/index.js';
+import type { AllowRules } from '../policy/allow/index.js';
+import type { NetworkPolicies } from '../policy/network-policy/index.js';
+import type { WorkloadsFeature } from '../workloads/index.js';
+import type { DataPlaneFeature } from './data-plane/index.js';
+import type { Api } from './http/index.js';
+import type { Membership, PeerApi, Peers } from './peers/index.js';
+import type { ServiceManager } from './process/service-manager.js';
+import type { Reporting } from './report/index.js';
+
+/**
+ * The components of a running router that are needed after startup, to handle signals and
+ * configuration reloads.
+ */
+export interface RunningComponents {
+  readonly service: ServiceManager;
+  readonly peering: Peers['peering'];
+  readonly flows: DataPlaneFeature['flows'];
+}
+
+/**
+ * The components that exist once the router has started forwarding frames (step 2 in
+ * compose.ts). Each later startup step extends this interface with the components that it creates.
+ */
+export interface ForwardingParts {
+  readonly found: HostFeature;
+  readonly rules: AllowRules;
+  readonly dataPlane: DataPlaneFeature;
+  /**
+   * Whether the nftables rules of the previous router process are still installed. If they are,
+   * installing the new rules can wait until traffic is flowing again.
+   */
+  readonly hasOldRules: boolean;
+}
+
+/** The components that exist once the mesh has been created (step 3). */
+export interface MeshParts extends ForwardingParts {
+  readonly peers: Peers;
+  readonly multicast: Multicast;
+  readonly roundTrips: RttMeasurementExchange;
+  readonly lans: LanGateway;
+  readonly workloads: WorkloadsFeature;
+  readonly membership: Membership | null;
+}
+
+/** The components that exist once all services have been created (step 4). */
+export interface AllParts extends MeshParts {
+  readonly policies: NetworkPolicies | null;
+  readonly cni: CniFeature;
+  readonly docker: DockerFeature | null;
+  readonly api: Api;
+  readonly reporting: Reporting;
+  readonly dashboard: Dashboard;
+  readonly peerApi: PeerApi;
+}
