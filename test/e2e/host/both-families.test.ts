@@ -108,6 +108,6 @@ e2e('weave status warns about a host with a different IPv6 prefix', [], async (l
   await h2.startRouter({ args: [...RANGE, '--ipalloc-range6', 'fd00:3::/96', h1.address] });
   await waitFor('a warning', SOON_MS, async () => {
     const status = await h1.weaveOk('status');
-    return /fd00:1:2::\/96, but host2 has fd00:3::\/96: .* --ipalloc-range6/.test(status);
+    return /fd00:1:2::\/96, but host2 has fd00:3::\/96, so .* --ipalloc-range6/.test(status);
   });
 });
