@@ -183,7 +183,7 @@ export class PeerHostnameResolver {
 
   #recordFailure(text: string, failure: Failure): void {
     const before = this.#waiting.get(text);
-    // If the target was resolved before, ignore the failure and keep using its last known address.
+    // A target that is not waiting has already been resolved, so keep its last known address.
     if (before === undefined) return;
     this.#waiting.set(text, failure);
     if (before?.text === failure.text) return;

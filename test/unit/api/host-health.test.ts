@@ -125,7 +125,7 @@ test('maps each connection state to a host state, a severity and a reason', () =
   }
 });
 
-test("reports a connection as encrypted or not from the network's setting until its data path is established", () => {
+test("uses the network's encryption setting for a connection whose data path is not established yet", () => {
   assert.deepEqual(
     [null, { name: 'sleeve' }, { mtu: 1412 }, { mtu: 1412, encrypted: true }].map((attributes) => [
       isUnencryptedConnection(attributes, true),
