@@ -276,9 +276,9 @@ test('lines are at most 100 columns wide', () => {
   const wrong: string[] = [];
   for (const file of files) {
     const lines = file.text.split('\n');
-    // URLs, strings and regular expressions stay in one piece, so that grep can find them.
+    // URLs and strings stay in one piece, so that grep can find them.
     const wide = lines.findIndex(
-      (line) => line.length > MAX_COLUMNS && !/https?:|['"`]|^ *\/[^/*]/.test(line),
+      (line) => line.length > MAX_COLUMNS && !/https?:|['"`]/.test(line),
     );
     if (wide >= 0) wrong.push(`${file.path}:${wide + 1} is wider than ${MAX_COLUMNS} columns`);
   }

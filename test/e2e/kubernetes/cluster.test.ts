@@ -76,9 +76,10 @@ e2e(
     api.remove('nodes', objects[2] as (typeof objects)[0]);
     await waitFor('a refusal', LIMIT_MS, () =>
       [podA, podB].some((pod) =>
-        /failed to reconcile the peer list in the weave-net ConfigMap.*(reachable|alive|topology)/.test(
-          logOf(pod),
-        ),
+        new RegExp(
+          /failed to reconcile the peer list in the /.source +
+            /weave-net ConfigMap.*(reachable|alive|topology)/.source,
+        ).test(logOf(pod)),
       ),
     );
     assert.ok((await ipam(h1)).includes(h3.name));

@@ -190,7 +190,10 @@ e2e(
     await streams.moved();
     assert.match(
       await h2.weaveOk('status'),
-      /0 of 2 additional data plane threads are running, .* an additional data plane thread has stopped/,
+      new RegExp(
+        /0 of 2 additional data plane threads are /.source +
+          /running, .* an additional data plane thread has stopped/.source,
+      ),
     );
     assert.equal(await h2.stopRouter(), 0);
     await h2.startRouter({ ...withLanes(2), peers: [h1.address] });

@@ -92,7 +92,10 @@ test('weave remove asks before keeping hosts that may have joined with stolen cr
   const { stdout } = await weave(['remove', '--yes', '--keep-new', 'host2']);
   assert.match(
     stdout,
-    /^Removed host2; kept host3, host4, which may have joined using credentials from the removed host; /,
+    new RegExp(
+      /^Removed host2; kept host3, host4, which may /.source +
+        /have joined using credentials from the removed host; /.source,
+    ),
   );
   await weave(['remove', '--yes', 'host2', 'host3', 'host4']);
   assert.deepEqual(asked, [[name(2)], [name(2), name(3), name(4)]]);

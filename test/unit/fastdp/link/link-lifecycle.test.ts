@@ -353,7 +353,10 @@ test('a link that works in only one direction keeps probing and reports which di
   for (const [lifecycle, reason] of [
     [
       heardOnly,
-      /^UDP datagrams from this host are not reaching 198\.51\.100\.2; check that UDP port 6783 is open on that host/,
+      new RegExp(
+        /^UDP datagrams from this host are not reaching /.source +
+          /198\.51\.100\.2; check that UDP port 6783 is open on that host/.source,
+      ),
     ],
     [hearsNothing, /^no UDP datagrams received from 198\.51\.100\.2; .*open on this host/],
     [called, /^no UDP datagrams received from 198\.51\.100\.2; .*open on this host/],
