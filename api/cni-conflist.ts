@@ -5,7 +5,7 @@
  */
 export const CONFLIST_FILE = '10-weave.conflist';
 /**
- * The name that the CNI conflist is renamed to while the router cannot serve pods. Container
+ * The temporary file name of the CNI configuration while the router cannot serve pods. Container
  * runtimes ignore files with this extension.
  */
 export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
@@ -16,9 +16,9 @@ export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
 export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
 export const CNI_PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
 /**
- * File name prefix of the CNI plugin binary. Both names in `CNI_PLUGIN_NAMES` are links to this
- * binary. The rest of the file name is a hash of its contents, or the version number in the case of
- * Weave Net 2.
+ * The file name prefix of the CNI plugin binary. The prefix is followed by a hash of the binary
+ * (Weave Net 2 used its version number instead). The names in `CNI_PLUGIN_NAMES` are links to this
+ * binary.
  */
 export const CNI_PLUGIN_FILE_PREFIX = 'weave-plugin-';
 /** File name prefix of the bundled CNI reference plugins, such as portmap. */

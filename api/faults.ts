@@ -10,17 +10,19 @@ import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
 import type { ConnectionStatusReport, V3ReportSection } from './report.js';
 
 /**
- * This host's relationship to its network. `new` means that it has never joined a network, and `cut
- * off` means that it has lost contact with its network. Suggested fixes depend on this state,
- * because a host loses its addresses if it switches to another network.
+ * Whether this host is currently part of a network. `new` means that it has never joined a network.
+ * `cut off` means that it has joined one but can no longer reach the other hosts. The advice for
+ * some faults depends on this state, because a host loses its IP addresses if it joins a different
+ * network.
  */
 export type MembershipState = 'new' | 'cut off' | 'connected';
 
 /**
- * Builds the suggested fix for a fault: a command, or a sentence with quoted commands. The commands
- * must work when pasted, and test/support/remedies.ts checks each one.
- * @param host The affected host, or another subject such as a sysctl key.
- * @param number The host's port, or another relevant number such as an MTU.
+ * A function that builds the suggested fix for a fault. The fix is either a shell command or a
+ * sentence that quotes commands. The commands must work when pasted, and test/support/remedies.ts
+ * checks each one.
+ * @param host The affected host. Some faults pass a different value here, such as a sysctl key.
+ * @param number The host's port. Some faults pass a different value here, such as an MTU.
  */
 type FixBuilder = (host: string, number: number, membership: MembershipState) => string;
 
@@ -31,13 +33,16 @@ export interface FaultDescription {
 }
 
 /**
- * Builds the advice for adding a remote host to the network again. The advice is conditional ("if
- * the host belongs to this network"), because the host may have been removed on purpose.
+ * Builds the advice for making a remote host rejoin the network. The advice starts with "if",
+ * because an administrator may have removed that host on purpose.
  */
 const rejoinRemoteHost: FixBuilder = (host) =>
   `if ${host} belongs to this network, run 'weave join-token' on this host; then run 'weave stop' and the printed command on ${host}`;
 
-/** Suggests how to resolve a password mismatch, for example after one host was reinstalled. */
+/**
+ * Builds the advice for two hosts that have different network passwords, for example because one of
+ * them was reinstalled.
+ */
 const mergeNetworks: FixBuilder = (host, port, membership) =>
   ({
     new:
@@ -97,7 +102,7 @@ const FAULTS = {
   unresolvable: {
     text: 'the hostname does not resolve',
     fix: (host) =>
-      `correct the hostname: run 'weave forget ${host}', then 'weave connect RIGHT_HOST'`,
+      `if the hostname is wrong, run 'weave forget ${host}', then run 'weave connect' with the correct hostname`,
   },
   'not-weave': {
     text: 'the remote host closed the connection; it is not a Weave router or has a different password',
@@ -132,7 +137,7 @@ const FAULTS = {
       `if this host was reinstalled, run 'weave rmpeer ${peer}' five minutes after it was last seen`,
   },
   'data-path-lost': {
-    text: 'the data path has stopped working',
+    text: 'traffic has stopped flowing over this connection',
     fix: (host) =>
       `check the route with 'ip route get ${host}', and run 'weave doctor' on that host to check its firewall`,
   },
@@ -185,7 +190,10 @@ const FAULTS = {
 export type FaultCode = keyof typeof FAULTS;
 export const FAULT_CODES = Object.keys(FAULTS) as readonly FaultCode[];
 
-/** Suggested fixes for IPAM faults. The allocator supplies the descriptions itself. */
+/**
+ * The suggested fix for each IP address allocation (IPAM) fault. The descriptions of these faults
+ * come from the allocator.
+ */
 const ADDRESS_FIXES = {
   'no-owners': () =>
     'start the missing hosts, or if the network has fewer hosts than expected, launch with --ipalloc-init consensus=NUMBER',
@@ -229,8 +237,8 @@ export function toFaultCode(error: string | null | undefined): FaultCode | null 
 export const describeFault = (code: FaultCode): FaultDescription => FAULTS[code];
 
 /**
- * Connection error codes that mean that the whole network rejects this host, not just one peer. If
- * one of them occurs, all other connection faults are assumed to be symptoms of it.
+ * The connection error codes that mean that every peer in the network will reject this host. If one
+ * of these errors occurs, any other connection failures are assumed to have the same cause.
  */
 const NETWORK_REJECTION_CODES: readonly string[] = [
   'removed',

@@ -28,11 +28,11 @@ export interface RouterFeature {
 /** The part of the report that one feature contributes. No two features may set the same key. */
 export interface ReportSection {
   /**
-   * The feature's top-level sections of the report. These sections have the same names as in Weave
-   * Net 2.
+   * The feature's top-level sections of the status report. These sections also exist in Weave Net
+   * 2, under the same names.
    */
   readonly legacy?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
-  /** Keys in the `WeaveNet` section of the report. */
+  /** The fields that the feature adds to the `WeaveNet` section of the status report. */
   readonly extras?: Partial<V3ReportSection>;
   /** Event counters, keyed by name. They are merged into `WeaveNet.Counters`. */
   readonly counters?: Readonly<Record<string, number>>;

@@ -72,7 +72,7 @@ export function findAttachments(
   return attachments.filter((item) => workloadDisplayName(item) === workloadDisplayName(found));
 }
 
-/** The router state in which `findEndpoint` looks up host and workload names. */
+/** The data that `findEndpoint` searches to resolve the name of a host or workload. */
 export interface EndpointLookupState {
   readonly report: RouterStatusReport;
   readonly attachments: readonly WorkloadAttachmentInfo[];
@@ -109,7 +109,10 @@ function findHost(
   );
   if (named.length > 1) {
     const names = named.map(({ Name }) => Name).join(', ');
-    throw new RequestError('endpoint-unknown', `several hosts are named "${nameOrId}": ${names}`);
+    throw new RequestError(
+      'endpoint-unknown',
+      `several hosts are named "${nameOrId}"; use one of their peer names instead: ${names}`,
+    );
   }
   const connectionAtAddress = extras?.Connections.find(
     ({ Address }) => parseTargetHost(Address) === parseTargetHost(nameOrId),

@@ -36,7 +36,7 @@ export const createFaultFinding = finding('fault');
 export const createSkippedFinding = finding('unknown');
 
 /**
- * The values that are inserted into the description and the suggested fix of a fault from
+ * The values to substitute into a fault's description and suggested fix. The templates are in
  * faults.ts.
  */
 interface FaultDetails {
@@ -123,7 +123,8 @@ export function diagnoseConnections(
           ),
         ]),
     ...others.flatMap(({ nickname, state, level, fault: text, fix, connection }) => {
-      // A host whose router was shut down cleanly is not reported as faulty during the first hour.
+      // For the first hour after a remote router is shut down cleanly, its absence is not reported
+      // as a fault.
       const isStopped = level === 'ok' && state === 'stopped';
       if (isStopped)
         return [

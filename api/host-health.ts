@@ -83,7 +83,8 @@ const ok = (state: HostState): Assessment => ({ state, level: 'ok', fault: '', f
 export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const { Router: router, WeaveNet: weaveNet } = report;
   const connections = new Connections(report);
-  // After a restart, the nicknames of offline hosts are only available from the member list.
+  // After this router restarts, it no longer knows offline hosts from the mesh topology, so take
+  // their nicknames from the saved member list.
   const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
@@ -104,15 +105,15 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const present = new Set(peers.map(({ Name }) => Name));
   const hosts = [
     ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
-    // Add the peers that are unreachable. They have already disappeared from the topology, but IPAM
-    // still lists them because they own address ranges.
+    // Add the unreachable peers. They are no longer in the mesh topology, but the IP address
+    // allocator (IPAM) still lists them because they own address ranges.
     ...(weaveNet?.Ipam?.Owners ?? [])
       .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer))
       .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
         const host = assess(Peer, NickName, UnreachableSeconds);
-        // The host announced a clean shutdown. Report it as stopped, unless its router has
-        // responded to a connection attempt since then. A rejected attempt also shows that the
-        // router is running.
+        // If the host announced a clean shutdown, report it as stopped. The exception is a host
+        // that has since responded to a connection attempt, even with a rejection, because its
+        // router must be running again.
         const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
         return isStopped ? { ...host, ...ok('stopped') } : host;
       }),
@@ -141,7 +142,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
 }
 
 /**
- * Classifies a host that has no route.
+ * Returns the health of a host that cannot be reached, either directly or through other peers.
  * @param seconds How long the host has been unreachable, or null if unknown.
  */
 function assessUnreachable(direct: Assessment | null, seconds: number | null): Assessment {
@@ -224,9 +225,9 @@ class Connections {
   }
 
   /**
-   * Assesses the outbound connections that do not belong to any peer in `hosts`, such as addresses
-   * that have never responded. Inbound connection attempts are ignored, because any host can make
-   * them, even a removed one.
+   * Returns the health of each address that this router dials but that does not belong to a peer in
+   * `hosts`. Typically such an address has never responded. Inbound connection attempts are
+   * ignored, because any host can make them, even one that was removed from the network.
    */
   assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
     return this.#connections.flatMap(({ Outbound, Address }, connection) => {

@@ -70,13 +70,13 @@ export const StateFileName = {
   cluster: 'cluster.json',
   /** The file that stores the bridge's IP addresses on a Kubernetes node. */
   bridge: 'bridge.json',
-  /** The file that records why the router last exited. It contains a `RouterExitRecord`. */
+  /** The file that records why the router last exited. It contains a `RouterExitRecord` as JSON. */
   fault: 'fault.json',
 } as const;
 
 /**
- * Directory that holds copies of the state files during a dry run of the router. See
- * router/process/dry-run.ts.
+ * The directory for the state files of a temporary test router. Such a router is started to check
+ * new settings before the running router is replaced. See router/process/dry-run.ts.
  */
 export const DRY_RUN_DIRECTORY = 'dry-run';
 

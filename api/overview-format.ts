@@ -1,4 +1,4 @@
-/** Formatting helpers for the overview, shared by `weave top` and the dashboard. */
+/** Formatting helpers for the network status that `weave top` and the web dashboard display. */
 import type { HostState } from './host-health.js';
 import type { NetworkEvent, NetworkOverview } from './overview.js';
 

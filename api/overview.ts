@@ -31,8 +31,8 @@ export interface NetworkOverview {
    */
   readonly links: readonly number[];
   /**
-   * The hosts that were recently removed from the network. Each entry names the removed host and
-   * the host that removed it, such as `host2 by host1`.
+   * The hosts that were recently removed from the network. For example, the entry `host2 by host1`
+   * means that host1 removed host2.
    */
   readonly removed: readonly string[];
   /** Recent events, newest first. */
@@ -183,16 +183,16 @@ export interface TrafficFlowSummary {
 
 export interface MulticastGroupSummary {
   /**
-   * The multicast group's IP address. The special value `every group` marks the entry for hosts
-   * that receive all multicast traffic.
+   * The multicast group's IP address. One special entry has the value `every group` instead of an
+   * address. That entry lists the hosts that receive all multicast traffic.
    */
   readonly group: string;
   /** Local workloads that send to the group, with their rates. */
   readonly from: readonly string[];
   /**
-   * One line of text for each host that receives the multicast group. The line for the local host
-   * names the workloads that are listening. The line for a host that receives all groups explains
-   * why it does.
+   * A description of each host that receives the multicast group. For the local host, the
+   * description lists the workloads that are listening. For a host that receives all multicast
+   * traffic, it gives the reason.
    */
   readonly to: readonly string[];
 }

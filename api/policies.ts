@@ -43,7 +43,7 @@ export interface PortSpec {
 export const invalidPortError = (text: string): RequestError =>
   new RequestError(
     'port-invalid',
-    `expected PORT[/tcp|udp|sctp] or a named port of the destination, got "${text.slice(0, 100)}"`,
+    `invalid port "${text.slice(0, 100)}": expected PORT[/tcp|udp|sctp] or a named port of the destination`,
   );
 
 /**

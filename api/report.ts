@@ -118,7 +118,9 @@ export interface DnsStatusReport {
   readonly Entries: NullableList<DnsEntryReport>;
 }
 
-/** DNS statistics added in version 3. Lists are never null. */
+/**
+ * The DNS statistics that Weave Net 3 adds to the status report. Empty lists are `[]`, never null.
+ */
 export interface V3DnsReport {
   /** The addresses that the DNS server listens on. */
   readonly Addresses: readonly string[];
@@ -144,7 +146,7 @@ export interface V3DnsReport {
   readonly DurationSum: number;
 }
 
-/** IPAM state added in version 3. */
+/** The IP address allocation (IPAM) status that Weave Net 3 adds to the status report. */
 export interface V3IpamReport {
   /** One-line IPAM status, as shown by `weave status`. */
   readonly Summary: string;
@@ -212,7 +214,8 @@ export interface PortSecurityReport {
   /** `on` if the port security rules are in force, or `failed` if the kernel rejected them. */
   readonly State: string;
   /**
-   * Number of Kubernetes pods that may only send from their own addresses, which prevents spoofing.
+   * The number of Kubernetes pods that have anti-spoofing rules. These pods may only send packets
+   * from their own addresses.
    */
   readonly Pods: number;
   /** Number of pods that are isolated until their network policies are applied. */
@@ -291,8 +294,9 @@ export interface MembershipReport {
      */
     readonly AdmittedBy: string | null;
     /**
-     * The time at which the member joined, which is used to draw attention to new members. Null if
-     * the member joined more than a day ago, or joined with a token that this host issued.
+     * The time at which the member joined. It is only set for members that are new to the
+     * administrator: it is null if the member joined more than a day ago, or used a token that this
+     * host issued.
      */
     readonly NewSince: string | null;
     /**
@@ -310,7 +314,10 @@ export interface MembershipReport {
   }[];
 }
 
-/** Multicast groups in use, excluding groups that are always flooded, such as the mDNS group. */
+/**
+ * The multicast groups in use. Groups whose traffic is always sent to every host, such as the mDNS
+ * group, are not listed.
+ */
 export interface MulticastStatusReport {
   /** The groups, sorted by address, with groups that have listeners first. */
   readonly Groups: readonly {
@@ -331,8 +338,8 @@ export interface MulticastStatusReport {
       /** Number of copies of the workload's multicast frames that were sent to other hosts. */
       readonly Copies: number;
       /**
-       * Number of frame copies that were sent to hosts with no listener for this group. Those hosts
-       * get the copies because they receive all multicast traffic.
+       * The number of extra frame copies sent to hosts that have no listener for this group but
+       * receive all multicast traffic anyway.
        */
       readonly FloodedCopies: number;
       /**
@@ -356,7 +363,10 @@ export interface MulticastStatusReport {
   }[];
 }
 
-/** The `WeaveNet` section of the report, which was added in version 3. Lists are never null. */
+/**
+ * The `WeaveNet` section of the status report, which holds all fields that Weave Net 2 did not
+ * have. Empty lists are `[]`, never null.
+ */
 export interface V3ReportSection {
   /** Problems that need an administrator's attention, one sentence each. */
   readonly Warnings: readonly string[];
@@ -385,7 +395,7 @@ export interface V3ReportSection {
   readonly RelayedPeers?: readonly { readonly Peer: string; readonly Reason: string }[];
   /** The network's members, or null if the network has no password. */
   readonly Members?: MembershipReport | null;
-  /** The version and uptime announced by each router. Legacy peers are not listed. */
+  /** The software version and uptime of each router. Weave Net 2 peers are not listed. */
   readonly Routers?: readonly {
     readonly Peer: string;
     readonly Version: string;
@@ -482,8 +492,8 @@ export interface V3ReportSection {
     /** This host's overlay address, or null if it has none. */
     readonly Address: string | null;
     /**
-     * Whether this host is waiting for an automatically assigned address. Assignment may require a
-     * reachable peer.
+     * Whether this host is still waiting to be assigned an overlay IP address automatically. It may
+     * have to wait until it can reach another peer.
      */
     readonly IsPending: boolean;
     /**

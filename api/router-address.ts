@@ -33,13 +33,13 @@ export function parseApiAddress(text: string): ApiAddress {
 /**
  * Returns the endpoints to try, in order. If the user specified an endpoint, the defaults are not
  * tried, because a different router may be listening there.
- * @param option The value of `--socket`, which may also be `host:port`.
+ * @param socketOption The value of `--socket`, which may also be `host:port`.
  */
 export function listCandidateApiAddresses(
-  option: string | null,
+  socketOption: string | null,
   env: Readonly<Record<string, string | undefined>>,
 ): ApiAddress[] {
-  if (option !== null) return [parseApiAddress(option)];
+  if (socketOption !== null) return [parseApiAddress(socketOption)];
   const named = [env['WEAVE_SOCKET'], env['WEAVE_HTTP_ADDR']].filter(
     (text): text is string => text !== undefined && text !== '',
   );

@@ -44,8 +44,8 @@ export interface RequestTimeoutOptions {
 const FOREVER: RequestTimeoutOptions = { timeoutMs: null };
 
 /**
- * Options that relax the router's checks that a peer is permanently gone before its addresses are
- * reclaimed.
+ * Options for removing a peer and reclaiming its IP addresses. Normally the router first checks
+ * that the peer is permanently gone. These options skip parts of that check.
  */
 export interface RemovePeerOptions {
   /** Whether to remove the peer even if too few hosts are reachable to confirm that it is down. */
@@ -92,8 +92,8 @@ export class RouterClient {
       // A router that is still starting returns an error whose body is the status text.
       if (error instanceof ApiResponseError) return isStatus(error.message);
       if (!(error instanceof RouterUnreachableError)) throw error;
-      // A timeout on the Unix socket indicates a slow router. A timeout on the TCP port proves
-      // nothing, because any program could be listening there.
+      // A timeout on the Unix socket means that the router is running but slow. A timeout on the
+      // TCP port is inconclusive, because any program could be listening there.
       const isSocket = error.endpoints.some((endpoint) => endpoint.startsWith('/'));
       return error.reason === 'denied' || (error.reason === 'timeout' && isSocket);
     }

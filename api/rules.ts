@@ -46,8 +46,8 @@ export interface AllowRuleChangeReply {
    */
   readonly cutOff: readonly string[];
   /**
-   * The hosts that become restricted by this change, so that they only accept overlay traffic that
-   * a rule allows.
+   * The hosts that are unrestricted now, but that after this change will only accept overlay
+   * traffic that matches an allow rule.
    */
   readonly restrictedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
 }
@@ -75,10 +75,7 @@ export interface AdvertisedRouteInfo {
   readonly network: string;
   /** Nicknames of the gateway hosts. The first is the active gateway. */
   readonly gateways: readonly string[];
-  /**
-   * Messages that explain why some hosts have not installed the route to this network, one for each
-   * such host.
-   */
+  /** One message for each host that has not installed the route to this network, explaining why. */
   readonly exceptions: readonly string[];
 }
 

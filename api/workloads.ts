@@ -42,8 +42,8 @@ export const ADDRESS_SPEC_PATTERN = new RegExp(
 );
 
 /**
- * The entries that the router adds to a container's /etc/hosts after every restart. This is needed
- * because the container engine regenerates the file each time.
+ * The custom entries for a container's /etc/hosts. The container engine regenerates that file
+ * whenever the container starts, so the router adds the entries again each time.
  */
 export interface EtcHostsSpec {
   /** Whether to map the container's own names to its overlay addresses. */

@@ -164,8 +164,8 @@ function namedHosts({ DNS: dns, WeaveNet: extras }: RouterStatusReport) {
     .filter(
       ({ ContainerID, Tombstone }) => ContainerID === EXPOSE_PSEUDO_CONTAINER_ID && Tombstone === 0,
     )
-    // If a host has several DNS entries, the last one inserted into the map below wins. IPv4
-    // entries come first in the list, so reverse it to prefer them over IPv6 entries.
+    // A host may have both an IPv4 and an IPv6 entry, and the IPv4 entry is listed first. Reverse
+    // the list so that the IPv4 entry overwrites the IPv6 entry in the map below.
     .reverse()
     .map(({ Origin: Peer, Hostname, Address }) => ({ Peer, Hostname, Address }));
   return new Map([...exposed, ...(extras?.Hosts ?? [])].map((host) => [host.Peer, host]));
@@ -224,8 +224,9 @@ function linksOf(
   const working: number[] = [];
   const failing: number[] = [];
   /**
-   * The state of the connection from the host being processed to every other host, by host index: 0
-   * means none, 1 means pending, and 2 means established.
+   * A lookup table for the current iteration of the loop below. For each other host, it holds the
+   * state of the connection from `host` to that host: 0 for none, 1 for pending and 2 for
+   * established.
    */
   const reported = new Uint8Array(counts.length);
   for (const host of counts.keys()) {
@@ -299,7 +300,7 @@ function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
     return { text, count, isNormal };
   });
   const byPort = (extras?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
-    text: `frames from ${portOwner(Port)} ${PORT_DROP_DESCRIPTIONS[Reason]}`,
+    text: PORT_DROP_DESCRIPTIONS[Reason](portOwner(Port)),
     count,
     isNormal: false,
   }));

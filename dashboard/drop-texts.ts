@@ -14,11 +14,17 @@ export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
   'no-connection': ['frames for a host whose connection was not established', false],
   'no-address': ['frames for a host whose underlay address was not yet known', false],
   'too-big-broadcast': ['broadcasts larger than the path MTU', false],
-  'too-big-answered': ['packets larger than the path MTU; ICMP error sent', true],
-  'too-big-silent': ['packets larger than the path MTU; no ICMP error sent', false],
+  'too-big-answered': [
+    'packets that exceeded the path MTU (the sender was notified by ICMP)',
+    true,
+  ],
+  'too-big-silent': ['packets that exceeded the path MTU (the sender was not notified)', false],
   'exceeds-datagram': ['frames too long for a UDP datagram', false],
   'not-fragmentable': ['packets that could not be fragmented because of an invalid length', false],
-  'returns-to-sender': ['frames whose next hop was the peer that sent them', true],
+  'returns-to-sender': [
+    'frames that would have been relayed back to the peer that sent them',
+    true,
+  ],
   'source-is-self': ['frames from this host that another host sent back', true],
   'unknown-peer': ['frames from hosts that are not in the mesh', false],
   'unknown-sender': [
@@ -40,23 +46,31 @@ export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
   'send-unreachable': ['datagrams to a host that is unreachable on the underlay', false],
   'send-no-buffers': ['datagrams dropped because the send buffers were full', false],
   'send-forbidden': ['datagrams dropped by the local firewall', false],
-  'send-failed': ["datagrams that couldn't be sent", false],
-  'epoch-unknown': ['datagrams encrypted with an expired or future key', false],
+  'send-failed': ['datagrams that could not be sent', false],
+  'epoch-unknown': ['datagrams encrypted with a key that has expired or is not valid yet', false],
   'segments-too-small': ['GSO frames with an abnormally small segment size', false],
   'segment-flood': ['GSO frames with small segments that exceeded the rate limit', false],
   'unknown-flood': ['unknown unicast frames that exceeded the rate limit', false],
-  'no-pair-key': ['frames for a relayed host whose key exchange timed out', false],
+  'no-pair-key': [
+    'frames dropped because the key exchange with an indirectly connected host timed out',
+    false,
+  ],
   'not-for-lane': [
-    'broadcast or relayed frames received by an additional data plane thread, which handles only direct unicast',
+    'broadcast or relayed frames that arrived on a forwarding thread reserved for direct unicast traffic',
     false,
   ],
   looping: ['looped frames that were already received on another link', true],
 };
 
+/** Describes the frames dropped at a bridge port, for each reason. `sender` names their source. */
 export const PORT_DROP_DESCRIPTIONS = {
-  'unknown-source': 'with a spoofed source address',
-  'rate-limit': 'that exceeded the rate limit for broadcasts or new addresses',
-  'multicast-limit': 'that exceeded the multicast rate limit',
-  closed: "sent before the workload's network policies were applied",
-  'ipv6-router': 'that would reconfigure IPv6 on other workloads (see --allow-ipv6-routers)',
+  'unknown-source': (sender: string) => `frames from ${sender} with a spoofed source address`,
+  'rate-limit': (sender: string) =>
+    `frames from ${sender} that exceeded the rate limit for broadcasts or new addresses`,
+  'multicast-limit': (sender: string) =>
+    `frames from ${sender} that exceeded the multicast rate limit`,
+  closed: (sender: string) =>
+    `frames from ${sender} that were sent before its network policies were applied`,
+  'ipv6-router': (sender: string) =>
+    `frames from ${sender} that would reconfigure IPv6 on other workloads (see --allow-ipv6-routers)`,
 } as const;

@@ -51,8 +51,8 @@ interface KnownHost {
   /** The host's state at the last poll, or empty if it was healthy. */
   readonly state: string;
   /**
-   * The host's state as last written to the event log. It is null if the host was loaded from disk
-   * and nothing has been logged for it since the router started.
+   * The host's state according to the most recent event that was logged for it. Null if the host is
+   * only known from the saved state and no event has been logged since the router started.
    */
   readonly loggedState: string | null;
   /** The host's router version, or null if it is unknown. */
@@ -63,18 +63,18 @@ type Add = (level: NetworkEvent['level'], host: string, text: string) => void;
 
 export class NetworkEventLog {
   #list: readonly NetworkEvent[];
-  /** The known hosts, by peer name. BOUNDED by the number of hosts in the network. */
+  /** The known hosts, by peer name. The map has one entry per host in the network. */
   readonly #hosts = new Map<string, KnownHost>();
   /**
-   * Peers that left the topology since the last poll. BOUNDED by MAX_PEERS, because a malicious
-   * member could announce any number of short-lived peers.
+   * The peers that have left the mesh topology since the last poll. The set is limited to MAX_PEERS
+   * entries, because a malicious host could announce any number of short-lived peers.
    */
   readonly #departed = new Set<string>();
   #previousVersion: string;
   #passwordId: string;
   /** The list of removed hosts as of the last poll, or null before the first poll. */
   #removed: readonly string[] | null = null;
-  /** The time at which each warning was last seen. BOUNDED by the number of distinct warnings. */
+  /** The time at which each health warning was last seen. Entries expire after WARNING_DEDUP_MS. */
   readonly #warnings = new Map<string, number>();
 
   constructor({ events, hosts, version, passwordId }: StoredEventLog, nowMs: number) {

@@ -13,8 +13,8 @@ import {
 const MAX_PROBLEMS = 20;
 
 /**
- * Lists the network's problems, most severe first. Hosts with the same error share one entry.
- * BOUNDED by MAX_PROBLEMS.
+ * Returns up to MAX_PROBLEMS of the network's problems, most severe first. Hosts with the same
+ * error share one entry.
  * @param links The links between hosts, encoded as in `NetworkOverview.links`.
  * @param warnings This host's health warnings. Their text already includes a suggested fix.
  */
@@ -74,8 +74,11 @@ function summarizeNetwork(
   const [unreachable, degraded] = [at('fault'), at('warning')];
   const count = hosts.length;
   if (unreachable > 0 && unreachable === others.length) {
-    const whom = unreachable === 1 ? 'the other host' : `any of the ${unreachable} other hosts`;
-    return { level: 'fault', text: `This host can't reach ${whom}` };
+    const text =
+      unreachable === 1
+        ? "This host can't reach the other host"
+        : `This host can't reach any of the ${unreachable} other hosts`;
+    return { level: 'fault', text };
   }
   if (notReadyReason !== null)
     return { level: 'fault', text: `This host isn't ready: ${notReadyReason}` };
@@ -83,7 +86,8 @@ function summarizeNetwork(
     return { level: 'fault', text: `${unreachable} of ${count} hosts can't be reached` };
   const connecting = others.filter(({ state }) => state === 'connecting').length;
   if (connecting > 0 && connecting === degraded) {
-    const text = `Connecting to ${connecting === 1 ? 'another host' : `${connecting} hosts`}`;
+    const text =
+      connecting === 1 ? 'Connecting to another host' : `Connecting to ${connecting} hosts`;
     return { level: 'warning', text };
   }
   if (degraded > 0) {
@@ -92,10 +96,12 @@ function summarizeNetwork(
   }
   const { length: oneWay } = oneWayLinks(links);
   if (oneWay > 0) {
-    const what = oneWay === 1 ? '1 connection' : `${oneWay} connections`;
     return {
       level: 'warning',
-      text: `${what} between other hosts ${oneWay === 1 ? 'works' : 'work'} in one direction only`,
+      text:
+        oneWay === 1
+          ? '1 connection between other hosts works in one direction only'
+          : `${oneWay} connections between other hosts work in one direction only`,
     };
   }
   if (count === 1) return { level: 'ok', text: 'Ready for a second host' };
@@ -103,8 +109,9 @@ function summarizeNetwork(
   const stopped = others.filter(({ state }) => state === 'stopped').length;
   const running = count - stopped;
   if (running === 1) {
-    const others = stopped === 1 ? 'The other host is' : `The ${stopped} other hosts are`;
-    return { level: 'ok', text: `${others} stopped` };
+    const text =
+      stopped === 1 ? 'The other host is stopped' : `The ${stopped} other hosts are stopped`;
+    return { level: 'ok', text };
   }
   if (stopped > 0)
     return { level: 'ok', text: `${running} of ${count} hosts are running and connected` };

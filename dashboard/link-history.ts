@@ -19,9 +19,7 @@ interface Hour {
 }
 
 export class LinkHistory {
-  /**
-   * The history by peer name, about 1 kB per host. BOUNDED by the number of hosts in the network.
-   */
+  /** The history of each host in the network, by peer name. Each entry takes about 1 kB. */
   readonly #hosts = new Map<string, Hour>();
   #minute = 0;
 

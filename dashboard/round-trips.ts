@@ -32,8 +32,8 @@ const stepOf = (milliseconds: number): number =>
 export class RttMeasurementExchange {
   readonly #records: RecordPubSub;
   /**
-   * The RTT measurements received from each remote host, still in encoded form. BOUNDED by the
-   * number of hosts, because each host publishes one such record.
+   * The latest RTT measurements that each remote host has published, still in encoded form. The map
+   * has at most one entry per host.
    */
   readonly #others = new Map<PeerName, Uint8Array>();
   #published: Steps = new Map();

@@ -111,8 +111,8 @@ export class RouterInstance {
   }
 
   /**
-   * Adds a feature to the list of running features and arranges for it to be stopped on shutdown.
-   * Returns the feature. A disabled feature is passed as null and is ignored.
+   * Registers a feature as running, so that it is stopped on shutdown, and returns it. If `feature`
+   * is null, which means that it is disabled, nothing is registered.
    */
   #use<F extends RouterFeature | null>(name: string, feature: F): F {
     if (feature === null) return feature;
@@ -142,8 +142,9 @@ export class RouterInstance {
       store.load();
       hasOldRules = await host.setUpBridge();
       await rules.start();
-      // No earlier router has set up this host, so there is no traffic to interrupt. Do the slow
-      // steps (installing nftables rules and loading modules) right away.
+      // No previous router has set up this host, so a slow startup does not interrupt any traffic.
+      // Install the nftables rules and load the remaining modules now instead of deferring that
+      // work.
       if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
     };
     const { onEnd } = this.#deps;

@@ -51,8 +51,8 @@ const HANDED_OVER_EXIT_CODE = 4;
  */
 const STOP_TIMEOUT_MS = 10_000;
 /**
- * Limits glibc's malloc to two arenas to save memory: one for the control threads and one for the
- * data plane threads.
+ * The maximum number of glibc malloc arenas. It is limited to save memory: one arena serves the
+ * control threads, and the other serves the data plane threads.
  */
 const MALLOC_ARENAS = 2;
 
@@ -114,12 +114,16 @@ async function run(first: LoadedConfig): Promise<void> {
       processEnv: given.env,
       kubernetes: node,
       onEnd: (failure) => {
-        if (failure === null) log.info('stopping: requested over the control API');
-        else log.error('stopping: a component has failed', { code: 'part-lost', error: failure });
+        if (failure === null) log.info('stopping the router as requested through the control API');
+        else
+          log.error('stopping the router because an essential component has failed', {
+            code: 'part-lost',
+            error: failure,
+          });
         end(failure === null ? 0 : 1, failure);
       },
       onHandOver: () => {
-        log.info('stopping: handing over to another router');
+        log.info('stopping the router so that a new router process can take over');
         const pid = successor.takesOver();
         if (pid !== null) started.replacedBy(pid);
         node?.handOver();

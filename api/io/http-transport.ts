@@ -52,7 +52,7 @@ export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApi
 }
 
 function timedOut(): Error {
-  return Object.assign(new Error('request timed out'), { code: 'ETIMEDOUT' });
+  return Object.assign(new Error('the request to the router timed out'), { code: 'ETIMEDOUT' });
 }
 
 function send(
@@ -113,7 +113,11 @@ function send(
       response.on('data', (chunk: Buffer) => {
         bytes += chunk.length;
         if (bytes > MAX_API_RESPONSE_BYTES)
-          sent.destroy(new Error(`the response exceeds ${MAX_API_RESPONSE_BYTES} bytes`));
+          sent.destroy(
+            new Error(
+              `the router's response is larger than the limit of ${MAX_API_RESPONSE_BYTES} bytes`,
+            ),
+          );
         else chunks.push(chunk);
       });
       response.once('error', fail);

@@ -1,7 +1,8 @@
 /**
  * Checks which user is listening on the control API's TCP port. While the router is down, any local
- * user could bind the port and send forged responses to commands run by root. Those responses could
- * choose where a password is written, or what a shell evaluates.
+ * user could bind that port and send forged responses to `weave` commands that root runs. A forged
+ * response could make the command write the password to another file, or inject code into the
+ * output of `weave env`.
  * Source: proc_pid_net(5), `/proc/net/tcp`.
  */
 import { readFileSync } from 'node:fs';

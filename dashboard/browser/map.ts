@@ -63,8 +63,8 @@ export function drawNetworkMap(
   const longest = Math.max(...texts.map((text) => widthOf(text)));
   const wanted = Math.min(Math.max(longest + LABEL_GAP_PX, MIN_NAME_PX), MAX_NAME_PX);
   const names = Math.min(wanted, 0.3 * width);
-  // Lay out at least two positions. If there is only one host, the second position shows a
-  // placeholder labelled "next host".
+  // Reserve space for at least two hosts on the map. If the network has only one host, the second
+  // space shows a placeholder labelled "next host".
   const count = Math.max(2, hosts.length);
   const { top, height, places } = computeMapLayout(count, width, names);
   map.setAttribute('viewBox', `${-width / 2} ${top} ${width} ${height}`);

@@ -9,8 +9,9 @@ import {
 } from '../../api/overview.js';
 
 /**
- * The threshold for marking a host as slow. A slow host's median RTT must exceed SLOW_FACTOR times
- * the 90th percentile of all hosts' median RTTs. It must also exceed SLOW_FROM_MS.
+ * The thresholds for marking a host as slow. Each host's median RTT to the other hosts is computed
+ * first. A host is slow if its median is above SLOW_FROM_MS and is also more than SLOW_FACTOR times
+ * the 90th percentile of all the medians.
  */
 const SLOW_FACTOR = 2;
 const SLOW_FROM_MS = 10;

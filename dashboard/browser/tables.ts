@@ -149,8 +149,8 @@ export function renderProblemItem(
   hosts: readonly (Node | string)[],
 ): HTMLElement {
   const title = createHtmlElement('strong', {}, ...hosts, ':');
-  // Text in single quotes is rendered as a button that copies the command. If the suggested fix
-  // contains no quotes, the whole fix is a command, so wrap it in quotes.
+  // The dashboard turns text in single quotes into a button that copies the command. A suggested
+  // fix without any quotes is a bare command, so add quotes to turn it into a button too.
   const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;
   const fixElements =
     quoted === null ? [] : [createHtmlElement('p', { class: 'fix' }, ...withCode(quoted))];

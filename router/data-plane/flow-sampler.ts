@@ -15,8 +15,9 @@ const READ_INTERVAL_MS = 100;
 const TARGET_SAMPLES = 50;
 const SHOWN_FLOWS = 20;
 /**
- * If a network interface cannot be sampled, the sampler waits this many read intervals
- * (READ_INTERVAL_MS) before trying again. The router recreates a deleted interface within seconds.
+ * The delay before retrying a network interface that could not be sampled, as a multiple of
+ * READ_INTERVAL_MS. A retry is worthwhile because the router recreates a deleted interface within
+ * seconds.
  */
 const REOPEN_AFTER = 20;
 
@@ -26,8 +27,8 @@ interface Source {
   samples: FrameSamplingSocket | null;
   oneOf: number;
   /**
-   * The number of read intervals that have passed without a sampling socket. At REOPEN_AFTER, the
-   * sampler tries to open the socket again.
+   * How long the sampling socket has been closed, as a multiple of READ_INTERVAL_MS. When this
+   * count reaches REOPEN_AFTER, the sampler tries to reopen the socket.
    */
   idle: number;
   /** The reason why the device cannot be sampled, or null if sampling works. */

@@ -42,7 +42,7 @@ interface Counted {
 }
 
 export class FlowTable {
-  /** The flows of the current period. BOUNDED by MAX_FLOWS. */
+  /** The flows seen in the current measurement period. The map holds at most MAX_FLOWS entries. */
   #counted = new Map<string, Counted>();
   #startedMs: number;
   #complete: readonly Flow[] = [];

@@ -37,7 +37,7 @@ import {
 import type { DataPlaneState } from './state.js';
 import { updateDataPlaneWarnings } from './warnings.js';
 
-/** The router's configuration and shared services, as far as the data plane needs them. */
+/** The parts of the router's configuration and shared services that the data plane uses. */
 export interface DataPlaneContext {
   readonly config: RouterConfig;
   readonly hasPassword: boolean;
@@ -161,8 +161,8 @@ async function startOverlay(
   };
   const starting = SleeveOverlay.start(options, { log, openAfter: prepareHost });
   const onFault = (running: number, reason: string): void => {
-    const text = `only ${running} of ${count} additional data plane threads are running, so throughput may be lower: ${reason}`;
-    health.set('lanes', `${text}; fix the cause and restart the router, or set --lanes`);
+    const text = `only ${running} of ${count} additional data plane threads are running, so throughput may be lower: ${reason}; fix the cause and restart the router, or reduce --lanes`;
+    health.set('lanes', text);
   };
   const lanes =
     steering && (await startLanes(count, options, { starting, steering, log, onFault }));
@@ -227,9 +227,9 @@ async function startKernelForwarding(
 }
 
 /**
- * Creates the flow sampler. If kernel forwarding is enabled, traffic is sampled on both the VXLAN
- * device and the TAP device. On the TAP device, only frames going from the bridge to the router are
- * then sampled, so that no frame is counted twice.
+ * Creates the sampler that finds the busiest traffic flows. With kernel forwarding, it samples both
+ * the VXLAN device and the TAP device. In that case it samples only the bridge-to-router direction
+ * on the TAP device, so that no frame is counted twice.
  */
 function createFlowSampler({ overlay }: KernelForwarding, env: Env): FlowSampler {
   const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: overlay !== null };

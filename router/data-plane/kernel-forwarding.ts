@@ -59,8 +59,8 @@ export function openKernelForwarding(
       return {
         overlay,
         reason: options.isTested
-          ? 'self-test passed in an earlier run'
-          : 'self-test passed at startup',
+          ? 'the kernel self-test passed when the router last started'
+          : 'the kernel self-test passed at startup',
       };
     } catch (error) {
       reason = errorText(error);
@@ -72,7 +72,7 @@ export function openKernelForwarding(
   } catch (error) {
     // Log this as an error, because the leftover device could keep sending unencrypted frames.
     const fields = { device: deviceName, error: errorText(error) };
-    log.error('failed to remove the kernel forwarding device of a previous run', fields);
+    log.error('failed to remove the VXLAN device left by the previous router process', fields);
   }
   return { overlay: null, reason };
 }

@@ -61,7 +61,7 @@ export const dataPlaneMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   ),
   counter(
     'weave_macs_not_learnt_total',
-    'Frames whose source MAC address was not learnt because the peer exceeded its learning limit.',
+    'Frames whose source MAC address was not learnt because the sending peer introduced too many new MAC addresses.',
     ({ WeaveNet: extras }) => extras?.DataPlane?.MacsNotLearnt,
   ),
   counter(

@@ -17,7 +17,7 @@ export type RejectionReason =
   | 'malformed'
   | 'failed';
 
-/** Counts rejected requests. BOUNDED by the number of reasons. */
+/** Counts rejected API requests, with one counter for each `RejectionReason`. */
 export class ApiRejectionCounters {
   readonly #rejections = new Map<RejectionReason, number>();
 

@@ -91,8 +91,8 @@ export function createApiHandler(
 }
 
 /**
- * Wraps a route's handler so that it rejects unknown request parameters and, if the route can
- * block, counts towards the limit on blocked requests.
+ * Wraps a route's handler with two checks. Requests with unknown parameters are rejected. If the
+ * route can block, the number of concurrent requests is limited.
  */
 function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
   const { parameters, mayBlock = false, handle } = route;

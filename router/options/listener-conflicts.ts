@@ -30,7 +30,7 @@ const listenersOf = (
  * Checks whether two listen addresses conflict. Returns null if they don't. Otherwise returns the
  * port or socket path that both use, formatted for an error message.
  */
-function shared(a: ListenAddress | null, b: ListenAddress | null): string | null {
+function findSharedAddress(a: ListenAddress | null, b: ListenAddress | null): string | null {
   if (a?.kind === 'unix' && b?.kind === 'unix') return a.path === b.path ? a.path : null;
   if (a?.kind !== 'tcp' || b?.kind !== 'tcp' || a.port !== b.port || a.port === 0) return null;
   const isEverywhere = [a, b].some(({ host }) => [null, '0.0.0.0', '::'].includes(host));
@@ -40,8 +40,8 @@ function shared(a: ListenAddress | null, b: ListenAddress | null): string | null
 export function findListenerConflicts(values: RouterOptionValues): ConfigError[] {
   const all = Object.entries(listenersOf(values));
   return all.flatMap(([option, address], index) =>
-    all.slice(index + 1).flatMap(([other, its]) => {
-      const what = shared(address, its);
+    all.slice(index + 1).flatMap(([other, otherAddress]) => {
+      const what = findSharedAddress(address, otherAddress);
       const text = `${what} is also used by --${other}; change one of the two options`;
       return what === null ? [] : new ConfigError(`--${option}`, text);
     }),

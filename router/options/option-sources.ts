@@ -87,14 +87,14 @@ export function readEnvironmentSettings(env: Readonly<Record<string, string | un
 export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
   password:
     'not allowed in the configuration file; store the password in a separate file and set password-file',
-  config: 'only allowed on the command line',
-  'check-config': 'only allowed on the command line',
-  'save-config': 'only allowed on the command line',
-  'print-peer-name': 'only allowed on the command line',
-  'take-over': 'only allowed on the command line',
-  kubernetes: 'only allowed on the command line',
-  version: 'only allowed on the command line',
-  help: 'only allowed on the command line',
+  config: 'this option is only allowed on the command line',
+  'check-config': 'this option is only allowed on the command line',
+  'save-config': 'this option is only allowed on the command line',
+  'print-peer-name': 'this option is only allowed on the command line',
+  'take-over': 'this option is only allowed on the command line',
+  kubernetes: 'this option is only allowed on the command line',
+  version: 'this option is only allowed on the command line',
+  help: 'this option is only allowed on the command line',
 };
 
 /**

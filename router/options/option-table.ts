@@ -120,8 +120,8 @@ const hosts = {
     localAddresses,
     'local addresses for peer connections, at most one IPv4 and one IPv6 (default: all)',
   ),
-  // The highest allowed port is 65534, because kernel forwarding (fastdp) uses UDP port `--port` +
-  // 1, as in Weave Net 2.
+  // The highest allowed value is 65534, because kernel forwarding (fastdp) also uses the next UDP
+  // port number, as in Weave Net 2.
   port: valueOption(
     integerInRange(1, 65534),
     'port for peer connections (TCP for control, UDP for data)',
@@ -149,7 +149,7 @@ const hosts = {
   ),
   'conn-limit': valueOption(
     integerInRange(0, 100_000),
-    'maximum number of peer connections (0 = unlimited); a host that would otherwise be isolated is still accepted',
+    'maximum number of peer connections (0 = unlimited); the limit may be exceeded to keep a host from being isolated',
     String(DEFAULT_CONNECTION_LIMIT),
   ),
 };
@@ -208,7 +208,7 @@ const operation = {
   ),
   'http-changes': valueOption(
     oneOf(['root', 'any']),
-    'who may make changes through --http-addr: root (local root only) or any (any client)',
+    'who may make changes through the TCP control API: root (root on this host only) or any (any client)',
     'root',
     'WEAVE_HTTP_CHANGES',
   ),
@@ -246,7 +246,7 @@ const dataPath = {
   ),
   lanes: valueOption(
     oneOf(['auto', '0', '1', '2', '3']),
-    'additional threads for encrypted traffic (0 to 3); auto uses 1 with 8 or more cores, and 3 with 16 or more',
+    'number of extra threads for encrypted traffic: 0 to 3, or auto (1 thread on hosts with 8+ cores, 3 with 16+ cores)',
     'auto',
     'WEAVE_LANES',
   ),

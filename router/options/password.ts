@@ -68,7 +68,10 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
     checkEncoding(source.value, source);
     const password = source.value === '' ? null : encodeUtf8(source.value);
     if (password !== null && password.length > MAX_PASSWORD_BYTES) {
-      throw new ConfigError(source.field, `expected at most ${MAX_PASSWORD_BYTES} bytes`);
+      throw new ConfigError(
+        source.field,
+        `the password must not be longer than ${MAX_PASSWORD_BYTES} bytes`,
+      );
     }
     const warnings = password !== null && source.field === '--password' ? [VISIBLE] : [];
     return { password, file: null, warnings };

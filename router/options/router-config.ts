@@ -395,8 +395,7 @@ function checkAbsentOptions(settings: readonly OptionSetting[], errors: ConfigEr
   const warnings = new Map<string, string>();
   for (const { option, value, field } of settings) {
     const absent = unsupportedOptions.get(option);
-    // Don't complain about an unsupported option that is empty or set to false, because that is the
-    // same as omitting it.
+    // An unsupported option that is empty or set to false has no effect, so it needs no warning.
     if (absent === undefined || value === '' || (absent.switch && value === 'false')) continue;
     if (absent.refuse) errors.push(new ConfigFault(field, absent.message));
     else warnings.set(option, `${field}: ${absent.message}`);
@@ -411,11 +410,14 @@ function checkOptionConflicts(
 ): void {
   errors.push(...findListenerConflicts(values));
   if (values.resume && peers.length > 0) {
-    errors.push(new ConfigFault('--resume', 'cannot be combined with a list of peers'));
+    errors.push(new ConfigFault('--resume', 'this option cannot be combined with a list of peers'));
   }
   if (values['min-protocol-version'] > values['max-protocol-version']) {
     errors.push(
-      new ConfigFault('--min-protocol-version', 'must not be greater than --max-protocol-version'),
+      new ConfigFault(
+        '--min-protocol-version',
+        'the value must not be greater than --max-protocol-version',
+      ),
     );
   }
 }

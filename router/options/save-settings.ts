@@ -48,9 +48,9 @@ export function mergeSettingsIntoYaml(
   };
   for (const { option, value } of settings) {
     if (TRANSIENT_OPTIONS.has(option)) continue;
-    // The configuration file never contains a password, and the caller has already rejected
-    // non-empty ones. This option is therefore `--password=`, which disables encryption. Save it as
-    // an empty `password-file`, which has the same effect.
+    // The only `password` value that gets here is the empty one (`--password=`), which disables
+    // encryption. The configuration file does not allow a `password` key, so save an empty
+    // `password-file` instead, which has the same effect.
     if (option === 'password') set('password-file', '');
     else set(option, plain(value));
   }

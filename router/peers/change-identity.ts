@@ -1,7 +1,7 @@
 /**
- * Gives this host a new identity when another host turns out to have the same peer name and gets to
- * keep it. This typically happens after a disk is cloned. The rule that decides which host keeps
- * the name is in mesh/peer/duplicate-peer-name.ts.
+ * Gives this host a new peer name and host key after it loses a conflict with another host that has
+ * the same peer name. Such conflicts typically result from cloning a disk. The rule that decides
+ * which host keeps the name is in mesh/peer/duplicate-peer-name.ts.
  */
 import { rmSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';

@@ -27,8 +27,8 @@ export interface SystemIds {
 }
 
 /**
- * The contents of /etc/machine-id that mean that no ID has been assigned yet, as in an image that
- * has never been booted. Source: machine-id(5).
+ * The values in /etc/machine-id that indicate that no ID has been assigned yet, for example in a
+ * disk image that has never been booted. Source: machine-id(5).
  */
 const UNSET = ['', 'uninitialized'];
 

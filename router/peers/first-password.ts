@@ -29,7 +29,7 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
     );
   }
   if (existsSync(`${config.dbPrefix}${StateFileName.members}`)) {
-    const text = `${passwordFile} is empty; write the network password to it`;
+    const text = `the password file ${passwordFile} is empty, but this host already belongs to a network; write the network password to it`;
     throw new WeaveError('password-missing', text);
   }
   const generated = formatNetworkPassword(random.bytes(16), random.bytes(32));

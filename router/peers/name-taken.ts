@@ -29,8 +29,9 @@ export function createPeerNameConflictError(nameOwner: PeerNameOwner): WeaveErro
 }
 
 /**
- * Refuses a `--name` value that this host previously gave up because another host had the same peer
- * name. Without this check, this host could take the name back while the other host is restarting.
+ * Throws if `--name` is set to a peer name that this host previously gave up because another host
+ * uses it. Without this check, this host could take the name back while the other host is
+ * restarting.
  * @throws {WeaveError} With code `name-taken`.
  */
 export function assertNoPeerNameConflict(
@@ -51,5 +52,5 @@ export function formatPeerNameChangeWarning(
 ): string | null {
   if (nameConflict === null || wallMs - nameConflict.atMs > SHOWN_MS) return null;
   const { name, holder: nameOwner, atMs } = nameConflict;
-  return `this host had the same peer name (${name}) as ${nameOwner}, probably because its disk was cloned; at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC it switched to the name ${peerName} and to new addresses`;
+  return `this host had the same peer name (${name}) as ${nameOwner}, probably because its disk was cloned. It switched to the peer name ${peerName} and to new IP addresses at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC`;
 }

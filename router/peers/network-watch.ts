@@ -7,8 +7,8 @@ import { RouteChangeMonitor } from '../../sys/netlink/route-events.js';
 import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
 
 /**
- * Rate-limits `onChange`: after each call, this many polls must pass before the next call. Network
- * changes come in bursts, and each call makes the router try to reconnect to all its peers.
+ * The minimum number of polls between two calls to `onChange`. The calls are rate-limited because
+ * network changes come in bursts, and each call makes the router try to reconnect to all its peers.
  */
 const PAUSE_ROUNDS = 3;
 

@@ -17,7 +17,9 @@ export function loadOrCreateHostKey(
   } catch (error) {
     // Continue with a key that exists only in memory. The router still works, but it will have a
     // different key after each restart, so other hosts will see it as a new member.
-    log.warn('cannot store the host key', { error: errorText(error) });
+    log.warn('cannot store the host key; using a temporary key until the router restarts', {
+      error: errorText(error),
+    });
   }
   return new HostKey(fresh);
 }

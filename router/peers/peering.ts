@@ -52,7 +52,7 @@ export function buildHandshakeFeatures({
   };
 }
 
-/** The router's configuration and shared services, as far as peer management needs them. */
+/** The parts of the router's configuration and shared services that peer management uses. */
 export interface PeersContext {
   readonly config: RouterConfig;
   readonly version: string;
@@ -205,8 +205,8 @@ export class PeerConnectionService {
         this.unresolved.retryNow();
       },
     });
-    // Take an initial snapshot of the host's routes. If the user later replaces a route, the router
-    // can still use the original route to reach its peers.
+    // Record the host's current routes. If the user later replaces a route, for example with a
+    // route through the overlay, the router can still use the original route to reach its peers.
     this.#deps.host.routes.check();
     env.scheduler.every(1000, 'host addresses and routes', () => watch.poll(), true);
     shutdown.add('network watcher', () => watch.close());

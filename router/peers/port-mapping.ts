@@ -22,7 +22,10 @@ const PROTOCOLS = { udp: 1, tcp: 2 } as const;
 type Protocol = keyof typeof PROTOCOLS;
 const RESPONSE = 128;
 const RESPONSE_BYTES = 16;
-/** The timeout for each of the three attempts to send a NAT-PMP request. */
+/**
+ * How long to wait for a response to a NAT-PMP request. The request is sent up to three times, with
+ * one timeout for each attempt.
+ */
 const WAITS_MS = [250, 500, 1_000];
 /**
  * The requested lifetime of a NAT-PMP mapping. The mapping is left in place on shutdown, because

@@ -35,8 +35,8 @@ export class RouterInfoExchange {
   readonly #startedMs: number;
   #localInfo: RouterInfo;
   /**
-   * The information received from other routers, by peer name. BOUNDED by the number of hosts in
-   * the topology.
+   * The information received from other routers, by peer name. The map has at most one entry per
+   * host in the mesh.
    */
   readonly #others = new Map<PeerName, RouterInfo>();
 

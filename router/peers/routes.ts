@@ -104,7 +104,10 @@ export const createMemberApiRoutes = (members: Pick<MemberService, 'change'>): R
 function pingTarget({ peer, address, bytes }: PingQuery): PingTarget {
   if (address !== undefined && peer === undefined) return { address };
   if (peer === undefined || address !== undefined) {
-    throw new RequestError('ping-invalid', 'expected either peer or address');
+    throw new RequestError(
+      'ping-invalid',
+      'specify exactly one of the parameters "peer" and "address"',
+    );
   }
   const packetBytes = Number(bytes ?? MIN_PING_BYTES);
   if (Number.isInteger(packetBytes) && packetBytes >= MIN_PING_BYTES) {

@@ -36,16 +36,16 @@ export class PeerHostnameResolver {
   readonly #deps: PeerHostnameResolverDeps;
   readonly #resolve: (text: string) => Promise<ResolvedTarget>;
   /**
-   * The peers whose hostnames have not been resolved yet. Each value is the last lookup error, or
-   * null before the first attempt. BOUNDED by the number of configured peers.
+   * The configured peers whose hostnames have not been resolved yet. Each value is the last lookup
+   * error, or null before the first attempt.
    */
   readonly #waiting = new Map<string, Failure | null>();
   /**
-   * The current IP addresses (space-separated) of each peer whose hostname has been resolved.
-   * BOUNDED by the number of configured peers.
+   * Maps each configured peer whose hostname has been resolved to its current IP addresses,
+   * separated by spaces.
    */
   readonly #resolved = new Map<string, string>();
-  /** The peers for which a DNS lookup is in progress. BOUNDED by the number of configured peers. */
+  /** The configured peers for which a DNS lookup is in progress. */
   readonly #inProgress = new Set<string>();
   #timer: NodeJS.Timeout | null = null;
   #retryAtMs = 0;
@@ -154,8 +154,8 @@ export class PeerHostnameResolver {
     this.#inProgress.add(text);
     try {
       const item = await this.#resolve(text);
-      // Use the result only if the peer is still waiting to be resolved or its addresses have
-      // changed. Neither is true if the peer was removed during the lookup.
+      // Discard the result unless this is the peer's first successful lookup or its IP addresses
+      // have changed. This also discards the result for a peer that was removed during the lookup.
       const isNew = this.#waiting.delete(text) || this.#hasMoved(item);
       if (!isNew) return null;
       this.#recordAddresses(item);
@@ -183,7 +183,8 @@ export class PeerHostnameResolver {
 
   #recordFailure(text: string, failure: Failure): void {
     const before = this.#waiting.get(text);
-    // A target that is not waiting has already been resolved, so keep its last known address.
+    // If the hostname was resolved successfully before, ignore this failure and keep using the last
+    // known IP addresses.
     if (before === undefined) return;
     this.#waiting.set(text, failure);
     if (before?.text === failure.text) return;

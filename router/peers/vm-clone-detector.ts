@@ -18,8 +18,8 @@ import { errorCode, errorText } from '../../core/errors.js';
 import { KernelLog } from '../../sys/kernel-log.js';
 
 /**
- * The hardware clock (RTC) is read only once in this many polls, because each read takes up to a
- * millisecond.
+ * The hardware clock (RTC) is read on every Nth poll, where N is this constant. It is not read on
+ * every poll because a read takes up to a millisecond.
  */
 const ROUNDS_PER_READING = 4;
 /**
@@ -65,9 +65,9 @@ interface Detector {
    */
   readonly pauseMs: () => number;
   /**
-   * Prevents one VM pause from being reported twice. When another detector reports a pause, the
-   * length of that pause is stored here, and this detector ignores a later pause of the same
-   * length. The value is 0 if there is nothing to ignore.
+   * The length of a VM pause that another detector has already reported, or 0 if there is none. If
+   * this detector later sees a pause of the same length, it ignores that pause to avoid a duplicate
+   * report.
    */
   awaitedMs: number;
 }

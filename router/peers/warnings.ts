@@ -88,8 +88,8 @@ export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'co
 
 /**
  * Throws if the other hosts refuse connections from this host. Call this before issuing a join
- * token or removing a member, because an isolated host could not tell the rest of the network about
- * the change.
+ * token or removing a member, because an isolated host cannot propagate such a change to the rest
+ * of the network.
  * @throws {RequestError} With code `left-out`.
  */
 export function assertNotRejectedByNetwork(status: Pick<MeshStatus, 'connections'>): void {

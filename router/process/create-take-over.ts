@@ -1,7 +1,7 @@
 /**
- * Creates the `RouterHandover` object, with which this process replaces a running router. It
- * supplies the two checks that precede the handover, a dry run and test connections to peers. Both
- * checks use the settings of this process.
+ * Creates the `RouterHandover` object that lets this process replace a running router. Before the
+ * handover, the new settings are checked in two ways: by starting a temporary test router (a dry
+ * run), and by making test connections to peers. This file provides both checks.
  */
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { HostFeature } from '../../host/index.js';
@@ -57,8 +57,8 @@ async function tryDryRun(
 }
 
 /**
- * Returns the configured peers if they replace the peer list of the running router. Returns an
- * empty list if this process will keep using the running router's peers.
+ * Returns the configured peers if they differ from the peers that the running router was configured
+ * with. Returns an empty list if this process will reuse the running router's peers.
  */
 function newPeers({ config, store }: RouterInstanceContext): readonly string[] {
   const { peers: given, resume } = config;

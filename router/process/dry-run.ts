@@ -72,7 +72,7 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
     if (fault === null) return null;
     const reason = hasEnded(router)
       ? readExitReason(dbPrefix)
-      : `timed out waiting for readiness: ${fault}`;
+      : `the test router did not become ready in time: ${fault}`;
     return `a dry run with the new settings failed: ${reason}`;
   } catch (error) {
     return `cannot perform a dry run with the new settings: ${errorText(error)}`;

@@ -14,8 +14,8 @@ import type { LoadedConfig, StartupAction } from '../options/router-config.js';
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);
 
 /**
- * The options that need a full stop and start to change. A new router process cannot take over with
- * different values, because it uses these options to find the old process and its state.
+ * The options that can only be changed by stopping and starting the router. They cannot be changed
+ * with `--take-over`, because the new process uses them to find the old process and its state.
  */
 const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 

@@ -4,19 +4,19 @@ import type { Logger } from '../../core/log.js';
 
 /**
  * Installs the handlers for signals and uncaught errors.
- * @param end Shuts the router down with the given exit code.
- * @param mayEnd Called on SIGTERM or SIGINT. The shutdown is delayed until its promise resolves.
+ * @param shutDown Shuts the router down with the given exit code.
+ * @param beforeShutdown Called on SIGTERM or SIGINT. The shutdown waits for its promise.
  */
 export function handleSignals(
   log: Logger,
-  end: (code: number, why?: string) => void,
-  mayEnd: () => Promise<void>,
+  shutDown: (code: number, why?: string) => void,
+  beforeShutdown: () => Promise<void>,
 ): void {
   for (const signal of ['SIGTERM', 'SIGINT'] as const) {
     process.on(signal, async () => {
-      await mayEnd();
+      await beforeShutdown();
       log.info('stopping', { signal });
-      end(0);
+      shutDown(0);
     });
   }
   const describeState = (): void => {
@@ -40,7 +40,7 @@ export function handleSignals(
   const onUncaughtError = (error: unknown): void => {
     const stack = error instanceof Error ? error.stack : undefined;
     log.error('internal error', { code: errorCode(error), error: errorText(error), stack });
-    end(1, `internal error: ${errorText(error)}`);
+    shutDown(1, `internal error: ${errorText(error)}`);
   };
   process.on('uncaughtException', onUncaughtError);
   process.on('unhandledRejection', onUncaughtError);

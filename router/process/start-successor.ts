@@ -68,7 +68,9 @@ export class ReplacementRouterProcess {
       return false;
     }
     if (version === running || !this.start()) return false;
-    log.info('a different version is installed; starting it to take over', { version });
+    log.info('a different router version is installed; starting it to replace this process', {
+      version,
+    });
     return true;
   }
 
@@ -99,7 +101,7 @@ export class ReplacementRouterProcess {
       if (isOutdated) this.start();
     };
     successor.once('error', (error) => fail(error.message));
-    successor.once('exit', (code, signal) => fail(`exited with ${signal ?? code}`));
+    successor.once('exit', (code, signal) => fail(`the process exited with ${signal ?? code}`));
     return true;
   }
 }

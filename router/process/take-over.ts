@@ -27,14 +27,15 @@ const ORDINARY_WAIT_MS = 2_000;
  */
 const TAKE_OVER_WAIT_MS = 15_000;
 /**
- * How long the new router retries its test connection to a peer that rejects it, before giving up
- * on the takeover. The wait covers a cluster-wide password change, during which routers with the
- * old password keep running for 20 s.
+ * How long the new router keeps retrying when a peer rejects its test connection. After this time,
+ * it aborts the handover. The limit allows for a cluster-wide password change, during which some
+ * peers keep using the old password for 20 s.
  */
 const REFUSED_LIMIT_MS = 25_000;
 /**
- * How long the new router retries its test connection to a peer that does not respond. If that peer
- * is dead, the old router drops it within a minute, and it then no longer blocks the takeover.
+ * How long the new router keeps retrying when a peer does not respond to its test connection. The
+ * limit is over a minute, because the old router takes up to a minute to disconnect from a dead
+ * peer. Once disconnected, that peer no longer blocks the handover.
  */
 const SILENT_LIMIT_MS = 75_000;
 const PROBE_INTERVAL_MS = 2_000;
@@ -156,7 +157,7 @@ export class RouterHandover {
     if (this.#lock.tryAcquire()) return;
     log.info('taking over from the running router');
     if (!(await requestHandOver(running)))
-      log.warn('the running router cannot be reached; waiting for its exit');
+      log.warn('cannot reach the API of the running router; waiting for that router to exit');
     await this.#lock.acquire(TAKE_OVER_WAIT_MS);
   }
 
@@ -277,7 +278,7 @@ async function requestHandOver(running: RouterClient): Promise<boolean> {
     return true;
   } catch (error) {
     if (error instanceof RouterUnreachableError && error.reason === 'refused') return false;
-    const text = `the running router did not hand over: ${errorText(error)}; stop it first`;
+    const text = `the running router refused or failed the handover: ${errorText(error)}; stop that router, then start the new one`;
     throw new WeaveError('hand-over-refused', text);
   }
 }

@@ -4,18 +4,18 @@ import type { Cipher } from '../../mesh/peer/negotiate-cipher.js';
 import { loadAegis } from '../../sys/crypto/load-aead.js';
 
 /**
- * Returns the ciphers in `accepted` that this host can use. Only AEGIS-256 can be unavailable,
+ * Returns the configured ciphers that this host can use. Only AEGIS-256 can be unavailable,
  * because it needs a native library and AES instructions.
  * @throws {WeaveError} If none of the ciphers can be used.
  */
 export function filterSupportedCiphers(
-  accepted: readonly Cipher[],
+  configuredCiphers: readonly Cipher[],
   hasAegis = loadAegis() !== null,
 ): readonly Cipher[] {
-  const usable = accepted.filter((cipher) => cipher !== 'aegis-256' || hasAegis);
+  const usable = configuredCiphers.filter((cipher) => cipher !== 'aegis-256' || hasAegis);
   if (usable.length > 0) return usable;
   throw new WeaveError(
     'cipher-unusable',
-    'aegis-256 requires a CPU with AES instructions, and the weave-net package or container image; add aes-256-gcm to --cipher',
+    'the aegis-256 cipher is unavailable: it needs a CPU with AES instructions and a native library that ships with the weave-net package and container image; add aes-256-gcm to --cipher',
   );
 }

@@ -46,8 +46,7 @@ export const DATA_PLANE_STALL_TIMEOUT_MS = 10_000;
 
 /**
  * The error codes for connections that failed because the two hosts have different network
- * passwords. Such an error makes this host not ready, because its peer is running but cannot be
- * joined.
+ * passwords. If this is why a host has no connections, the host is reported as not ready.
  */
 const PASSWORD_MISMATCH: ReadonlySet<FaultCode> = new Set([
   ...(['wrong-password', 'password-only-ours', 'password-only-theirs'] as const),
@@ -71,9 +70,9 @@ export class Readiness {
     if (ageMs < DATA_PLANE_STALL_TIMEOUT_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
     const text = Number.isFinite(ageMs)
-      ? `has not responded for ${seconds} s`
-      : 'is not responding';
-    return { ok: false, text: `the data plane ${text}` };
+      ? `the data plane has not responded for ${seconds} s`
+      : 'the data plane is not responding';
+    return { ok: false, text };
   }
 
   /**

@@ -216,10 +216,10 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
 }
 
 /**
- * Returns whether the frames that a connection carries are encrypted. This can differ from the
- * connection's TCP control channel: within trusted subnets, only the control channel is encrypted.
- * The data path does not report its encryption until it has found the MTU, so the control channel's
- * state is used until then.
+ * Returns whether the data frames of a connection are encrypted. The connection's TCP control
+ * channel may be encrypted while its data frames are not, as happens within trusted subnets. The
+ * data path only reports its encryption state after MTU discovery. Until then, this function
+ * returns the state of the control channel.
  */
 function isDataEncrypted(connection: ConnectionStatus): boolean {
   const { encrypted, mtu } = connection.attributes;
@@ -235,14 +235,13 @@ function retryText(at: number | null): string {
 
 /** Explains why a direct connection to a peer failed, and how to fix it. */
 function relayReason(fault: HolePunchFailure, peerNickname: string): string {
-  const changes = 'uses a different port for each destination; forward UDP and TCP port 6783';
   switch (fault) {
     case 'ports-here':
-      return `the NAT in front of this host ${changes} on that NAT`;
+      return 'the NAT in front of this host uses a different port for each destination; forward UDP and TCP port 6783 on that NAT';
     case 'ports-there':
-      return `the NAT in front of ${peerNickname} ${changes} on that NAT`;
+      return `the NAT in front of ${peerNickname} uses a different port for each destination; forward UDP and TCP port 6783 on that NAT`;
     case 'ports-both':
-      return `this host and ${peerNickname} are each behind a NAT that ${changes} on one of the NATs`;
+      return `this host and ${peerNickname} are each behind a NAT that uses a different port for each destination; forward UDP and TCP port 6783 on one of the NATs`;
     case 'silent':
       return `direct UDP traffic between this host and ${peerNickname} is blocked; forward UDP and TCP port 6783 to one of the two hosts`;
   }

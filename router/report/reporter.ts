@@ -28,8 +28,8 @@ export interface ReporterContext {
 
 export interface ReportSources {
   /**
-   * All of the router's running features. The array is still growing when it is passed in, so it is
-   * read again for each report.
+   * All of the router's running features. More features are added to this array during startup, so
+   * do not keep a copy of it.
    */
   readonly features: readonly RouterFeature[];
   /**

@@ -341,8 +341,9 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
       return line(host, host.Peer === router.Name ? 'this host' : text);
     }),
     ...members.Removed.map((host) => {
-      // If a current member has the same peer name, this host has rejoined or was replaced. Label
-      // the entry as a former key, so that the host does not appear to be removed.
+      // A removed host may have the same peer name as a current member, if it has since rejoined or
+      // been replaced. Label such an entry "former key", so that users do not think that the
+      // current member was removed.
       const isBack = members.Hosts.some(({ Peer }) => Peer === host.Peer);
       return line(host, `${isBack ? 'former key, ' : ''}removed by ${who(host.RemovedBy)}`);
     }),

@@ -94,7 +94,8 @@ function run(nodes: readonly Node[], value: unknown, output: { text: string }): 
       else if (node.verb === 'len') output.text += itemsOf(found, node.field).length;
       else output.text += plainText(found, node.field);
     }
-    if (output.text.length > MAX_OUTPUT_CHARS) throw templateError('the output is too long');
+    if (output.text.length > MAX_OUTPUT_CHARS)
+      throw templateError(`the output is longer than ${MAX_OUTPUT_CHARS} characters`);
   }
 }
 

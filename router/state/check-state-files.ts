@@ -36,15 +36,15 @@ export function checkStateFiles(dbPrefix: string, log: Logger): void {
   for (const { path, wrong } of files) {
     if (wrong === null) continue;
     if (wrong === DANGLING_SYMLINK) {
-      refusal ??= `${path} ${wrong}; mount its file system, or remove the symlink to start without that state`;
+      refusal ??= `${path} is a symlink to a file that does not exist; mount its file system, or remove the symlink to start without that state`;
       continue;
     }
     try {
       const kept = renameToBackup(path, 'unusable');
-      if (kept === null) refusal ??= `${path} ${wrong}; remove it`;
+      if (kept === null) refusal ??= `the state file ${path} is unusable (${wrong}); remove it`;
       else log.warn('stored state is unusable; starting without it', { path, wrong, kept });
     } catch (error) {
-      refusal ??= `${path} ${wrong}; remove it (${errorText(error)})`;
+      refusal ??= `the state file ${path} is unusable (${wrong}) and cannot be renamed: ${errorText(error)}; remove it`;
     }
   }
   if (refusal !== null) throw new WeaveError('state-unreadable', refusal);
@@ -61,7 +61,7 @@ function readSchemaVersion(path: string): number {
   return Number(VERSION.exec(bytes.toString('latin1'))?.[1] ?? 0);
 }
 
-const DANGLING_SYMLINK = 'is a symlink to a file that does not exist';
+const DANGLING_SYMLINK = 'dangling symlink';
 
 function findProblem(path: string): string | null {
   try {
@@ -69,9 +69,9 @@ function findProblem(path: string): string | null {
     if (stat === undefined) {
       return lstatSync(path, { throwIfNoEntry: false }) === undefined ? null : DANGLING_SYMLINK;
     }
-    if (!stat.isFile()) return 'is not a regular file';
-    return stat.size > MAX_BYTES ? `is larger than ${MAX_BYTES} bytes` : null;
+    if (!stat.isFile()) return 'not a regular file';
+    return stat.size > MAX_BYTES ? `larger than ${MAX_BYTES} bytes` : null;
   } catch (error) {
-    return `can't be read (${errorText(error)})`;
+    return errorText(error);
   }
 }

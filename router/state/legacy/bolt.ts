@@ -76,7 +76,7 @@ export function readBoltBucket(file: Uint8Array, name: string): Map<string, Uint
 class BoltReader {
   readonly meta: Meta;
   readonly #file: Uint8Array;
-  /** The visited pages, for detecting cycles. BOUNDED by the number of pages in the file. */
+  /** The numbers of the pages visited so far. They are used to detect cycles in a corrupt file. */
   readonly #seen = new Set<number>();
 
   constructor(file: Uint8Array) {
@@ -85,7 +85,7 @@ class BoltReader {
   }
 
   bucket(header: Uint8Array): Map<string, Leaf> {
-    if (header.length < BUCKET_BYTES) throw damaged('truncated bucket');
+    if (header.length < BUCKET_BYTES) throw damaged('a database bucket is truncated');
     const root = toIndex(viewOf(header).getBigUint64(0, true));
     if (root !== 0) return this.elements(root);
     const leaves = new Map<string, Leaf>();
@@ -104,25 +104,26 @@ class BoltReader {
     const { pageBytes, pages } = this.meta;
     const start = page * pageBytes;
     if (page < 2 || page >= pages || start + pageBytes > this.#file.length) {
-      throw damaged(`page ${page} is out of range`);
+      throw damaged(`database page ${page} is out of range`);
     }
     if (depth > MAX_DEPTH || this.#seen.has(page))
-      throw damaged(`page ${page} is referenced twice`);
+      throw damaged(`database page ${page} is referenced twice`);
     this.#seen.add(page);
     const view = viewOf(this.#file);
     if (toIndex(view.getBigUint64(start, true)) !== page)
-      throw damaged(`page ${page} has the wrong page ID`);
+      throw damaged(`database page ${page} has the wrong page ID`);
     const end = start + (view.getUint32(start + 12, true) + 1) * pageBytes;
-    if (end > this.#file.length) throw damaged(`page ${page} is truncated`);
+    if (end > this.#file.length) throw damaged(`database page ${page} is truncated`);
     this.#readPage(this.#file.subarray(start, end), leaves, depth);
   }
 
   #readPage(page: Uint8Array, leaves: Map<string, Leaf>, depth: number): void {
-    if (page.length < HEADER_BYTES) throw damaged('truncated page');
+    if (page.length < HEADER_BYTES) throw damaged('a database page is truncated');
     const view = viewOf(page);
     const flags = view.getUint16(8, true);
     const count = view.getUint16(10, true);
-    if (HEADER_BYTES + count * ELEMENT_BYTES > page.length) throw damaged('too many elements');
+    if (HEADER_BYTES + count * ELEMENT_BYTES > page.length)
+      throw damaged('a database page lists more elements than it can hold');
     for (let index = 0; index < count; index++) {
       const at = HEADER_BYTES + index * ELEMENT_BYTES;
       if (flags === FLAG.branch) {
@@ -131,11 +132,12 @@ class BoltReader {
         const keyAt = at + view.getUint32(at + 4, true);
         const valueAt = keyAt + view.getUint32(at + 8, true);
         const end = valueAt + view.getUint32(at + 12, true);
-        if (end > page.length) throw damaged('an element extends past the end of its page');
+        if (end > page.length)
+          throw damaged('an element extends past the end of its database page');
         const isBucket = (view.getUint32(at, true) & BUCKET_ELEMENT) !== 0;
         const value = page.subarray(valueAt, end);
         leaves.set(fromUtf8(page.subarray(keyAt, valueAt)), { isBucket, value });
-      } else throw damaged(`unknown page type ${flags}`);
+      } else throw damaged(`a database page has unknown type ${flags}`);
     }
   }
 }
@@ -154,7 +156,8 @@ function newestMeta(file: Uint8Array): Meta {
     if (meta !== null && meta.pageBytes === bytes) metas.push(meta);
   }
   const [newest] = metas.sort((a, b) => (a.transaction > b.transaction ? -1 : 1));
-  if (newest === undefined) throw damaged('not a BoltDB file, or both meta records are damaged');
+  if (newest === undefined)
+    throw damaged('the file is not a BoltDB database, or both of its metadata pages are corrupt');
   return newest;
 }
 

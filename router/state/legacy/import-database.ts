@@ -61,10 +61,12 @@ export async function importLegacyDatabase(
     return;
   }
   const addresses = await importAddresses(state, { dbPrefix, universe }, { random, log });
-  // With an empty `configuredTargets`, the router connects to the imported peers unless the user
-  // configures others. The empty `exposures` list stops the router from giving this host an overlay
-  // address automatically, which Weave Net 2 did not do either. Addresses that are already on the
-  // bridge are still kept (host/routes/exposures.ts).
+  // Leave `configuredTargets` empty, so that the router connects to the imported peers unless the
+  // user configures different ones.
+  //
+  // Set `exposures` to an empty list, so that the router does not automatically give this host an
+  // overlay IP address. This matches the behaviour of Weave Net 2. Addresses that are already on
+  // the bridge are kept (see host/routes/exposures.ts).
   store.update({
     peerName: peer,
     targets: [...state.targets],
@@ -114,7 +116,8 @@ function readState(path: string): LegacyRouterState | null {
       const text = `${path} is in use; stop the Weave Net 2 router first`;
       throw new WeaveError('migration-in-use', text);
     }
-    if (fstatSync(file).size > MAX_FILE_BYTES) throw new Error('the file is too large');
+    if (fstatSync(file).size > MAX_FILE_BYTES)
+      throw new Error(`the file is larger than ${MAX_FILE_BYTES} bytes`);
     return readLegacyRouterState(readFileSync(file));
   } catch (error) {
     if (errorCode(error) === 'migration-in-use') throw error;

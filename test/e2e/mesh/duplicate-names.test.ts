@@ -90,7 +90,7 @@ e2e(
     assertDistinct([...exposed, ...[w1, w2, w3, later].map(({ cidr }) => cidr)]);
     assert.match(logOf(h3), /probably from a cloned disk; switching to a new peer name/);
     const sentence = new RegExp(
-      `peer name \\(${name}\\) as "host1" .* switched to the name ${own}`,
+      `peer name \\(${name}\\) as "host1" .* switched to the peer name ${own}`,
     );
     assert.match(await h3.weaveOk('status'), sentence);
     for (const host of hosts) assert.deepEqual(await findings(host), []);

@@ -30,5 +30,8 @@ test('an empty password file is filled with a generated password unless the host
     /password of host1's network; run 'weave join-token' on host1/,
   );
   writeFileSync(`${dbPrefix}${StateFileName.members}`, '');
-  assert.throws(() => start([]), /password is empty; write the network password/);
+  assert.throws(
+    () => start([]),
+    /password is empty, but this host already belongs to a network; write the network password/,
+  );
 });

@@ -67,7 +67,7 @@ test('limits the output size of a report template', () => {
   const large = { list: new Array(200).fill('x'.repeat(100_000)) };
   assert.throws(
     () => renderReportTemplate('{{range .list}}{{.}}{{end}}', large),
-    /output is too long/,
+    /output is longer than 16777216 characters/,
   );
 });
 
