@@ -26,22 +26,19 @@ import { BenchNetwork } from './setting.js';
 
 const WARM_UP_SECONDS = 5;
 const SECONDS = 5;
-/**
- * The UDP payload size that exactly fills the workload MTU of 1376 bytes. The UDP test sends
- * UDP_GROUP datagrams of this size in each GSO buffer.
- */
+/** The UDP payload size at which a packet exactly fills the workload MTU of 1376 bytes. */
 const UDP_BYTES = 1348;
 const UDP_GROUP = 44;
 const UDP_PORTS = '7001,7002,7003,7004,7005,7006,7007,7008';
 
 const ROWS = {
   gbits: 'TCP throughput, Gbit/s',
-  cost: 'data plane CPU time, s/GB (target: at most 1.15x)',
+  cost: 'data plane CPU time, s/GB (target ratio: at most 1.15)',
   resent: 'retransmitted TCP segments, %',
-  share: 'least used thread vs. even split (target: at least 0.25)',
-  alone: 'UDP send rate, Gbit/s (target: at least 1.2x)',
-  closed: 'longest stall when lane ports are blocked, s (target: 3)',
-  move: 'longest stall when a workload moves, s (target: unchanged)',
+  share: 'load on least busy thread / mean (target: at least 0.25)',
+  alone: 'UDP send rate, Gbit/s (target ratio: at least 1.2)',
+  closed: 'TCP stall after extra UDP ports are blocked, s (target: 3)',
+  move: 'TCP stall after a workload moves, s (target ratio: 1)',
 };
 type Measurements = Partial<Record<keyof typeof ROWS, number>>;
 
@@ -92,8 +89,8 @@ async function measureSpeed(lanes: number): Promise<Measurements> {
     const cost = (dataPlaneSeconds(hosts) - before) / tcp.gigabytes;
     const bytes = (await counted()).slice(0, lanes + 1);
     const share = (Math.min(...bytes) * bytes.length) / bytes.reduce((sum, each) => sum + each);
-    // Measure the send rate alone. The receiving host's firewall counts and drops the traffic, so
-    // that the receiving router does not compete with the sender for CPU time.
+    // Measure only the sender's throughput. A firewall rule on the receiving host counts and drops
+    // the traffic, so that the receiving router does not compete with the sender for CPU time.
     const flood = async (seconds: number): Promise<number> => {
       const dropped = setFirewall(hosts[1], 'meta length > 20000 counter drop');
       const load = [UDP_PORTS, UDP_BYTES, seconds, 0, UDP_GROUP].map(String);

@@ -27,7 +27,7 @@ import type { BenchmarkedSystem, RunningBenchmarkedSystem } from './system.js';
 
 const WARM_UP_SECONDS = 3;
 const PACED_SHARE = 0.8;
-/** The maximum time to wait for the machine to become idle. */
+/** The maximum time to wait for the CPUs to become idle before a measurement starts. */
 const QUIET_LIMIT_MS = 6_000;
 const QUICK_QUIET_LIMIT_MS = 2_000;
 
@@ -146,8 +146,8 @@ async function runTests(
   await udpPair(computeLargePayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
   await step('batched UDP', async () => {
     const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, durations.floodSeconds, 0);
-    // Measure the CPU cost at 80% of the maximum rate, where few or no datagrams are lost. This
-    // resembles a real protocol with congestion control.
+    // Measure the CPU cost at 80% of the maximum rate, where few or no datagrams are lost. A real
+    // protocol with congestion control would send at a similar rate.
     const pace = flood.framesPerSecond * PACED_SHARE;
     const paced = await measureUdp(
       lab,

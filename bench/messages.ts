@@ -27,8 +27,8 @@ import { alignColumns } from './report/table.js';
 
 const [RECEIVER, SENDER] = [1, 2] as PeerName[] as [PeerName, PeerName];
 /**
- * The number of runs per message. Only the fastest run is reported, because early runs include JIT
- * compilation.
+ * How many times each message is measured. Only the fastest time is reported, because the first
+ * measurements include JIT compilation.
  */
 const ROUNDS = 5;
 
@@ -83,7 +83,7 @@ type Kind = readonly [what: string, channel: string, payload: (sender: FullHost)
 const KINDS: readonly Kind[] = [
   ['topology, 200 entries', 'topology', () => changes(200, 12)],
   ['topology, maximum number of links', 'topology', () => changes(40, 400)],
-  ['topology, one entry linked to all peers', 'topology', () => changes(1, MAX_PEERS - 10)],
+  ['topology, one peer with links to all others', 'topology', () => changes(1, MAX_PEERS - 10)],
   ['Weave Net 2 topology, 900 hosts', 'topology', () => encodeTopology(entries(900, 100))],
   [
     'full DNS name records',
@@ -147,9 +147,9 @@ const cpuMs = (): number => {
 };
 
 /**
- * Wraps the methods of a simulated host's mesh state machine with CPU timers. Returns a function
- * that reports the longest processing step so far, in milliseconds. One step consists of handling
- * received bytes or a timeout, and then polling the resulting actions.
+ * Measures the CPU time that a simulated host's mesh state machine spends on each event (received
+ * bytes or a timeout), including the polling of the resulting actions. Returns a function that
+ * reports the longest such time so far, in milliseconds.
  */
 function watch({ node: { mesh } }: FullHost): () => number {
   let [stepMs, longestMs] = [0, 0];

@@ -21,7 +21,7 @@ export interface HandshakeCost {
   readonly handshakeMs: number;
   /** The part of `handshakeMs` that is spent in ML-KEM. */
   readonly kemMs: number;
-  /** The CPU time that the accepting side spends on rejecting a peer with the wrong password. */
+  /** The CPU time that the responder spends on rejecting a peer that has the wrong password. */
   readonly wrongPasswordMs: number;
 }
 

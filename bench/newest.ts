@@ -21,7 +21,10 @@ const BUILD_TIMEOUT_MS = 15 * 60_000;
 /** The maximum number of older releases to try if the newest release fails to build. */
 const MAX_OLDER = 6;
 
-/** Runs a command. The result's `error` is null on success, and otherwise a one-line reason. */
+/**
+ * Runs a build command. In the result, `error` is null on success, and is a one-line error message
+ * on failure.
+ */
 export type BuildCommandRunner = (
   argv: readonly string[],
   env?: Readonly<Record<string, string>>,
@@ -58,9 +61,9 @@ function buildWithGo(
   const { module, programs = [], rename } = source;
   const bin = dirname(path);
   const install = (version: string): string | null => {
-    // Do not rebuild a cached binary that already has this version. It may have been built with a
-    // newer Go toolchain than the current one. Rebuilding would then fail, and the caller would
-    // fall back to an older release.
+    // Skip the build if the cached binary already has this version. Rebuilding it could fail if the
+    // binary was built with a newer Go toolchain, and the benchmark would then use an older
+    // release.
     if (goModuleVersion(path, run) === version) return null;
     const packages = programs.map((program) => `${module}${program}@${version}`);
     const { error } = run(['go', 'install', ...packages], { GOBIN: bin });
@@ -120,7 +123,7 @@ export function prepareCompetitorRelease(
   mkdirSync(dirname(path), { recursive: true });
   const fallbackReason =
     source === undefined
-      ? 'the benchmark does not build it from source'
+      ? 'building this overlay from source is not supported'
       : build(source, path, cache, run);
   if (source !== undefined && existsSync(path)) {
     const builtFrom = source.tool === 'go' ? goModuleVersion(path, run) : null;

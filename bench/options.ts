@@ -35,9 +35,9 @@ export interface BenchOptions {
 /** The durations and packet counts of the individual tests. */
 export interface TestDurations {
   /**
-   * How long to wait between starting an overlay and beginning the warm-up. V8 frees its startup
-   * memory up to 12 seconds after a router is launched, which takes noticeable CPU time. This delay
-   * and the warm-up together keep that work out of the measurements.
+   * How long to wait between starting an overlay and beginning the warm-up. V8 spends noticeable
+   * CPU time on garbage collection for up to 12 seconds after a router starts. The delay keeps that
+   * work out of the measurements.
    */
   readonly settleMs: number;
   readonly tcpSeconds: number;

@@ -151,7 +151,7 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   writeFileSync(join(directory, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
   const stages = micro === null ? '' : `\nmicrobenchmarks\n${micro.text}\n`;
   const busy = samples.filter(({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION).length;
-  const quiet = `${samples.length} measurements, ${busy} of them affected by background load`;
+  const quiet = `${busy} of ${samples.length} measurements were affected by background load`;
   writeFileSync(join(directory, `${name}.txt`), `${caption}\n${quiet}\n\n${all.text}${stages}`);
   if (samples.length > 0) {
     writeFileSync(join(directory, `${name}.svg`), drawChart(samples, systems, caption));

@@ -47,7 +47,10 @@ export interface BenchSample {
    * test.
    */
   readonly otherShare: number;
-  /** Errors from failed tests, and the configuration that the system reported. */
+  /**
+   * Error messages from failed tests, and the settings that the overlay negotiated, such as its
+   * cipher.
+   */
   readonly notes: readonly string[];
 }
 

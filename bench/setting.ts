@@ -36,8 +36,8 @@ export class BenchNetwork {
   readonly workloadMtu: number;
   readonly underlayMtu: number;
   /**
-   * A directory that is kept for the whole benchmark, unlike the test network. It caches keys and
-   * certificates that are slow to generate.
+   * A cache directory for keys and certificates that are slow to generate. It is shared by all
+   * measurements of a benchmark run.
    */
   readonly keepFolder: string;
 

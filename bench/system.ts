@@ -8,7 +8,10 @@ export interface RunningBenchmarkedSystem {
   readonly to: BenchEndpoint;
   /** The PIDs of the overlay's processes on both hosts. Empty for an in-kernel overlay. */
   readonly pids: readonly number[];
-  /** The negotiated settings that the system reports, which are recorded in the results. */
+  /**
+   * A description of the settings that the overlay negotiated, such as its cipher. It is recorded
+   * in the results.
+   */
   readonly note?: string;
   /**
    * Returns the control thread's p99 event loop delay since the previous call, in milliseconds. The
@@ -35,7 +38,10 @@ export interface BenchmarkedSystem {
   readonly id: string;
   readonly label: string;
   readonly group: BenchmarkedSystemGroup;
-  /** Whether the system is measured only with `--engines` or when `--only` names it. */
+  /**
+   * Whether this overlay is skipped by default. It is then measured only if `--engines` is given or
+   * if `--only` names it.
+   */
   readonly optional?: boolean;
   /** Maps each required binary to the Debian package that provides it. */
   readonly needs: Readonly<Record<string, string>>;

@@ -1,4 +1,7 @@
-/** Makes file paths in options absolute, because the router has a different working directory. */
+/**
+ * Converts relative paths in the options of `weave launch` to absolute paths, because the router
+ * process runs in a different working directory.
+ */
 import { isAbsolute, join } from 'node:path';
 
 const PATH_OPTION = /^--(?:config|password-file|db-prefix)(=|$)/;

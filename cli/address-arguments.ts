@@ -11,13 +11,13 @@ import { UsageFailure } from './exit.js';
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
 export const ADDRESS_HELP = [
   'ADDRESS',
-  '10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate one); an IPv6 address or subnet assigns IPv6 only',
+  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate an address); an IPv6 address or subnet assigns IPv6 only',
 ] as const;
 
 /** Help text for the ADDRESS argument of the commands that remove IP addresses (detach, hide). */
 export const REMOVE_ADDRESS_HELP = [
   'ADDRESS',
-  '10.2.1.5/24, or net:10.2.1.0/24 for all addresses in that subnet (default: the default subnet)',
+  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for all addresses in that subnet (default: all addresses in the default subnet)',
 ] as const;
 
 export interface AddressArguments {

@@ -11,7 +11,7 @@ export const joinLines = (lines: readonly string[]): string =>
 export interface CommandContext {
   readonly router: RouterClient;
   readonly host: HostActions;
-  /** Writes a result to stdout. No newline is appended. */
+  /** Writes the command's output to stdout, without appending a newline. */
   readonly stdout: (text: string) => void;
   /** Writes one line of human-readable text to stderr. */
   readonly note: (text: string) => void;

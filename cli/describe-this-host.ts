@@ -5,7 +5,10 @@
 import type { CommandContext } from './command-interface.js';
 
 const TIMEOUT_MS = 10_000;
-/** How long to wait for other hosts' DNS names, which normally arrive with the first connection. */
+/**
+ * How long to wait for the DNS records of other hosts. They normally arrive as soon as the first
+ * peer connection is established.
+ */
 const OTHERS_TIMEOUT_MS = 3_000;
 const POLL_MS = 200;
 

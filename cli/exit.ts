@@ -72,13 +72,12 @@ export function toCommandFailure(error: unknown): CommandFailure | null {
 }
 
 /**
- * Awaits an API request, and makes the command exit with code 1 if the router is unreachable. Other
- * commands use a more specific exit code, but scripts written for Weave Net 2 expect 1 from `weave
- * status`.
+ * Awaits an API request, and makes the command exit with code 1 if the router is unreachable.
+ * `weave status` uses this because scripts written for Weave Net 2 expect that exit code.
  */
-export async function failIfRouterUnreachable<T>(work: Promise<T>): Promise<T> {
+export async function failIfRouterUnreachable<T>(request: Promise<T>): Promise<T> {
   try {
-    return await work;
+    return await request;
   } catch (error) {
     if (error instanceof RouterUnreachableError)
       throw new CommandFailure(EXIT_CODES.failed, error.message);

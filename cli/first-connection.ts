@@ -31,7 +31,9 @@ export async function awaitConnection(
       note(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}.`);
       const renumbered = report.WeaveNet?.Ipam?.Renumbered ?? [];
       if (renumbered.length > 0) {
-        note('These workloads were given new addresses because theirs were in use on other hosts:');
+        note(
+          'These workloads were given new addresses, because their old addresses were in use on other hosts:',
+        );
         for (const line of renumbered) note(`  ${line}`);
       }
       return null;

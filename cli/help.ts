@@ -6,7 +6,7 @@ import type { Command, CommandDescription, CommandGroup } from './command-interf
 export const GLOBAL_OPTIONS = [
   [
     '--socket PATH',
-    "the router's control socket, or HOST:PORT (default: WEAVE_SOCKET, WEAVE_HTTP_ADDR, /run/weave/weave.sock, 127.0.0.1:6784, in that order)",
+    "path of the router's control socket, or HOST:PORT (default: WEAVE_SOCKET, WEAVE_HTTP_ADDR, /run/weave/weave.sock, 127.0.0.1:6784, in that order)",
   ],
   ['--output text|json', 'output format for results and errors (default: text)'],
   ['--local', 'accepted for compatibility; has no effect'],

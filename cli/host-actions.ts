@@ -29,7 +29,10 @@ export interface HostActions {
   readonly isRoot: boolean;
   /** Whether stderr is a terminal. */
   readonly isTerminal: boolean;
-  /** Whether the `weave` command is on the PATH. False if it is only run from a source checkout. */
+  /**
+   * Whether the `weave` command is installed on the PATH, as opposed to being run from a source
+   * checkout.
+   */
   readonly isInstalled: boolean;
   /** The version of the CLI. */
   readonly version: string;
@@ -127,7 +130,9 @@ export interface HostActions {
     container: string,
     dockerHost: string | undefined,
   ): Promise<ContainerHostsFile | null>;
-  /** Collects redacted diagnostic information for `weave bugreport`. */
+  /**
+   * Collects redacted diagnostic information for `weave bugreport`, as a list of report sections.
+   */
   collect(): readonly (readonly [title: string, content: string])[];
   /**
    * Writes a bug report and returns its path. If `file` is null, a name is generated.

@@ -53,8 +53,8 @@ export function listInheritedSettings(
     const [, name] = /^([\w-]+):/.exec(line) ?? [];
     // Leave out the `peers` setting, because `weave launch` reports on peer connections separately.
     if (name === undefined || name === 'peers' || isGiven(name)) return [];
-    // Leave out the options that are the same on every host. `weave join` copies those from the
-    // network, so the user did not choose them.
+    // Leave out network-wide options. The user did not choose them, because `weave join` copies
+    // them from the existing network.
     if (NETWORK_WIDE_OPTION_NAMES.some((shared) => shared === name)) return [];
     if (name !== 'password-file') return line;
     return /: *(""|'')?$/.test(line) ? 'no password, so traffic is not encrypted' : [];

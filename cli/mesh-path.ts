@@ -29,8 +29,8 @@ export interface LinkDetails {
 }
 
 /**
- * The link details to show for a direct path that was set up by NAT traversal. The report has no
- * measurements for such a path, but it is always encrypted.
+ * The link details to show for a direct path that was set up by NAT traversal. Such a path is
+ * always encrypted. The status report has no MTU, RTT or loss values for it.
  */
 const THROUGH_NAT: LinkDetails = {
   overlay: 'sleeve',

@@ -40,7 +40,8 @@ interface GlobalArgs {
 }
 
 /**
- * Runs a command line and returns the exit code. Only throws for unexpected errors, which are bugs.
+ * Runs a `weave` command line and returns the exit code. Expected failures are printed to stderr,
+ * so an exception from this function indicates a bug.
  */
 export async function runCli(argv: readonly string[], deps: CliDeps): Promise<number> {
   let globals: GlobalArgs = { words: [], socket: null, json: false };
@@ -92,7 +93,8 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
   }
   const reason = UNSUPPORTED_COMMANDS.get(name);
   if (reason !== undefined) throw new CommandFailure(EXIT_CODES.failed, `weave ${name}: ${reason}`);
-  // The error message must start with the same text as in Weave Net 2.
+  // Scripts may match the "Unknown command" error, so its first part must stay the same as in Weave
+  // Net 2.
   if (command === undefined) {
     const near = findClosestWord(
       name,
@@ -114,9 +116,9 @@ function asksForHelp(name: string, words: readonly string[]): boolean {
   if (args.includes('--help')) return true;
   const command = findCommand(name);
   if (command === undefined && name !== 'completion') return false;
-  // In some commands, `-h` is an option that takes a hostname, as in Weave Net 2. For those
-  // commands, `-h` means help only if it is the sole argument. A script that runs `weave dns-add
-  // ADDRESS -h $NAME` with an empty variable then fails instead of printing help.
+  // Some commands use `-h NAME` to pass a hostname, as in Weave Net 2. For those commands, `-h`
+  // means "help" only if it is the sole argument. This makes `weave dns-add ADDRESS -h $NAME` fail
+  // when $NAME is empty, instead of printing help and succeeding.
   const takesName = command?.options?.some(([option]) => option.startsWith('-h ')) ?? false;
   return args.includes('-h') && (!takesName || words.length === 1);
 }

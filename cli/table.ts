@@ -2,9 +2,9 @@
 import { escapeUnprintable } from '../core/text.js';
 
 /**
- * Aligns the cells in columns and escapes control characters. Returns the title line and one line
- * per row, without newlines. If a row has fewer cells than there are titles, its last cell is a
- * message that may overflow its column.
+ * Formats a table with aligned columns, and escapes control characters in the cells. Returns the
+ * header line followed by one line per row. A row may have fewer cells than the header. Its last
+ * cell then spans the remaining columns.
  */
 export function formatTable(
   titles: readonly string[],

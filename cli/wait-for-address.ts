@@ -6,9 +6,8 @@ import { WorkloadEndpoints } from '../api/workloads.js';
 import type { CommandContext } from './command-interface.js';
 
 /**
- * How long to wait for an IP address before telling the user why it is taking so long. In a new
- * network, the peers must first agree on how to divide the address range, which usually takes less
- * time than this.
+ * How long to wait for an IP address before explaining the delay to the user. This is longer than
+ * the time that the peers of a new network normally need to divide up the address range.
  */
 const EXPLAIN_AFTER_MS = 3_000;
 

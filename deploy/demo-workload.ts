@@ -13,7 +13,8 @@ const PORT = 5201;
 const PROBES = 5;
 const PROBE_TIMEOUT_MS = 500;
 /**
- * Maximum number of unanswered probes. Some are expected, because the server may still be starting.
+ * Maximum number of UDP probes that may go unanswered before the demo fails. A few are normally
+ * lost while the server is starting.
  */
 const MAX_LOST_PROBES = 40;
 const STREAM_MS = 3_000;

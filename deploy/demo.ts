@@ -169,8 +169,8 @@ async function demo(server: Server | undefined): Promise<void> {
   console.log(`\nDashboard:   http://127.0.0.1:${port}\nPress Ctrl+C to remove the two hosts.`);
 }
 
-// Refuse to run outside the demo's private namespaces, because the demo would mount over this
-// machine's /run.
+// Refuse to run outside the demo's private namespaces. The demo mounts a tmpfs on /run, which would
+// otherwise hide the real machine's /run.
 if (process.pid !== 1 || process.send === undefined) {
   console.error('Start the demo with: npm start -- --demo');
   process.exit(1);

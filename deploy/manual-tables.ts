@@ -11,7 +11,8 @@ import { optionGroups } from '../router/options/option-table.js';
 const TABLE = /<!-- (commands|options): ([\w ]+?) -->\n[\s\S]*?<!-- end -->/g;
 
 /**
- * Returns the document with its tables regenerated. Throws if a table refers to an unknown group.
+ * Regenerates the command and option tables in a Markdown document, and returns the new text.
+ * Throws if a table names an unknown group of commands or options.
  */
 export function regenerateDocumentTables(document: string): string {
   return document.replace(TABLE, (_, kind: string, group: string) => {

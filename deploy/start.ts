@@ -26,8 +26,8 @@ const given = process.argv.slice(2);
 const args = removeOptionFromArgs('socket', given);
 const checkout = createSourceCheckoutContext(findOptionValue('socket', given));
 /**
- * The CLI context for `npm start`. It sets `isInstalled` to false so that the printed join command
- * is always the one for a source checkout, even if the Weave Net package is also installed on this
+ * The CLI context for `npm start`. Setting `isInstalled` to false makes the printed join command
+ * use `npm start` rather than `weave`, even if the Weave Net package is also installed on this
  * host.
  */
 const context = { ...checkout, host: { ...checkout.host, isInstalled: false } };
@@ -87,7 +87,7 @@ async function joinInstructions(): Promise<string> {
     );
   } catch (error) {
     if (!(error instanceof ApiResponseError)) throw error;
-    return `No join token is available: ${error.message}`;
+    return `Failed to create a join token: ${error.message}`;
   }
 }
 
@@ -113,7 +113,7 @@ async function reportConnection(): Promise<void> {
   const { Targets: targets } = (await context.router.report()).Router;
   if (targets === null || targets.length === 0) return;
   const problem = await awaitConnection(context, CONNECT_TIMEOUT_MS);
-  if (problem !== null) context.note(`The router is not connected yet.\n${problem}`);
+  if (problem !== null) context.note(`The router has not connected to any peer yet.\n${problem}`);
 }
 
 /**
@@ -127,11 +127,11 @@ function addPurgeAdvice(error: unknown): never {
 }
 
 async function start(): Promise<number> {
-  const [command, ...words] = args;
-  if (command === 'join-token') return await joinToken.run(words, context);
+  const [command, ...commandArgs] = args;
+  if (command === 'join-token') return await joinToken.run(commandArgs, context);
   if (command === 'join') {
-    const code = await join.run(words, quiet);
-    return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', words) : code;
+    const code = await join.run(commandArgs, quiet);
+    return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
   }
   const { peers } = parseCommandLineSettings(args);
   if (!args.includes('--take-over') && (await context.router.isRunning())) {

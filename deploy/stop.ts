@@ -40,7 +40,7 @@ async function purge(): Promise<number> {
   // that case, because the package's router would start unencrypted without it.
   if (context.host.isInstalled) {
     console.log(
-      'The password and log are kept, because another copy of Weave Net is installed on this host.',
+      'The password file and log file were kept, because another copy of Weave Net is installed on this host.',
     );
     return await reset.run(['--force'], context);
   }

@@ -23,7 +23,10 @@ export interface CniDriverInput {
 export interface CniCallTiming {
   readonly contender: string;
   readonly command: 'ADD' | 'DEL';
-  /** Whether the call ran alone or in parallel with the calls for all other pods. */
+  /**
+   * How the plugin was invoked: for one pod at a time (`alone`), or for all pods concurrently
+   * (`parallel`).
+   */
   readonly mode: 'alone' | 'parallel';
   readonly ms: number;
 }

@@ -1,6 +1,7 @@
 /**
- * Measures how allocation latency depends on the number of allocated addresses. The allocator runs
- * without a network but with its on-disk store. As in the router, each request waits for its write.
+ * Measures how IP allocation latency depends on the number of addresses already allocated. The
+ * allocator runs without a network, but stores its state on disk. As in the router, each request
+ * waits until its allocation has been written to disk.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

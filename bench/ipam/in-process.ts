@@ -13,8 +13,8 @@ const UNIVERSE = parseIpv4Cidr('10.32.0.0/12');
 const ADDRESSES = 100_000;
 const TIMED = 2_000;
 /**
- * The number of addresses that the batched measurement requests before it processes the allocator's
- * pending actions.
+ * The batch size for the batched allocation benchmark. This many addresses are requested before the
+ * allocator's output is processed.
  */
 const BATCH = 1_000;
 const HOSTS = 3;

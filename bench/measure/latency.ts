@@ -1,4 +1,7 @@
-/** Measures RTT with ping: the mean of a flood ping, and percentiles with one request in flight. */
+/**
+ * Measures RTT with ping. It reports the mean RTT of a flood ping, and RTT percentiles from pings
+ * that are sent one at a time.
+ */
 import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import { median, percentile } from '../report/statistics.js';

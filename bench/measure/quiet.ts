@@ -9,8 +9,8 @@ const WINDOW_MS = 400;
 export const MAX_IDLE_CPU_UTILISATION = 0.1;
 
 /**
- * Starts tracking a CPU time counter. Returns a function that reports the counter's increase as a
- * fraction (0 to 1) of total CPU capacity.
+ * Starts tracking one of the CPU time counters in /proc/stat. Returns a function that reports the
+ * CPU time counted since then, as a fraction (0 to 1) of total CPU capacity.
  */
 function startShare(parse: (stat: string) => number): () => number {
   const read = (): number => parse(readFileSync('/proc/stat', 'utf8'));

@@ -29,7 +29,7 @@ export interface TcpThroughputResult {
   readonly overlaySecondsPerGb: number | null;
 }
 
-/** Starts the iperf3 server that all TCP tests of a measurement share. */
+/** Starts the iperf3 server. All TCP tests of one overlay use the same server. */
 export async function startTcpServer(
   lab: Lab,
   system: RunningBenchmarkedSystem,

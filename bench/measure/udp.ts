@@ -27,7 +27,10 @@ export interface UdpTrafficProfile {
 export const QUIC_TRAFFIC_PROFILE: UdpTrafficProfile = { payloadBytes: 1200, group: 32 };
 
 export interface UdpThroughputResult {
-  /** The receive rate, measured from the first frame to the last. */
+  /**
+   * The number of frames received per second, measured between the first and the last received
+   * frame.
+   */
   readonly framesPerSecond: number;
   readonly lossPercent: number;
   /** The received payload throughput in Mbit/s. */

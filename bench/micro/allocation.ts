@@ -90,7 +90,7 @@ class Pair {
     b.flush(this.#nowMs);
     this.step();
     if (this.#taps[0].frames !== 1)
-      throw new Error(`the reply frame was not delivered to ${LOCAL_MAC}`);
+      throw new Error(`the reply frame was not delivered to MAC address ${LOCAL_MAC}`);
   }
 
   get delivered(): number {

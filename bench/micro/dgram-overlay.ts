@@ -106,7 +106,7 @@ export class DgramOverlay implements OverlayTransport {
 
   /**
    * Sends the data plane's pending datagrams and schedules its next timeout. Events are delivered
-   * later with `setImmediate`, so that `onEvent` never runs inside one of the caller's own calls.
+   * asynchronously with `setImmediate`, so that `onEvent` is never called re-entrantly.
    */
   #flushAndSchedule(): void {
     const nowMs = systemClock.nowMs();

@@ -79,7 +79,7 @@ export function createDispatchBenchmarks(): BenchmarkStage[] {
   relay();
   if (onward.datagrams.committed !== PACKETS) throw new Error('benchmark frames were not relayed');
   return [
-    { name: 'relay to a neighbour, one copy', packets: PACKETS, run: relay },
+    { name: 'relay a frame to a neighbour', packets: PACKETS, run: relay },
     { name: 'deliver to the local bridge', packets: PACKETS, run: deliver },
   ];
 }

@@ -1,6 +1,6 @@
 /**
- * Benchmarks forwarding: the MAC and route lookups, the MTU check and one copy into a plaintext
- * datagram.
+ * Benchmarks forwarding a frame without encryption. This covers the MAC table and route lookups,
+ * the MTU check, and copying the frame into a datagram.
  */
 import { SendTarget } from '../../fastdp/outbound/send-target.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
@@ -23,5 +23,5 @@ export function createForwardingBenchmarks(): BenchmarkStage[] {
     sealer.sealAll();
     datagrams.flush();
   };
-  return [{ name: 'forward, one copy', packets: PACKETS, run }];
+  return [{ name: 'forward a frame', packets: PACKETS, run }];
 }

@@ -27,7 +27,7 @@ const cost: HandshakeCost = {
     const [initiator, responder] = [start(true), start(false)];
     exchange(initiator, responder);
     if (responder.introduction?.version !== 3)
-      throw new Error('the handshake did not negotiate protocol 3');
+      throw new Error('the handshake did not negotiate protocol version 3');
   }),
   kemMs: measureMs(() => {
     const { publicKey, secretKey } = generateKemKeyPair(systemRandom);
@@ -36,8 +36,9 @@ const cost: HandshakeCost = {
   wrongPasswordMs: measureMs(() => {
     const responder = start(false).feed(HEADER);
     const share = responder.writes.at(-1) as Uint8Array;
-    // Imitate a peer with the wrong password cheaply. Any 32 bytes are accepted as a key exchange
-    // share, so send back the responder's own share with some bits flipped.
+    // Simulate a peer that has the wrong password, without the cost of a real key exchange. The
+    // responder accepts any 32 bytes as a key share, so send its own key share back with some bits
+    // flipped.
     responder.feed(share.map((byte, at) => (at === 0 ? byte : byte ^ 1)));
     responder.feed(new Uint8Array(TAG_BYTES));
     if (responder.reason?.code !== 'wrong-password')

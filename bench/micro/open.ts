@@ -47,7 +47,8 @@ function openStage(cipher: DataCipher): BenchmarkStage {
       datagram.offset = i * SLOT_BYTES;
       datagram.bytes = sizes[i] as number;
       const link = findSenderLink(receiver.routes, datagram);
-      if (link == null) throw new Error('no link matches the sender of the datagram');
+      if (link == null)
+        throw new Error('no peer connection was found for the sender of the benchmark datagram');
       const reason = openDatagram(link, datagram, secretbox);
       if (reason !== 0) throw new Error(`failed to decrypt a datagram: drop reason ${reason}`);
     }

@@ -73,8 +73,8 @@ export class InMemoryDatagramPort implements DatagramPort {
   readonly arena: Uint8Array;
   readonly scratch: Uint8Array;
   /**
-   * The buffer for a frame that is supposed to have been read from the TAP device. It is in the
-   * same memory block as the send buffer, as in the real I/O loop.
+   * The buffer that holds a frame as if it had been read from the TAP device. As in the real I/O
+   * loop, it is in the same memory block as the send buffer.
    */
   readonly capture: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};

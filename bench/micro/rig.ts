@@ -40,8 +40,8 @@ export const secretbox: Secretbox = await loadSecretbox();
 export const aead = loadAead();
 
 /**
- * Returns the parameters for one end of the benchmark's connection. If `outbound` is true, they
- * describe the end that dialled, which is BENCH_LOCAL_PEER.
+ * Returns the connection parameters for one end of the benchmark's connection. If `outbound` is
+ * true, the parameters are for the initiator (BENCH_LOCAL_PEER), and otherwise for the responder.
  */
 export function makeBenchPeering(cipher: DataCipher, outbound: boolean): OverlayConnectionParams {
   return {

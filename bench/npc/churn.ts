@@ -53,13 +53,13 @@ export interface PolicyChurnResult {
   readonly tries: number;
   readonly succeeded: number;
   /**
-   * A description of each test connection that succeeded although the policies had already denied
-   * it for longer than `graceMs`.
+   * The test connections that succeeded although they should have been blocked. The policies had
+   * denied each of them for longer than `graceMs`.
    */
   readonly late: readonly string[];
   /**
-   * The number of test connections that the policies allowed for their entire duration, and which
-   * should therefore succeed. The next field, `refused`, counts those that failed anyway.
+   * The number of test connections that the network policies allowed, and that should therefore
+   * have succeeded. `refused` is the number of these connections that failed.
    */
   readonly allowed: number;
   readonly refused: number;
@@ -102,9 +102,9 @@ export class PolicyChurnTest {
   readonly #cluster = new ClusterState();
   readonly #compiler = new PolicyCompiler(this.#cluster, BENCH_NODE_NAME, OPTIONS);
   /**
-   * The rulesets that should recently have been in effect, oldest first. They are used to decide
-   * whether a test connection should have succeeded. BOUNDED by age: a ruleset is dropped once no
-   * running connection attempt can overlap with it.
+   * The expected rulesets from the last few seconds, oldest first. They are used to decide whether
+   * a test connection should have succeeded. A ruleset is dropped once it is too old to apply to
+   * any pending connection attempt.
    */
   #history: RulesetSnapshot[] = [];
   #changes = 0;
@@ -188,9 +188,9 @@ export class PolicyChurnTest {
   }
 
   /**
-   * Returns the number of long-lived connections that are still open, or 0 if their echo traffic
-   * has stalled. The echo check is needed because a TCP connection stays open for a long time while
-   * its packets are being dropped.
+   * Returns the number of long-lived test connections that are still open, or 0 if they have
+   * stopped carrying data. Checking for data is necessary because a TCP connection stays open for a
+   * long time even when its packets are dropped.
    */
   async #countLiveConnections(): Promise<number> {
     const endMs = performance.now() + HOLD_TIMEOUT_MS;
@@ -202,7 +202,10 @@ export class PolicyChurnTest {
     }
   }
 
-  /** Applies changes at the configured rate for `ms`, catching up if the machine falls behind. */
+  /**
+   * Applies random cluster changes at the configured rate for `ms` milliseconds. If the changes
+   * fall behind schedule, they are applied without pauses.
+   */
   async #changeFor(ms: number): Promise<void> {
     const startedMs = performance.now();
     const wanted = Math.round((ms / 1000) * this.#options.changesPerSecond);

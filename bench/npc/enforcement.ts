@@ -85,8 +85,8 @@ function pod(
 }
 
 /**
- * Returns a policy that selects the two pods that carry traffic and allows all their connections.
- * This makes their packets traverse the policy chains.
+ * Returns a NetworkPolicy that selects the two traffic-generating pods and allows all their
+ * connections. Its purpose is to make their packets pass through the nftables policy chains.
  */
 function trafficPolicy(index: number): RawKubernetesObject {
   return {
@@ -223,7 +223,7 @@ const cell = (value: number | null, digits = 0): string =>
 const rows: Row[] = [];
 console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
 console.log(
-  `${PODS} pods; change latency in ms, round trip and connect time in µs, router RSS in MB`,
+  `${PODS} pods. Units: policy change latency in ms, RTT and connect time in µs, router RSS in MB`,
 );
 console.log(' policies  change p50  change p99  round trip     connect      memory');
 for (const policies of COUNTS) {

@@ -119,7 +119,8 @@ const below = (
 
 /**
  * Returns the worst result among all Weave Net configurations, for a metric where lower is better.
- * Each configuration is represented by its median. Returns null if no configuration was measured.
+ * The result of a configuration is the median of its samples. Returns null if no configuration was
+ * measured.
  */
 function worstWeaveResult(samples: readonly BenchSample[], key: BenchMetricKey): number | null {
   const weaveSystemIds = [...new Set(samples.map(({ system }) => system))].filter((system) =>

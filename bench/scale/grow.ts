@@ -19,7 +19,7 @@ const LIMIT_MS = 10 * MINUTE_MS;
  * close after one minute.
  */
 const SETTLING_MS = 1.5 * MINUTE_MS;
-/** How long to keep counting traffic after a change has converged. */
+/** How long to keep measuring traffic after the network has converged following a change. */
 const AFTERMATH_MS = 10_000;
 /**
  * How many batches of DNS names are registered to measure the traffic per name. Within a batch,
@@ -136,7 +136,10 @@ class ScaleSimulation {
     return this.hosts.reduce((sum, { node }) => sum + node.bytesSent, 0);
   }
 
-  /** Reports whether every running host's topology and routes cover exactly the running hosts. */
+  /**
+   * Reports whether the mesh has converged, which means that every running host has exactly the
+   * running hosts in its topology and routing table.
+   */
   isConverged(): boolean {
     const nodes = this.living;
     return nodes.every(
@@ -229,8 +232,8 @@ export function runScaleSimulation(
       );
     costs.push(simulation.change(register, isKnown).bytes / origins.length);
   }
-  // Take the median of the batches, because one batch may also include rekeying traffic. All hosts
-  // started at the same time, so they all rekey at about the same time.
+  // Use the median of the batches, because one batch may be inflated by rekeying traffic. All hosts
+  // start at the same time, so they also rekey at about the same time.
   const nameBytes = costs.sort((a, b) => a - b)[NAME_ROUNDS >> 1] as number;
   onProgress(`each host sent ${nameBytes.toFixed(0)} bytes per new DNS name`);
   const joined = simulation.change(
@@ -242,7 +245,7 @@ export function runScaleSimulation(
     () => simulation.isConverged(),
   );
   onProgress(
-    `host join converged after ${seconds(joined.ms)}, ${kilobytes(joined.bytes)} sent per host`,
+    `mesh converged ${seconds(joined.ms)} after a host joined; each host sent ${kilobytes(joined.bytes)}`,
   );
   onProgress(
     `host failure detected after ${seconds(died.ms)}, ${kilobytes(died.bytes)} sent per host`,
@@ -253,7 +256,7 @@ export function runScaleSimulation(
     () => simulation.isConverged(),
   );
   network.loss = 0;
-  onProgress(`host join with packet loss converged after ${seconds(lossy.ms)}`);
+  onProgress(`with packet loss, mesh converged ${seconds(lossy.ms)} after a host joined`);
   const fifth = simulation.change(
     () => {
       for (const [i, node] of simulation.living.entries()) if (i % 5 === 0) node.kill();

@@ -42,7 +42,10 @@ if (!isValid || !(peerCount >= 1) || !(seconds >= 10)) {
 
 /** The time allowed for startup traffic to die down. */
 const SETTLE_MS = 90_000;
-/** The time allowed for two hosts to establish a direct path after their first frame. */
+/**
+ * The time allowed for two hosts behind NATs to establish a direct connection after they first
+ * exchange traffic.
+ */
 const DIRECT_MS = 10_000;
 const WORKLOAD_MTU = 1376;
 const PINGS_TIMEOUT_MS = 10 * 60_000;
@@ -81,8 +84,8 @@ async function pingPairs(workloads: readonly Workload[]): Promise<number> {
 }
 
 /**
- * Returns the number of frames that the public router has relayed. It counts the frames that the
- * router has received, which is equivalent because that host has no workload of its own.
+ * Returns the number of frames that the router with the public address has relayed. That host has
+ * no workloads, so every frame that it receives is a relayed frame.
  */
 async function relayedFrames(host: Host): Promise<number> {
   const { WeaveNet } = await host.report();

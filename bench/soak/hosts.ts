@@ -119,7 +119,7 @@ try {
   const links = await connectionRange(hosts);
   const memory = hosts.reduce((sum, host) => sum + host.residentBytes(), 0) / count / 1e6;
   console.log(
-    `${count} hosts converged after ${tookSeconds.toFixed(0)} s, with ${links} connections and ${memory.toFixed(0)} MB per host`,
+    `a mesh of ${count} hosts converged after ${tookSeconds.toFixed(0)} s; each host has ${links} connections and uses ${memory.toFixed(0)} MB`,
   );
   const idle = await idleTime(hosts);
   const ratio = idle / pair;

@@ -32,7 +32,7 @@ try {
   console.log(
     passed
       ? 'VERDICT: passed, no network policy bypass was found'
-      : 'VERDICT: failed, a network policy was bypassed or allowed packets were lost',
+      : 'VERDICT: failed, a network policy was bypassed or no allowed packets were delivered',
   );
   process.exitCode = passed ? 0 : 1;
 } finally {

@@ -25,7 +25,7 @@ const PORT = 8080;
 const MAX_REPLICAS = 8;
 /** The time allowed for IPAM to release the addresses of deleted pods. */
 const RELEASE_MS = 60_000;
-/** How much log context to include before and after an outage. */
+/** How many milliseconds of router logs to include before and after an outage. */
 const MARGIN_MS = 1500;
 const MAX_LINES = 24;
 
@@ -202,7 +202,7 @@ export class ClusterSoakTest {
         const leaked = held.filter((address) => !addresses.includes(address));
         const missing = addresses.filter((address) => !held.includes(address));
         throw new Error(
-          `allocated addresses without a pod: ${leaked}; pod addresses that are not allocated: ${missing}`,
+          `IPAM does not match the running pods. Leaked addresses: ${leaked}. Pod addresses missing from IPAM: ${missing}`,
         );
       });
     } catch (error) {

@@ -14,8 +14,8 @@ const SIZES_LIMIT_MS = 120_000;
 const RESTART_MS = 1000;
 
 /**
- * The iperf3 client arguments for each stream. A `reverse` stream is sent from the second workload
- * to the first.
+ * The iperf3 client arguments for each traffic stream. Streams normally go from the first workload
+ * to the second, and `reverse` selects the opposite direction.
  */
 const STREAMS: readonly { readonly reverse: boolean; readonly args: readonly string[] }[] = [
   { reverse: false, args: ['-P', '2'] },

@@ -24,7 +24,7 @@ export function evaluateChurnResult(result: PolicyChurnResult): SoakCheckResult[
       detail: `${comparisons} comparisons, ${differences.length} differences`,
     },
     {
-      what: 'denied connections are blocked in time',
+      what: 'denied connections are blocked within the grace period',
       ok: late.length === 0,
       detail: `${late.length} of ${result.tries} probes`,
     },

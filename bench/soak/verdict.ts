@@ -27,8 +27,8 @@ export interface SoakCheckResult {
 }
 
 /**
- * The fraction at the start of a soak test that the leak checks ignore. During this period, the
- * heap is still growing and the JIT compiler is warming up.
+ * The initial fraction of a soak test that the leak checks ignore as warm-up. During this period,
+ * the heap is still growing and the JIT compiler is still optimising.
  */
 const WARM_UP_SHARE = 0.3;
 /**
@@ -63,8 +63,8 @@ export function evaluateSoakSamples(samples: readonly SoakSample[]): SoakCheckRe
 }
 
 /**
- * Checks that memory grew by no more than the noise or `allowedGrowthMb`, whichever is larger.
- * Requires at least three samples, taken after the warm-up.
+ * Checks for a memory leak. The check passes if memory growth is within the statistical noise or
+ * within `allowedGrowthMb`. Pass at least three samples, all taken after the warm-up.
  */
 export function checkMemoryGrowth(
   samples: readonly Pick<SoakSample, 'seconds' | 'residentMb'>[],

@@ -43,7 +43,7 @@ const OVER_IPV4: readonly Variant[] = [
   { id: 'ours-plain', label: 'Weave Net, plaintext', cipher: 'none', flags: [['--no-fastdp'], []] },
   {
     id: 'ours-kernel',
-    label: 'Weave Net, plaintext in the kernel',
+    label: 'Weave Net, plaintext, kernel data path',
     cipher: 'none',
     flags: [[]],
     overlay: 'fastdp',

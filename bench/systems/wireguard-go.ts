@@ -15,9 +15,9 @@ const PORT = 51820;
 const CONTROL_DEADLINE_MS = 5_000;
 
 /**
- * Returns the WireGuard device name for a benchmark host. wireguard-go names its control socket
- * after the device, in a directory that all network namespaces share. The name therefore includes
- * the PID and the host index to be unique.
+ * Returns a WireGuard device name that is unique on this machine, built from the PID and the host
+ * index. The name must be unique because wireguard-go names its control socket after the device,
+ * and all network namespaces share the socket directory.
  */
 const deviceName = (host: BenchHost): string => `wgb${process.pid % 1_000_000}-${host.index}`;
 

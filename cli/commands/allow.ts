@@ -26,8 +26,8 @@ export const allow: Command = {
   summary: 'restrict access to a workload or host, or list the rules',
   usage: ['allow', 'allow [--yes] FROM TO[:PORT]', 'allow [--yes] --remove FROM TO[:PORT]'],
   options: [
-    ['FROM', "a workload or host name, an address, a network, 'any' or 'nobody'"],
-    ['TO', 'a name, an address or a network; a destination without rules accepts all traffic'],
+    ['FROM', "allowed source: a workload or host name, an address, a network, 'any' or 'nobody'"],
+    ['TO', 'destination name, address or network; a destination without rules accepts all traffic'],
     [
       'PORT',
       'a port or range, such as 5432, 53/udp or 8000-8010 (default: all ports and protocols)',
@@ -102,13 +102,13 @@ async function confirmRestriction(
   if (risky.length === 0) return;
   const names = risky.map(({ name }) => name).join(', ');
   context.note(
-    `This blocks all overlay traffic to ${names} that no rule allows, including existing sessions.`,
+    `This will block all overlay traffic to ${names} that is not allowed by a rule, including existing connections.`,
   );
   for (const line of listed('Currently connected', cutOff)) context.note(line);
   const answer = await context.host.confirm(`Restrict access to ${names}?`);
   if (answer === true) return;
-  const how = answer === null ? ': add --yes to confirm without a terminal' : '';
-  throw new CommandFailure(EXIT_CODES.failed, `nothing was changed${how}`);
+  const hint = answer === null ? ': add --yes to confirm without a terminal' : '';
+  throw new CommandFailure(EXIT_CODES.failed, `nothing was changed${hint}`);
 }
 
 async function listRules(context: CommandContext): Promise<number> {

@@ -44,7 +44,7 @@ export const attach: Command = {
     ['--no-gateway', 'do not configure a default route or DNS server in a network namespace'],
     ['--no-multicast-route', 'do not route multicast (224.0.0.0/4) through the overlay'],
     ['--without-dns', 'do not register DNS names for the workload'],
-    ['--rewrite-hosts', "write the container's overlay addresses to its /etc/hosts"],
+    ['--rewrite-hosts', "write the container's overlay addresses to its /etc/hosts file"],
     [
       '--add-host NAME:ADDRESS',
       "add an entry to the container's /etc/hosts; may be given several times",
@@ -95,8 +95,8 @@ function parseAddedHost(text: string): string {
 }
 
 /**
- * Locates the container's /etc/hosts file. Call this before attaching the container, so that
- * nothing has been modified yet if the lookup fails.
+ * Locates the container's /etc/hosts file. Call this before attaching the container, so that a
+ * failed lookup leaves the container unchanged.
  * @throws {CommandFailure} If the target is not a local container.
  */
 async function findHosts(

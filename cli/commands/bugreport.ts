@@ -25,7 +25,7 @@ export const bugreport: Command = {
     const { host } = context;
     if (!host.isRoot)
       context.note(
-        'Some information requires root: run this command as root for a complete report.',
+        'Some information is only available to root. Run this command as root for a complete report.',
       );
     const all = [...(await collectRouterSections(context)), ...host.collect()];
     const text = all.map(([title, content]) => `===== ${title}\n${content.trimEnd()}\n\n`).join('');
@@ -52,8 +52,8 @@ type Section = readonly [title: string, content: string];
  */
 async function collectRouterSections(context: CommandContext): Promise<Section[]> {
   const { router } = context;
-  // `weave doctor` prints the error that made the previous router process exit. That text could
-  // contain secrets and is normally readable only by root, so redact it.
+  // `weave doctor` prints the error that made the previous router process exit. Redact that error
+  // message, because it could contain secrets.
   const lastFault = (): string | null => {
     const fault = context.host.inspector.lastFault();
     return fault && redactMessage(fault);

@@ -15,8 +15,8 @@ export const connect: Command = {
       switches: ['replace'],
     });
     const replace = switches.has('replace');
-    // At least one peer is required, except with `--replace`, where no peers means "clear the
-    // list".
+    // At least one peer is required, unless `--replace` is given. `--replace` without any peers
+    // clears the peer list.
     if (peers.length === 0 && !replace) throw new UsageFailure('expected a peer');
     await context.router.connect(peers, { replace });
     printResult(context, '', { connect: peers, replace });
@@ -31,7 +31,7 @@ export const forget: Command = {
   options: [
     [
       'PEER',
-      "the peer as given to launch or connect, or its address from 'weave status connections'",
+      "the peer address, as given to 'weave launch' or 'weave connect', or as shown by 'weave status connections'",
     ],
   ],
   async run(args, context) {

@@ -24,7 +24,8 @@ interface RecordArgs {
   readonly container: string | null;
   readonly addresses: readonly string[];
   /**
-   * The record given with `--cname` or `--srv`, or null if the command is about address records.
+   * The DNS record given with `--cname` or `--srv`. Null if neither option was given, in which case
+   * the command applies to A or AAAA records.
    */
   readonly record: { readonly type: 'CNAME' | 'SRV'; readonly data: string } | null;
   readonly name: string | null;
@@ -48,7 +49,9 @@ async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
   const rest = end < 0 ? [] : positionals.slice(end);
   const [container = null] = rest;
   if (rest.length > 1) {
-    throw new UsageFailure(`${rest[1]}: expected addresses followed by one container`);
+    throw new UsageFailure(
+      `unexpected argument ${rest[1]}: expected IP addresses followed by at most one container`,
+    );
   }
   if (record !== null && addresses.length > 0) {
     throw new UsageFailure('--cname and --srv cannot be combined with addresses');
@@ -160,8 +163,8 @@ export const dnsLookup: Command = {
 };
 
 /**
- * `weave dns-args` prints nothing if DNS is disabled, so that `docker run $(weave dns-args) …`
- * still works.
+ * The `weave dns-args` command. It prints nothing if DNS is disabled, so that `docker run $(weave
+ * dns-args) …` still works.
  */
 export const dnsArgs: Command = {
   name: 'dns-args',

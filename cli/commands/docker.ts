@@ -28,7 +28,7 @@ const shellQuote = (text: string): string =>
 
 export const env: Command = {
   name: 'env',
-  summary: 'print shell variables that point Docker at the Weave Net Docker API proxy',
+  summary: 'print the shell variables that make Docker use the Weave Net API proxy',
   usage: ['env [--restore]'],
   options: [['--restore', 'print the previous value of DOCKER_HOST']],
   async run(args, context) {
@@ -45,9 +45,9 @@ export const env: Command = {
       context.note(NO_PROXY);
       return EXIT_CODES.ok;
     }
-    const original = now === address && before !== undefined ? before : now;
-    const variables = { DOCKER_HOST: address, ORIG_DOCKER_HOST: original };
-    const text = `export DOCKER_HOST=${shellQuote(address)} ORIG_DOCKER_HOST=${shellQuote(original)}\n`;
+    const previousDockerHost = now === address && before !== undefined ? before : now;
+    const variables = { DOCKER_HOST: address, ORIG_DOCKER_HOST: previousDockerHost };
+    const text = `export DOCKER_HOST=${shellQuote(address)} ORIG_DOCKER_HOST=${shellQuote(previousDockerHost)}\n`;
     printResult(context, text, variables);
     return EXIT_CODES.ok;
   },
@@ -55,7 +55,7 @@ export const env: Command = {
 
 export const config: Command = {
   name: 'config',
-  summary: 'print the docker option that selects the Weave Net Docker API proxy',
+  summary: 'print the option that makes Docker use the Weave Net API proxy',
   usage: ['config'],
   async run(args, context) {
     expectNoArgs(args);
@@ -77,10 +77,10 @@ export const dockerBridgeIp: Command = {
     if (address === null) {
       throw new CommandFailure(
         EXIT_CODES.failed,
-        `This host has no bridge "${name}" with an address.`,
+        `Cannot find an IPv4 address on the Docker bridge "${name}".`,
       );
     }
-    // Weave Net 2 prints no trailing newline here.
+    // Omit the trailing newline, for compatibility with Weave Net 2.
     printResult(context, address, { address });
     return EXIT_CODES.ok;
   },

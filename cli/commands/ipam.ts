@@ -38,7 +38,7 @@ export const prime: Command = {
 
 export const rmpeer: Command = {
   name: 'rmpeer',
-  summary: 'reclaim the addresses of peers that are permanently gone',
+  summary: 'reclaim the IP addresses of peers that have permanently left the network',
   usage: ['rmpeer [--force] PEER...'],
   options: [
     ['PEER', 'peer name or nickname'],

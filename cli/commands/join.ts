@@ -64,7 +64,7 @@ export const joinToken: Command = {
     if (!context.json) {
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
       context.note(
-        `Run this command as root on the other host. It is valid for ${ttl} and ${hosts}; anyone who has it can join the network.`,
+        `Run this command as root on the other host. The token is valid for ${ttl} and can be used by ${hosts}. Anyone who has the token can join the network.`,
       );
     }
     return EXIT_CODES.ok;
@@ -79,7 +79,7 @@ export const join: Command = {
     ['PEER', 'HOST[:PORT] of the router that issued the token'],
     [
       'TOKEN',
-      "the token from 'weave join-token'; other local users can briefly see it on the command line (default: read from standard input)",
+      "the token from 'weave join-token' (default: read from standard input); a token on the command line is briefly visible to other local users",
     ],
     ['--token-file FILE', 'read the token from this file'],
     [
@@ -100,8 +100,8 @@ export const join: Command = {
       context,
       "Weave Net is already running on this host; run 'weave stop' first to join another network",
     );
-    // Check that this host can run a router before using the join token. The token may be valid
-    // only once, and would otherwise be wasted.
+    // Check that this host can run a router before using the join token, so that a single-use token
+    // is not wasted.
     checkHostRequirements(context);
     const hasToken = args[0]?.startsWith('-') === false;
     const given = removeOptionFromArgs('token-file', hasToken ? args.slice(1) : args);
@@ -165,7 +165,7 @@ async function redeemToken(
   if (foreign !== undefined) {
     throw new CommandFailure(
       EXIT_CODES.failed,
-      `${peer} tried to set --${truncateForErrorMessage(escapeUnprintable(foreign))} on this host, which this version does not accept from other hosts; nothing was changed`,
+      `${peer} sent the option --${truncateForErrorMessage(escapeUnprintable(foreign))}, which this version does not accept from other hosts; nothing was changed`,
     );
   }
   const args = Object.entries(options)

@@ -45,8 +45,8 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
 export async function findRunningRouter(context: CommandContext): Promise<RunningRouter | null> {
   const router = await findRouter(context);
   if (router !== null) return router;
-  // The query above also fails if a Weave Net 2 router is running, because that version does not
-  // report its PID. Ask for the version to detect that case.
+  // `findRouter` also returns null if a Weave Net 2 router is running, because Weave Net 2 does not
+  // report its PID. Ask for the router's version to detect that case.
   const version = await context.router.renderReport('{{.Version}}').catch(() => null);
   if (version === null || Number.parseInt(version, 10) >= 3) return null;
   throw new CommandFailure(
@@ -58,9 +58,9 @@ export async function findRunningRouter(context: CommandContext): Promise<Runnin
 /** Throws a `CommandFailure` with the given message if a router is already running. */
 export async function assertRouterNotRunning(
   { router }: Pick<CommandContext, 'router'>,
-  running: string,
+  errorMessage: string,
 ): Promise<void> {
-  if (await router.isRunning()) throw new CommandFailure(EXIT_CODES.alreadyRunning, running);
+  if (await router.isRunning()) throw new CommandFailure(EXIT_CODES.alreadyRunning, errorMessage);
 }
 
 /**
@@ -91,7 +91,7 @@ export const launch: Command = {
     const hasPeers = targets !== null && targets.length > 0;
     const fault = hasPeers ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) await showJoinLine(context);
-    else context.note(`The router is running, but not connected yet.\n${fault}`);
+    else context.note(`The router is running, but has not connected to any peer yet.\n${fault}`);
     const thisHost = await describeThisHost(context);
     if (thisHost !== null) context.note(thisHost);
     return exitCode;
@@ -108,7 +108,7 @@ async function showJoinLine(context: CommandContext): Promise<void> {
   } catch (error) {
     // The router is running, so failing to issue a token is not fatal.
     if (!(error instanceof ApiResponseError)) throw error;
-    context.note(`No join token available: ${error.message}`);
+    context.note(`Failed to create a join token: ${error.message}`);
   }
 }
 
@@ -171,7 +171,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
       const log = exited.log === '' ? '' : `\n${exited.log.trimEnd()}`;
       throw new CommandFailure(
         EXIT_CODES.failed,
-        `the router exited during startup; its log is ${request.logFile}${log}`,
+        `the router exited during startup; see ${request.logFile}${log}`,
       );
     }
     const router = await findRouter(context);

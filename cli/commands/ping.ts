@@ -144,7 +144,7 @@ class PingSession {
     if (peer === null && address !== null)
       ({ peer } = await router.call(PING_ENDPOINT, { address }));
     if (peer === null) {
-      const text = `no reply from ${this.#target.label}, so its host is unknown`;
+      const text = `cannot test packet sizes: ${this.#target.label} does not reply, so the host that it runs on is unknown`;
       throw new CommandFailure(EXIT_CODES.failed, text);
     }
     const neighbour = this.#nextHop(peer);
@@ -175,14 +175,17 @@ class PingSession {
   }
 
   /**
-   * Returns the directly connected peer through which this host reaches `peer`. Ping probes for a
-   * host can only be sent to a directly connected peer.
+   * Returns the next hop on the route to `peer`. The router can only send its latency probes to
+   * directly connected peers.
    * @throws {CommandFailure} If the peer is unreachable or is this host.
    */
   #nextHop(peer: string | null): string {
     const { Name: localPeer } = this.#report.Router;
     if (peer === localPeer) {
-      throw new CommandFailure(EXIT_CODES.badInput, `${this.#target.label} is this host`);
+      throw new CommandFailure(
+        EXIT_CODES.badInput,
+        `cannot ping ${this.#target.label}, because it is the local host`,
+      );
     }
     const hops = peer === null ? null : findMeshRoute(localPeer, peer, this.#report);
     const next = hops?.[1];
@@ -213,7 +216,8 @@ class PingSession {
     const way = describeLink(getLinkDetails(next, this.#report));
     if (next === peer) return `${what}: ${way}`;
     const between = hops.slice(1, -1).map((hop) => formatHostLabel(hop, this.#report));
-    const limit = address === null ? `; measured only as far as ${between[0]}` : '';
+    const limit =
+      address === null ? `; latency is measured only to the first hop, ${between[0]}` : '';
     return `${what}, through ${between.join(', ')}: ${way}${limit}`;
   }
 
@@ -229,21 +233,21 @@ class PingSession {
     );
     const ownerPeer = peer ?? registered?.Origin ?? null;
     if (ownerPeer === null)
-      return "the address is not in use, or its host is unreachable; see 'weave status'";
+      return `${address} is not in use, or its host is unreachable; see 'weave status'`;
     const name = formatHostLabel(ownerPeer, this.#report);
     if (ownerPeer === this.#report.Router.Name) {
-      return "the address belongs to this host; check with 'weave ps' that the workload is still running";
+      return `${address} is assigned on this host; run 'weave ps' to check that the workload is still running`;
     }
     const next = findMeshRoute(this.#report.Router.Name, ownerPeer, this.#report)?.[1];
     if (next === undefined)
-      return `the address belongs to ${name}, which is unreachable: ${this.#unreachableReason(ownerPeer)}`;
+      return `${address} is on ${name}, which is unreachable: ${this.#unreachableReason(ownerPeer)}`;
     const { milliseconds } = await this.#context.router.call(
       PING_ENDPOINT,
       buildPingQuery({ peer: next, packetBytes: 64 }),
     );
     return milliseconds === null
-      ? `the address belongs to ${name}, which is not responding either; run 'weave doctor'`
-      : `the address belongs to ${name}, which is responding; run 'weave ps' there to check that the workload is still running`;
+      ? `${address} is on ${name}, which is not responding either; run 'weave doctor'`
+      : `${address} is on ${name}, which is responding; run 'weave ps' on that host to check that the workload is still running`;
   }
 }
 
@@ -264,7 +268,7 @@ function summariseSweep(results: readonly SweepResult[], mtu: number): string {
   if (fitting.every(({ answers }) => answers === SWEEP_COUNT)) {
     return mtu === 0 || mtu >= 1376
       ? 'All packet sizes up to the workload MTU get through.'
-      : `Packets up to ${mtu} bytes get through. Larger ones are fragmented, which is slow.`;
+      : `Packets of up to ${mtu} bytes get through. Larger packets are fragmented, which reduces throughput.`;
   }
   const lost = fitting.filter(({ bytes, answers }) => answers === 0 && bytes > most);
   return lost.length > 0

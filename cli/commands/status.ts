@@ -43,7 +43,7 @@ export const status: Command = {
     ['members', 'current and removed members of the network, with their key fingerprints'],
     [
       'multicast',
-      'multicast groups with their senders and listeners, and hosts that receive all groups',
+      'multicast groups with their senders and listeners, and the hosts that receive all multicast traffic',
     ],
     ['dns', 'DNS records of workloads'],
     ['ipam', 'address ranges and their owners'],
@@ -55,7 +55,8 @@ export const status: Command = {
     expectNoArgs(others);
     if (view === 'npc') return await printPolicyStatus(context);
     if (view !== null && !STATUS_VIEW_REPORT_FIELDS.has(view)) {
-      // The error message must start with the same text as in Weave Net 2.
+      // Scripts may match this error message, so its first part must stay the same as in Weave Net
+      // 2.
       const near = findClosestWord(view, [...STATUS_VIEW_REPORT_FIELDS.keys(), 'npc']);
       const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
       throw new CommandFailure(
@@ -68,8 +69,8 @@ export const status: Command = {
       stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
       return EXIT_CODES.ok;
     }
-    // Fetch the plain-text status even if a terminal will show the health summary instead. This
-    // request determines the exit code, which must be the same with and without a terminal.
+    // Always fetch the plain-text status, even when the health summary will be printed instead.
+    // This request determines the exit code, which must not depend on whether stdout is a terminal.
     const body = await failIfRouterUnreachable(router.statusPage(view));
     const text = view === null ? `\n${body}\n` : body;
     if (host.terminalRows() === null) {
@@ -115,8 +116,9 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
 async function fetchViewAsJson(view: string | null, router: RouterClient): Promise<string> {
   const part = (field: string): Promise<string> => router.renderReport(`{{json ${field}}}`);
   if (view === null) return await part('.');
-  // Request the text form first, only because it throws if the feature is disabled. The JSON form
-  // cannot show this: it is `null` both for a disabled feature and for an empty list.
+  // Request the plain-text status first, because that request throws if the feature is disabled.
+  // The JSON response alone is ambiguous: it is `null` both for a disabled feature and for an empty
+  // list.
   await router.statusPage(view);
   const text = await part(STATUS_VIEW_REPORT_FIELDS.get(view) as string);
   if (text === 'null') return '[]';

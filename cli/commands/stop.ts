@@ -43,8 +43,8 @@ export const reset: Command = {
     const router = await findRunningRouter(context);
     const problems: string[] = [];
     if (router !== null) {
-      // Hand this host's IP address ranges to another peer first. That is impossible after the
-      // reset, which closes all connections.
+      // Transfer this host's IP address ranges to another peer first, while the connections are
+      // still open.
       await context.router.leaveRing();
       await context.host.sleep(LEAVE_DELAY_MS);
       const isCutOff = getMembershipState(await context.router.report()) === 'cut off';
@@ -82,7 +82,7 @@ export const reset: Command = {
     }
     for (const problem of problems) context.note(`Warning: ${problem}`);
     if (password !== null) {
-      context.note(`The network password was kept in ${password} for the next 'weave launch'.`);
+      context.note(`The network password file ${password} was kept for the next 'weave launch'.`);
     }
     if (problems.length > 0) {
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
@@ -108,9 +108,9 @@ async function warnAboutContainers(context: CommandContext): Promise<void> {
 }
 
 /**
- * Asks the router to stop, and kills it if it does not exit in time. The process is only killed if
- * it really is a router. Any local user could listen on the API port and report the PID of an
- * unrelated process.
+ * Asks the router to stop, and kills it if it does not exit in time. Before killing the process,
+ * this verifies that the PID belongs to a router, because any local user could listen on the API
+ * port and report a false PID.
  */
 async function stopRouter(router: RunningRouter, context: CommandContext): Promise<void> {
   const { router: client, host } = context;

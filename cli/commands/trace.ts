@@ -29,7 +29,7 @@ const DEFAULT_PORT = 443;
 
 export const trace: Command = {
   name: 'trace',
-  summary: 'show the hosts, connections and policies on the path between two workloads or hosts',
+  summary: 'show the path between two workloads or hosts, and the policies that apply to it',
   usage: ['trace SOURCE DESTINATION [PORT[/tcp|udp|sctp]]'],
   options: [
     [
@@ -174,7 +174,10 @@ async function explainPolicies(
       }));
     if (byRules) return byRules;
     if (source.address === null || destination.address === null) {
-      return { allowed: null, lines: ['only apply between workloads'] };
+      return {
+        allowed: null,
+        lines: ['not checked, because network policies only apply between workloads'],
+      };
     }
     return await router.call(PolicyEndpoints.explain, {
       from: source.address,

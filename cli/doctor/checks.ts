@@ -31,7 +31,8 @@ const MAX_DENIED_SHOWN = 5;
 
 /**
  * A `weave doctor` check that can only be performed while a router is running.
- * @param refused The results of the firewall probe: one finding per kind of blocked traffic.
+ * @param refused The results of the firewall probe. There is one finding for each kind of traffic
+ *   that the host's firewall blocks.
  */
 type Check = (
   sources: DoctorDataSources,
@@ -60,7 +61,7 @@ function checkLeftovers(sources: DoctorDataSources): DiagnosticFinding[] {
     : [
         createOkFinding(
           'leftovers',
-          `the next router will reuse these resources from the previous run: ${kinds}`,
+          `a stopped router left these resources, which will be reused at the next start: ${kinds}`,
         ),
       ];
 }
@@ -90,9 +91,8 @@ async function checkIpam(
 }
 
 /**
- * Checks the `weave allow` rules and IP address allocation (IPAM) for problems. These checks only
- * read the router's state, so `weave status` runs them too. Their results are not included in the
- * network overview that the router provides.
+ * Checks the `weave allow` rules and IP address allocation (IPAM) for problems. Both `weave doctor`
+ * and `weave status` run these checks.
  */
 export async function diagnoseServices(
   sources: DoctorDataSources,
@@ -102,8 +102,8 @@ export async function diagnoseServices(
 }
 
 /**
- * The checks that `weave doctor` performs if a router is running. Each key is the label under which
- * the check is reported if it cannot be run.
+ * The checks that `weave doctor` performs if a router is running, keyed by name. The name is shown
+ * to the user if the check cannot be run.
  */
 const CHECKS: Readonly<Record<string, Check>> = {
   async bridge(sources) {
@@ -120,13 +120,13 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return (await refused).filter(({ about }) => !about.startsWith(CONNECTION_FINDING_PREFIX));
   },
   async router(sources, report) {
-    const { Name: name, NickName: nickname } = report.Router;
+    const { NickName: nickname } = report.Router;
     const warnings = (report.WeaveNet?.Warnings ?? []).map((text) =>
       createWarningFinding('router', text),
     );
     const notReadyReason = await sources.notReadyReason();
     if (notReadyReason === null)
-      return [createOkFinding('router', `${name}(${nickname}) is ready`), ...warnings];
+      return [createOkFinding('router', `the router on ${nickname} is ready`), ...warnings];
     // If the router is not ready because of an IP address conflict, don't report that here.
     // `checkIpam` reports the conflict together with a suggested fix.
     const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReadyReason.trim()) ?? false;

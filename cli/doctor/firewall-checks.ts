@@ -31,7 +31,7 @@ import type { HostInspector } from '../host-actions.js';
  */
 interface TrafficClass {
   readonly about: string;
-  /** A description of the traffic, which completes the sentence "this host blocks …". */
+  /** A description of the traffic for error messages, such as "packets between workloads". */
   readonly what: string;
   readonly ufw: string;
   readonly firewalld: string;
@@ -62,8 +62,9 @@ export interface FirewallProbeInputs {
 const MAX_HOSTS = 4;
 const MAX_SERVICES = 16;
 /**
- * Addresses that stand in for a host on the internet in firewall probes. They are reserved for
- * documentation (RFC 5737, RFC 3849), so no real firewall rule should single them out.
+ * The IP addresses that firewall probes use to represent a host on the internet. They are reserved
+ * for documentation (RFC 5737, RFC 3849), so firewalls are unlikely to have specific rules for
+ * them.
  */
 const EXTERNAL_ADDRESS = { 4: '203.0.113.113', 6: '2001:db8::113' } as const;
 const CLIENT_PORT = 49_152;
@@ -171,8 +172,8 @@ function underlayProbes({
 }
 
 /**
- * Builds a firewall probe if a connection reports a blocked lane. A lane is an extra packet
- * forwarding thread with its own UDP port. Only the first blocked lane's port is probed, but the
+ * Builds a firewall probe if a connection reports that the UDP port of a lane is blocked. A lane is
+ * an additional data plane thread with its own UDP port. The probe tests only one port, but the
  * suggested fix opens the ports of all lanes.
  */
 function blockedLanes(

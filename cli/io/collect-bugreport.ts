@@ -121,7 +121,7 @@ export function saveReport(text: string, file: string | null): string {
     writeFileSync(path, text, { mode: 0o600, flag: 'wx' });
   } catch (error) {
     const reason = error instanceof Error ? error.message : String(error);
-    throw new CommandFailure(EXIT_CODES.failed, `cannot write the report: ${reason}`);
+    throw new CommandFailure(EXIT_CODES.failed, `failed to write the bug report: ${reason}`);
   }
   return path;
 }

@@ -54,8 +54,9 @@ export const hostInspector: HostInspector = {
   bridge() {
     const flags = readIfExists(`/sys/class/net/${BRIDGE}/flags`);
     if (flags === null) {
-      // The bridge's sysfs file is missing. Read the loopback's file as a cross-check: this throws
-      // if sysfs itself is unavailable, in which case the bridge may well exist.
+      // The bridge has no sysfs entry. Before concluding that the bridge does not exist, check that
+      // sysfs is mounted by reading the loopback interface's entry. The read throws if sysfs is
+      // unavailable.
       read('/sys/class/net/lo/flags');
       return { exists: false, isUp: false, mtu: 0 };
     }
@@ -87,8 +88,8 @@ export const hostInspector: HostInspector = {
   hasDefaultRoute: () => findIpv4DefaultRouteDevice(read('/proc/net/route')) !== null,
 
   /**
-   * The kernel applies the higher of the `all` and per-interface `rp_filter` values. A value of 1
-   * means strict and 2 means loose.
+   * Checks for strict reverse-path filtering. The kernel applies the higher of the `all` and
+   * per-interface `rp_filter` values, where 1 means strict and 2 means loose.
    * Source: ip-sysctl.
    */
   hasStrictRpFilter() {

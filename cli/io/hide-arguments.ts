@@ -11,24 +11,24 @@ import { closeSync, openSync, readFileSync, readlinkSync, readSync, writeSync } 
 /** Matches join tokens and generated passwords. */
 const SECRET = /weave\d?-[\w-]{32,}/g;
 /**
- * Matches the parent programs whose command line can safely be overwritten, because they never use
- * their arguments a second time. Other programs, such as `watch`, may need their arguments to run
- * this command again.
+ * Matches the parent programs whose command line can safely be overwritten to hide a secret. These
+ * programs do not read their arguments again after starting the command. Other programs, such as
+ * `watch`, do.
  */
 const WRAPPERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
 
 export function hideSecretsInProcessArguments(): void {
-  // Treat `weave join` as having a secret even if no token is visible in `argv`. The wrapper script
-  // of the installed package removes the token from `argv`, but the token may still be on the
-  // command line of a parent process.
+  // Always scan the parent processes for `weave join`, even if `argv` contains no token. The
+  // package's wrapper script removes the token from `argv`, but a parent process such as sudo may
+  // still have it on its command line.
   const mayHaveSecret = process.argv.some((arg) => arg === 'join' || arg.search(SECRET) >= 0);
   process.title = 'weave';
   if (!mayHaveSecret) return;
   try {
     for (let pid = process.ppid; pid > 1; pid = hideProcessSecrets(pid));
   } catch {
-    // This is best effort. It fails without root, or if the kernel restricts access to
-    // /proc/pid/mem.
+    // Ignore errors, because hiding secrets in parent processes is best effort. It fails without
+    // root, or if the kernel restricts access to /proc/PID/mem.
   }
 }
 

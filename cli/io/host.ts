@@ -112,8 +112,8 @@ export function createHostActions(): HostActions {
 }
 
 function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOptions']> {
-  // If the options are going to be saved to the config file, say so with --save-config. Without
-  // that flag, the check would warn that the options override the config file.
+  // Pass --save-config if the options will be saved to the config file. Otherwise the check would
+  // wrongly warn that the options override the config file.
   return runWeaver(
     usesHostConfigFile(request) ? ['--check-config', '--save-config'] : ['--check-config'],
     request,

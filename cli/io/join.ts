@@ -58,10 +58,10 @@ export async function redeemJoinToken(
     rmSync(`${dbPrefix}${StateFileName.members}`, { force: true });
     storeHostKey(dbPrefix, seed);
   } catch (error) {
-    const text = `cannot store the host key: ${errorText(error)}`;
+    const text = `failed to store this host's private key: ${errorText(error)}`;
     throw new CommandFailure(
       EXIT_CODES.failed,
-      `${text}\nThe token has been used; you need a new token to try again`,
+      `${text}\nThe join token has already been used, so you need a new token to try again`,
     );
   }
   return secrets;

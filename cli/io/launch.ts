@@ -57,15 +57,15 @@ function findUnit(): string | null {
 }
 
 /**
- * Reports whether the launch options will be saved to the host's config file. They are passed as
- * arguments instead if the router runs in a separate network namespace or if `--config` is given.
+ * Reports whether the options of `weave launch` will be saved to the host's config file. They are
+ * not saved if the router runs in a separate network namespace, or if `--config` is given.
  */
 export const usesHostConfigFile = ({ options }: LaunchRequest): boolean =>
   inInitialNamespace() && !options.some((arg) => /^--config(=|$)/.test(arg));
 
 /**
- * Reports whether this process is in the same network namespace as PID 1, where systemd would start
- * the router.
+ * Reports whether this process is in the host's initial network namespace (that of PID 1). systemd
+ * starts the router in that namespace.
  */
 function inInitialNamespace(): boolean {
   try {
@@ -83,7 +83,10 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
     fchmodSync(log, 0o600);
   } catch (error) {
     const text = error instanceof Error ? error.message : String(error);
-    throw new CommandFailure(EXIT_CODES.badInput, `--log-file: cannot write: ${text}`);
+    throw new CommandFailure(
+      EXIT_CODES.badInput,
+      `--log-file: cannot open the log file for writing: ${text}`,
+    );
   }
   const logStart = fstatSync(log).size;
   const child = spawn(process.execPath, [program, ...request.options], {
@@ -153,7 +156,8 @@ export function saveSettingsAndStartRouter(
     return { ...launchDaemon(request, program), notes: [text] };
   }
   const others = listInheritedSettings(readSettings() ?? '', request.options);
-  if (others.length > 0) notes.push(`Also set in ${DEFAULT_CONFIG_PATH}: ${others.join(', ')}`);
+  if (others.length > 0)
+    notes.push(`These settings from ${DEFAULT_CONFIG_PATH} also apply: ${others.join(', ')}`);
   if (isService) {
     const started = startService(request, restore);
     return { ...started, notes: [...notes, ...(started.notes ?? [])] };

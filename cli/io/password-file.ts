@@ -16,13 +16,16 @@ export function savePassword(password: string, path: string): void {
     mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
     replaceFileSync(path, `${password}\n`);
   } catch (error) {
-    throw new CommandFailure(EXIT_CODES.failed, `cannot store the password: ${errorText(error)}`);
+    throw new CommandFailure(
+      EXIT_CODES.failed,
+      `failed to store the network password: ${errorText(error)}`,
+    );
   }
 }
 
 /**
- * Rejects a password that contains a line break. Such a password would not survive being saved,
- * because trailing line breaks are stripped when the password file is read. This typically affects
+ * Throws if the password contains a line break. Such a password cannot be stored in the password
+ * file, because trailing line breaks are stripped when the file is read. This typically affects
  * passwords from a Kubernetes Secret that was created from a file.
  * @throws {CommandFailure} If the password contains a line break.
  */

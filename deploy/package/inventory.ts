@@ -49,8 +49,9 @@ export function writeSbomAndLicences(
   node: string,
 ): void {
   const parts = [...runtimePackages(root), ...aegisComponent(root, architecture)];
-  // The component list describes the packages installed on this machine. For a cross build, replace
-  // the architecture in the name of koffi's native package, which is the only name that differs.
+  // The component list describes the npm packages installed on this machine. When building for
+  // another architecture, rename koffi's native package to match the target. No other package name
+  // depends on the architecture.
   const forTarget = (text: string): string =>
     text.replaceAll(`koffi-linux-${arch()}`, `koffi-linux-${architecture}`);
   const sbom = JSON.stringify(buildSbom(root, parts, architecture !== arch()), null, 1);

@@ -3,8 +3,8 @@
 /**
  * Returns shell code that looks for a `weave` script or systemd unit left over from Weave Net 2.
  * Such files would take precedence over the files in this package. The code stores the paths that
- * it finds in the shell variable `original`.
- * @param root A file system prefix, for tests.
+ * it finds in the shell variable `$original`.
+ * @param root A directory to prepend to the paths. Only tests set it.
  */
 export function findLegacyFilesScript(root = ''): string {
   const files = ['/usr/local/bin/weave', '/etc/systemd/system/weave.service'];

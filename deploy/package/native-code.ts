@@ -16,9 +16,9 @@ const TARGETS: Readonly<Record<Architecture, { machine: number; triplet: string 
 };
 
 /**
- * Matches the path of the sodium-native addon. The libraries that this addon needs are not listed
- * as package dependencies, because it needs a newer glibc than Node does. If the addon fails to
- * load, the router falls back to WebAssembly.
+ * Matches the path of the optional sodium-native addon, which is ignored when computing package
+ * dependencies. The addon needs a newer glibc than Node does, and the router falls back to
+ * WebAssembly if the addon fails to load.
  */
 const OPTIONAL_ADDON = /\/sodium-native\.node$/;
 

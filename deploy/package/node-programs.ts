@@ -26,8 +26,8 @@ import { fetchPackage } from './npm-package.js';
 /** Matches the files in `dist/` that are only used in development and are not packaged. */
 const FOR_DEVELOPERS = /^(test|bench|deploy)\b|\.map$|^\./;
 /**
- * Patterns for files in an npm package that Node never loads. They match the path within the
- * package.
+ * Patterns for the files in an npm package that are not needed at runtime. The patterns are matched
+ * against paths relative to the package directory.
  */
 const NOT_NEEDED = [
   /^(tests?|docs?|examples?|bench(marks?)?|vendor)(\/|$)/,

@@ -73,8 +73,8 @@ const gpg = (...args: readonly string[]): string =>
   });
 
 /**
- * Writes and signs the checksums of the top-level files. The package repository in the subdirectory
- * is signed separately.
+ * Writes the SHA256SUMS file for the release files in `out`, and signs it. The apt and dnf
+ * repository in the subdirectory is not included, because it has its own signatures.
  */
 export function signFiles(out: string, key: ReleaseKey): void {
   copyFileSync(key.file, join(out, RELEASE_PUBLIC_KEY_FILE));

@@ -51,7 +51,7 @@ test('weave launch configures the systemd service, and the settings persist acro
   // Manual edits and `weave launch` share the same configuration file.
   await machine.ok(`sed -i 's/mtu: 1300.*/mtu: 1200/' ${SETTINGS}`);
   const again = await machine.sh('weave launch');
-  assert.match(again.stderr, /Also set in .*weave\.yaml: .*no-dns: true/);
+  assert.match(again.stderr, /These settings from .*weave\.yaml also apply: .*no-dns: true/);
   assert.equal(await machine.ok('cat /sys/class/net/weave/mtu'), '1200\n');
   await machine.ok('weave launch --take-over --nickname=renamed');
   await waitFor('the new settings', 30_000, async () => {

@@ -260,7 +260,7 @@ e2eWithSharedFixture<Fixture>(
             asked.stderr,
             place === h3
               ? /Currently connected: host1 \(port 22\)/
-              : /blocks all overlay traffic to host3/,
+              : /will block all overlay traffic to host3/,
           );
         }
         session.destroy();

@@ -26,7 +26,9 @@ const failed = (change: Partial<PolicyChurnResult>): string[] =>
 
 test('the policy churn benchmark reports each kind of failure separately and none for a clean run', () => {
   assert.deepEqual(failed({}), []);
-  assert.deepEqual(failed({ late: ['a > b'] }), ['denied connections are blocked in time']);
+  assert.deepEqual(failed({ late: ['a > b'] }), [
+    'denied connections are blocked within the grace period',
+  ]);
   assert.deepEqual(failed({ refused: 4 }), ['allowed connections succeed']);
   assert.deepEqual(failed({ differences: ['x'] }), ['kernel rules match the policies']);
   assert.deepEqual(failed({ holdsOpen: 59 }), ['established connections stay open']);

@@ -12,9 +12,12 @@ test("weave join-token prints a ready-to-paste command and the token's lifetime"
   const { control, weave } = await fixture(t);
   const plain = await weave(['join-token']);
   assert.equal(plain.stdout, 'echo weave-TOKEN | weave join 192.0.2.1\n');
-  assert.match(plain.stderr, /valid for 1h and one host; anyone who has it can join/);
+  assert.match(
+    plain.stderr,
+    /valid for 1h and can be used by one host\. Anyone who has the token can join/,
+  );
   const limited = await weave(['join-token', '--ttl=30m', '--uses', '5']);
-  assert.match(limited.stderr, /valid for 30m and 5 hosts;/);
+  assert.match(limited.stderr, /valid for 30m and can be used by 5 hosts\./);
   assert.deepEqual(control.calls, ['join-token 3600 1', 'join-token 1800 5']);
   const json = await weave(['join-token', '--output=json']);
   assert.equal((JSON.parse(json.stdout) as { peer: string }).peer, '192.0.2.1');
@@ -135,7 +138,7 @@ test('weave join rejects unexpected options sent by the remote router', async (t
   host.secrets = { password: 'sesame', options };
   const { code, stderr } = await weave(['join', 'h', 'weave-T']);
   assert.equal(code, EXIT_CODES.failed);
-  assert.match(stderr, /^h tried to set --http-changes on this host/);
+  assert.match(stderr, /^h sent the option --http-changes, which this version does not accept/);
   assert.deepEqual([host.saved, host.launches], [[], []]);
 });
 

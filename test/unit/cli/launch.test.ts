@@ -53,7 +53,7 @@ test('weave launch prints a join command on a terminal if a join token is availa
   };
   const outcome = await made.weave(['launch']);
   assert.equal(outcome.code, 0);
-  assert.match(outcome.stderr, /No join token available: the disk is full/);
+  assert.match(outcome.stderr, /Failed to create a join token: the disk is full/);
 });
 
 test('weave launch suggests a join token when the peer has a different password', async (t) => {
@@ -79,7 +79,10 @@ test('weave launch suggests a join token when the peer has a different password'
   };
   const { code, stderr } = await weave(['launch', '192.0.2.7']);
   assert.equal(code, 0);
-  assert.match(stderr, /not connected yet\.\nto 192.*different password\n {2}-> .*join-token/);
+  assert.match(
+    stderr,
+    /not connected to any peer yet\.\nto 192.*different password\n {2}-> .*join-token/,
+  );
   assert.doesNotMatch(stderr, /weave join 192/);
 });
 
@@ -145,10 +148,7 @@ test('weave launch fails on invalid options, without root, or if the router exit
   host.launched = { pid: 42, exited: () => ({ log: 'FATA: no tun\n' }) };
   const ended = await weave(['launch']);
   assert.equal(ended.code, 1);
-  assert.match(
-    ended.stderr,
-    /exited during startup; its log is \/var\/log\/weave.log\nFATA: no tun\n$/,
-  );
+  assert.match(ended.stderr, /exited during startup; see \/var\/log\/weave.log\nFATA: no tun\n$/);
   assert.equal((await weave(['launch', '--password'])).code, 2);
 });
 
@@ -284,7 +284,7 @@ test('weave reset succeeds when there is nothing to clean up', async (t) => {
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
   host.password = '/etc/weave/password';
   const text =
-    "The network password was kept in /etc/weave/password for the next 'weave launch'.\n";
+    "The network password file /etc/weave/password was kept for the next 'weave launch'.\n";
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: text });
 });
 

@@ -99,7 +99,10 @@ test('weave ping shows the path, each reply and the packet loss', async (t) => {
     );
   }
   const far = await weave(['ping', 'host3']);
-  assert.match(far.stdout, /^host3, through host2: encrypted.*; measured only as far as host2\n/);
+  assert.match(
+    far.stdout,
+    /^host3, through host2: encrypted.*; latency is measured only to the first hop, host2\n/,
+  );
   control.peers.pings.clear();
   const silent = await weave(['ping', 'host2', '--output', 'json']);
   assert.equal(silent.code, 1);
@@ -114,12 +117,12 @@ test('weave ping distinguishes an unresponsive workload from an unresponsive hos
   assert.equal(gone.code, 1);
   assert.match(
     gone.stdout,
-    /no reply\n1 probe, 100 % loss\nthe address belongs to host3, which is not responding/,
+    /no reply\n1 probe, 100 % loss\n[\d.]+ is on host3, which is not responding/,
   );
   control.peers.pings.set(`${H2} 64`, answer(0.3, H2));
   assert.match(
     (await weave(['ping', '10.32.0.9'])).stdout,
-    /to host3, which is responding; run 'weave ps' there/,
+    /10\.32\.0\.9 is on host3, which is responding; run 'weave ps' on that host/,
   );
   control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['ping', 'web', '--count', '1']);
@@ -147,7 +150,7 @@ test('weave ping rejects unknown, local and unroutable targets with a reason', a
   const none = await weave(['ping', 'nobody']);
   assert.equal(none.code, 2);
   assert.match(none.stderr, /no host, workload, pod or DNS name matches "nobody"/);
-  assert.match((await weave(['ping', 'host1'])).stderr, /is this host\n/);
+  assert.match((await weave(['ping', 'host1'])).stderr, /because it is the local host\n/);
   assert.match((await weave(['ping', '--count', 'x', 'host2'])).stderr, /expected a number from 1/);
   const { Router, ...others } = meshReport();
   const Peers = Router.Peers?.map((peer) => ({ ...peer, Connections: [] })) ?? [];
