@@ -215,7 +215,7 @@ test("router code imports a feature only through the feature's entry points", ()
   assertNone(wrong.map(describe));
 });
 
-test('there are no import cycles among the files and subdirectories of a source directory', () => {
+test('the files and subdirectories within each source directory have no import cycles', () => {
   // An import connects two entries of the deepest directory that contains both files.
   const edges = productImports.flatMap((edge) => {
     const [from, to] = [edge.from.split('/'), edge.to.split('/')];
@@ -285,7 +285,7 @@ test('lines are at most 100 columns wide', () => {
   assertNone(wrong);
 });
 
-test('prints the longest files, longest functions and largest directories for information', (t) => {
+test('prints a size report of the longest files, longest functions and largest directories', (t) => {
   const product = files.filter(({ path }) => topDirectoryOf(path) !== 'test');
   const sizes = product.map(({ path, text }) => ({ at: path, count: text.split('\n').length - 1 }));
   const report = (title: string, all: readonly { at: string; count: number }[]): void => {

@@ -50,7 +50,7 @@ const toWords = (text: string): string =>
     .replaceAll('_', ' ')
     .toLowerCase();
 
-test('no file name, identifier, comment, message or document uses a term on the list of banned words', () => {
+test('no banned term appears in a file name, identifier, comment, message or document', () => {
   const uses = files.flatMap(({ path, text }) => {
     const words = toWords(`${path}\n${text}`);
     return Object.entries(RETIRED_TERMS).flatMap(([term, replacement]) => {

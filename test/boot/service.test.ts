@@ -13,7 +13,7 @@ import { waitFor } from '../support/wait.js';
 const DEADLINE_MS = 30_000;
 const CONFIG = '/etc/weave/weave.yaml';
 
-test('the systemd unit supports start, reload, log priorities, watchdog restarts and stop', async (t) => {
+test('the router starts, reloads and stops under systemd, and the watchdog restarts it', async (t) => {
   if (!requireTun(t)) return;
   if (!['systemd-nspawn', 'debootstrap', 'nsenter'].every((tool) => requireTool(t, tool))) return;
   const machine = await Machine.boot(t, { hasProject: true });

@@ -14,6 +14,6 @@ const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const prepare = (lab: Lab) => prepareHosts(lab, legacyRouter(binary));
 
 if (binary === '')
-  test('traffic fails over to a legacy relay when the direct path breaks', (t) =>
+  test('traffic fails over to a relay running Weave Net 2 when the direct path breaks', (t) =>
     t.skip(`needs ${REAL_ROUTER_VARIABLE}`));
 else e2eWithSharedFixture('path failures with legacy peers as relays', prepare, BROKEN_PATHS);

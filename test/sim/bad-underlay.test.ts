@@ -16,7 +16,7 @@ const SECOND = 1_000;
 const DATA_PATHS = { fastdp: true, sleeve: false };
 
 for (const [way, inKernel] of Object.entries(DATA_PATHS)) {
-  test(`large packets resume within 3 s after the path MTU shrinks (${way})`, (t) => {
+  test(`large packets are delivered again within 3 s after the path MTU shrinks (${way})`, (t) => {
     const silences: number[] = [];
     forSeeds(1, 8, (random) => {
       const hosts = new TwoHosts(random, inKernel);
@@ -155,7 +155,7 @@ test('an idle connection survives short outages but is dropped after prolonged s
   });
 });
 
-test('a path that fails just as traffic starts is marked down within 2 s', () => {
+test('a path failure is detected within 2 s, even if it happens just as traffic starts', () => {
   // With the shorter durations, the receiver has seen too little traffic to notice that it stopped.
   for (const flowedMs of [0, 200, 400, 600, 2 * SECOND]) {
     forSeeds(1, 1, (random) => {

@@ -106,7 +106,7 @@ test('traffic between two NATed hosts switches from a relay to a direct link wit
   });
 });
 
-test('a direct link between two NATed hosts closes when either host is cloned or stopped', () => {
+test('a direct link between two NATed hosts closes when either host stops or its VM is cloned', () => {
   forSeeds(1450, 2, (random) => {
     const scenario = new NatScenario(random);
     const [h1, , , h4] = scenario.hosts;

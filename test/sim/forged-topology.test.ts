@@ -48,7 +48,7 @@ function mesh(random: SeededRandom, kind: { readonly maxVersion?: 2 }): [SimNetw
 const canAllReach = (nodes: readonly SimNode[], victim: SimNode): boolean =>
   nodes.every((node) => node === victim || node.mesh.routes.unicast.has(victim.name));
 
-test("a malicious member cannot exhaust another host's topology version numbers", () => {
+test("a malicious member cannot use up the version numbers of another host's topology entry", () => {
   forSeeds(9600, 5, (random) => {
     for (const kind of [LEGACY, {}]) {
       const [network, nodes] = mesh(random, kind);
@@ -66,7 +66,7 @@ test("a malicious member cannot exhaust another host's topology version numbers"
   });
 });
 
-test('a host overrides a forged topology entry within seconds, even after repeated attacks', () => {
+test('a host replaces a forged copy of its topology entry within seconds, even after repeated attacks', () => {
   forSeeds(9650, 3, (random) => {
     const [network, nodes] = mesh(random, {});
     const [victim, attacker, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
@@ -102,7 +102,7 @@ function halves(random: SeededRandom, password: Uint8Array | null = null) {
   return { network, nodes, members, legacy };
 }
 
-test('v3 peers separated by a legacy peer have routes to each other, including after restarts', () => {
+test('v3 peers that are connected only through a legacy peer can route to each other, even after restarts', () => {
   forSeeds(9700, 16, (random) => {
     const { network, nodes, legacy } = halves(random);
     const all = (): SimNode[] => [...nodes, legacy];
@@ -124,7 +124,7 @@ test('v3 peers separated by a legacy peer have routes to each other, including a
   });
 });
 
-test("v3 peers separated by a legacy peer learn each other's keys", () => {
+test("v3 peers that are connected only through a legacy peer learn each other's public keys", () => {
   forSeeds(9750, 5, (random) => {
     const { network, nodes, members } = halves(random, encodeUtf8('secret'));
     const knowsAll = (one: NetworkMembership | null): boolean =>
@@ -133,7 +133,7 @@ test("v3 peers separated by a legacy peer learn each other's keys", () => {
   });
 });
 
-test("a legacy peer that impersonates a running host cannot make other peers discard that host's public key", () => {
+test("a legacy peer cannot make other peers discard a host's public key by impersonating that host", () => {
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const password = encodeUtf8('secret');
   const members = [1, 2, 3].map((name) => membersOf(name as PeerName, password));

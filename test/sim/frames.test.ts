@@ -64,7 +64,7 @@ function start(random: SeededRandom): {
   };
 }
 
-test('all pings are answered and no broadcast loops when all workloads start sending simultaneously', (t) => {
+test('no pings are lost and no broadcast loops occur when all workloads start sending simultaneously', (t) => {
   forSeeds(13, 1, (random) => {
     const { network, hosts, busy } = start(random);
     const workloads = hosts.map(({ workload }) => workload);

@@ -102,7 +102,7 @@ function watch({ world, workloads }: Fixture, durationMs: number, areLinked: () 
   }
 }
 
-test('when two standalone hosts connect, the host that dialled renumbers its workloads', () => {
+test('when two standalone hosts connect, the initiating host assigns new addresses to its workloads', () => {
   forSeeds(310_000, SEEDS, (random) => {
     const dialer = random.pick([1, 2]) as PeerName;
     const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
@@ -194,7 +194,7 @@ test('an existing network keeps its addresses when a standalone host joins it', 
   });
 });
 
-test('a host that returns after its ranges were reclaimed renumbers only workloads whose addresses were reused', () => {
+test('when a host returns after its IP ranges were reclaimed, only workloads whose addresses were reused get new ones', () => {
   forSeeds(330_000, SEEDS, (random) => {
     const fixture = start(random, 4, () => 0);
     const { world, workloads } = fixture;
@@ -236,7 +236,7 @@ test('a host that returns after its ranges were reclaimed renumbers only workloa
   });
 });
 
-test('hosts keep their addresses and can allocate after a power cut, even if one never returns', () => {
+test('after a power cut, hosts keep their addresses and can allocate new ones, even if one host never returns', () => {
   forSeeds(340_000, Math.ceil(SEEDS / 3), (random) => {
     const fixture = start(random, 7, () => 0);
     const { world, workloads } = fixture;

@@ -267,7 +267,7 @@ test('no host adopts an IPAM ring created by an attacker, even one who spoofs pe
   announceForgedRing(Array.from({ length: 60 }, (_, i) => (1_000 + i) as PeerName));
 });
 
-test('when legacy peers are disallowed, no host adopts an IPAM ring from an attacker posing as one', () => {
+test('when legacy peers are disallowed, an attacker cannot inject an IPAM ring by posing as a legacy peer', () => {
   // The fake peers outnumber the real hosts, so they would also win a vote.
   const invented = Array.from({ length: 10 }, (_, i) => (1_000 + i) as PeerName);
   announceForgedRing(invented, { invented, refusesLegacyPeers: true });

@@ -181,7 +181,7 @@ test('the IPAM simulation fails when a bug is deliberately added to ring merging
   });
 });
 
-test('a host and its clone allocate no addresses while both are running', () => {
+test('IP allocation is paused while a host and its clone are both running', () => {
   forSeeds(77_000, Math.ceil(SEEDS / 2), (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5]), random.pick([null, 5 * MINUTE]));
     runRandomSteps(world, random, 25);

@@ -38,7 +38,7 @@ function endOf(world: IpamWorld): string[] {
   return [...(journal ?? []), ...states];
 }
 
-test('consensus, range exhaustion, release and takeover match the golden transcript', () => {
+test('a simulation of IPAM consensus, exhaustion, release and takeover matches the golden transcript', () => {
   const world = new IpamWorld({ ...IPAM, apart: true }, new SeededRandom(3));
   world.journal = [];
   const [a, b, c] = world.hosts as IpamHosts;
@@ -61,7 +61,7 @@ test('consensus, range exhaustion, release and takeover match the golden transcr
   assertGolden('ipam/life', endOf(world));
 });
 
-test('merging two networks with duplicate addresses matches the golden transcript', () => {
+test('a simulated merge of two networks with duplicate addresses matches the golden transcript', () => {
   const options = { ...IPAM, hosts: 4, apart: true, targets: () => 0, reclaimAfterMs: 5 * MINUTE };
   const world = new IpamWorld(options, new SeededRandom(4));
   world.journal = [];
@@ -141,7 +141,7 @@ test('the output of weave ipam check matches the golden transcript during and af
   assertGolden('ipam/check', lines);
 });
 
-test('peer removal and allocation pauses after a restart match the golden transcript', () => {
+test('a simulation of IPAM peer removal and of paused allocation after a restart matches the golden transcript', () => {
   const world = new IpamWorld(IPAM, new SeededRandom(7));
   world.journal = [];
   const note = (): void => {

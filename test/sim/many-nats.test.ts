@@ -18,7 +18,7 @@ import { addWorkloadHost } from './world/sim-workload.js';
 
 const SECOND = 1_000;
 
-test('NATed hosts stop sending unicast frames through the relay within 10 s of first communicating', () => {
+test('two NATed hosts stop relaying their unicast traffic within 10 s of first communicating', () => {
   forSeeds(1480, 1, (random) => {
     const network = new SimNetwork(random, { blockProbability: 0, cutsWrites: false });
     const { underlay } = network;

@@ -34,7 +34,7 @@ const only = (node: SimNode) => {
   return connections[0] as (typeof connections)[number];
 };
 
-test('v3 peers recognise each other even when they use protocol 2 because no password is set', () => {
+test('v3 peers detect each other as v3 even when they use protocol 2 on a network without a password', () => {
   forSeeds(2990, 1, (random) => {
     for (const maxVersion of [2, 3] as const) {
       const { network, a } = pair(random, { password: null }, { password: null, maxVersion });
@@ -110,7 +110,7 @@ test("frames are unencrypted only if both peers trust each other's subnet", () =
   }
 });
 
-test('peers negotiate the best common cipher, including with protocols 1 and 2', () => {
+test('peers negotiate the best cipher that both support, even over protocol versions 1 and 2', () => {
   const password = encodeUtf8('p');
   for (const [left, right, cipher] of [
     [{}, {}, 'aes-256-gcm'],
@@ -157,7 +157,7 @@ test('a peer with no common cipher is refused, and both peers report the reason'
   });
 });
 
-test('protocol 1 is accepted with a password only if neither peer supports protocol 3', () => {
+test('on a password-protected network, protocol 1 is accepted only if neither peer supports protocol 3', () => {
   for (const [password, maxVersion] of [
     [null, 3],
     [encodeUtf8('p'), 2],
@@ -218,7 +218,7 @@ test('a router that is told to dial its own address retries only a few times an 
   });
 });
 
-test('peers connect normally after the network has looped their connections back to them for 10 s', () => {
+test("peers connect normally after a 10 s network fault that looped each peer's connections back to itself", () => {
   forSeeds(3550, 4, (random) => {
     const password = encodeUtf8('p');
     const { network, a, b } = pair(random, { password }, { password });
@@ -230,7 +230,7 @@ test('peers connect normally after the network has looped their connections back
   });
 });
 
-test('peers use the best working transport and refuse the connection if they have none in common', () => {
+test('peers use the best working transport, and refuse to connect if they have no transport in common', () => {
   forSeeds(3600, 2, (random) => {
     const refused = pair(random, { overlays: ['awsvpc'] }, { overlays: ['sleeve'] });
     refused.network.run(5_000);
@@ -308,7 +308,7 @@ test('a connection closes with a heartbeat timeout when UDP is blocked', () => {
   });
 });
 
-test('weave connect --replace and weave forget change the peers to dial without closing open connections', () => {
+test('weave connect --replace and weave forget update the peer list without closing open connections', () => {
   forSeeds(3800, 2, (random) => {
     const network = new SimNetwork(random);
     const [a, b, c] = network.addNodes(3, { discovery: false }) as [SimNode, SimNode, SimNode];
@@ -344,7 +344,7 @@ test('stopping the mesh closes all sessions cleanly and rejects new connections'
   });
 });
 
-test('a host that is cloned while running discards its session keys and reconnects', () => {
+test('a router discards its session keys and reconnects when its running VM is cloned', () => {
   forSeeds(3980, 6, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(4, { password: encodeUtf8('p') });

@@ -53,7 +53,7 @@ test('routers that all dial each other end up with one connection per pair', () 
   });
 });
 
-test('routers connected in a chain with discovery disabled relay all frames and gossip along the chain', () => {
+test('a chain of routers with peer discovery disabled relays frames and gossip from end to end', () => {
   forSeeds(300, 4, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(6, { discovery: false });
@@ -84,7 +84,7 @@ test('a router has a route to a new peer two hops away within 3 s, regardless of
   });
 });
 
-test('random partial meshes deliver each broadcast exactly once after recovering from connection resets', () => {
+test('in random partial meshes, each broadcast is delivered exactly once after recovery from connection resets', () => {
   forSeeds(400, 8, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(3 + random.below(8), { discovery: false });
@@ -155,7 +155,7 @@ test("crashed routers are removed from every peer's topology", () => {
   });
 });
 
-test('short ID collisions are resolved in favour of the lowest peer name', () => {
+test('when two peers have the same short ID, the peer with the lower name keeps it', () => {
   forSeeds(800, 5, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(5, { shortId: 7 });

@@ -25,7 +25,7 @@ for (const [name, password, maxVersion] of [
   ['protocol-2', encodeUtf8('secret'), 2],
   ['protocol-3', encodeUtf8('secret'), 3],
 ] as const) {
-  test(`connecting, gossiping and disconnecting match the golden transcript for ${name}`, () => {
+  test(`a simulation of connecting, gossiping and disconnecting matches the golden transcript for ${name}`, () => {
     const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0, cutsWrites: false });
     network.journal = [];
     const nodes = network.addNodes(2, { password, maxVersion });
@@ -62,7 +62,7 @@ function summarise(nodes: readonly SimNode[]): string[] {
   return lines;
 }
 
-test('discovery, a partition, a crash and a restart among seven routers match the golden transcript', () => {
+test('a seven-router simulation with a partition, a crash and a restart matches the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(2));
   const nodes = network.addNodes(7, { eager: 4, connLimit: 5 });
   const lines: string[] = [];
@@ -84,7 +84,7 @@ test('discovery, a partition, a crash and a restart among seven routers match th
   assertGolden('mesh/seven', lines);
 });
 
-test('user commands and host events in a four-router mesh match the golden transcript', () => {
+test('a four-router simulation with user commands and host events matches the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(5), { blockProbability: 0, cutsWrites: false });
   const password = encodeUtf8('one');
   const nodes = network.addNodes(4, { password, overlays: ['fastdp', 'sleeve'] });
@@ -126,7 +126,7 @@ test('user commands and host events in a four-router mesh match the golden trans
   assertGolden('mesh/commands', lines);
 });
 
-test('retries to unreachable neighbours over two days match the golden transcript', () => {
+test('a two-day simulation of redialling unreachable neighbours matches the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(8), { blockProbability: 0, cutsWrites: false });
   const nodes = network.addNodes(3);
   const [a, b, c] = nodes as [SimNode, SimNode, SimNode];

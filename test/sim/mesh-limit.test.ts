@@ -69,7 +69,7 @@ test('a mesh with a connection limit stays connected when a fifth of its hosts c
   });
 });
 
-test('a hub accepts connections beyond its limit from peers that have no other path to the mesh', () => {
+test('a hub exceeds its connection limit to accept peers that have no other path to the mesh', () => {
   forSeeds(4300, 2, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(20, { connLimit: 5, discovery: false });

@@ -218,7 +218,7 @@ class MulticastMesh {
   }
 }
 
-test('multicast traffic reaches only hosts that have joined the group, within 400 ms of the join', () => {
+test('multicast traffic reaches only hosts that joined the group, and starts within 400 ms of joining', () => {
   forSeeds(8000, searchSize(4, 20), (random) => {
     const mesh = new MulticastMesh(random, 5);
     for (let i = 0; i < 500; i++) {
@@ -337,7 +337,7 @@ test('relays forward multicast traffic only along branches that lead to a listen
   });
 });
 
-test('after a relay crashes, multicast delivery resumes within 500 ms of broadcast delivery', () => {
+test('after a relay crashes, multicast recovers no more than 500 ms later than broadcast', () => {
   forSeeds(8500, searchSize(6, 20), (random) => {
     const ring = Array.from({ length: 6 }, (_, i) => [i, (i + 1) % 6] as const);
     const mesh = new MulticastMesh(random, 6, ring);

@@ -128,7 +128,7 @@ test('both sides of a partition keep updating DNS names and converge after it he
   });
 });
 
-test('a peer that restarts without state has its old DNS names removed from all peers', () => {
+test('when a peer restarts with no saved state, all peers remove its old DNS names', () => {
   forSeeds(3200, 5, (random) => {
     const mesh = new NamesMesh(random, 4);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);

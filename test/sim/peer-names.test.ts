@@ -62,7 +62,7 @@ const snapshot = (nodes: readonly SimNode[]): string =>
     .map(({ mesh, sockets }) => `${mesh.topology.self.version} ${[...sockets.keys()].join()}`)
     .join(';');
 
-test('a clone of a running host is refused and told which host owns its peer name', () => {
+test('a clone of a running host is refused, and the error names the host that already uses its peer name', () => {
   forSeeds(7000, 12, (random) => {
     const { network, nodes } = mesh(random, 2 + random.below(5));
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -139,7 +139,7 @@ test('a peer name collision is resolved when one of the hosts supports only prot
   });
 });
 
-test('a clone made from a memory snapshot gives up its peer name to the original host', () => {
+test('a VM cloned from a memory snapshot gives up its peer name, and the original VM keeps it', () => {
   forSeeds(7250, 10, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [original, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -184,7 +184,7 @@ test('a host restored from backup takes over the peer name of a host that lost p
   });
 });
 
-test('a clone gives up its peer name within 15 s when it reaches the original only through legacy peers', () => {
+test('a clone gives up its duplicate peer name within 15 s, even if only legacy peers connect it to the original host', () => {
   forSeeds(7500, 20, (random) => {
     const network = newNetwork(random);
     const original = { maxVersion: 2, discovery: false } as const;
@@ -253,7 +253,7 @@ test('a clone started during a partition gives up its peer name when the partiti
   });
 });
 
-test("a new host that uses a running host's peer name with a different key gives up the name within 30 s", () => {
+test('a new host gives up its peer name within 30 s if a running host with a different key already uses it', () => {
   forSeeds(7610, 6, (random) => {
     const { network, nodes } = mesh(random, 4, { password: PASSWORD });
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -302,7 +302,7 @@ test('when several new hosts with different keys use the same peer name, at most
   });
 });
 
-test('when a partition heals between two established hosts with the same peer name, only one keeps the name', () => {
+test('if two long-running hosts have the same peer name, only one keeps it after a partition heals', () => {
   forSeeds(7620, 3, (random) => {
     const { network, nodes } = mesh(random, 5, { password: PASSWORD });
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -320,7 +320,7 @@ test('when a partition heals between two established hosts with the same peer na
   });
 });
 
-test('a host whose clone joined during a partition gets its peer name back only if no password is set', () => {
+test('when a partition heals, a host reclaims its peer name from its clone only if the network has no password', () => {
   forSeeds(7650, 8, (random) => {
     const { network, nodes } = mesh(random, 4);
     const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -342,7 +342,7 @@ test('a host whose clone joined during a partition gets its peer name back only 
   });
 });
 
-test('exactly one host ends up with each peer name after random cloning, restarts and partitions', () => {
+test('peer names end up unique after a random sequence of host cloning, restarts and partitions', () => {
   forSeeds(7700, 30, (random) => {
     const network = newNetwork(random);
     const others = network.addNodes(5);

@@ -50,7 +50,7 @@ function stop(node: SimNode, isPermanent = false): void {
   node.input((nowMs) => node.mesh.stop(nowMs));
 }
 
-test('a cleanly stopped peer is not reported as failed during the first hour of redialling', () => {
+test('a peer that shut down cleanly is not reported as failed for the first hour', () => {
   forSeeds(900, 4, (random) => {
     const { network, nodes } = mesh(random, 5);
     const [first, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -76,7 +76,7 @@ test('a cleanly stopped peer is not reported as failed during the first hour of 
   });
 });
 
-test('peers forget a host that leaves the network permanently just after restarting', () => {
+test('peers forget a host that permanently leaves the network, even if it had only just restarted', () => {
   forSeeds(905, 20, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [first, ...others] = nodes.toReversed() as [SimNode, ...SimNode[]];

@@ -17,7 +17,7 @@ import type { SimNode } from './world/sim-node.js';
 const MINUTE = 60_000;
 const RECORD_TYPES = [1, 77] as const;
 
-test('replicated record stores converge on the authentic records despite restarts, partitions and forgery', () => {
+test('all hosts converge on the genuine replicated records despite restarts, partitions and forged records', () => {
   forSeeds(8600, searchSize(8, 100), (random) => {
     const network = new SimNetwork(random, { blockProbability: 0 });
     /** The latest content that each host published, keyed by record type and number. */

@@ -78,7 +78,7 @@ class Hosts {
   }
 }
 
-test('access rules stay consistent through a partition, the loss of their author and the return of stale hosts', () => {
+test('access rules stay consistent across a partition, even if the hosts that created them fail', () => {
   forSeeds(5300, searchSize(1, 3), (random) => {
     const hosts = new Hosts(random);
     const count = searchSize(12, 60);
@@ -163,7 +163,7 @@ test('a host warns about an access rule written by a newer release until the rul
   });
 });
 
-test('a host that can parse none of the access rules reports that it cannot tell whether traffic is allowed', () => {
+test('a host that cannot parse any access rule reports that it does not know whether traffic is allowed', () => {
   forSeeds(5460, 1, (random) => {
     const network = new SimNetwork(random);
     const older = network.addNode({ name: 1 as PeerName, channels: [] });
@@ -190,7 +190,7 @@ test('a host that can parse none of the access rules reports that it cannot tell
  * Simulating a full mesh of this size would take hours, so this test connects the record stores
  * directly. A broadcast takes up to 2 s, the equivalent of ten hops of 200 ms.
  */
-test('only a few of 1,000 hosts republish an access rule when the host that created it leaves', () => {
+test('when the host that created an access rule leaves a 1,000-host network, only a few hosts republish the rule', () => {
   forSeeds(5500, 1, (random) => {
     let [nowMs, written] = [0, 0];
     let inFlight: { atMs: number; deliver: () => void }[] = [];

@@ -88,7 +88,7 @@ test('two hosts in a partial mesh keep a direct connection only while they excha
   });
 });
 
-test('a router configured for a full mesh stays connected to every host in a partial mesh', () => {
+test('a router configured for a full mesh stays connected to every host, even if the others use a partial mesh', () => {
   forSeeds(4800, 1, (random) => {
     const { network, nodes } = start(random, 16);
     // Like a legacy peer, this node does not advertise how many connections it wants.

@@ -236,7 +236,7 @@ class World {
   }
 }
 
-test('only running containers keep their addresses and DNS names, even if engine events are missed', () => {
+test('only running containers keep their addresses and DNS names, even if container engine events are missed', () => {
   forSeeds(50_000, searchSize(100, 5_000), (random) => {
     const world = new World(random);
     for (let step = 0; step < STEPS; step++) {

@@ -151,7 +151,7 @@ test('the service account has only the RBAC permissions that the router uses', (
   ]);
 });
 
-test("the secondary network's pod cannot modify nodes and mounts only /proc and the machine ID from the host", () => {
+test("in secondary network mode, the Weave Net pod cannot modify nodes and mounts only the host's /proc and machine ID", () => {
   const role = second.find(({ kind }) => kind === 'ClusterRole');
   const verbs = ['get', 'list', 'watch'];
   assert.deepEqual(role?.['rules'], [

@@ -41,7 +41,7 @@ test('features.json has exactly one row for each Weave Net 2 feature', () => {
   );
 });
 
-test('features.json cites an existing test for each completed feature and a reason for every other feature', () => {
+test('features.json cites a test for each completed feature and gives a reason for each incomplete feature', () => {
   for (const { id, state, where, note = '' } of rows) {
     assert.ok(STATES.includes(state), `${id}: ${state}`);
     if (state === 'done') assert.match(where, /^test\/.+\.test\.ts$/, id);

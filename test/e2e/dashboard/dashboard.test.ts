@@ -260,7 +260,7 @@ const visibleText = (selector: string): string =>
   `[...document.querySelectorAll('${selector}')]
     .filter((one) => one.getBoundingClientRect().bottom < innerHeight).map((one) => one.textContent)`;
 
-test('the dashboard of a 300-host network highlights a slow host and a past outage when first opened', async (t) => {
+test('a newly opened dashboard highlights a slow host and a past outage in a 300-host network', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
   // The slow host is relayed, so only other hosts have measured its latency.

@@ -104,7 +104,7 @@ const sections = ['README.md', ...files.map((name) => `docs/${name}`)].flatMap((
   return parts.map((text) => ({ title: `${file}, ${/^## (.*)/.exec(text)?.[1] ?? 'top'}`, text }));
 });
 
-test('every documentation section with an sh block is mapped to an existing test file', () => {
+test('every documentation section that contains shell examples has a corresponding test file', () => {
   const known = Object.keys(TESTED_ELSEWHERE);
   const needed = sections
     .filter(({ text }) => /^ *```sh$/m.test(text))

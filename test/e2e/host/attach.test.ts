@@ -365,7 +365,7 @@ test('a workload accepts multicast only from its own subnets', async (t) => {
   assert.match(await rig.rules(c as string), /iifname "ethwe" counter packets [1-9].* drop/);
 });
 
-test('a container can be attached through the engine API only while it is running', async (t) => {
+test("attaching a container through the container engine's API requires the container to be running", async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');

@@ -161,7 +161,7 @@ test('STP and the multicast querier are disabled again after being enabled on th
   assert.equal(await network.reconcile(), false);
 });
 
-test("a pod's veth that was removed from the bridge is re-added with its firewall rules", async (t) => {
+test("a pod's veth is added back to the bridge, with its firewall rules, if it is removed", async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];

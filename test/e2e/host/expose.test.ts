@@ -253,7 +253,7 @@ test("outbound workload traffic uses the host's address only if masquerading is 
   assert.doesNotMatch(await rig.rules(), /masquerade/);
 });
 
-test('exposing an address with a longer prefix does not masquerade traffic between workloads', async (t) => {
+test('traffic between workloads is not masqueraded when the host exposes an address with a longer prefix', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -321,7 +321,7 @@ test('a reboot restores the addresses added by weave expose, but not those remov
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), ['10.3.1.1/24']);
 });
 
-test('an exposed address is not restored while its subnet is in use on another interface', async (t) => {
+test('an exposed host address is not restored if another interface is using its subnet', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const exposureStore = memoryExposureStore(null);

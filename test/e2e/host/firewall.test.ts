@@ -270,7 +270,7 @@ test("TCP MSS clamping does not affect VMs on the host's other bridges", async (
   assert.equal(seen.match(/packets 1 /g)?.length, 2, seen);
 });
 
-test('the host reaches a workload through a port forwarded from 127.0.0.1', async (t) => {
+test('a port forwarded from 127.0.0.1 lets the host reach a workload', async (t) => {
   if (!ready(t) || !requireTool(t, 'socat')) return;
   const site = await build(t);
   const { rig, workload } = site;
@@ -390,7 +390,7 @@ test('overlay traffic is forwarded when the iptables-nft FORWARD policy is DROP'
   assert.equal(await iptables('-S'), before);
 });
 
-test('packets dropped by KUBE-PROXY-FIREWALL or DOCKER-USER are not accepted by Weave Net rules', async (t) => {
+test("Weave Net's accept rules do not override drops by the KUBE-PROXY-FIREWALL or DOCKER-USER chains", async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-nft')) return;
   for (const guard of ['KUBE-PROXY-FIREWALL', 'DOCKER-USER']) {
     const site = await build(t);
@@ -409,7 +409,7 @@ test('packets dropped by KUBE-PROXY-FIREWALL or DOCKER-USER are not accepted by 
   }
 });
 
-test('accept rules are added to a rejecting nftables chain, and restored after a firewall reload', async (t) => {
+test('the router adds accept rules to a default-reject nftables chain and restores them after a firewall reload', async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig } = site;
@@ -468,7 +468,7 @@ test('Weave Net removes its accept rules from a third-party chain when they are 
   assert.equal(await network.reconcile(), false);
 });
 
-test('a read-only third-party chain causes one warning and does not block setup', async (t) => {
+test('a third-party firewall chain that cannot be modified causes one warning and does not block setup', async (t) => {
   if (!ready(t)) return;
   const { rig, workload } = await build(t);
   const network = rig.network({}, [], (deps) => ({
@@ -496,7 +496,7 @@ test('a read-only third-party chain causes one warning and does not block setup'
   await network.tearDown();
 });
 
-test("a warning about firewalld's locked table is shown until the bridge is in the trusted zone", async (t) => {
+test("the router warns that it cannot modify firewalld's table until the bridge is added to the trusted zone", async (t) => {
   if (!ready(t)) return;
   const { rig } = await build(t);
   const network = rig.network({}, [], (deps) => ({

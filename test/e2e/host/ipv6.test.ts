@@ -68,7 +68,7 @@ test('a workload can be attached with only an IPv6 address', async (t) => {
   assert.doesNotMatch(await run('ip', '-n', a, 'link'), /ethwe/);
 });
 
-test('a host with an exposed IPv6 address masquerades IPv6 traffic only for a unique local prefix', async (t) => {
+test('the host masquerades IPv6 traffic only if its exposed IPv6 address is a unique local address (ULA)', async (t) => {
   if (!ready(t)) return;
   const rig = await createRig(t);
   const a = await rig.addNetns('a');

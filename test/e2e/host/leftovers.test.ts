@@ -147,7 +147,7 @@ async function launch(
 }
 
 for (const [attach, kinds] of Object.entries(WORKLOADS)) {
-  test(`host state from "weave ${attach}" is repaired after external changes and removed by reset`, async (t) => {
+  test(`host configuration created by "weave ${attach}" is repaired if modified, and is removed by weave reset`, async (t) => {
     const tools = ['iptables-save', 'ip6tables-save', 'unshare', 'nsenter', 'sysctl'];
     if (!requireTun(t) || !requireNetns(t) || !tools.every((tool) => requireTool(t, tool))) return;
     const machine = await Machine.boot(t);

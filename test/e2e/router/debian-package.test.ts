@@ -22,7 +22,7 @@ for (const [architecture, triplet] of [
   ['x64', 'x86_64-linux-gnu'],
   ['arm64', 'aarch64-linux-gnu'],
 ] as const) {
-  test(`the ${architecture} package passes lintian and declares its libraries`, async (t) => {
+  test(`the ${architecture} Debian package passes lintian and declares its library dependencies`, async (t) => {
     const strip = architecture === arch() ? 'strip' : `${triplet}-strip`;
     if (!['lintian', 'dpkg-deb', strip].every((tool) => requireTool(t, tool))) return;
     const out = mkdtempSync(join(tmpdir(), 'weave-lintian-'));

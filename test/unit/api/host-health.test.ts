@@ -95,7 +95,7 @@ function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
   return other as HostHealth;
 }
 
-test('maps each connection state to a host state, a severity and a reason', () => {
+test('the host health report derives a state, a severity and a reason from each connection state', () => {
   const cases: readonly [Omit<Neighbour, 'nickname'>, state: string, level: string, RegExp][] = [
     [established, 'connected', 'ok', /^$/],
     [{ ...established, encrypted: false }, 'unencrypted', 'ok', /^$/],
@@ -125,7 +125,7 @@ test('maps each connection state to a host state, a severity and a reason', () =
   }
 });
 
-test("uses the network's encryption setting for a connection whose data path is not established yet", () => {
+test('a connection that is still being set up is reported as encrypted if the network uses encryption', () => {
   assert.deepEqual(
     [null, { name: 'sleeve' }, { mtu: 1412 }, { mtu: 1412, encrypted: true }].map((attributes) => [
       isUnencryptedConnection(attributes, true),
@@ -140,7 +140,7 @@ test("uses the network's encryption setting for a connection whose data path is 
   );
 });
 
-test('ignores a peer address that points to the local host', () => {
+test('the host health report ignores a peer address that points to the local host', () => {
   const own = { state: 'failed', code: 'connected-to-self', nickname: '' };
   const hosts = assessHostHealth(reportOf([{ ...own, isUnknown: true }]));
   assert.deepEqual(
@@ -150,7 +150,7 @@ test('ignores a peer address that points to the local host', () => {
   assert.equal(evaluateNeighbour(own).fault, 'the peer address belongs to this host');
 });
 
-test('shows the nickname of an offline member that this router has never connected to', () => {
+test('the host health report shows the nickname of an offline member that this router has never connected to', () => {
   const report = reportOf([{ nickname: '', absent: 5 }]);
   const Hosts = [{ Peer: '82:00:00:00:01:00', NickName: 'two' }];
   const WeaveNet = { ...report.WeaveNet, Members: { Hosts } };
@@ -165,14 +165,14 @@ test('does not list a removed host that keeps trying to connect', () => {
   }
 });
 
-test('does not list a non-member whose inbound connection was rejected', () => {
+test('the host health report omits a non-member whose inbound connection was rejected', () => {
   const calls = { nickname: '', state: 'failed', outbound: false, isUnknown: true };
   for (const code of ['wrong-password', 'new-password', 'version-mismatch']) {
     assert.equal(assessHostHealth(reportOf([{ ...calls, code }])).length, 1, code);
   }
 });
 
-test('lists each host once, even if it has several connections', () => {
+test('the host health report lists each host once, even if it has several connections', () => {
   const hosts = assessHostHealth(
     reportOf([
       { nickname: 'zoe', ...established },
@@ -207,7 +207,7 @@ test('lists each host once, even if it has several connections', () => {
   );
 });
 
-test('suggests weave rmpeer for an unreachable host whose nickname now belongs to another host', () => {
+test('the health report suggests weave rmpeer for an unreachable host whose nickname another host now uses', () => {
   const former = { nickname: 'two', absent: 60 };
   const [, first, second] = assessHostHealth(
     reportOf([former, { nickname: 'two', ...established }]),
@@ -223,7 +223,7 @@ test('suggests weave rmpeer for an unreachable host whose nickname now belongs t
   );
 });
 
-test('suggests weave forget for a configured peer that has never responded', () => {
+test('the health report suggests weave forget for a configured peer that has never responded', () => {
   const peer = { nickname: 'two', ...refused, address: '192.0.2.7:6783' };
   const [, unknown] = assessHostHealth(reportOf([{ ...peer, isUnknown: true }]));
   assert.match(`${unknown?.fix}`, /weave launch.* 'weave forget 192\.0\.2\.7' here$/);
@@ -234,7 +234,7 @@ test('suggests weave forget for a configured peer that has never responded', () 
   );
 });
 
-test('on a password mismatch, advises the new host to join the existing network', () => {
+test('on a password mismatch, the health report advises the new host to join the existing network', () => {
   const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
   for (const code of ['wrong-password', 'password-only-theirs']) {
     const alone = assessHostHealth(reportOf([{ ...stranger, code }]));
@@ -257,7 +257,7 @@ test('on a password mismatch, advises the new host to join the existing network'
   }
 });
 
-test('reports a fault when a stopped host reconnects with a different password', () => {
+test('the health report shows a fault when a stopped host comes back with a different password', () => {
   const stopped = { state: 'stopped', code: 'peer-stopped', absent: 5, address: '192.0.2.7:6783' };
   const { Router, WeaveNet, ...report } = reportOf([{ nickname: 'two', ...stopped }]);
   const call = {

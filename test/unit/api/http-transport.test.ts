@@ -48,7 +48,7 @@ test('the API client skips endpoints that refuse connections and lists them in t
   assert.deepEqual(seen, ['GET /x?a=1%262']);
 });
 
-test('does not trust an unprivileged process listening on the default API port', async (t) => {
+test('the API client does not trust an unprivileged process listening on the default API port', async (t) => {
   if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const source = `
     const server = require('node:http').createServer((_request, response) => response.end('hello'));
@@ -81,7 +81,7 @@ test('the API client does not retry a request on another endpoint after a router
   assert.equal(seconds, 0);
 });
 
-test('reports a timeout when the router does not respond in time', async (t) => {
+test('the API client reports a timeout when the router does not respond in time', async (t) => {
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, () => {});
   const client = new RouterClient(createHttpTransport([unix(path)]));
@@ -96,7 +96,7 @@ test('reports a timeout when the router does not respond in time', async (t) => 
   });
 });
 
-test('the API client does not report a timeout for a connection that succeeded while the client was paused', async (t) => {
+test('the API client does not report a false connection timeout after its process was suspended', async (t) => {
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (_request, response) => response.end('late'));
   t.mock.timers.enable({ apis: ['setTimeout'] });
@@ -105,7 +105,7 @@ test('the API client does not report a timeout for a connection that succeeded w
   assert.deepEqual(await request, { status: 200, body: 'late' });
 });
 
-test('includes the HTTP status and the reason in the error for a rejected request', async (t) => {
+test("the API client's error for a rejected request includes the HTTP status and the reason", async (t) => {
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (request, response) => {
     if (request.url === WorkloadEndpoints.hide.path)
@@ -125,7 +125,7 @@ test('includes the HTTP status and the reason in the error for a rejected reques
   });
 });
 
-test('reports an error when the response does not come from a Weave router', async (t) => {
+test('the API client reports an error when the response does not come from a Weave router', async (t) => {
   const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (_request, response) => response.end('<html>'));
   const client = new RouterClient(createHttpTransport([unix(path)]));
@@ -135,7 +135,7 @@ test('reports an error when the response does not come from a Weave router', asy
   });
 });
 
-test('percent-encodes values in request paths', () => {
+test('the API client percent-encodes values in request paths', () => {
   assert.equal(fillPathPlaceholders(ApiPath.peer, 'a/b c'), '/peer/a%2Fb%20c');
   assert.equal(
     fillPathPlaceholders(ApiPath.nameOf, 'weave:extern', 'fd00::1'),

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { listCandidateApiAddresses, parseApiAddress } from '../../../api/router-address.js';
 
-test('selects router endpoints from the socket option, the environment or the defaults', () => {
+test("the router's API address comes from the socket option, the environment or the defaults", () => {
   const unix = (path: string) => ({ kind: 'unix', path });
   const tcp = (host: string, port: number) => ({ kind: 'tcp', host, port });
   const guess = { ...tcp('127.0.0.1', 6784), isGuess: true };

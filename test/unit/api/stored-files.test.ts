@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { listStateFiles, removeStateFiles } from '../../../api/io/stored-files.js';
 
-test('finds all state files and their backups, but not the lock file', (t) => {
+test('the list of state files includes their backups but not the lock file', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'stored-files-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const stored = ['state.json', 'ipam.json.other-range-1', 'data.db', '-netdata.db', 'host-key'];

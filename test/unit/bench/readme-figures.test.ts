@@ -20,7 +20,7 @@ const gbits = (system: string): string =>
 const ratio = (system: string, competitor: string): string | undefined =>
   computeRatioToSystem(samples, system, 'tcp1Mbps', competitor)?.toFixed(1);
 
-test('the speeds, ciphers, competitor version and CPU in the README match the recorded benchmark run', () => {
+test('the benchmark figures and test setup in the README match the recorded benchmark run', () => {
   const version = /^wireguard-go, user space, (\S+)/m.exec(read('bench/results/latest.txt'))?.[1];
   const phrases = [
     `${machine.processors}-core ${machine.cpu}`,

@@ -26,7 +26,7 @@ const failed = (list: readonly SoakSample[]): string[] =>
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 
-test('the soak test tolerates memory noise, warm-up growth and short-lived file descriptors', () => {
+test('the soak test does not mistake memory fluctuations, warm-up or short-lived file descriptors for leaks', () => {
   assert.deepEqual(failed(samples()), []);
   assert.deepEqual(failed(samples((at) => (at < 10 ? { residentMb: 60 + at * 3 } : {}))), []);
   assert.deepEqual(failed(samples((at) => (at % 5 === 0 ? { descriptors: 39 } : {}))), []);

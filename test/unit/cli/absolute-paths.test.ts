@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { makePathOptionsAbsolute } from '../../../cli/absolute-paths.js';
 
-test('converts relative paths in file options to absolute paths', () => {
+test('the CLI converts relative paths in file options to absolute paths', () => {
   const given = [
     ...['--password-file', 'pw', '--config=a/b.yaml', '--db-prefix=state/', '--password-file='],
     ...['--nickname', 'pw', '--tlskey=/k.pem', 'host1'],

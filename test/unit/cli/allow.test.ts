@@ -5,7 +5,7 @@ import type { RouterStatusReport } from '../../../api/report.js';
 import { preserveEmptyJsonArrays } from '../../../core/exact-json.js';
 import { fixture } from './fixture.js';
 
-test('weave allow lists the hosts that are too old to enforce rules instead of printing "no rules"', async (t) => {
+test('weave allow lists hosts whose version cannot enforce access rules, instead of printing "no rules"', async (t) => {
   const { control, weave } = await fixture(t);
   assert.match((await weave(['allow'])).stdout, /^There are no rules/);
   const Rules = { Rules: [], Unenforced: ['host1 (needs an update)'], Refused: [] };

@@ -17,7 +17,7 @@ import { test } from 'node:test';
 import { installCniPlugin } from '../../../cli/io/cni-plugin.js';
 import { run } from '../../support/shell.js';
 
-test('installs the CNI plugin as weave-net and weave-ipam, replacing the Weave Net 2 plugin', async (t) => {
+test('installing the CNI plugin creates weave-net and weave-ipam, replacing the Weave Net 2 plugin', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const folders = { plugins: join(folder, 'bin'), configurations: join(folder, 'net.d') };

@@ -50,7 +50,7 @@ async function describe(
   return await describeThisHost(context as unknown as Parameters<typeof describeThisHost>[0]);
 }
 
-test('the launch summary waits for an address, a DNS name and a peer before suggesting a ping command', async () => {
+test('weave launch suggests a ping command only once the host has an address, a DNS name and a peer', async () => {
   const both = [named(1), named(2)];
   const states = [
     { own: null, isPending: true },

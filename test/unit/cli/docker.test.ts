@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fixture } from './fixture.js';
 
-test('weave env and weave config point Docker clients at the proxy until weave env --restore is run', async (t) => {
+test('weave env and weave config point Docker clients at the proxy, and weave env --restore undoes this', async (t) => {
   const { control, weave } = await fixture(t);
   const none = await weave(['env']);
   assert.deepEqual([none.code, none.stdout], [0, '']);

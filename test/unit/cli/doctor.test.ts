@@ -144,7 +144,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
   assert.match((await problemIn({ askName: () => Promise.reject(silent) })).text, /: no answer/);
 });
 
-test('weave doctor explains how to enable IP forwarding without reporting its absence as a fault', async () => {
+test('weave doctor explains how to enable IP forwarding, but does not report disabled forwarding as a fault', async () => {
   const findings = await runDoctorChecks(
     { ...HEALTHY, disabledForwardingSysctl: () => 'net.ipv4.ip_forward' },
     ...([null, true] as const),
@@ -199,7 +199,7 @@ test('weave doctor explains connection errors for both known peers and a host gi
   assert.match(`${named.text} ${named.fix}`, /^connection timed out .*'ufw allow 7000\/tcp'/);
 });
 
-test("weave doctor HOST connects to the host's router port and shows the resolved address in its advice", async () => {
+test('weave doctor HOST tests the router port of that host and uses the resolved IP address in its advice', async () => {
   const base = emptyReport();
   const WeaveNet = { Warnings: [], Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
   const report = {

@@ -22,7 +22,7 @@ function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   return { notes, context };
 }
 
-test('waiting for the first peer connection tolerates a router restart but fails if the router stays down', async () => {
+test('the wait for the first peer connection survives a router restart, but fails if the router stays down', async () => {
   const Connections = [{ State: 'established', Info: 'sleeve ::1(host7)', Attrs: {} }];
   const report = { Router: { Connections, Encryption: true } } as unknown as RouterStatusReport;
   const away = new RouterUnreachableError('refused', ['/run/weave/weave.sock']);

@@ -9,7 +9,7 @@ const NAMES = COMMAND_GROUPS.flatMap(([, commands]) => commands.map(({ name }) =
 const listedCommands = (help: string): string[] =>
   help.match(/(?<=^ {2})[a-z][a-z-]+(?= {2})/gm) ?? [];
 
-test('weave, -h, --help and help print the same text, which fits an 80x24 terminal', async (t) => {
+test('weave prints the same 80x24 help screen with no arguments, -h, --help or help', async (t) => {
   const { weave } = await fixture(t, false);
   const { stdout } = await weave(['help']);
   for (const words of [[], ['-h'], ['--help'], ['--local'], ['help', '-h']]) {
@@ -46,7 +46,7 @@ test('-h and --help explain every command without running it', async (t) => {
   assert.deepEqual([control.calls, host.launches, host.installed, host.cleanUps], [[], [], [], 0]);
 });
 
-test('-h does not print help when it is used as the hostname option or appears after --', async (t) => {
+test('-h does not print help in commands where it means hostname, or when it appears after --', async (t) => {
   const { weave } = await fixture(t);
   for (const name of ['dns-add', 'dns-remove', 'expose']) {
     const { code, stderr } = await weave([name, '10.2.1.1/24', '-h']);

@@ -20,7 +20,7 @@ function tempDirectory(t: TestContext): string {
   return path;
 }
 
-test('a failed launch restores the settings and password files', (t) => {
+test('a failed weave launch restores the previous settings file and password file', (t) => {
   const path = tempDirectory(t);
   const [settings, password, absent] = ['a', 'b', 'c'].map((name) => join(path, name)) as [
     string,

@@ -44,7 +44,7 @@ test('weave launch rejects files in home directories because the systemd service
   checkPathsAccessibleToService(['--password-file=/etc/weave/password', '--nickname=home']);
 });
 
-test('distinguishes the Weave Net 2 systemd unit from the v3 unit', () => {
+test('weave launch distinguishes the systemd unit of Weave Net 2 from that of Weave Net 3', () => {
   assert.ok(isWeaveRouterUnit(readFileSync(join(projectRoot, 'deploy/weave.service'), 'utf8')));
   assert.ok(isWeaveRouterUnit('[Service]\nExecStart=/usr/lib/weave-net/weaver\n'));
   assert.ok(!isWeaveRouterUnit('ExecStart=/usr/bin/docker attach weave\n'));

@@ -33,7 +33,7 @@ test('weave launch starts the router and waits for it to respond', async (t) => 
   ]);
 });
 
-test('weave launch prints a join command on a terminal if a join token is available', async (t) => {
+test('when run in a terminal, weave launch prints a join command if a join token is available', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   setRouterPid(control, 42);
   host.isTerminal = true;
@@ -270,7 +270,7 @@ test('weave reset names a file that it cannot remove and reports incomplete clea
   assert.equal(code, 1);
 });
 
-test('reports an unwritable file by name, without a stack trace', async (t) => {
+test('the CLI reports an unwritable file by name, without a stack trace', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.savePassword = () => writeFileSync('/proc/nowhere/password', '');
   const { code, stderr } = await weave(['join', '192.0.2.1', 'weave-T']);

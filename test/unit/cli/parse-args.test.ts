@@ -5,7 +5,7 @@ import { parseCommandArgs } from '../../../cli/parse-args.js';
 
 const KNOWN = { switches: ['force'], values: ['h', 'format'] };
 
-test('separates options from positional arguments', async () => {
+test('the argument parser separates options from positional arguments', async () => {
   const { positionals, switches, values } = await parseCommandArgs(
     [
       'a',
@@ -33,7 +33,7 @@ test('separates options from positional arguments', async () => {
   );
 });
 
-test('keeps numeric-looking arguments exactly as typed', async () => {
+test('the argument parser does not convert arguments that look like numbers', async () => {
   assert.deepEqual((await parseCommandArgs(['1e3', '007'], KNOWN)).positionals, ['1e3', '007']);
   assert.deepEqual((await parseCommandArgs(['--force', '1e3', '007'], KNOWN)).positionals, [
     '1e3',

@@ -88,7 +88,7 @@ test('weave status shows the same headline and severity as the dashboard', async
   }
 });
 
-test('weave status reports a fault for an unhealthy router and exits with 1 for one that is still starting', async (t) => {
+test('weave status reports an unhealthy router as a fault, and exits with 1 while the router is starting', async (t) => {
   const { control, weave } = await onTerminal(t, emptyReport());
   control.reporter.healthy = { ok: false, text: 'the data plane does not respond' };
   assert.match((await weave(['status'])).stdout, /^FAULT: .*the data plane does not respond\n/);
@@ -187,7 +187,7 @@ test('weave status prints UNKNOWN and the full status if any health data is unav
   }
 });
 
-test('weave status prints the same text with --full as it does when piped', async (t) => {
+test('weave status --full prints the same text as weave status does when its output is piped', async (t) => {
   const { host, weave } = await onTerminal(t, emptyReport());
   const full = await weave(['status', '--full']);
   assert.equal(JSON.parse((await weave(['status', '--output=json'])).stdout).Ready, true);

@@ -18,7 +18,7 @@ const { cases } = loadVectors<{
 
 const ok = (stdout: string) => ({ code: 0, stdout, stderr: '' });
 
-test('weave status adds blank lines around its main output but not around subcommand output', async (t) => {
+test('weave status surrounds its output with blank lines, but its subcommands do not', async (t) => {
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);

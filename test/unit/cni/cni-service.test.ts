@@ -16,7 +16,7 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { WorkloadStore } from '../../../workloads/registry/workload-store.js';
 import { newHealth, testEnv } from '../../support/env.js';
 
-test('pod addresses from before a reboot are released only once, even if the router is killed and restarted', async (t) => {
+test('after a reboot, stale pod addresses are released only once, even if the router is killed and restarted', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const dbPrefix = join(folder, 'db-');

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { listNetnsPathCandidates } from '../../../cni/pod-network.js';
 
-test("resolves a /proc/PID namespace path in the host's /proc", () => {
+test("a pod's network namespace path under /proc/PID is resolved in the host's /proc", () => {
   // Docker passes this form. In the container's own /proc, the PID is missing or belongs to
   // another process.
   assert.deepEqual(listNetnsPathCandidates('/proc/4711/ns/net', '/host/proc'), [
@@ -15,7 +15,7 @@ test("resolves a /proc/PID namespace path in the host's /proc", () => {
   assert.deepEqual(listNetnsPathCandidates('/proc/4711/ns/net', '/proc'), ['/proc/4711/ns/net']);
 });
 
-test("looks for a named network namespace locally and under the host's root directory", () => {
+test("a pod's named network namespace is looked up both locally and under the host's root directory", () => {
   assert.deepEqual(listNetnsPathCandidates('/var/run/netns/cni-1', '/host/proc'), [
     '/var/run/netns/cni-1',
     '/host/proc/1/root/run/netns/cni-1',

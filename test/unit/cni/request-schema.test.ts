@@ -14,11 +14,11 @@ const request = (containerId: string): boolean =>
   }).success;
 
 describe('CNI request validation', () => {
-  it('accepts container IDs that are valid under the CNI specification', () => {
+  it('CNI request validation accepts container IDs that the CNI specification allows', () => {
     for (const id of ['', 'a', '0b71fe', 'pod-1.example_x']) assert.equal(request(id), true, id);
   });
 
-  it('rejects malformed container IDs and reserved IDs such as weave:expose', () => {
+  it('CNI request validation rejects malformed container IDs and reserved IDs such as weave:expose', () => {
     for (const id of ['weave:expose', 'cni:a:eth0', '-a', '../x', 'a b', 'x'.repeat(129)]) {
       assert.equal(request(id), false, id);
     }

@@ -156,7 +156,7 @@ test("adding the first pod assigns the bridge an address in the pod's subnet", a
   );
 });
 
-test('does not assign a bridge address for a pod whose routes need no gateway', async () => {
+test("CNI ADD assigns no address to the bridge if the pod's routes need no gateway", async () => {
   const host = new FakeHost();
   host.bridgeCidrs = [];
   const reply = await host.call('ADD', { ipam: { routes: [] } });
@@ -195,7 +195,7 @@ test("a failed CNI ADD releases the pod's address only if that same call allocat
   assert.equal(host.held.size, 1);
 });
 
-test('serialises CNI commands for the same attachment', async () => {
+test('CNI commands for the same pod interface run one at a time', async () => {
   const host = new FakeHost();
   await Promise.all([host.call('ADD'), host.call('ADD'), host.call('DEL'), host.call('ADD')]);
   assert.equal(host.overlap, 1);
@@ -281,7 +281,7 @@ test('CNI ADD accepts a static IP and MAC from runtimeConfig, args or CNI_ARGS',
   }
 });
 
-test("an unsupported setting makes CNI ADD fail with the field's name but does not affect CNI DEL", async () => {
+test('an unsupported CNI setting fails ADD with an error that names the field, but does not affect DEL', async () => {
   const refusals: [object, RegExp][] = [
     [{ vlan: 7 }, /^2 vlan is not supported/],
     [{ ipam: { ranges: [[{ subnet: '10.32.7.0/24' }]] } }, /^2 ipam\.ranges is not supported/],
@@ -320,7 +320,7 @@ test("an unsupported setting makes CNI ADD fail with the field's name but does n
   assert.ok('result' in (await host.call('ADD', bridge, { plugin: 'weave-ipam' })));
 });
 
-test('CNI ADD accepts dual-stack addresses from a third-party IPAM plugin without validating its settings', async () => {
+test("CNI ADD accepts dual-stack addresses from a third-party IPAM plugin and does not validate that plugin's settings", async () => {
   const host = new FakeHost();
   const routes = [{ dst: '0.0.0.0/0' }, { dst: '::/0' }];
   const config = { ipam: { type: 'host-local', ranges: [[{ subnet: '10.5.0.0/24' }]], routes } };
@@ -363,7 +363,7 @@ function dualHost(): FakeHost {
   return host;
 }
 
-test("assigns a pod IPv4, IPv6 or both, according to the cluster's address families", async () => {
+test("CNI ADD gives a pod an IPv4 address, an IPv6 address or both, to match the cluster's IP families", async () => {
   const host = dualHost();
   const add = async (cniVersion: string, config: object = {}) => {
     const reply = await host.call('ADD', { cniVersion, ...config });

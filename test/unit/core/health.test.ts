@@ -35,7 +35,7 @@ test('a warning whose text keeps changing cannot flood the log', () => {
   assert.deepEqual(board.all, ['the name 999 is wrong']);
 });
 
-test('a periodic health check runs one at a time and shows a warning after two consecutive failures', async (t) => {
+test('runs of a periodic health check never overlap, and two consecutive failures raise a warning', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });
   const { board } = boardWithLog();
   const scheduler = new Scheduler(board);

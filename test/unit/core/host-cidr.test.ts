@@ -40,7 +40,7 @@ test('parseHostCidr either returns an address or throws a RequestError for any i
   );
 });
 
-test('the subnets derived from a list of addresses are deduplicated in their original order', () => {
+test('deriving subnets from a list of addresses removes duplicates and preserves the order', () => {
   const cidrs = ['10.3.1.1/24', '10.2.1.1/24', '10.3.1.9/24', '10.3.1.9/16'].map(parseCidr);
   assert.deepEqual(formatNetworks(cidrs), ['10.3.1.0/24', '10.2.1.0/24', '10.3.0.0/16']);
 });

@@ -10,7 +10,7 @@ const off = new Ipv6Mapping(null);
 const cidrs = (...texts: string[]): Cidr[] => texts.map(parseCidr);
 const texts = (some: readonly Cidr[]): string[] => some.map(formatCidr);
 
-test('a derived IPv6 address embeds the IPv4 address in the prefix and has a subnet of the same size', () => {
+test('an IPv6 address derived from an IPv4 address embeds that address and keeps the subnet size', () => {
   const deriveIpv6 = (text: string) => formatCidr(ipv6Mapping.toIpv6(parseCidr(text)) as Cidr);
   assert.equal(deriveIpv6('10.32.0.5/12'), 'fd00:1:2::a20:5/108');
   assert.equal(deriveIpv6('10.2.1.5/24'), 'fd00:1:2::a02:105/120');
@@ -25,7 +25,7 @@ test('a derived IPv6 address embeds the IPv4 address in the prefix and has a sub
   );
 });
 
-test('an IPv6 address is derived from each IPv4 address, but no IPv4 address is derived from an IPv6 one', () => {
+test('IPv6 addresses are derived from IPv4 addresses, but never the other way round', () => {
   const both = ['10.32.0.5/12', 'fd00:1:2::a20:5/108'];
   assert.deepEqual(texts(ipv6Mapping.withDerived(cidrs('10.32.0.5/12'))), both);
   assert.deepEqual(texts(ipv6Mapping.withDerived(cidrs(...both))), both);

@@ -8,7 +8,7 @@ import { pathToFileURL } from 'node:url';
 import { readPackageVersion } from '../../../core/io/package-file.js';
 
 describe('readPackageVersion', () => {
-  it('reads the version from the nearest package.json in a parent directory', (t) => {
+  it('the package version is read from the nearest package.json in a parent directory', (t) => {
     const root = mkdtempSync(join(tmpdir(), 'weave-version-'));
     t.after(() => rmSync(root, { recursive: true }));
     mkdirSync(join(root, 'lib/k8s/npc'), { recursive: true });
@@ -19,7 +19,7 @@ describe('readPackageVersion', () => {
     assert.equal(readPackageVersion(program), '4.5.6');
   });
 
-  it('throws an error that includes the path if no package.json is found', () => {
+  it('reading the package version fails with an error that includes the path if there is no package.json', () => {
     assert.throws(() => readPackageVersion('file:///nowhere/main.js'), /nowhere\/main\.js/);
   });
 });

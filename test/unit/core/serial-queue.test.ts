@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { SerialQueue } from '../../../core/serial-queue.js';
 
 describe('SerialQueue', () => {
-  it('runs tasks with the same key in order and tasks with different keys concurrently', async () => {
+  it('the serial queue runs tasks with the same key in order, and tasks with different keys concurrently', async () => {
     const queue = new SerialQueue();
     const order: string[] = [];
     const work = (name: string, ms: number) => async (): Promise<string> => {
@@ -24,7 +24,7 @@ describe('SerialQueue', () => {
     assert.ok(order.indexOf('other ends') < order.indexOf('first ends'));
   });
 
-  it('runs the next task after a failure and reports the error only to the failed caller', async () => {
+  it('when a queued task fails, only its caller gets the error and the next task still runs', async () => {
     const queue = new SerialQueue();
     const failed = queue.run('a', () => Promise.reject(new Error('no')));
     const next = queue.run('a', () => Promise.resolve('yes'));

@@ -7,7 +7,7 @@ function useFakeTimers({ mock }: TestContext): void {
   mock.timers.enable({ apis: ['setInterval'] });
 }
 
-test('a periodic task runs at its interval until it is stopped, even if its own callback stops it', (t) => {
+test('a periodic task runs at its interval until it is stopped, and can be stopped from its own callback', (t) => {
   useFakeTimers(t);
   const runs = { often: 0, seldom: 0, twice: 0 };
   const often = new PeriodicTask(500, () => runs.often++);

@@ -80,7 +80,7 @@ test('the dashboard limits the number of problems that it lists for a partitione
   assert.equal(findNetworkProblems(hosts, links, []).length, 20);
 });
 
-test("the overview of a large network omits healthy links but includes every host's address usage", () => {
+test('the dashboard of a large network omits healthy links but shows the address usage of every host', () => {
   const small = buildDashboardOverview(syntheticReport(20, { oneWay: [3, 5] }), [], null);
   assert.equal(small.links.length / 3, (20 * 19) / 2);
   const large = buildDashboardOverview(syntheticReport(60, { oneWay: [3, 5] }), [], null);

@@ -50,7 +50,7 @@ test('the event log records one event whenever a host joins, fails, recovers or 
   assert.equal(events.list[0]?.text, `was removed by ${one}`, 'newest first');
 });
 
-test('the event log records a join for any host that has exchanged data, even if it is unhealthy when first seen', () => {
+test('the event log records that a host joined once it has exchanged data, even if the host is unhealthy', () => {
   const isPresent: Record<Exclude<HostState, 'self'>, boolean> = {
     connected: true,
     unencrypted: true,
@@ -75,7 +75,7 @@ test('the event log records a join for any host that has exchanged data, even if
   }
 });
 
-test('logs both a join and a failure for a host that joins and dies between two polls', () => {
+test('the event log records both a join and a failure for a host that joins and fails between two polls', () => {
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   see(2);
@@ -134,7 +134,7 @@ test('the event log records a host as relayed only if its direct connection has 
   assert.deepEqual(see(3), [`${one} is connected directly`]);
 });
 
-test('keeps one hour of history per connection, with the worst sample of each minute', () => {
+test('the dashboard keeps one hour of history per connection, storing the worst sample of each minute', () => {
   const history = new LinkHistory();
   const look = (minute: number, faults: SimulatedFaults = {}, seconds = 0): void =>
     history.addSample(buildNetworkSnapshot(syntheticReport(3, faults, seconds)), minute * 60_000);

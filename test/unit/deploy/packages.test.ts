@@ -25,7 +25,7 @@ const DEBIAN_ONLY = [
   '/usr/share/lintian/overrides/weave-net',
 ];
 
-test('the Debian and RPM packages install the same world-readable files, even when built with umask 077', (t) => {
+test('the Debian and RPM packages install the same files, which are world-readable even if built with umask 077', (t) => {
   if (!['dpkg-deb', 'rpmbuild', 'rpm'].every((tool) => requireTool(t, tool))) return;
   const umask = process.umask(0o077);
   t.after(() => process.umask(umask));
@@ -73,7 +73,7 @@ test('the Debian and RPM packages install the same world-readable files, even wh
   }
 });
 
-test('each Debian dependency requires the version that provides the newest symbol used', () => {
+test('the Debian package depends on library versions that provide every symbol it uses', () => {
   const dependencies = (libraries: Record<string, string[]>): string[] =>
     listDebianLibraryDependencies(
       new Map(Object.entries(libraries).map(([soname, versions]) => [soname, new Set(versions)])),

@@ -14,7 +14,7 @@ import { projectRoot } from '../../support/vectors.js';
 /** Structural keys, which are covered through the entries that they contain or identify. */
 const PARTS = ['containers', 'volumes', 'name', 'env', 'volumeMounts'];
 
-test('every setting in the manifest, Helm chart and documentation has an invalid-value test case', () => {
+test('every setting in the manifest, Helm chart and documentation is tested with an invalid value', () => {
   const objects = parseAllDocuments(manifestText('base/weave-net.yaml')).map((one) => one.toJS());
   const spec: PodSpec = objects.find(({ kind }) => kind === 'DaemonSet').spec.template.spec;
   const [container = { env: [] }] = spec.containers;

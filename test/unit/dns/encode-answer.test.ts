@@ -31,7 +31,7 @@ function zoneOfMany(): LocalDnsZone {
   );
 }
 
-test('a truncated DNS response contains a random subset of as many addresses as fit', () => {
+test('a truncated DNS response contains as many addresses as fit, chosen at random', () => {
   const zone = zoneOfMany();
   const random = new SeededRandom(1);
   const seen = new Set<string>();

@@ -221,7 +221,7 @@ test('DNS changes are not broadcast on the legacy channel when all peers are v3 
   );
 });
 
-test('changing one DNS name republishes only the signed record that contains it', () => {
+test('changing one DNS name republishes only the signed gossip record that contains that name', () => {
   const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   for (let i = 0; i < 300; i++) alice.add(`n${i}`);

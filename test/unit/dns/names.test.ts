@@ -81,7 +81,7 @@ const expected = (entries: readonly VectorEntry[] | null | undefined): DnsNameEn
 const REPEATS = 'repeat of such a pair in the other order: duplicates appear';
 
 for (const vector of vectors.merges) {
-  test(`DNS table merge vector from Weave Net 2: ${vector.name}`, () => {
+  test(`DNS tables are merged the same way as in Weave Net 2: ${vector.name}`, () => {
     const table = new DnsNameTable();
     table.merge(vector.ours.map(fromVector));
     const before = listed([...table.all()]);
@@ -137,7 +137,7 @@ const DEFECTS: ReadonlySet<string> = new Set([
 
 for (const { name, steps } of vectors.sequences) {
   if (DEFECTS.has(name)) continue;
-  test(`DNS event sequence recorded from Weave Net 2: ${name}`, () => {
+  test(`the DNS table handles a recorded event sequence the same way as Weave Net 2: ${name}`, () => {
     const rig = new NamesFixture();
     for (const [index, step] of steps.entries()) {
       if (INTENTIONAL_DIFFERENCES.get(name)?.has(index)) continue;
@@ -241,7 +241,7 @@ test('a DNS entry repeated within one message is merged only once', () => {
   assert.deepEqual(result?.news, [entry({ version: 1 })]);
 });
 
-test('an expired DNS tombstone received by gossip deletes the live entry without being kept', () => {
+test('an expired DNS tombstone received by gossip deletes the live entry and is then discarded', () => {
   const rig = new NamesFixture();
   const old = entry({ tombstone: rig.nowS - TOMBSTONE_LIFETIME_SECONDS - 1, version: 1 });
   rig.gossip([old]);
@@ -268,7 +268,7 @@ test('a gossiped tombstone with a future timestamp removes a live DNS entry and 
   assert.deepEqual(rig.all(), []);
 });
 
-test('a forged entry with the maximum version cannot remove or resurrect a local DNS name', () => {
+test('a forged DNS entry with the maximum version number cannot remove or restore a local DNS name', () => {
   const [us, others] = [new NamesFixture(), new DnsNameTable()];
   us.names.onBroadcast = (entries) => void others.merge(entries.filter(isUsable));
   const isUsable = ({ version }: DnsNameEntry): boolean => version <= MAX_NAME_ENTRY_VERSION;
@@ -356,7 +356,7 @@ test('DNS gossip from a peer with excessive clock skew is ignored without closin
   assert.notEqual(rig.gossip([entry()], rig.nowS - 899), null);
 });
 
-test('clock skew raises no DNS warning if the peer publishes its names as signed records', () => {
+test("a peer's clock skew raises no DNS warning if the peer publishes signed DNS names", () => {
   const rig = new NamesFixture();
   rig.names.publishesSignedNames = () => true;
   assert.equal(rig.gossip([entry()], rig.nowS + 31_536_000), null);
@@ -458,7 +458,7 @@ test('removing a DNS name does not scan the whole table', () => {
   assert.equal(names.own().length, 8_998);
 });
 
-test('only large DNS updates are flagged as bulk gossip', () => {
+test('only large DNS updates are marked as bulk gossip traffic', () => {
   const names = Array.from({ length: 100 }, (_, i) => entry({ containerId: `c${i}` }));
   const news = [names.slice(0, 3), names].map((entries) => new DnsGossipUpdate(entries, 0).isBulk);
   assert.deepEqual(news, [false, true]);

@@ -14,7 +14,7 @@ test('a client that floods the DNS server is rate-limited without affecting othe
   assert.equal(limits.admit('b', 1500), 'serve');
 });
 
-test('granting a DNS client access takes effect immediately, while revoking it requires a cache flush', () => {
+test('a DNS client is served as soon as it is allowed, and stays allowed until the access cache is flushed', () => {
   let isServed = false;
   const limits = new DnsQueryLimiter(() => isServed);
   assert.equal(limits.admit('a', 0), 'stranger');
@@ -33,7 +33,7 @@ test('DNS error responses are limited to 10 per second per client, with a burst 
   assert.deepEqual([allowedErrors(1000), allowedErrors(1000), allowedErrors(2000)], [20, 0, 10]);
 });
 
-test('the DNS server caches its access decision for each of 10,000 distinct clients', () => {
+test('the DNS server caches the access check results of 10,000 different clients', () => {
   let asked = 0;
   const limits = new DnsQueryLimiter(() => {
     asked++;
@@ -70,7 +70,7 @@ test('a failing upstream resolver is moved to the end of the list and reported i
   assert.deepEqual([upstreams.order(50_000), upstreams.silent], [['a', 'b', 'c'], []]);
 });
 
-test('a DNS forwarding loop is detected when an unanswered probe query returns to the router that sent it', () => {
+test('the router detects a DNS forwarding loop when its own probe query comes back to it', () => {
   const { upstreams, loops, probed } = upstreamsWith('a', 'b', 'c');
   const [a, b, c] = upstreams.dueProbes(0);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);

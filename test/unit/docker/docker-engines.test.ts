@@ -19,7 +19,7 @@ async function listen(t: TestContext, path: string, answer: RequestListener): Pr
   return path;
 }
 
-test('treats an unresponsive Docker engine as starting, even when Podman responds', async (t) => {
+test('an unresponsive Docker engine is treated as still starting, even if Podman responds', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'engines-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const docker = await listen(t, join(folder, 'docker'), () => {});

@@ -62,7 +62,7 @@ function makeService({
   return { service, leases: () => kept.get('leases')?.() };
 }
 
-test("releases a stopped container's address when it conflicts with another host", async () => {
+test("a stopped container's address is released if another host is using the same address", async () => {
   const held = new Map([[parseIp(ADDRESS), ADDRESS]]);
   const lease: StoredLease = {
     cidr: `${ADDRESS}/16`,
@@ -77,7 +77,7 @@ test("releases a stopped container's address when it conflicts with another host
   assert.deepEqual([leases(), held.size], [[], 0]);
 });
 
-test('the Docker plugin socket is not opened if the engine first responds after shutdown has begun', async (t) => {
+test('the Docker plugin socket is not opened if Docker becomes available while the router is shutting down', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-docker-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const asked: string[] = [];

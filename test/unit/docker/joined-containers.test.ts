@@ -10,7 +10,7 @@ import type { Attachment } from '../../../host/linux/link-state.js';
 const [WEB, NETWORK] = ['c'.repeat(64), 'n'.repeat(64)];
 const CIDR = parseCidr('10.36.0.1/21');
 
-test('a restarted container is tracked on its new bridge port and has its DNS names registered once', async () => {
+test('a restarted container is tracked by its new bridge port, and its DNS names are registered only once', async () => {
   const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
   const ports = new Map<string, string>();
   const named: string[] = [];

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseRouterConfig, routerConfigError } from './config-rig.js';
 
-test('enables both Docker network drivers and the API proxy by default', () => {
+test('both Docker network drivers and the Docker API proxy are enabled by default', () => {
   const { meshSocket, globalSocket, proxy, managed } = parseRouterConfig().docker;
   assert.equal(meshSocket, '/run/docker/plugins/weavemesh.sock');
   assert.equal(globalSocket, '/run/docker/plugins/weave.sock');
@@ -17,7 +17,7 @@ test('--proxy, -H and --no-default-ipalloc configure the Docker API proxy', () =
   assert.equal(parseRouterConfig('--no-default-ipalloc').docker.proxy?.isDefault, false);
 });
 
-test('parses --docker-api as a list of Unix sockets, which may be empty', () => {
+test('--docker-api accepts a list of Unix sockets, which may be empty', () => {
   assert.deepEqual(parseRouterConfig('--docker-api=').engineSockets, []);
   assert.deepEqual(parseRouterConfig('--docker-api=unix:///a,/b').engineSockets, ['/a', '/b']);
 });

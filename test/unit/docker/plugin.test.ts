@@ -153,7 +153,7 @@ class PluginRig {
 
 const POOL = 'weave-10.36.0.0/16-10.36.0.0/16';
 
-test('the Docker drivers respond in the format that engines expect', async () => {
+test('the Docker network and IPAM drivers respond in the format that container engines expect', async () => {
   const rig = new PluginRig();
   const [NetworkID, EndpointID] = [NETWORK, endpointId(7)];
   assert.deepEqual(JSON.parse((await rig.send('Plugin.Activate', '')).text), {
@@ -235,7 +235,7 @@ test("a stopped container's address is reserved for its restart rather than give
   assert.equal(rig.leases.at(parseCidr('10.36.0.3/16').address)?.container?.id, c);
 });
 
-test('does not reserve an address for a container that never ran', async () => {
+test('the Docker IPAM driver does not reserve an address for a container that never ran', async () => {
   const rig = new PluginRig();
   await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL });
   await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: '10.36.0.1' });
@@ -243,7 +243,7 @@ test('does not reserve an address for a container that never ran', async () => {
   assert.deepEqual(rig.leases.list(), []);
 });
 
-test('when the subnet is full, a new container gets the address of the container that stopped first', async () => {
+test('when the subnet is full, a new container reuses the address of the container that has been stopped the longest', async () => {
   const rig = new PluginRig();
   const pool = 'weave-10.36.0.0/30-10.36.0.0/30';
   assert.equal(await rig.start('a', 1, pool), '10.36.0.1/30');
@@ -255,7 +255,7 @@ test('when the subnet is full, a new container gets the address of the container
   assert.equal(await rig.start('c', 3, pool), '10.36.0.2/30');
 });
 
-test('rejects a static address that is already in use on this host', async () => {
+test('the Docker plugin rejects a static IP address that is already in use on this host', async () => {
   const rig = new PluginRig();
   assert.equal(await rig.start('a', 1, POOL, '10.36.4.4'), '10.36.4.4/16');
   assert.match(String(await rig.start('b', 2, POOL, '10.36.4.4')), /already in use .* by a$/);
@@ -317,7 +317,7 @@ test('an address chosen by the Docker engine is reserved in IPAM until its endpo
   assert.deepEqual(await create(2), taken);
 });
 
-test('adds one multicast route per container, on the first network that enables multicast', async () => {
+test("the Docker plugin adds a multicast route only for a container's first multicast-enabled network", async () => {
   const rig = new PluginRig();
   const join = async (network: string, digit: number, sandbox: string): Promise<boolean> => {
     const endpoint = { NetworkID: network, EndpointID: endpointId(digit) };
@@ -336,7 +336,7 @@ test('adds one multicast route per container, on the first network that enables 
   assert.equal(await join(NETWORK, 4, '/run/b'), true);
 });
 
-test("applies the MTU from the Docker network's driver option", async () => {
+test("the Docker plugin applies the MTU given in the network's driver options", async () => {
   const rig = new PluginRig();
   const create = (mtu: string) => {
     const Options = { 'com.docker.network.generic': { 'com.docker.network.driver.mtu': mtu } };

@@ -25,7 +25,7 @@ const plan = (body: JsonObject, name = '', rules = RULES) => planContainerCreate
 const withCidr = (value: string, mode = 'default') =>
   plan({ Env: ['A=1', `WEAVE_CIDR=${value}`], HostConfig: { NetworkMode: mode } });
 
-test('adds the hostname, domain and DNS server to a create request and keeps all other fields', () => {
+test('the Docker proxy adds the hostname, domain and DNS server to a container create request and keeps all other fields', () => {
   const body = { Image: 'alpine', Env: ['X=1'], HostConfig: { Binds: ['/a:/b'] } };
   assert.deepEqual(plan(body, 'web'), {
     body: {
@@ -51,7 +51,7 @@ test('adds the hostname, domain and DNS server to a create request and keeps all
   assert.deepEqual(plan(body, 'web', { ...RULES, dns: null })?.body, body);
 });
 
-test('derives the hostname from a label or the container name using the configured pattern', () => {
+test('the Docker proxy derives the hostname from a label or the container name using the configured pattern', () => {
   const naming = { label: 'app', match: /^aws-(\d+)-(.*)$/g, replacement: `\${2}-$1` };
   const rules = { ...RULES, dns: { address: '1.2.3.4', domain: 'weave.local', naming } };
   const hostname = (body: JsonObject, name: string) => plan(body, name, rules)?.body['Hostname'];
@@ -81,14 +81,14 @@ test("WEAVE_CIDR selects a container's networks and addresses", () => {
   assert.throws(() => withCidr('10.2.1.5'), /invalid CIDR address: 10\.2\.1\.5/);
 });
 
-test('the Docker proxy leaves a container unchanged if it uses another network mode or lacks a required WEAVE_CIDR', () => {
+test('the Docker proxy does not modify a container that uses another network mode or lacks a required WEAVE_CIDR', () => {
   for (const mode of ['host', 'container:a', 'shop']) assert.equal(withCidr('', mode), null, mode);
   const rules = { ...RULES, isDefault: false };
   assert.equal(plan({ Env: null }, 'a', rules), null);
   assert.notEqual(plan({ Env: ['WEAVE_CIDR='] }, 'a', rules), null);
 });
 
-test("the Docker proxy adds no hosts entry for a container's hostname if ExtraHosts has one", () => {
+test('the Docker proxy adds no /etc/hosts entry for a hostname that is already in ExtraHosts', () => {
   const [Hostname, Domainname] = ['web', 'weave.local'];
   const withHosts = (...ExtraHosts: string[]) =>
     getContainerFqdn({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));
@@ -98,7 +98,7 @@ test("the Docker proxy adds no hosts entry for a container's hostname if ExtraHo
   assert.equal(getContainerFqdn({ Hostname: '' }, 'f'.repeat(64)), 'f'.repeat(12));
 });
 
-test('preserves 64-bit integers when parsing and serialising JSON', () => {
+test('the Docker proxy preserves 64-bit integers when it parses and serialises JSON', () => {
   const text = '{"a":9223372036854771712,"b":"9223372036854771712","c":[-1234567890123456789,1.5]}';
   assert.equal(stringifyLosslessJson(parseLosslessJson(text)), text);
   const tricky = '{"a":"\\\\\\"9223372036854771712","b":"\\u0000"}';

@@ -53,7 +53,7 @@ function rig(stored: readonly PendingContainerReconnect[] = []) {
   return { state, health: env.health, reconnections };
 }
 
-test('retries a failed container reconnection and shows a warning until it succeeds', async () => {
+test('a failed attempt to reconnect a container is retried, and a warning is shown until it succeeds', async () => {
   const { state, health, reconnections } = rig();
   state.fault = new Error('no address is free');
   const between = async (): Promise<void> => {

@@ -78,7 +78,7 @@ test('a GSO frame arrives as correctly formed segments with every cipher', () =>
   }
 });
 
-test('a GSO frame is processed segment by segment if its destination is unknown or its segment size is unusual', () => {
+test('a GSO frame falls back to software segmentation if its destination is unknown or its segments are too large or too small', () => {
   const here = pair('aes-256-gcm');
   const { network, a, b } = here;
   const shape = { ipv6: false, payload: payloadOf(5000), segmentBytes: 1200 };
@@ -122,7 +122,7 @@ test('the data plane completes partial checksums before sending to a neighbour w
   assert.deepEqual(hexList(c.tap.frames.slice(1)), hexList([whole]));
 });
 
-test('TCP GSO frames with small segments are rate-limited, or dropped if the segments are under 48 bytes', () => {
+test('TCP GSO frames with small segments are rate-limited, and those with segments under 48 bytes are dropped', () => {
   const here = pair('aes-256-gcm');
   exchangeArp(here);
   const { network, a, b } = here;
@@ -164,7 +164,7 @@ test('UDP GSO frames with tiny segments are forwarded at a limited segment rate'
   assert.equal(network.drops(a)['segment-flood'], 1);
 });
 
-test('completes a partial checksum before fragmenting the packet', () => {
+test('the data plane completes a partial checksum before fragmenting the packet', () => {
   const here = pair('aes-256-gcm', ({ underlay }) => {
     underlay.dropsFragments = true;
   });

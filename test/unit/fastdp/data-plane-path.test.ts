@@ -52,7 +52,7 @@ test('an oversized packet triggers an ICMP error if DF is set, and is fragmented
   assert.equal(network.drops(a)['exceeds-datagram'], 1);
 });
 
-test('sends no ICMP error for an oversized multicast packet or an oversized ICMP error', () => {
+test('the data plane sends no ICMP error for an oversized multicast packet or an oversized ICMP error', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
   exchangeArp(here);
@@ -155,7 +155,7 @@ test('PMTU discovery detects both decreases and increases of the path MTU, with 
   assert.equal(a.attributes.get(aId)?.['mtu'], 1414);
 });
 
-test('sends no PMTU probes on an idle path and one per second on a busy path', () => {
+test('the data plane sends no PMTU probes on an idle path, and one per second on a busy path', () => {
   const here = pair('nacl');
   exchangeArp(here);
   const { network, a } = here;

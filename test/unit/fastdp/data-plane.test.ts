@@ -35,7 +35,7 @@ test('a connection is established and discovers its MTU within 500 ms', () => {
   }
 });
 
-test('forwards frames in both directions and learns their source MACs', () => {
+test('the data plane forwards frames in both directions and learns their source MACs', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
@@ -109,7 +109,7 @@ test('a broadcast does not loop when the bridges of two hosts are also linked di
   assert.deepEqual([...written.values()], [1, 1]);
 });
 
-test('rate-limits the flooding of unknown unicast frames', () => {
+test('the data plane rate-limits the flooding of unknown unicast frames', () => {
   const here = pair('none');
   const { network, a, b } = here;
   exchangeArp(here);
@@ -210,7 +210,7 @@ test('a broadcast reaches every host exactly once in full-mesh, ring and chain t
   }
 });
 
-test('never forwards a frame back to the neighbour that sent it', () => {
+test('the data plane never forwards a frame back to the neighbour that sent it', () => {
   const here = pair('none');
   const { network, a, b } = here;
   exchangeArp(here);
@@ -233,7 +233,7 @@ test('never forwards a frame back to the neighbour that sent it', () => {
   assert.equal(a.tap.frames.length, 0);
 });
 
-test("the side that accepted a connection learns the peer's UDP address and follows NAT rebinding", () => {
+test("the accepting side of a connection learns the peer's UDP address and updates it after NAT rebinding", () => {
   const network = new DataPlaneNetwork();
   const a = network.addNode(NAME_A);
   const b = network.addNode(NAME_B);
@@ -254,7 +254,7 @@ test("the side that accepted a connection learns the peer's UDP address and foll
   assert.equal(b.datagrams.sent.at(-1)?.way.remote.port, 50_000);
 });
 
-test('drops and counts spoofed, replayed and malformed datagrams without disrupting the connection', () => {
+test('spoofed, replayed and malformed datagrams are dropped and counted without disrupting the connection', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
@@ -300,7 +300,7 @@ const expectedSealed = {
   replayed: 1,
 };
 
-test('rate-limits replies to a flood of PMTU probes', () => {
+test('the data plane rate-limits its replies to a flood of PMTU probes', () => {
   const { network, a, b } = pair('none');
   const before = b.plane.status(network.nowMs).drops['test-flood'];
   const heartbeat = a.datagrams.sent[0]?.bytes as Uint8Array;
@@ -382,7 +382,7 @@ test('a connection fails with `no-udp-socket` if there is no socket for its addr
   assert.equal(a.plane.nextTimeout(), null);
 });
 
-test('counts frames that the TAP device rejects', () => {
+test('the data plane counts frames that the TAP device rejects', () => {
   const here = pair('none');
   here.b.tap.refuses = true;
   here.network.capture(here.a, arp(MAC_A));

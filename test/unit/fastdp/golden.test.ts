@@ -64,7 +64,7 @@ const countersOfAll = (network: DataPlaneNetwork): string[] =>
   network.nodes.map((node, i) => `${'abcdefgh'[i]}: ${countersOf(network, node)}`);
 
 for (const cipher of ALL_CIPHERS) {
-  test(`matches the golden transcript for connection setup, traffic, a PMTU decrease and a timeout (${cipher})`, () => {
+  test(`data plane output matches the golden transcript from connection setup to timeout (${cipher})`, () => {
     const here = pair(cipher);
     const { network, a, b, aId } = here;
     exchangeArp(here);
@@ -87,7 +87,7 @@ for (const cipher of ALL_CIPHERS) {
 }
 
 for (const cipher of ['none', 'aes-256-gcm'] as const) {
-  test(`matches the golden transcript for a path that is blocked at first and later fails in one direction (${cipher})`, () => {
+  test(`data plane output matches the golden transcript when a path is blocked and later fails in one direction (${cipher})`, () => {
     const network = new DataPlaneNetwork();
     const [a, b] = [NAME_A, NAME_B].map((name) => network.addNode(name)) as [
       DataPlaneNode,
@@ -224,7 +224,7 @@ function outcome({ network, a, b }: DataPlanePair, frame: Uint8Array): string {
 
 for (const dropsFragments of [false, true]) {
   const way = dropsFragments ? 'no-fragments' : 'fragments';
-  test(`matches the golden transcript for all frame types and sizes on a path that ${dropsFragments ? 'drops' : 'passes'} fragments`, () => {
+  test(`data plane output matches the golden transcript for all frame types and sizes when the path ${dropsFragments ? 'drops' : 'passes'} fragments`, () => {
     const here = pair('none', (network) => {
       network.underlay.dropsFragments = dropsFragments;
     });
@@ -258,7 +258,7 @@ for (const dropsFragments of [false, true]) {
   });
 }
 
-test('matches the golden transcript for valid, misaddressed and truncated received datagrams', () => {
+test('the handling of valid, misaddressed and truncated datagrams matches the golden transcript', () => {
   const network = new DataPlaneNetwork();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name)) as [
     ...[DataPlaneNode, DataPlaneNode, DataPlaneNode],
@@ -385,7 +385,7 @@ test('the flow cache never applies a cached decision to a frame with different h
 /** Strips the timestamp from a journal line. */
 const stepOf = (line: string): string => line.slice(line.indexOf(' ') + 1);
 
-test('matches the golden transcript for MAC learning, moves, flapping and ageing', () => {
+test('MAC learning, moves, flapping and ageing match the golden transcript', () => {
   const network = new DataPlaneNetwork();
   const nodes = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
   const [a, b, c] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode];
@@ -462,7 +462,7 @@ const TCP_OPTIONS: Record<string, readonly number[]> = {
   'behind one of size zero': [3, 0, ...SIZE_OPTION, 0, 0],
 };
 
-test('clamps the MSS in a TCP handshake to the path MTU and leaves other segments unchanged', () => {
+test('the data plane clamps the MSS in a TCP handshake to the path MTU and leaves other segments unchanged', () => {
   const lines: string[] = [];
   for (const cipher of ['none', 'aes-256-gcm'] as const) {
     const here = pair(cipher);
@@ -508,7 +508,7 @@ test('clamps the MSS in a TCP handshake to the path MTU and leaves other segment
 });
 
 for (const cipher of ALL_CIPHERS) {
-  test(`TCP GSO frames are segmented, sealed and opened in batches (${cipher})`, () => {
+  test(`TCP GSO frames are segmented, encrypted and decrypted in batches (${cipher})`, () => {
     const here = pair(cipher);
     exchangeArp(here);
     const { network, a, b, aId } = here;
@@ -548,7 +548,7 @@ for (const cipher of ALL_CIPHERS) {
   });
 }
 
-test('counts send failures by errno', () => {
+test('the data plane counts send failures by errno', () => {
   const { network, a } = pair('none');
   for (const errno of [1, 11, 12, 13, 101, 105, 111, 113, 9999]) {
     a.datagrams.onFlush = ({ connId }) => ({ connId, errno, pathMtuBytes: 0 });

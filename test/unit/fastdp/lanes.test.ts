@@ -17,7 +17,7 @@ import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-plane
 const [A, B, C] = [NAME_A, NAME_B, NAME_C] as PeerName[] as [PeerName, PeerName, PeerName];
 
 for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
-  test(`each parallel lane of a connection encrypts with a different key (${cipher})`, () => {
+  test(`each data plane thread encrypts a connection's traffic with a different key (${cipher})`, () => {
     const keys: string[] = [];
     const watched: AeadFactory = {
       ...aead,
@@ -53,7 +53,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
   });
 }
 
-test('additional data plane lanes are not used for NaCl or unencrypted connections', () => {
+test('NaCl and unencrypted connections do not use additional data plane threads', () => {
   for (const key of [KEY, null]) {
     const network = new DataPlaneNetwork();
     const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
@@ -64,7 +64,7 @@ test('additional data plane lanes are not used for NaCl or unencrypted connectio
   }
 });
 
-test('an additional data plane lane accepts only unicast frames sent by its neighbour to the local host', () => {
+test('an additional data plane thread accepts only unicast frames that a neighbour addressed to this host', () => {
   const network = new DataPlaneNetwork();
   const [a, b, c] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 }), C];
   const peers = new Set([A, B, c]);
@@ -81,7 +81,7 @@ test('an additional data plane lane accepts only unicast frames sent by its neig
   assert.equal(network.drops(b)['not-for-lane'], 2);
 });
 
-test('a data plane lane whose UDP port is blocked probes twice a minute until the port opens', () => {
+test('a data plane thread whose UDP port is blocked sends two probes per minute until the port opens', () => {
   const network = new DataPlaneNetwork();
   const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
   network.underlay.loss = 1;
@@ -101,7 +101,7 @@ function laneMacs() {
   return { table, heard, macs: new SharedMacTableReader(A, table, (each) => heard.push(each)) };
 }
 
-test('a data plane lane receives MAC table updates immediately and reports its active MACs once a minute', () => {
+test('a data plane thread receives MAC table updates immediately and reports active MACs once a minute', () => {
   const { table, heard, macs } = laneMacs();
   table.learnLocal(MAC_A, 0);
   table.learnRemote(MAC_B, B, 0);
@@ -121,13 +121,13 @@ test('a data plane lane receives MAC table updates immediately and reports its a
   assert.equal(macs.lookup(MAC_B), C);
 });
 
-test('a data plane lane reports at most 1,024 MACs to the main thread during a flood of spoofed MACs', () => {
+test('a data plane thread reports at most 1,024 MACs to the main thread during a flood of spoofed MACs', () => {
   const { heard, macs } = laneMacs();
   for (let index = 0; index < 50_000; index++) macs.learnRemote(MAC_B + index, B, 1_000);
   assert.equal(heard.length, 1024);
 });
 
-test('a MAC reported by a data plane lane is reassigned to another peer only if the report says that it moved', () => {
+test("a data plane thread's report moves a MAC to another peer only if the report is flagged as a move", () => {
   const network = new DataPlaneNetwork();
   const { plane } = network.addNode(A);
   plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });

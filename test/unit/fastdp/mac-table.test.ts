@@ -10,7 +10,7 @@ const LOCAL = 1 as PeerName;
 const P = 2 as PeerName;
 const Q = 3 as PeerName;
 
-test('learns unicast MACs but not broadcast, multicast or all-zero addresses', () => {
+test('the MAC table learns unicast addresses but not broadcast, multicast or all-zero addresses', () => {
   const table = new MacTable({ localPeer: LOCAL });
   assert.ok(table.learnLocal(MAC_A, 0));
   table.learnRemote(MAC_B, P, 0);
@@ -23,7 +23,7 @@ test('learns unicast MACs but not broadcast, multicast or all-zero addresses', (
   assert.equal(table.size, 2);
 });
 
-test('the MAC table reassigns an address to a remote peer on the first frame from that peer', () => {
+test('the MAC table moves an address to a remote peer as soon as that peer sends a frame from the address', () => {
   const table = new MacTable({ localPeer: LOCAL });
   table.learnRemote(MAC_A, P, 0);
   table.learnRemote(MAC_A, Q, 1);
@@ -37,7 +37,7 @@ test('the MAC table reassigns an address to a remote peer on the first frame fro
   assert.equal(table.size, 1);
 });
 
-test('reports a MAC that flaps between two hosts, but not one that moves occasionally', () => {
+test('the MAC table reports an address that flaps between two hosts, but not one that moves occasionally', () => {
   const table = new MacTable({ localPeer: LOCAL });
   let nowMs = 0;
   const moveOnce = (): void => {
@@ -68,7 +68,7 @@ test('a VRRP virtual MAC is never reported as flapping', () => {
   assert.deepEqual(table.contested(20), []);
 });
 
-test('a remote MAC is relearned as local only after the remote peer stops sending from it', () => {
+test('a remote MAC address is relearned as local only after frames from it stop arriving from the remote peer', () => {
   const table = new MacTable({ localPeer: LOCAL });
   table.learnRemote(MAC_A, P, 0);
   for (let ms = 0; ms < 10_000; ms += 500) {
@@ -119,7 +119,7 @@ test('a peer that floods spoofed MACs evicts only its own entries', () => {
   assert.equal(table.lookup(0x0600_0000_0000 + 989), -1);
 });
 
-test('rate-limits MAC learning per peer without affecting other peers', () => {
+test('MAC learning is rate-limited separately for each peer', () => {
   const table = new MacTable({ localPeer: LOCAL });
   for (let i = 1; i <= 5000; i++) assert.ok(table.learnLocal(i, 0), 'the frame passes');
   assert.equal(table.size, 2048);

@@ -151,7 +151,7 @@ test('queued frames are sent in order once the end-to-end key is installed', () 
   assert.deepEqual(a.tap.frames, [marked(MAC_B, MAC_A)]);
 });
 
-test('the peer with the lower name rotates the end-to-end key every three minutes without losing frames', () => {
+test('of two peers, the one with the lower peer name rotates their end-to-end key every three minutes without losing frames', () => {
   const { network, a, b, keyRequests } = chain();
   const epochs = new Set<number>();
   for (let second = 0; second < 10 * 60; second++) {
@@ -194,7 +194,7 @@ test('a peer that lost its end-to-end key requests a new one when the next frame
   assert.equal(b.tap.frames.length, 2);
 });
 
-test('a malicious relay cannot modify frames or replay frames and key requests', () => {
+test('a malicious relay cannot modify frames, replay frames or replay key requests', () => {
   const { network, a, relay, b } = chain();
   network.capture(a, marked());
   network.run(10);

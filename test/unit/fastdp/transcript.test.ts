@@ -77,7 +77,7 @@ function run(transcript: Transcript, here: 'outbound' | 'inbound') {
 
 for (const file of ['transcript-plain.json', 'transcript-password.json']) {
   for (const here of ['outbound', 'inbound'] as const) {
-    test(`the data plane can replace the ${here} Weave Net 2 router in ${file}`, () => {
+    test(`the data plane reproduces the ${here} side of the Weave Net 2 session recorded in ${file}`, () => {
       const transcript = loadVectors<Transcript>(file);
       const { plane, datagrams, tap, controls, expected } = run(transcript, here);
       assert.ok(expected.length > 10);

@@ -113,7 +113,7 @@ function sha256(bytes: Uint8Array): string {
   return createHash('sha256').update(bytes).digest('hex');
 }
 
-test('encodes and decodes every test vector packet exactly as Weave Net 2 does', () => {
+test('the data plane encodes and decodes every test vector packet exactly as Weave Net 2 does', () => {
   for (const packet of sleeveVectors.packets) {
     const shape: Shape = {
       sender: packet.sender_name,
@@ -210,7 +210,7 @@ test('every datagram captured from Weave Net 2 sessions can be decoded and re-en
 
 const parse = (bytes: Uint8Array): Frame => parseFrame(new Frame(), bytes, 0, bytes.length);
 
-test('classifies frames the same way as Weave Net 2', () => {
+test('the data plane classifies frames the same way as Weave Net 2', () => {
   for (const { name, frame_hex, result } of sleeveVectors.classification) {
     const frame = parse(fromHex(frame_hex));
     const isPlainIpv4 = frame.kind === FrameKind.ipv4 && frame.tagBytes === 0;

@@ -61,7 +61,7 @@ const DEVIATIONS: Readonly<Record<string, readonly Deviation[]>> = {
 };
 
 for (const { name, steps } of scenarios) {
-  test(`the allocator replays the Weave Net 2 scenario "${name}"`, () => {
+  test(`the IP allocator behaves like Weave Net 2 in the recorded scenario "${name}"`, () => {
     const replay = new AllocatorReplay();
     const deviations = DEVIATIONS[name] ?? [];
     for (const [i, step] of steps.entries()) {

@@ -32,7 +32,7 @@ test('an address found in use at startup is released when its workload is remove
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
-test('removing a workload releases all its addresses, including those allocated without liveness tracking', () => {
+test('removing a workload releases all its addresses, including those not marked for automatic release', () => {
   const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
   const subnet = parseIpv4Cidr('10.0.0.128/25');
@@ -42,7 +42,7 @@ test('removing a workload releases all its addresses, including those allocated 
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
-test("one peer's refusal to donate addresses does not fail a claim that is waiting for a different peer", () => {
+test('a pending address claim is not affected when an unrelated peer refuses to donate addresses', () => {
   const rig = new IpamRig([1, 2, 3]);
   const id = rig.claim(1, 'c1', '10.0.0.200');
   const range = { start: parseIpv4('10.0.0.0'), end: parseIpv4('10.0.0.0') + 256 };
@@ -94,7 +94,7 @@ test('an allocation result reports whether the address was newly allocated', () 
   assert.deepEqual(fresh, [true, false]);
 });
 
-test('an allocation succeeds even if the first peers asked for addresses have none left', () => {
+test('an IP allocation succeeds even if the first peers that are asked have no free addresses', () => {
   const rig = new IpamRig([1, 2, 3, 4], { universe: '10.0.0.0/28' });
   for (const name of [2, 3]) {
     for (let i = 0; i < 4; i++) rig.allocate(name, `${name}-${i}`);
@@ -137,7 +137,7 @@ test('claiming several adjacent addresses from another peer needs only one range
   assert.equal(rig.ringOf(1).length, 4);
 });
 
-test('the ring and the allocations are persisted together and restored after a restart', () => {
+test('the IPAM ring and the allocated addresses are saved together and restored after a restart', () => {
   const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
   const disk = rig.get(1).disk;
@@ -203,7 +203,7 @@ test('allocating many addresses increments the ring version only occasionally', 
   assert.ok(version() <= before + 3);
 });
 
-test('an address claimed while its range owner is unreachable is reported as a duplicate if the owner uses it', () => {
+test('an address claimed while the owner of its range is unreachable is reported as a duplicate if that owner also uses it', () => {
   const rig = new IpamRig([1, 2]);
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
   rig.down.add(rig.get(2).name);
@@ -233,7 +233,7 @@ test('a lost Paxos proposal is retransmitted within one second', () => {
   assert.ok(owners.has('1') && owners.size >= 2, [...owners].join());
 });
 
-test('a peer that only asks whether an IPAM ring exists does not count towards the Paxos quorum', () => {
+test('a peer that only queries for an existing IPAM ring does not count towards the Paxos quorum', () => {
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const { allocator } = rig.get(1);
   const question = { nowSeconds: 0n, nicknames: new Map(), paxos: [], ring: null, v3: null };
@@ -254,7 +254,7 @@ test('a pending allocation is cancelled when its container dies', () => {
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.2']);
 });
 
-test("a second host's claim to a static address outside the allocation range fails with the owner's name", () => {
+test('claiming a static address outside the allocation range fails if another host has it, and the error names the owner', () => {
   const rig = new IpamRig([1, 2]);
   const first = rig.claim(1, 'c1', '10.9.9.9');
   rig.deliver();
@@ -285,7 +285,7 @@ test('only one host wins when several claim the same static address concurrently
   assert.deepEqual(results, ['granted', 'ipam-address-in-use', 'ipam-address-in-use']);
 });
 
-test('a claim for a static address is denied if an unresponsive host last reported using that address', () => {
+test('claiming a static address fails if an unresponsive host was last known to be using it', () => {
   const rig = new IpamRig([1]);
   rig.add(2, null, [{ ident: 'theirs', cidr: parseIpv4Cidr('10.9.9.9/24'), watched: true }]);
   rig.introduce();
@@ -325,7 +325,7 @@ test('a static address claimed on both sides of a partition is reported as a dup
   assert.equal(rig.get(1).allocator.status(rig.nowMs).summary, 'ready');
 });
 
-test('a pending claim for a static address fails if a healed partition reveals another owner', () => {
+test('a pending claim for a static address fails if another host turns out to own it when a partition heals', () => {
   const rig = new IpamRig([1, 2]);
   rig.down.add(rig.get(2).name);
   rig.introduce();

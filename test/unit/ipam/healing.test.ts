@@ -47,7 +47,7 @@ function takeOverWhileUnreachable(originals: readonly number[] = []): IpamRig {
 
 for (const originals of [[], [1]]) {
   const by = originals.length > 0 ? 'by a legacy peer ' : '';
-  test(`a peer whose range was taken over ${by}gives up the range but asks for the addresses that it still uses`, () => {
+  test(`a peer whose IP range was taken over ${by}gives up the range but requests the addresses that it still uses`, () => {
     const rig = takeOverWhileUnreachable(originals);
     rig.gossip();
     rig.pass(20 * SECOND);
@@ -95,7 +95,7 @@ test('no addresses are allocated from a range that both this host and a legacy p
   assert.equal(allocator.counters['ipam-conflicts-quarantined'], 1);
 });
 
-test('a ring for a different allocation range is rejected without closing the connection', () => {
+test('an IPAM ring for a different allocation range is rejected without closing the connection', () => {
   const left = new IpamRig([1]);
   const wide = new IpamRig([2], { universe: '10.0.0.0/23' });
   const [other] = wide.get(2).allocator.completeState().encode();
@@ -107,7 +107,7 @@ test('a ring for a different allocation range is rejected without closing the co
   assert.deepEqual(left.ringOf(1), ['10.0.0.0 1']);
 });
 
-test('a range with the maximum version number can still be taken over', () => {
+test('an IP range can be taken over even if its ring entry has the maximum version number', () => {
   const rig = new IpamRig([1, 2, 3]);
   const state = decodeIpamState(
     [...rig.get(1).allocator.completeState().encode()][0] as Uint8Array,
@@ -157,7 +157,7 @@ test('an IPAM ring with the maximum number of entries is not split further', () 
   assert.equal(decodeIpamState(own as Uint8Array).ring?.entries.length, MAX_RING_ENTRIES);
 });
 
-test('the address ranges of a reachable peer cannot be taken over, even with force', () => {
+test('the address ranges of a reachable peer cannot be taken over, even if the takeover is forced', () => {
   const rig = new IpamRig([1, 2]);
   const { allocator } = rig.get(1);
   const ids = [
@@ -187,7 +187,7 @@ test("when two hosts try to take over the same peer's address ranges concurrentl
   assert.ok(!rig.ringOf(1).some((line) => line.endsWith(' 4')));
 });
 
-test("a host that dies while taking over a peer's ranges blocks other takeovers for 30 seconds", () => {
+test("if a host crashes while taking over a peer's IP ranges, other takeovers are blocked for 30 seconds", () => {
   const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(4).name);
@@ -213,7 +213,7 @@ test("a host that dies while taking over a peer's ranges blocks other takeovers 
   assert.deepEqual(outcomes, ['ipam-take-over-refused', 'granted']);
 });
 
-test("a host that uses an address in a legacy peer's range requests that address once a minute", () => {
+test("a host that uses an address from a legacy peer's range asks that peer for the address once a minute", () => {
   const rig = new IpamRig([1, 2], { legacyPeers: [1] });
   assert.equal(rig.allocate(1, 'theirs'), '10.0.0.1');
   rig.gossip();
@@ -227,7 +227,7 @@ test("a host that uses an address in a legacy peer's range requests that address
   assert.equal(rig.sent.filter(({ from, to }) => from === 2 && to === 1).length, 5);
 });
 
-test("a peer that missed the takeover of a dead peer's ranges does not undo the takeover", () => {
+test("a peer that was not told about the takeover of a dead peer's IP ranges does not undo it", () => {
   const rig = new IpamRig([1, 2, 3, 4], { keys: new HostKeys() });
   rig.gossip();
   rig.pass(MINUTE);
@@ -247,7 +247,7 @@ test("a peer that missed the takeover of a dead peer's ranges does not undo the 
   for (const name of [1, 2, 3]) assert.deepEqual(rig.ringOf(name), ring, `at host${name}`);
 });
 
-test('a peer that returns after its ranges were taken over can allocate again within seconds', () => {
+test('a peer that returns after its IP ranges were taken over can allocate addresses again within seconds', () => {
   const rig = new IpamRig([1, 2, 3]);
   assert.ok(rig.allocate(3, 'before') !== null);
   rig.gossip();
@@ -311,7 +311,7 @@ test('the ranges of an unreachable peer are reclaimed after the timeout if a maj
   assert.deepEqual(rig.ringOf(1), rig.ringOf(2));
 });
 
-test('with automatic reclaim enabled, a peer cut off from the majority pauses allocation and reports why', () => {
+test('with automatic reclaim enabled, a peer in a minority partition pauses IP allocation and reports why', () => {
   const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
   rig.gossip();
   rig.pass(3 * MINUTE);
@@ -331,7 +331,7 @@ test('with automatic reclaim enabled, a peer cut off from the majority pauses al
   assert.equal(rig.addressesOf(3).length, 2);
 });
 
-test('a restarted peer waits a limited time for other peers before allocating', () => {
+test('a restarted peer waits a limited time to hear from other peers before allocating addresses', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
   rig.down.add(rig.get(1).name);
@@ -419,7 +419,7 @@ test('when one of two hosts releases a duplicate address, ownership passes immed
   }
 });
 
-test('addresses used by a departing peer are not reallocated until it has disconnected', () => {
+test('the addresses used by a peer that is leaving are not reallocated until that peer has disconnected', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.4');
   const { allocator, name } = rig.get(2);
@@ -454,7 +454,7 @@ test('a peer downgraded to Weave Net 2 is not sent v3 IPAM messages', () => {
   assert.notEqual(rig.allocate(1, 'c1'), undefined);
 });
 
-test('an address range that an attacker assigned to a fake peer is returned when its real owner reconnects', () => {
+test('an IP range that an attacker reassigned to a fake peer is returned to its real owner on reconnection', () => {
   const rig = new IpamRig([1, 2, 3]);
   rig.pass(20_000);
   const before = rig.ringOf(2);

@@ -30,7 +30,7 @@ function remove(rig: IpamRig, by: number, peer: string, force = false): string |
 const adviceFor = (rig: IpamRig, name: number): string =>
   ipamCheckLines(rig.get(name).allocator, rig.nowMs).join('\n');
 
-test('on a host that reaches no peers, weave rmpeer requires --force and advises checking the local network', () => {
+test('on an isolated host, weave rmpeer requires --force and advises checking the local network', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
   disconnect(rig, 2);

@@ -19,7 +19,7 @@ function change(
   return { head, holders: new Map(holders), snapshot: () => ({ uid }) as IpamSnapshot };
 }
 
-test('merging unsaved IPAM changes keeps the latest change for each address owner without copying the map', () => {
+test('merging unsaved IPAM changes updates the batch in place and keeps the latest change for each owner', () => {
   const first = change(
     [
       ['a', holder('a')],

@@ -192,7 +192,7 @@ test('an invalid transport control message does not prevent the next valid messa
   assert.equal(status().peers.length, 8);
 });
 
-test('a peer without a topology entry is refused while fake peers fill the topology table', () => {
+test('a new peer is refused while the topology table is full of fake peers', () => {
   const former = 7 as PeerName;
   const { sendMessage, call, pass, mesh } = setUp([former], false);
   const links = Array.from({ length: MAX_PEERS - 2 }, (_, i) => link(1_000 + i));
@@ -273,7 +273,7 @@ test('malformed topology gossip closes the session', () => {
   assert.equal(status().peers.length, 1, 'and the peer is forgotten');
 });
 
-test('when two connections to the same peer have equal UIDs, neither is kept', () => {
+test('if two connections to the same peer have the same connection UID, both are closed', () => {
   assert.equal(setUp().call(remoteName), true);
   // With equal UIDs there is no tie-breaker, so each side might keep a different connection.
   const unlucky = Object.assign(new SeededRandom(1), { uint64: () => 7n });

@@ -90,7 +90,7 @@ function setUp(names: readonly string[], theirs: readonly string[] | null, isSea
   return { overlays: overlays as [Recorder, Recorder], overlaySwitch, poll };
 }
 
-test('transports supported by both peers are numbered in local preference order', () => {
+test('the transports that both peers support are indexed in the local order of preference', () => {
   assert.deepEqual(findSharedTransports(['fastdp', 'sleeve'], ['sleeve', 'fastdp']), [
     'fastdp',
     'sleeve',
@@ -115,7 +115,7 @@ test("a control message is delivered to the transport with the given index, rega
   ]);
 });
 
-test('counts and ignores the malformed control messages that crash Weave Net 2', () => {
+test('the malformed control messages that crash Weave Net 2 are counted and ignored', () => {
   const { overlays, overlaySwitch } = setUp(['sleeve'], ['sleeve']);
   overlaySwitch.handleControl(7, 7, new Uint8Array(0), 0);
   overlaySwitch.handleControl(7, 7, Uint8Array.of(0), 0);
@@ -155,7 +155,7 @@ test('a peer that advertises no transports uses the old sleeve control message f
   assert.equal(overlaySwitch.counters['overlay-control-not-sendable'], 1);
 });
 
-test('a connection starts on the first working transport and switches to a preferred one when that works', () => {
+test('a connection starts on the first transport that works, and switches to a preferred transport once it is available', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   const used = () => overlaySwitch.choice(7)?.overlay;
@@ -189,7 +189,7 @@ test('a connection closes only when all of its transports have failed', () => {
   assert.equal(overlaySwitch.choice(7), null);
 });
 
-test('each transport gets its own copy of the session key and has its events ignored after stop()', () => {
+test('each transport gets its own copy of the session key, and its events are ignored after stop()', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.key?.fill(0);
@@ -201,7 +201,7 @@ test('each transport gets its own copy of the session key and has its events ign
   assert.deepEqual(sleeve.calls, ['prepare 7', 'stop 7']);
 });
 
-test('traffic uses the next transport only while the preferred transport is down', () => {
+test('traffic uses a fallback transport only while the preferred transport is down', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.onEvent({ type: 'established', connId: 7 });
@@ -235,7 +235,7 @@ test('the connection status explains why the preferred transport is not in use',
   assert.equal(fault(['fastdp', 'sleeve'], ['fastdp', 'sleeve']), 'no heartbeat received yet');
 });
 
-test('a transport that carries only some of the traffic cannot keep a connection established on its own', () => {
+test('a connection is not established if its only working transport cannot carry all types of traffic', () => {
   const { overlays, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.isPartial = true;
@@ -281,7 +281,7 @@ test('rekeying an unencrypted connection completes without involving its transpo
   assert.deepEqual(overlays[0].calls, ['prepare 7']);
 });
 
-test('parallel lanes are reported as part of the active transport rather than as separate transports', () => {
+test('additional data plane threads are reported as part of the active transport, not as separate transports', () => {
   const names = ['sleeve', 'lane1', 'lane2'];
   const { overlays, overlaySwitch } = setUp(names, names);
   const [sleeve, first, second] = [...overlays] as Recorder[] as [Recorder, Recorder, Recorder];

@@ -46,7 +46,7 @@ test('the listener accepts a burst of inbound connections immediately, then one 
   assert.equal(gate.nextTimeout(2000), null);
 });
 
-test('a rate-limited connection is accepted on schedule even if the delay is a fractional number of milliseconds', () => {
+test('a rate-limited connection is accepted on time even if its delay is not a whole number of milliseconds', () => {
   const random = new SeededRandom(3);
   const gate = new AcceptRateLimiter();
   let nowMs = 1000;
@@ -202,7 +202,7 @@ test('a protocol header received while a connection is in the accept queue is pr
   assert.equal(written.size, count, 'each got our encryption flag, the answer to its header');
 });
 
-test('repeated log lines are rate-limited and report the number suppressed', () => {
+test('repeated log lines are rate-limited, and the number of suppressed lines is logged', () => {
   const lines: string[] = [];
   const log: Logger = {
     ...silentLogger,
@@ -255,7 +255,7 @@ test('a router relays only a limited number of unknown gossip channels', () => {
   assert.equal(gossip.counters['gossip-channel-name-too-long'], 1);
 });
 
-test('a router forgets idle unknown gossip channels and never relays digest messages', () => {
+test('a router forgets unknown gossip channels once they are idle, and never relays digest messages', () => {
   const ends = new Map([
     [2, 20],
     [3, 30],

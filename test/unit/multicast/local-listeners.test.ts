@@ -122,7 +122,7 @@ test('a multicast group is removed two seconds after its last listener leaves', 
   assert.deepEqual(bridge.journal, queries);
 });
 
-test('a multicast listener that suppressed its IGMP report is discovered when another listener leaves the group', () => {
+test('when one listener leaves a multicast group, another listener that had suppressed its IGMP report is discovered', () => {
   const bridge = settled();
   bridge.join(A, G);
   // An IGMPv2 listener suppresses its report when it hears one from another listener.
@@ -142,7 +142,7 @@ test('a forged IGMP leave does not remove a group that still has a listener', ()
   }
 });
 
-test('a multicast group does not expire while its IGMP reports are still unread after a process stall', () => {
+test('a multicast group does not expire if a process stall delayed the reading of its IGMP reports', () => {
   const bridge = settled();
   bridge.join(A, G);
   bridge.leave(A, G);

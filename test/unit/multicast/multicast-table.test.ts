@@ -71,7 +71,7 @@ test('multicast joins that occur close together are announced to peers in a sing
   assert.equal(host.published.length, 1);
 });
 
-test('a host whose multicast joins exceed the update rate limit subscribes to all groups instead', () => {
+test('a host that joins multicast groups faster than it may announce them subscribes to all groups instead', () => {
   const host = new Host();
   host.report(false, 0);
   host.run(10_000);

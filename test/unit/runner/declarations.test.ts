@@ -26,12 +26,12 @@ test("the test runner reads required tools from a file's header and rejects miss
   assert.throws(() => parseDeclarations('unit/a', header('@suite shrt')), /unknown suite "shrt"/);
 });
 
-test('every test file is run by exactly one of the short suite and --rest', () => {
+test('every test file runs either in the short suite or with --rest, but not in both', () => {
   const both = [...filesOf(), ...filesOf('--all', '--rest')];
   assert.deepEqual(both.sort(), filesOf('--all').sort());
 });
 
-test('every test file header is valid, and every known tool is required by at least one test file', () => {
+test('every test file has a valid header, and every tool that the runner knows is required by some test', () => {
   assert.deepEqual(declaredTools(filesOf(...GROUPS)), Object.keys(TOOLS).sort());
 });
 

@@ -21,7 +21,7 @@ test('the test host runs little-endian Linux', () => {
   assert.equal(spawnSync('uname').stdout.toString().trim(), 'Linux');
 });
 
-test('Memory.low allocates below 2^31 even if another mapping occupies its first choice of address', () => {
+test('Memory.low allocates below 2^31 even if its preferred address is already mapped', () => {
   const [NOTHING, PRIVATE_ANONYMOUS] = [0, 0x22];
   const bytes = 2 ** 28;
   const taken = mmap(2 ** 30, bytes, NOTHING, PRIVATE_ANONYMOUS, -1, 0);

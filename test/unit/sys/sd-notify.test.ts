@@ -32,7 +32,7 @@ test('sdNotify sends to an abstract socket and fails if nothing is listening', (
   assert.throws(() => sdNotify(`/${'x'.repeat(200)}`, 'READY=1'), RangeError);
 });
 
-test('the systemd watchdog is reset on handover, on restart and when the router becomes ready', (t) => {
+test('the router pings the systemd watchdog on handover, on restart and when it becomes ready', (t) => {
   const options = { socketPath: `@weave-watchdog-${process.pid}`, watchdogMicros: '30000000' };
   const next = listen(t, options.socketPath);
   const steps: ((manager: ServiceManager) => void)[] = [

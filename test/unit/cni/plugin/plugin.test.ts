@@ -70,7 +70,7 @@ test('when the router is down, the CNI plugin queues DEL requests and fails all 
   }
 });
 
-test('the CNI plugin releases an address from a third-party IPAM plugin if the router request fails', async () => {
+test('if its request to the router fails, the CNI plugin releases the address that a third-party IPAM plugin allocated', async () => {
   const config = { name: 'net', ipam: { type: 'host-local' } };
   const good = await call({ config, reply: { result: { done: true } } });
   assert.deepEqual(good.delegated, ['ADD host-local']);
@@ -82,7 +82,7 @@ test('the CNI plugin releases an address from a third-party IPAM plugin if the r
   assert.deepEqual(own.delegated, []);
 });
 
-test('prints router errors in the format of the CNI specification', async () => {
+test('the CNI plugin prints router errors in the format of the CNI specification', async () => {
   const error = { code: 101, msg: 'it is not there', details: 'delete the pod' };
   const { output, exitCode } = await call({
     config: { name: 'net', cniVersion: '1.0.0' },

@@ -42,7 +42,7 @@ test('the CPace generator matches the IETF draft test vector', () => {
   assert.deepEqual(deriveCpaceGenerator(encodeUtf8('Password'), channel, sessionId), generator);
 });
 
-test('CPace shares and the session key match the IETF draft test vectors', () => {
+test('CPace public shares and the session key match the IETF draft test vectors', () => {
   const a = new Cpace(vectorA());
   const b = new Cpace(vectorB());
   assert.equal(toHex(a.share), '1d13c89278cdadd826f6d8d7f887701430f8380ddc17611cdd6dc989ce0c9f32');
@@ -73,7 +73,7 @@ test('CPace rejects the low-order shares listed in the IETF draft', () => {
   }
 });
 
-test('X25519 ignores bit 255 of a share, as the CPace draft requires', () => {
+test('X25519 ignores the top bit of a public value, as the CPace draft requires', () => {
   const scalar = fromHex('af46e36bf0527c9d3b16154b82465edd62144c0ac1fc5a18506a2244ba449aff');
   const results = {
     daffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff:
@@ -123,7 +123,7 @@ test('CPace session keys match if and only if the passwords and associated data 
   );
 });
 
-test('CPace rejects its own share when an attacker echoes it back, and handles random shares safely', () => {
+test('CPace rejects its own public share if an attacker reflects it, and safely handles random shares', () => {
   const { a } = exchange(['x', 'x'], ['', '']);
   assert.throws(() => a.finish(a.share.slice(), encodeUtf8('')), { code: 'public-key-invalid' });
   fc.assert(

@@ -13,7 +13,7 @@ import {
 const BYTES = Uint8Array.from({ length: 48 }, (_, i) => i);
 const TEXT = 'weave3-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4v';
 
-test('a generated password encodes both the pre-shared key and the network secret', () => {
+test('a generated network password contains two secrets: the pre-shared key and the network secret', () => {
   const [door, secret] = [BYTES.subarray(0, 16), BYTES.subarray(16)];
   assert.equal(formatNetworkPassword(door, secret), TEXT);
   const parsed = parseNetworkPassword(encodeUtf8(TEXT));
@@ -21,7 +21,7 @@ test('a generated password encodes both the pre-shared key and the network secre
   assert.equal(toHex(parsed.secret ?? assert.fail()), toHex(secret));
 });
 
-test('a user-chosen password is used to derive a pre-shared key but no network secret', () => {
+test('a user-chosen password yields only a pre-shared key, without a separate network secret', () => {
   const { psk: door, secret } = parseNetworkPassword(encodeUtf8('correct horse'));
   assert.equal(toHex(door), 'd27366ca71e2cb9acb64e125b8f8b1e4');
   assert.equal(secret, null);

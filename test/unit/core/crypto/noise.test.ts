@@ -195,7 +195,7 @@ test("an attacker who steals a host's private key cannot impersonate other peers
   assert.throws(() => attacker.read(asked.write()), DecodeError);
 });
 
-test("a man in the middle who knows the pre-shared key cannot present another host's static key as its own", () => {
+test("knowing the pre-shared key does not let a man in the middle claim another host's static Noise key", () => {
   const meet = (initiator: boolean, own: X25519KeyPair): NoiseHandshake => {
     const options: NoiseOptions = {
       initiator,

@@ -35,7 +35,7 @@ test('splitting a gob stream keeps each group of related values in one part', ()
   );
 });
 
-test('splitting a gob struct divides its last list among the parts and copies the other fields to each part', () => {
+test('when a gob struct is split, its last list is divided up and its other fields are copied to every part', () => {
   fc.assert(
     fc.property(someItems, fc.integer({ min: 1, max: 200 }), (Items, partBytes) => {
       const stream = new GobEncoder().encode(message, { Time: -7, Note: 'all', Items }).finish();

@@ -82,7 +82,7 @@ test('a failed state write is retried even if the state does not change again', 
   assert.equal(disk.content, 1);
 });
 
-test('a slow state write delays the next write by at most one second', async (t) => {
+test('a slow write of the state file delays the next write by at most one second', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const { disk, save, change } = createFixture();
   change();

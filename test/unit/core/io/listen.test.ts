@@ -18,7 +18,7 @@ import {
 import { requireNetns } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
 
-test('at its connection limit, the HTTP server closes idle connections but keeps those with pending requests', async (t) => {
+test('when the HTTP server reaches its connection limit, it closes only idle connections', async (t) => {
   const waiting: ServerResponse[] = [];
   const listening = await listen(
     { kind: 'tcp', host: '127.0.0.1', port: 0 },

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { singleFlight } from '../../../../core/io/single-flight.js';
 
-test('singleFlight calls made during a run wait for one shared follow-up run', async () => {
+test('concurrent singleFlight calls wait for the current run to finish and then share a single new run', async () => {
   let [count, state] = [0, 'old'];
   const ask = singleFlight(async () => {
     count += 1;

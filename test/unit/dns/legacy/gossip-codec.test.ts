@@ -55,7 +55,7 @@ for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
 }
 
 for (const { name, hex, wire } of others) {
-  test(`DNS gossip from a different gob encoder is decoded: ${name}`, () => {
+  test(`DNS gossip produced by a different gob encoder can be decoded: ${name}`, () => {
     const { timestamp, entries } = nameserverGossipCodec.decode(fromHex(hex));
     assert.deepEqual({ timestamp, entries }, { ...wire, entries: wire.entries.map(fromVector) });
   });

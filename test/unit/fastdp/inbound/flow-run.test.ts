@@ -15,7 +15,7 @@ const SENDERS = [0, 1, 2].map((number) => new SocketAddress(4, 6783, number));
 const from = (link: Link, sender: number, nowMs: number): ReceivedDatagram =>
   Object.assign(new ReceivedDatagram(), { link, from: SENDERS[sender], nowMs });
 
-test('the inbound flow cache matches a frame only if its peers, MACs, EtherType and link are unchanged', () => {
+test('the inbound flow cache matches only frames with the same peers, MAC addresses, EtherType and link', () => {
   const run = new InboundFlowCache();
   const first = Uint8Array.from({ length: 80 }, (_, i) => i);
   const again = (change = -1): Uint8Array => {

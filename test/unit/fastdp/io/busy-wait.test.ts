@@ -40,7 +40,7 @@ class FakePoll {
   }
 }
 
-test('sleeps without busy-polling when events are further apart than the busy-poll window', () => {
+test('the event loop does not busy-poll when events arrive less often than the busy-poll window', () => {
   const poll = new FakePoll();
   for (let i = 0; i < 10; i++) poll.await(BUSY_POLL_MS * 1.5);
   poll.await(1000);

@@ -77,7 +77,7 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
   return { netns, step, status };
 }
 
-test('a workload cannot forge the header that eBPF adds to frames after the kernel data path is disabled', async (t) => {
+test('after the kernel data path is disabled, a workload cannot inject frames by forging the eBPF metadata header', async (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const { netns, step, status } = await openLoop(t);
   const other = 2 as PeerName;
@@ -105,7 +105,7 @@ test('a workload cannot forge the header that eBPF adds to frames after the kern
   assert.equal(injected(), 1);
 });
 
-test('a broadcast to many neighbours makes the data plane loop yield early without losing frames', async (t) => {
+test('the data plane loop yields early during a broadcast to many neighbours, without losing frames', async (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const { netns, step, status } = await openLoop(t);
   /** Returns the total number of frames sent to all neighbours so far. */

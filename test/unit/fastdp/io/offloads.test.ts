@@ -26,7 +26,7 @@ test('disabling an offload also disables the offloads that depend on it, without
   }
 });
 
-test('when an offload fails, the offloads that depend on it are marked as failed with the original reason', () => {
+test('when an offload fails, its dependent offloads are marked as failed for the same reason', () => {
   const offloads = new Offloads(['udp-gro', 'tap-join']);
   offloads.fail('udp-gro', 'never seen');
   offloads.confirm('udp-gro', 'never seen');

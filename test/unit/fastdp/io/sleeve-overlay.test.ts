@@ -204,7 +204,7 @@ test('TCP keeps working when the underlay drops UDP GSO batches', {
   await transfer(t, a, b);
 });
 
-test('a deleted TAP device is reported, recreated and carries traffic again', {
+test('if the TAP device is deleted, the router reports it, recreates the device and resumes forwarding', {
   timeout: 60_000,
 }, async (t) => {
   if (!hasPrerequisites(t)) return;
@@ -274,7 +274,7 @@ test('closing the sleeve transport frees its UDP port, and calls made after clos
   }
 });
 
-test('the data plane loop survives commands that name an unknown connection or an invalid address', async (t) => {
+test('the data plane loop does not crash on a command with an unknown connection or an invalid address', async (t) => {
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };

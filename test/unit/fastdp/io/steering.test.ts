@@ -69,7 +69,7 @@ test('flows are spread across the working TAP queues, with both directions of a 
   }
 });
 
-test('all frames go to TAP queue 0 except TCP and UDP unicast frames from a local to a remote MAC', (t) => {
+test('only TCP and UDP unicast frames from a local MAC to a remote MAC are steered away from TAP queue 0', (t) => {
   if (!requireBpf(t)) return;
   const { steering, macs, queueOf } = setUp(t);
   steering.setLane(B, 1, true);

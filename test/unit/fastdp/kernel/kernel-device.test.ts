@@ -161,7 +161,7 @@ function readFrames({ tap }: Pick<Side, 'tap'>): Uint8Array[] {
 
 for (const family of [4, 6] as const) {
   const over = `over IPv${family}`;
-  test(`the kernel forwards frames for known MACs and passes all others to the router, ${over}`, (t) => {
+  test(`the kernel forwards frames to known MAC addresses and passes all other frames to the router (${over})`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     assert.equal(pings(a, 2), 0, 'nothing is known yet');
@@ -180,7 +180,7 @@ for (const family of [4, 6] as const) {
     assert.ok(!a.addresses.takeSeen(b.mac));
   });
 
-  test(`VXLAN packets use the connection's source address on a host with several addresses, ${over}`, (t) => {
+  test(`on a multihomed host, VXLAN packets use the same source address as the peer connection (${over})`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     if (Number.parseInt(release(), 10) < 6) return t.skip('needs Linux 6');
     const [a, b] = twoSides(t, family);
@@ -198,7 +198,7 @@ for (const family of [4, 6] as const) {
     }
   });
 
-  test(`routes and allowed senders can be read back from the eBPF maps, ${over}`, (t) => {
+  test(`routes and allowed senders can be read back from the eBPF maps (${over})`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -209,7 +209,7 @@ for (const family of [4, 6] as const) {
     assert.equal(pings(a, 2), 0);
   });
 
-  test(`frames from a new or moved MAC are passed to the router with their VNI, ${over}`, (t) => {
+  test(`frames from a new or moved MAC address are passed to the router with their VNI (${over})`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -226,7 +226,7 @@ for (const family of [4, 6] as const) {
     assert.equal(readFrames(b).length, 3);
   });
 
-  test(`VXLAN packets from unknown senders are dropped and counted, ${over}`, (t) => {
+  test(`VXLAN packets from unknown senders are dropped and counted (${over})`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -243,7 +243,7 @@ for (const family of [4, 6] as const) {
     assert.equal(readFrames(b).length, 0);
   });
 
-  test(`the kernel passes a frame to the router if it or its GSO segments exceed the path MTU, ${over}`, (t) => {
+  test(`the kernel passes a frame to the router if the frame or its GSO segments exceed the path MTU (${over})`, (t) => {
     if (!requireTun(t) || !requireBpf(t) || !requireTool(t, 'socat')) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -327,7 +327,7 @@ test('frames that the router writes to the TAP device reach the bridge', (t) => 
   assert.equal(a.tables.traffic(SHORT_B).framesReceived, before + 1, 'the pod has answered it');
 });
 
-test('drops VXLAN packets from unspecified or unknown source addresses', (t) => {
+test('the kernel data path drops VXLAN packets from unspecified or unknown source addresses', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -446,7 +446,7 @@ test('the VXLAN device, eBPF programs and eBPF maps stay in the kernel across a 
   assert.throws(() => a.host.ip('link', 'show', 'vethwe-vxlan'));
 });
 
-test('an older router that supports only tc filters cannot reuse a device whose eBPF programs use tcx', (t) => {
+test('an older router that supports only tc filters cannot reuse a device with tcx-attached eBPF programs', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const { host, device } = addSide(t, 'a', 1);
   withNetns(host.path, () => {
@@ -461,7 +461,7 @@ test('an older router that supports only tc filters cannot reuse a device whose 
   });
 });
 
-test('repair() restores detached eBPF programs and a changed device MTU', (t) => {
+test('repair() reattaches detached eBPF programs and restores the device MTU', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -482,7 +482,7 @@ test('repair() restores detached eBPF programs and a changed device MTU', (t) =>
   assert.equal(repair(), null);
 });
 
-test('disables VXLAN checksum offload when the NIC driver is known to corrupt checksums', (t) => {
+test('VXLAN checksum offload is disabled if the NIC driver is known to corrupt checksums', (t) => {
   if (!requireBpf(t) || !requireTun(t) || !requireTool(t, 'ip')) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -508,7 +508,7 @@ test('disables VXLAN checksum offload when the NIC driver is known to corrupt ch
   assert.equal(pings(a, 2), 3);
 });
 
-test('a VXLAN device that occupies the port is replaced only if Weave Net 2 left it behind', (t) => {
+test('an existing VXLAN device on the same UDP port is replaced only if Weave Net 2 created it', (t) => {
   if (!requireBpf(t) || !requireTun(t) || !requireTool(t, 'ip')) return;
   const host = addNetns(t, 'left');
   const device = (name: string, ...options: string[]): void => {

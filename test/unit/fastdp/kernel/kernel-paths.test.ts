@@ -228,7 +228,7 @@ for (const { family, ips, maxFrameBytes } of [
   { family: 4, ips: ipOf, maxFrameBytes: 1500 - 20 - 8 - 8 },
   { family: 6, ips: ipv6Of, maxFrameBytes: 1500 - 40 - 8 - 8 },
 ]) {
-  test(`both hosts use the kernel path over IPv${family} after exchanging heartbeats`, () => {
+  test(`both hosts use the kernel data path over IPv${family} after exchanging heartbeats`, () => {
     const network = new Network({ ips });
     network.connect();
     network.run(500);
@@ -249,7 +249,7 @@ for (const { family, ips, maxFrameBytes } of [
   });
 }
 
-test('a kernel path to a link-local address fails with `address-link-local`', () => {
+test('the kernel data path rejects a link-local peer address with the error `address-link-local`', () => {
   for (const remoteIp of ['fe80::1', 'fe80::1%eth0']) {
     const network = new Network();
     network.connect({ remoteIp, localIp: 'fe80::2' });
@@ -260,7 +260,7 @@ test('a kernel path to a link-local address fails with `address-link-local`', ()
   }
 });
 
-test('both hosts suspect a failure of the kernel data path within a second when replies are lost', () => {
+test('when replies are lost, both hosts mark the kernel data path as suspect within a second', () => {
   const network = new Network();
   const doubts = ({ events }: End): boolean => events.some(({ type }) => type === 'path-in-doubt');
   network.connect();
@@ -277,7 +277,7 @@ for (const [broken, workloads] of [
   ['b', 'idle'],
   ['a', 'send'],
 ] as const) {
-  test(`both hosts abandon the kernel path within 1.6 s when packets from ${broken} are lost (workload mode of b: ${workloads})`, () => {
+  test(`both hosts stop using the kernel data path within 1.6 s when packets from host ${broken} are lost (workloads on host b: ${workloads})`, () => {
     const network = new Network();
     const { a, b } = network;
     b.workloads = workloads;
@@ -295,7 +295,7 @@ for (const [broken, workloads] of [
   });
 }
 
-test('the kernel data path sends no heartbeats while idle and two per minute while blocked', () => {
+test('the kernel data path sends no heartbeats while idle, and two per minute while the path is blocked', () => {
   const network = new Network();
   const { a, b } = network;
   const sentInTenMinutes = (): number => {
@@ -315,7 +315,7 @@ test('the kernel data path sends no heartbeats while idle and two per minute whi
   assert.ok(routeTo(a) && routeTo(b));
 });
 
-test('the kernel path stays in use while the remote router process is stalled', () => {
+test('the kernel data path stays in use while the remote router process is stalled', () => {
   const network = new Network();
   const { a, b } = network;
   network.connect();
@@ -351,7 +351,7 @@ test('the kernel data path lowers its frame size limit only while large frames a
   assert.equal(routeTo(a)?.clamps, true);
 });
 
-test('the kernel path to a legacy peer survives up to 60 s without heartbeats', () => {
+test('the kernel data path to a legacy peer survives up to 60 s without heartbeats', () => {
   const network = new Network();
   const { a, b } = network;
   b.isLegacy = true;
@@ -370,7 +370,7 @@ test('the kernel path to a legacy peer survives up to 60 s without heartbeats', 
 });
 
 for (const isLegacy of [false, true]) {
-  test(`the kernel path to a ${isLegacy ? 'legacy' : 'v3'} peer tracks decreases and increases of the path MTU`, () => {
+  test(`the kernel data path to a ${isLegacy ? 'legacy' : 'v3'} peer tracks decreases and increases of the path MTU`, () => {
     const network = new Network();
     const { a, b } = network;
     b.isLegacy = isLegacy;
@@ -385,7 +385,7 @@ for (const isLegacy of [false, true]) {
   });
 }
 
-test('a kernel path in a trusted subnet ignores heartbeats from a different address', () => {
+test("in a trusted subnet, the kernel data path ignores heartbeats that do not come from the peer's address", () => {
   const network = new Network();
   const connId = network.connect({ isPinned: true });
   network.run(1_000);
@@ -432,7 +432,7 @@ test('the kernel data path keeps working when the control connection drops and t
   assert.ok(routeTo(b));
 });
 
-test('in a password-protected network, a plaintext kernel path is removed as soon as its connection closes', () => {
+test('in a password-protected network, an unencrypted kernel data path is removed as soon as its connection closes', () => {
   const network = new Network();
   const connId = network.connect({ isPinned: true });
   network.run(1_000);
@@ -442,7 +442,7 @@ test('in a password-protected network, a plaintext kernel path is removed as soo
   assert.deepEqual([a.tables.routes.size, a.tables.pairs.size], [0, 0]);
 });
 
-test('a kernel data path whose control connection closed is removed after a timeout or when another route appears', () => {
+test('after its control connection closes, a kernel data path is kept until it times out or another route appears', () => {
   const network = new Network();
   const { a, b } = network;
   network.stop(network.connect());

@@ -83,7 +83,7 @@ const GOLDEN = [
   '82000000000100030000000000000000f35319caba93c4ad89af0a06e35c74eaf14348a96f',
 ];
 
-test('datagrams of the first three key epochs match an independent implementation', () => {
+test('datagrams encrypted with the first three keys of a connection match an independent implementation', () => {
   const ends = new KeyEndpoints();
   const made = GOLDEN.map(() => {
     const datagram = ends.seal('weave');
@@ -168,7 +168,7 @@ test('batch decryption accepts the current or previous key and authenticates eac
   assert.deepEqual([...results.subarray(0, 5)], [1, 2, 1, 0, 0]);
 });
 
-test('a datagram with a tampered epoch, counter, ciphertext or tag is rejected without changing receiver state', () => {
+test("a tampered datagram is rejected without changing the receiver's state, whichever field was modified", () => {
   const ends = new KeyEndpoints();
   ends.changeKey();
   const good = ends.seal('good');
@@ -190,7 +190,7 @@ test('a datagram with a tampered epoch, counter, ciphertext or tag is rejected w
   assert.equal(ends.open(good.subarray(0, 33)), DropReason.replayed);
 });
 
-test('rejects a datagram that was sealed for a different sender or direction', () => {
+test('a datagram encrypted for a different sender or direction is rejected', () => {
   const ends = new KeyEndpoints();
   const other = new KeyEndpoints(aead, { ...direction, sender: (NAME_A + 4) as PeerName });
   assert.equal(ends.open(other.seal()), DropReason.forged);

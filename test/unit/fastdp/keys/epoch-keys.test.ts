@@ -22,7 +22,7 @@ function hmac(key: Uint8Array, ...parts: readonly Uint8Array[]): Uint8Array {
 }
 
 for (const cipher of ['aes-256-gcm', 'aegis-256'] as const)
-  test(`epoch keys match a manual HKDF derivation (${cipher})`, () => {
+  test(`the keys derived for each rekey match a manual HKDF calculation (${cipher})`, () => {
     const uid = Uint8Array.of(1, 2, 3, 4, 5, 6, 7, 8);
     const names = Uint8Array.of(0x82, 0, 0, 0, 0, 1, 0x82, 0, 0, 0, 0, 2);
     for (const [epoch, lane, label] of [

@@ -64,7 +64,7 @@ test('AEGIS-256 and AES-256-GCM derive different cipher keys from the same end-t
   assert.equal(open(b, sealed), DropReason.none);
 });
 
-test('the responder sends with a new end-to-end key only after receiving a frame encrypted with it', () => {
+test('the responder starts using a new end-to-end key only after it receives a frame encrypted with that key', () => {
   const [a, b] = ends();
   for (const keys of [a, b]) assert.equal(keys.canSeal, false);
   a.install({ ...AES, key: PAIR_KEY, epoch: 1, isReady: true }, 0);

@@ -62,7 +62,7 @@ function actions(lifecycle: LinkLifecycle): LinkAction[] {
 
 const types = (lifecycle: LinkLifecycle): string[] => actions(lifecycle).map(({ type }) => type);
 
-test('the side that accepted a connection waits for the first heartbeat and acknowledges it once', () => {
+test('the accepting side of a connection waits for the first heartbeat and acknowledges it once', () => {
   const lifecycle = make(0);
   lifecycle.confirm(0);
   assert.deepEqual(types(lifecycle), []);
@@ -78,7 +78,7 @@ test('the side that accepted a connection waits for the first heartbeat and ackn
   assert.equal(lifecycle.way?.remote.port, 40_001);
 });
 
-test('a plaintext link in a trusted subnet may change its remote port but not its IP address', () => {
+test("on an unencrypted link in a trusted subnet, the peer's port may change but its IP address may not", () => {
   for (const remotePort of [6783, 0]) {
     const lifecycle = makeV3Link({ remote: at(remotePort), isPinned: true });
     lifecycle.confirm(0);
@@ -133,7 +133,7 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
   );
 });
 
-test('a link probes a new remote UDP port, with backoff, when frames start arriving from that port', () => {
+test('when frames arrive from a new remote UDP port, the link probes that port with backoff', () => {
   const link = makeV3Link();
   link.confirm(0);
   hear(link, at(6783), 10, ReachabilityFrame.answer);
@@ -221,7 +221,7 @@ test('an idle link sends about two keepalive probes per minute', () => {
   assert.equal(link.state, 'established');
 });
 
-test('resends the heartbeat acknowledgement to a legacy peer that missed it', () => {
+test('a link resends its heartbeat acknowledgement to a legacy peer that missed it', () => {
   const lifecycle = make(0);
   lifecycle.confirm(0);
   const answersUntil = (fromMs: number, toMs: number, everyMs: number): number => {
@@ -254,7 +254,7 @@ test('a link fails 60 s after the last heartbeat', () => {
   assert.deepEqual(types(lifecycle), []);
 });
 
-test('a link relies on kernel IP fragmentation only while its latest fragmentation probe is acknowledged', () => {
+test('a link uses kernel IP fragmentation only if its latest probe showed that fragments get through', () => {
   const traffic = new PeerTrafficCounters();
   const lifecycle = makeV3Link({ traffic, isV3Peer: false });
   lifecycle.confirm(0);
@@ -299,7 +299,7 @@ test('a decrease in the path MTU triggers a new fragmentation probe', () => {
   assert.ok(lifecycle.stackFragmentationTrusted);
 });
 
-test('acknowledges MTU and fragmentation probes, subject to a rate limit', () => {
+test('a link acknowledges MTU and fragmentation probes, subject to a rate limit', () => {
   const lifecycle = make(6783, 'nacl');
   assert.ok(lifecycle.handleMtuTest(1414, 0));
   assert.deepEqual(types(lifecycle), [], 'not before confirmation');

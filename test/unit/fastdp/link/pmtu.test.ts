@@ -98,7 +98,7 @@ test('PMTU discovery over IPv6 never probes below an underlay MTU of 1,280', () 
   }
 });
 
-test('the full MTU is restored soon after a brief decrease', () => {
+test('PMTU discovery restores the full MTU soon after a brief decrease', () => {
   const path = new Path(86, 1_500, 1_414);
   path.pmtu.start(0);
   path.run(1_000);
@@ -140,7 +140,7 @@ test('the path MTU is unchanged after a total outage', () => {
   assert.equal(path.pmtu.mtu, 1414);
 });
 
-test('a link that carries no large frames sends PMTU probes only to check periodically for an increase', () => {
+test('a link without large frames sends only periodic PMTU probes to check whether the MTU has increased', () => {
   const path = new Path(86, 1500, 1414);
   path.pmtu.start(0);
   path.run(100);

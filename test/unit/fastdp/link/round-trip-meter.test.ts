@@ -99,7 +99,7 @@ test('a latency probe is answered only if it fits the path MTU', () => {
   assert.equal(a.plane.ping(a.name, 100, 1, network.nowMs), false);
 });
 
-test('rate-limits replies to a ping flood', () => {
+test('the data plane rate-limits its replies to a flood of latency probes', () => {
   const here = pair('aes-256-gcm');
   const { network, a, b } = here;
   network.run(5_000);
@@ -112,7 +112,7 @@ test('rate-limits replies to a ping flood', () => {
   assert.ok(answered.size >= 200 && answered.size <= 260, `${answered.size} answers`);
 });
 
-test('detects corrupted UDP GSO batches without mistaking random loss for corruption', () => {
+test('corrupted UDP GSO batches are detected, and random packet loss is not mistaken for corruption', () => {
   const sends = (breaksGroups: boolean, loss: number, seconds: number, isLarge = true) => {
     const here = pair('aes-256-gcm');
     exchangeArp(here);

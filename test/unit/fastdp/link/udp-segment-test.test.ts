@@ -27,7 +27,7 @@ function run(days: number, isLost: (isGrouped: boolean, place: number) => boolea
   return null;
 }
 
-test('100 days of 8% packet loss do not cause UDP GSO to be diagnosed as broken', () => {
+test('UDP GSO is not misdiagnosed as broken during 100 days of 8% packet loss', () => {
   const random = new SeededRandom(1);
   assert.equal(
     run(100, () => random.chance(0.08)),
@@ -35,7 +35,7 @@ test('100 days of 8% packet loss do not cause UDP GSO to be diagnosed as broken'
   );
 });
 
-test('detects broken UDP GSO within seconds, or within minutes on a lossy path', () => {
+test('broken UDP GSO is detected within seconds, or within minutes on a lossy path', () => {
   const onlyFirst = (isGrouped: boolean, place: number): boolean => isGrouped && place > 0;
   const last = (isGrouped: boolean, place: number): boolean => isGrouped && place === 7;
   for (const isCorrupt of [onlyFirst, last]) {

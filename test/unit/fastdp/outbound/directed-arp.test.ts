@@ -106,7 +106,7 @@ const destinationOf = ({ tap }: DataPlaneNode): number => {
 for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
   const { name } = protocol;
 
-  test(`${name}: a request is sent only to the host known to own the address, provided that it replies`, () => {
+  test(`${name}: a request is unicast to the host that owns the address, and is not flooded if that host replies`, () => {
     const { network, a, b, send } = start(protocol);
     assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 0]);
     assert.equal(destinationOf(b.node), b.mac);

@@ -95,7 +95,7 @@ test('link-local multicast, broadcast and non-IP multicast reach every host rega
   assert.deepEqual(all.map(reached), ['bcd', 'bcd', 'bcd', 'bcd']);
 });
 
-test('IGMP reports are sent only to hosts that subscribe to all multicast groups', () => {
+test('IGMP reports are forwarded only to hosts that have asked for all multicast traffic', () => {
   const { nodes, reached } = star();
   const [a, b] = nodes as [DataPlaneNode, DataPlaneNode];
   assert.equal(reached(igmp(REPORT)), 'bcd');
@@ -138,7 +138,7 @@ test('snooped IGMP messages are passed to the control plane through a bounded qu
   assert.deepEqual(many.at(-1), { type: 'missed' });
 });
 
-test('counts multicast traffic per workload and group', () => {
+test('the data plane counts multicast traffic per workload and group', () => {
   const { network, nodes, reached } = star();
   const [a, b, c] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode];
   a.plane.setGroups(b.name, [GROUP as Mac]);
@@ -162,7 +162,7 @@ test('counts multicast traffic per workload and group', () => {
   assert.equal(a.plane.status(network.nowMs).streams[0]?.framesPerSecond, 0);
 });
 
-test('a multicast flood is rate-limited only towards hosts that have not subscribed', () => {
+test('heavy multicast traffic is rate-limited only towards hosts that have not subscribed to the group', () => {
   const [here, listener, ...others] = [1, 2, 3, 4] as PeerName[];
   const links = [listener, ...others].map((remotePeer) => ({ remotePeer }));
   const routes = {

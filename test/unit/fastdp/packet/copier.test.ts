@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { BufferCopier } from '../../../../fastdp/packet/copier.js';
 
-test('copies exactly the requested bytes within and between ArrayBuffers', () => {
+test('the buffer copier copies exactly the requested bytes within and between ArrayBuffers', () => {
   const memory = new ArrayBuffer(4096);
   const inside = [new Uint8Array(memory, 100, 1000), new Uint8Array(memory, 1500, 1000)] as const;
   const outside = [new Uint8Array(1000), new Uint8Array(2000).subarray(7, 1007)] as const;

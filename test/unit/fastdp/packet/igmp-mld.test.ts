@@ -100,7 +100,7 @@ test('parses the complete records of a truncated membership report', () => {
   }
 });
 
-test('multicast frames are classified as always flooded, subscribers only, membership reports or queries', () => {
+test('each multicast frame is classified as a query, a report, traffic to flood or traffic for subscribers only', () => {
   const to = (group: string): string => {
     const packet = ipv4Packet({ payloadBytes: 20, df: true });
     packet.set(fromHex(group), 16);

@@ -16,7 +16,7 @@ const shape = fc.record({
   payload: fc.uint8Array({ maxLength: 1500 }),
 });
 
-test('detects and completes a partial TCP checksum at any buffer offset', () => {
+test('a partial TCP checksum is detected and completed at any buffer offset', () => {
   fc.assert(
     fc.property(shape, fc.nat(9), (spec, lead) => {
       const { bytes, ipAt, transportAt } = buildIpFrame(spec);

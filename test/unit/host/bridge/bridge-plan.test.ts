@@ -56,7 +56,7 @@ test('an existing bridge is reconfigured only if STP or the multicast querier is
   assert.deepEqual(plan([bridgeLink({ multicastSnooping: true })]).changes, []);
 });
 
-test('workload veths that belong to no bridge are attached to a newly created bridge', () => {
+test('orphaned workload veths are attached to a newly created bridge', () => {
   const { changes } = plan([
     link({ name: 'vethwepl0000001', kind: 'veth', alias: 'cni:weave:pod:eth0' }),
     link({ name: 'vethwepl0000002', master: 'other', kind: 'veth' }),
@@ -113,7 +113,7 @@ test('bridge setup fails if another device has the same name or another router i
   plan([capture]);
 });
 
-test('the bridge MAC address is set only if it is wrong or could have been inherited from a port', () => {
+test('the bridge MAC address is set explicitly only if it is wrong or may have been inherited from a port', () => {
   const options = { bridge: 'weave', peerMac: PEER_MAC };
   const set = [{ setLink: 'weave', mac: PEER_MAC }];
   assert.deepEqual(planBridgeMacChange(options, []), set);

@@ -9,7 +9,7 @@ import { link } from '../linux/links.js';
 const bridge = (multicastSnooping: boolean) => ({ name: 'weave', multicastSnooping });
 const ON = [{ setBridge: 'weave', snoopsMulticast: true }];
 
-test('the TAP device, VMs and legacy workloads receive all multicast groups despite snooping', () => {
+test('multicast snooping does not filter traffic to the TAP device, VMs or legacy workloads', () => {
   const port = (name: string, alias = '') => link({ name, alias, master: 'weave' });
   const links = [
     port('vethwe-tap'),

@@ -70,7 +70,7 @@ test('nftables rules from before a restart are kept until the router has finishe
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
 });
 
-test('the startup ruleset is applied first if no nftables tables exist', () => {
+test("the startup ruleset is applied first if the router's nftables tables do not exist yet", () => {
   const r = createFixture();
   r.enforcer.handleFound(false, r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
@@ -121,7 +121,7 @@ test('a change that affects no rule triggers no nftables transaction', () => {
   assert.deepEqual(r.events, ['none 3']);
 });
 
-test('a failed incremental nftables update is retried as a full update, first immediately and then with backoff', () => {
+test('a failed incremental nftables update is retried as a full update, immediately at first and then with backoff', () => {
   const r = enforcing();
   r.wanted = 2;
   r.enforcer.handleChange(r.nowMs);
@@ -161,7 +161,7 @@ test('after another program changes nftables, the Weave Net rules are reapplied 
   assert.equal(r.events.at(-1), 'repaired 30');
 });
 
-test('the rules are always reapplied if another program changes nftables just after they were applied', () => {
+test('if another program changes nftables right after an update, the router reapplies its rules unconditionally', () => {
   const r = enforcing();
   const change = (): void => {
     r.wanted += 1;
@@ -183,7 +183,7 @@ test('the rules are always reapplied if another program changes nftables just af
   assert.equal(r.events.filter((line) => line.startsWith('repaired')).length, 2);
 });
 
-test('the checksum of the installed nftables rules is read only after one second without changes', () => {
+test('the router reads the checksum of its nftables rules only after they have been unchanged for one second', () => {
   const r = enforcing();
   const reads: number[] = [];
   let changedMs = 0;
@@ -209,7 +209,7 @@ test('the checksum of the installed nftables rules is read only after one second
   assert.ok((reads[0] ?? 0) >= 1000 && (reads[0] ?? 0) < 1010, `${reads}`);
 });
 
-test('repairs are rate-limited when another program keeps changing the nftables rules', () => {
+test('the router rate-limits its repairs when another program keeps changing its nftables rules', () => {
   const r = enforcing();
   r.nowMs = 5000;
   const repairs: number[] = [];

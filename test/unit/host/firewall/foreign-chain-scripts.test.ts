@@ -43,7 +43,7 @@ function only(listing: NftChainInfo): ThirdPartyNftChain {
   return found;
 }
 
-test('third-party forward and input filter chains are detected unless their names need quoting', () => {
+test('third-party forward and input chains are detected, except those whose names would need quoting', () => {
   const found = selectThirdPartyFilterChains([
     chain('ip', 'filter', 'FORWARD', { drops: true }),
     chain('inet', 'firewalld', 'filter_FORWARD'),
@@ -90,7 +90,7 @@ test('a chain counts as default-deny if its policy or its unconditional last rul
   }
 });
 
-test('the script for a third-party firewall replaces only the Weave chain and the jumps to it', () => {
+test('updating a third-party firewall replaces only the Weave Net chain and the rules that jump to it', () => {
   const firewalld = only(chain('inet', 'firewalld', 'filter_FORWARD'));
   const wanted = {
     bridge: 'weave',
@@ -114,7 +114,7 @@ test('the script for a third-party firewall replaces only the Weave chain and th
   ]);
 });
 
-test('a third-party chain gets one jump to the Weave chain, after DOCKER-USER and before the default drop', () => {
+test('the jump to the Weave Net chain is inserted once, after DOCKER-USER and before the default drop rule', () => {
   const [ours, guard, drop] = [rule('jump weave/F'), rule('jump DOCKER-USER'), rule('drop')];
   const one = rule('meta', '== eth0', 'drop');
   for (const [rules, isRight] of [

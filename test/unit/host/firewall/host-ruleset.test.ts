@@ -144,7 +144,7 @@ test('VXLAN traffic from the underlay is accepted early unless the underlay is a
   assert.doesNotMatch(renderHostRuleset({ ...input, containerBridges: ['eth0'] }), early);
 });
 
-test("traffic to the router's ports in a trusted subnet is dropped if it is NATed or sent by a non-root user", () => {
+test("in a trusted subnet, the firewall drops traffic to the router's ports that is NATed or sent by a non-root user", () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   assert.doesNotMatch(renderHostRuleset(input), /router-only/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];

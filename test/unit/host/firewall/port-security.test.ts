@@ -129,7 +129,7 @@ test('a pod that stays isolated for too long raises a warning that suggests weav
   assert.deepEqual(fixture.health.all, []);
 });
 
-test('existing pod rules are left unchanged if startup fails with EMFILE', async (t) => {
+test('the firewall rules of existing pods are left unchanged if startup fails with EMFILE', async (t) => {
   const fixture = createFixture(t);
   if (fixture === null) return;
   await (await fixture.start(new Set())).add(FIRST);

@@ -9,7 +9,7 @@ import { addNetns, sysctl } from '../../sys/netns-lab.js';
 
 const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 
-test('a veth pair, addresses and routes can be configured for a workload and removed again', async (t) => {
+test("a workload's veth pair, addresses and routes can be created and removed", async (t) => {
   if (!requireNetns(t)) return;
   const [host, pod] = [addNetns(t, 'h'), addNetns(t, 'p')];
   const [outside, inside] = [handle(host.path), handle(pod.path)];
@@ -64,7 +64,7 @@ test('a batch of link changes stops at the first failure and reports the interfa
   assert.throws(() => ip.addVethPair({ ...pair, bridge: 'br0' }), { code: 'EEXIST' });
 });
 
-test('an EXFULL error from the kernel is explained as the bridge having too many ports', (t) => {
+test('adding too many ports to a bridge fails with an error that explains the 1,023-port limit', (t) => {
   if (!requireNetns(t)) return;
   const netns = handle(addNetns(t, 'h').path);
   const ip = createIpTool(netns);

@@ -46,7 +46,7 @@ test('exposing a subnet is rejected if it overlaps the LAN or contains the defau
   }
 });
 
-test('an automatically assigned subnet is reported as a conflict if it shadows part of an existing route', () => {
+test('a conflict is reported if an automatically assigned subnet shadows part of an existing route', () => {
   const conflict = (cidr: string): string => findWiderRouteConflict(parseCidr(cidr), LAN) ?? '';
   assert.match(
     conflict('10.32.0.1/12'),

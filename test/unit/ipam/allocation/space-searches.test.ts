@@ -13,7 +13,7 @@ function peersOf(...names: PeerName[]) {
 }
 
 describe('IPAM space requests', () => {
-  it('an unanswered request for address space is retried with backoff before a peer is chosen again', () => {
+  it('an unanswered request for address space is retried with backoff before a donor peer is selected again', () => {
     const searches = new FreeSpaceRequestTracker();
     const asked: [number, PeerName][] = [];
     let peers = peersOf(ONE, TWO);
@@ -60,7 +60,7 @@ describe('IPAM space requests', () => {
     assert.equal(searches.nextRepeatMs(), 4_100);
   });
 
-  it('a pending request for address space reports its next retry time until that time has passed', () => {
+  it('a pending request for address space reports when its next retry is due, until that time passes', () => {
     const searches = new FreeSpaceRequestTracker();
     assert.equal(searches.nextRepeatMs(), Number.POSITIVE_INFINITY);
     searches.choose(RANGE, peersOf(ONE), 1_000);

@@ -81,7 +81,7 @@ function rig(log: Logger = silentLogger) {
 const SUBNET = parseCidr('10.32.0.0/12');
 const any = (ident: string) => ({ ident, subnet: SUBNET, watched: true });
 
-test('concurrent allocations complete only after a single shared disk write has saved them', async () => {
+test('concurrent IP allocations share one disk write and complete only after it finishes', async () => {
   const { store, runner } = rig();
   const answers: Cidr[] = [];
   const note = async (ident: string): Promise<void> => {
@@ -258,7 +258,7 @@ test('an address that answers an ARP probe is not allocated', async () => {
   assert.deepEqual(machine.noted, [used, second].map(toIpv4));
 });
 
-test('an allocation made just before the host was suspended is repeated after the host resumes', async () => {
+test('an IP allocation made just before the host was suspended is redone after the host resumes', async () => {
   const machine = new ScriptedAllocator();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };

@@ -21,7 +21,7 @@ for (const [name, passed, expected] of [
   ['a paused VM', [5_000, 5_000, 105_000], 'possible'],
   ['a clock that was set back', [5_000, 5_000, -3_600_000], 'none'],
 ] as [string, [number, number, number], StallDetectionResult][]) {
-  test(`stall detection returns "${expected}" for ${name}`, () => {
+  test(`the process stall detector returns "${expected}" for ${name}`, () => {
     const [monotonic, boot, wall] = passed;
     const now = {
       monotonicMs: START.monotonicMs + monotonic,

@@ -80,7 +80,7 @@ test('a continuous stream of IPAM handshakes from unknown peers does not block a
   assert.match(rig.allocate(1, 'second') ?? '', /^10\./);
 });
 
-test('a forged handshake with the maximum sequence number does not lock out the real peer', () => {
+test('a forged IPAM handshake with the maximum sequence number does not lock out the real peer', () => {
   const rig = new IpamRig([1, 2]);
   const [ours, theirs] = [rig.get(1), rig.get(2)];
   rig.pass(20_000);

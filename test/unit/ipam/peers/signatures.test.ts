@@ -51,7 +51,7 @@ test('a signed IPAM handshake verifies only for its sender and recipient, and on
   assert.ok(!other.verifyHandshake(HOST, changed, 0));
 });
 
-test("the signature on a peer's claim to an address range covers every field of the claim", () => {
+test('the signature on an IP range claim covers every field of the claim', () => {
   const signed = host.signClaim(RANGE_CLAIM);
   assert.equal(host.signClaim(RANGE_CLAIM), signed, 'signed once');
   assert.ok(other.verifyClaim(HOST, signed, 0));

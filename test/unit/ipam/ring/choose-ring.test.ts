@@ -6,7 +6,7 @@ import { chooseRing } from '../../../../ipam/ring/choose-ring.js';
 
 const NONE: ReadonlySet<bigint> = new Set();
 
-test('competing IPAM rings are ranked by whether they have legacy peers, then by peer count, then by ID', () => {
+test('when IPAM rings conflict, the winner is chosen by the presence of legacy peers, then peer count, then ID', () => {
   assert.equal(chooseRing([0n, 0n], NONE), null);
   assert.equal(chooseRing([0n, 4n], NONE), 4n);
   assert.equal(chooseRing([4n, 9n], NONE), 9n);

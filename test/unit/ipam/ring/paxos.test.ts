@@ -105,7 +105,7 @@ test('Paxos state matches the message exchanges captured from Weave Net 2', () =
   }
 });
 
-test('a Paxos node restored from saved state remembers the proposal that it promised to honour', () => {
+test('a Paxos node remembers its last promise after it is restored from saved state', () => {
   const first = { name: 1 as PeerName, uid: 7n };
   const other = new PaxosNode({ name: 2 as PeerName, uid: 9n });
   other.setQuorum(2);

@@ -85,7 +85,7 @@ test('the initial split of the allocation range matches Weave Net 2', () => {
   }
 });
 
-test('granting a range updates the ring the same way as in Weave Net 2', () => {
+test('granting an IP range to a peer updates the IPAM ring the same way as in Weave Net 2', () => {
   for (const { name, before, after, grant, ...owned } of ops.grants) {
     const ring = load(before);
     const range = rangeFromVector([grant.start, grant.end]);
@@ -153,7 +153,7 @@ test('range owner lookups match Weave Net 2', () => {
   }
 });
 
-test('peers are chosen for space requests with about the same frequencies as in Weave Net 2', () => {
+test('donor peers for address space are selected with about the same probabilities as in Weave Net 2', () => {
   const random = new SeededRandom(5);
   for (const vector of ops.choose_peers) {
     const ring = load(vector.ring);

@@ -82,7 +82,7 @@ test('Kubernetes client errors identify a missing permission or an unresponsive 
   await assert.rejects(client.json({ ...LIST_NODES, timeoutMs: 200 }), /API server timed out/);
 });
 
-test('a watcher recovers from API outages, closed watches and expired resource versions', async (t) => {
+test('a Kubernetes watcher recovers from API outages, closed watches and expired resource versions', async (t) => {
   const api = KubernetesApi.start();
   t.after(() => api.down());
   const client = new KubernetesClient({ KUBE_API: api.url });

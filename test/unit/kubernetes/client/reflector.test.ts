@@ -56,7 +56,7 @@ function watching(): Rig {
   return r;
 }
 
-test('the reflector delivers a paginated list as one snapshot and watches from its resource version', () => {
+test('the Kubernetes reflector combines a paginated list into one snapshot and then watches from its resource version', () => {
   const r = rig();
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
   assert.equal(r.reflector.nextTimeout(), null);
@@ -70,7 +70,7 @@ test('the reflector delivers a paginated list as one snapshot and watches from i
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
 });
 
-test('the reflector resumes a timed-out watch from the last resource version, including one from a bookmark', () => {
+test('the Kubernetes reflector resumes a timed-out watch from the last event or bookmark', () => {
   const r = watching();
   r.reflector.handleEvent('MODIFIED', object('11'));
   r.reflector.handleEvent('DELETED', object('12'));
@@ -81,7 +81,7 @@ test('the reflector resumes a timed-out watch from the last resource version, in
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '20' });
 });
 
-test('the reflector lists all resources again when a watch ends early or fails', () => {
+test('the Kubernetes reflector relists all resources when a watch ends early or fails', () => {
   const ends: ((r: Rig) => void)[] = [
     // The API server shuts down, for example to restore etcd from a backup.
     (r) => r.reflector.handleWatchEnd(r.nowMs),
@@ -153,7 +153,7 @@ test('the reflector restarts a paginated list from the first page if any page fa
   assert.equal(r.sinkCalls.at(-1), 'all 3');
 });
 
-test('the reflector treats a resource type as empty until the API server supports it', () => {
+test('the Kubernetes reflector treats a resource type as empty until the API server supports it', () => {
   const r = rig();
   r.next();
   r.reflector.handleMissingKind(r.nowMs);

@@ -119,7 +119,7 @@ describe('the peer list in the ConfigMap', () => {
     );
   });
 
-  it('removing a peer also removes the address reclaim locks that it held', () => {
+  it('removing a peer from the ConfigMap also releases its locks for reclaiming addresses', () => {
     const record = decodeClusterRecord(
       annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }),
     );
@@ -127,7 +127,7 @@ describe('the peer list in the ConfigMap', () => {
     assert.equal(reserveRangeTakeover(record, B, A).reclaimers.get(B), A);
   });
 
-  it("a peer's addresses can be reclaimed if its node was deleted or the local node has replaced it", () => {
+  it("a peer's addresses can be reclaimed if its Kubernetes node was deleted or this router has replaced it on that node", () => {
     const record = decodeClusterRecord(
       annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }),
     );
@@ -158,7 +158,7 @@ describe('address reclamation', () => {
     assert.ok(rig.isIdle);
   });
 
-  it('a node takes a lock and confirms that another node was deleted before reclaiming its addresses', () => {
+  it("before reclaiming a node's addresses, the router takes a lock and confirms that the node was deleted", () => {
     const rig = new Rig(['node-a']);
     const before = annotations({ [A]: 'node-a', [B]: 'node-b' });
     assert.deepEqual(rig.read(before), { kind: 'look-up', node: 'node-b' });
@@ -187,7 +187,7 @@ describe('address reclamation', () => {
     assert.deepEqual(later.read(without), { kind: 'look-up', node: 'node-b' });
   });
 
-  it('address reclaim resumes after a ConfigMap write conflict without reclaiming the addresses twice', () => {
+  it("reclaiming a peer's addresses resumes after a ConfigMap write conflict and is not done twice", () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
@@ -217,7 +217,7 @@ describe('address reclamation', () => {
     assert.deepEqual(rig.next(), { kind: 'write', annotations: cleared, resourceVersion: '1' });
   });
 
-  it('a removed peer stays on the list of removed peers while its node exists and has no new peer', () => {
+  it('the ConfigMap lists a peer as removed until its node is deleted or runs a new peer', () => {
     const rig = new Rig();
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(after), null);
@@ -263,7 +263,7 @@ describe('address reclamation', () => {
     });
   });
 
-  it('an address reclaim completes even if the deleted node returns before the final ConfigMap write', () => {
+  it("reclaiming a deleted node's addresses completes even if the node returns before the final ConfigMap write", () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     rig.read(marked);
@@ -288,7 +288,7 @@ describe('address reclamation', () => {
     assert.ok(rig.isIdle);
   });
 
-  it('address reclaim runs once the node list has loaded and again whenever a node is deleted', () => {
+  it('the router checks for addresses to reclaim when the node list loads and whenever a node is deleted', () => {
     const rig = new Rig(null);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
     assert.match(rig.membership.problem ?? '', /not been listed yet/);
@@ -302,7 +302,7 @@ describe('address reclamation', () => {
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
   });
 
-  it('address reclaim retries with backoff while the router refuses to remove a peer', () => {
+  it("reclaiming a node's addresses is retried with backoff while the router refuses to remove the peer", () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     const waits: number[] = [];
@@ -333,7 +333,7 @@ describe('address reclamation', () => {
     assert.deepEqual(tried, [B, C, D, B, C, D]);
   });
 
-  it('address reclaim reports an error for a duplicate peer name or a missing local Node object', () => {
+  it('reclaiming addresses fails with an error if a peer name is duplicated or the local Node object is missing', () => {
     const clone = new Rig();
     assert.equal(clone.read(annotations({ [A]: 'node-b' })), null);
     assert.match(
@@ -360,7 +360,7 @@ describe('address reclamation', () => {
     assert.match(unknown.membership.problem ?? '', /no node "node-a"/);
   });
 
-  it('does not modify the ConfigMap if its peer list is corrupt', () => {
+  it('the router does not modify the ConfigMap if the peer list in it is corrupt', () => {
     const odd = '{"Peers":[{"PeerName":"peers","NodeName":"x"}]}';
     for (const text of ['{', '[]', '{"Peers":[{"PeerName":1}]}', odd]) {
       const rig = new Rig();

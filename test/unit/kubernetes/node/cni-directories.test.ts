@@ -70,7 +70,7 @@ async function find(
 
 const MOUNTED = { plugins: '/bin', configurations: '/net.d' };
 
-test('uses the CNI directories that containerd reports, as on Debian and MicroK8s', async (t) => {
+test('node setup uses the CNI directories that containerd reports, such as those on Debian and MicroK8s', async (t) => {
   const plugins = '/proc/50/root/usr/lib/cni';
   assert.deepEqual(await find(t), { ...MOUNTED, plugins });
   assert.deepEqual(await find(t, { address: '/var/run/c.sock' }), { ...MOUNTED, plugins });
@@ -80,7 +80,7 @@ test('uses the CNI directories that containerd reports, as on Debian and MicroK8
   assert.deepEqual(await find(t, { settings }), { plugins, configurations });
 });
 
-test('uses the mounted CNI directories if the container runtime also uses them or does not report its own', async (t) => {
+test('node setup uses the mounted CNI directories unless the container runtime reports different ones', async (t) => {
   const settings = { ...SETTINGS, PluginDirs: ['/usr/lib/cni', '/opt/cni/bin'] };
   assert.deepEqual(await find(t, { settings }), MOUNTED);
   assert.deepEqual(await find(t, { settings: null }), MOUNTED);

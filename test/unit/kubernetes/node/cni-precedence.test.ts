@@ -37,7 +37,7 @@ test('the CNI configuration whose file name sorts first takes precedence', () =>
   assert.equal(findOverridingCniConfig(several), '00-calico.conflist');
 });
 
-test('ignores invalid CNI configurations and files with other extensions when determining precedence', () => {
+test('invalid CNI configurations and files with other extensions never take precedence', () => {
   const unused = ['05-old.conflist.bak', '05-old.yaml'].map((name) => file(name, FLANNEL));
   const broken = [
     file('01.conflist', '{'),
@@ -52,7 +52,7 @@ test('ignores invalid CNI configurations and files with other extensions when de
   assert.equal(findInvalidCniConfig([...unused, WEAVE_CONFIG, file('99.conf', '')]), null);
 });
 
-test('a CNI configuration that takes precedence is accepted if it delegates to Weave Net, as Multus does', () => {
+test('another CNI configuration may take precedence if it delegates to Weave Net, as Multus does', () => {
   assert.equal(
     findOverridingCniConfig([file('00-multus.conf', { type: 'multus-shim' }), WEAVE_CONFIG]),
     null,

@@ -20,7 +20,7 @@ test('finds the container and pod cpu.shares files in a hybrid cgroup v1/v2 hier
   ]);
 });
 
-test('does not change the CPU weight of a process outside Kubernetes', () => {
+test('the CPU weight is not changed for a process that runs outside Kubernetes', () => {
   assert.deepEqual(listCpuWeightFiles('0::/user.slice/session-1.scope\n', 1024), []);
   assert.deepEqual(listCpuWeightFiles('', 1024), []);
 });

@@ -64,7 +64,7 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   };
 }
 
-test('installs the CNI plugin as a single binary and rewrites it only when it changes', async (t) => {
+test('node setup installs the CNI plugin as a single binary and rewrites it only when it changes', async (t) => {
   const { files, bin, plugin } = fakeHost(t);
   mkdirSync(bin, { recursive: true });
   // Files left by an earlier version and by another program.
@@ -103,7 +103,7 @@ test('missing reference CNI plugins are installed during setup and removed on un
   assert.deepEqual(readdirSync(bin), ['portmap']);
 });
 
-test('does not install a CNI plugin that cannot run on the host', async (t) => {
+test('node setup does not install a CNI plugin that cannot run on the host', async (t) => {
   const { files, bin, plugin, proc } = fakeHost(t);
   // The fake host's root is empty, so the plugin's interpreter is missing.
   if (!requireTool(t, 'chroot')) return;
@@ -121,7 +121,7 @@ test('does not install a CNI plugin that cannot run on the host', async (t) => {
   assert.ok(existsSync(plugin));
 });
 
-test('installs a CNI plugin with bundled glibc on a host without glibc', async (t) => {
+test('on a host without glibc, the CNI plugin is installed with a bundled copy of glibc', async (t) => {
   if (!requireRoot(t) || !requireTool(t, 'chroot')) return;
   const { files, bin, plugin, proc } = fakeHost(t);
   // Any dynamically linked binary will do. The fake host contains only /proc.
@@ -181,7 +181,7 @@ test('the CNI configuration uses a specification version that old reference plug
   assert.equal(plugins[1].type, 'portmap');
 });
 
-test("reports another network's leftover CNI configuration that takes precedence", async (t) => {
+test('node setup reports a leftover CNI configuration from another network if it takes precedence', async (t) => {
   const { files, conflist } = fakeHost(t);
   await files.writeConflist();
   assert.equal(await files.overruled(), null);
@@ -207,7 +207,7 @@ test('when Weave Net is a secondary network, the CNI plugin is installed only if
   assert.throws(() => files.assertNotPrimaryNetwork(), /is already this cluster's primary network/);
 });
 
-test('detects CNI files that other software deletes after node setup', async (t) => {
+test('the router detects when other software deletes its CNI files after node setup', async (t) => {
   const { files, conflist, bin, run } = fakeHost(t);
   assert.deepEqual(await files.missing(), []);
   await files.installPlugin();
@@ -249,7 +249,7 @@ test('the CNI configuration is disabled after a reboot until node setup complete
   assert.deepEqual(readdirSync(join(conflist, '..')), ['10-weave.conflist']);
 });
 
-test("the CNI configuration is not disabled as after a reboot if the router's interfaces still exist", async (t) => {
+test('the CNI configuration stays enabled if pod interfaces still exist, because the host has not rebooted', async (t) => {
   if (!requireNetns(t)) return;
   const { files, run } = fakeHost(t);
   await files.writeConflist();
@@ -287,7 +287,7 @@ test('a CNI configuration written by Weave Net 2 is neither disabled nor overwri
   assert.equal(readFileSync(conflist, 'utf8'), 'of Weave Net 2');
 });
 
-test('deletes all state except the lock file when a node moves to another cluster', async (t) => {
+test('all state except the lock file is deleted when a node moves to another cluster', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
   await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: 'uid-0' });

@@ -78,7 +78,7 @@ class FakeNode {
   }
 }
 
-test('deleted CNI files are restored once no more files are being deleted', async () => {
+test('deleted CNI files are restored after the deletions have stopped', async () => {
   const node = new FakeNode();
   node.missing = ['weave-net'];
   await node.look();
@@ -101,7 +101,7 @@ test("shows a warning while another network's CNI configuration takes precedence
   assert.equal(await node.look(), '');
 });
 
-test('when the container runtime reports an uninitialised network, the warning suggests a fix for the cause', async () => {
+test('when the container runtime reports that its network is not initialised, the warning suggests a fix', async () => {
   const node = new FakeNode();
   node.object = { ...HEALTHY, runtimeError: 'cni plugin not initialized' };
   assert.equal(await node.look(), '', 'it may just have started');

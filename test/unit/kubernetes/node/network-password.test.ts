@@ -88,7 +88,7 @@ test('rejects a password Secret that contains NUL bytes or invalid UTF-8', async
   }
 });
 
-test('a running node writes the password back to the Secret if the Secret is emptied', async () => {
+test('a running node restores the password if the Kubernetes Secret that holds it is emptied', async () => {
   const secret = new FakeSecret();
   const deps = { ...secret.deps(), isEncryptedRouterRunning: async () => true };
   await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });

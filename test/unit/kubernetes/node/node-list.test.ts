@@ -18,7 +18,7 @@ function nodeList(): { readonly list: NodeList; readonly seen: { changes: number
   return { list: new NodeList({ changed, failing: () => {} }), seen };
 }
 
-test('peer nodes are dialled at internal rather than external addresses, and over IPv4 rather than IPv6', () => {
+test('other nodes are dialled at their internal address if they have one, preferring IPv4 to IPv6', () => {
   const { list } = nodeList();
   assert.equal(list.isComplete, false);
   list.replaceAll([
@@ -37,7 +37,7 @@ test('peer nodes are dialled at internal rather than external addresses, and ove
   assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
 });
 
-test('a node with no IP family in common with the local node counts towards the cluster size but is not dialled', () => {
+test('a node that shares no IP family with this node is counted in the cluster size but is not dialled', () => {
   const { list } = nodeList();
   list.replaceAll([
     node('a', address('InternalIP', '198.51.100.11')),

@@ -38,7 +38,7 @@ test('the readiness probe prints the reason why the pod is not ready', (t) => {
   assert.deepEqual(probe(), [1, 'the router does not respond']);
 });
 
-test('a restarted process learns from the readiness file whether it was ready or on standby', (t) => {
+test('after a restart, the process reads from the readiness file whether it was ready or on standby', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-ready-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const next = (): ReadinessFile => new ReadinessFile(join(folder, 'sub/weave'));

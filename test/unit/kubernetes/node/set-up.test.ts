@@ -86,7 +86,7 @@ test('node setup installs nothing before the router is ready', async () => {
   assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
 });
 
-test('retries a failed API server request with exponential backoff', async () => {
+test('node setup retries a failed API server request with exponential backoff', async () => {
   const node = new FakeNode({ 'condition 10.32.0.1': 12 });
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
@@ -96,14 +96,14 @@ test('retries a failed API server request with exponential backoff', async () =>
   assert.equal(node.logged.filter((line) => line.includes('step-failed')).length, 1);
 });
 
-test('pauses node setup while another node has the same peer name', async () => {
+test('node setup pauses while another node has the same peer name', async () => {
   const node = new FakeNode({ clash: 1000 });
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
   assert.match(node.logged.join('\n'), /another node has this peer name/);
 });
 
-test('continues node setup after about 30 seconds if the peer list cannot be written', async () => {
+test('node setup continues after about 30 seconds if the peer list cannot be written', async () => {
   const node = new FakeNode({ listed: 1000 });
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
@@ -134,7 +134,7 @@ test('node setup detects a Service IP that falls inside the pod address range', 
   );
 });
 
-test('reports when too few nodes are running a router to reach the IPAM quorum', () => {
+test('node setup reports when too few nodes are running a router to reach the IPAM quorum', () => {
   const report = (Paxos: IpamStatusReport['Paxos']): IpamStatusReport =>
     ({ Paxos }) as IpamStatusReport;
   const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });

@@ -20,7 +20,7 @@ function runFor(
   return null;
 }
 
-test('the old router does not take over again once the new router has been ready, even if only briefly', () => {
+test('an upgrade is not rolled back once the new router has been ready, even if only briefly', () => {
   assert.equal(
     runFor(600, (second) => (second === 58 ? 'ready' : 'not-ready')),
     null,
@@ -31,7 +31,7 @@ test('an upgrade is rolled back after one minute if the new router never becomes
   assert.match(runFor(600, () => 'not-ready') ?? '', /^60: .*not become ready/);
 });
 
-test('when neither router is ready, an upgrade is rolled back only if the new router stops responding', () => {
+test('if the old and new routers are both unready, an upgrade is rolled back only if the new one stops responding', () => {
   assert.equal(
     runFor(600, () => 'not-ready', false),
     null,

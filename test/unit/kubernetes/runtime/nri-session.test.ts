@@ -124,7 +124,7 @@ test('the NRI plugin registers, receives the pod list and is notified when pods 
   assert.deepEqual(take(session), [done('09'), { type: 'stop', pod: POD }]);
 });
 
-test('parses NRI messages that arrive one byte at a time', () => {
+test('the NRI plugin parses messages that arrive one byte at a time', () => {
   const session = new NriSession('weave-net', 0);
   take(session);
   const all = Object.values(RUNTIME).join('');
@@ -133,7 +133,7 @@ test('parses NRI messages that arrive one byte at a time', () => {
   assert.deepEqual(types, ['write', 'write', 'pods', 'run', 'create', 'write', 'stop']);
 });
 
-test('handles the StateChange call used by runtimes before NRI 0.12', () => {
+test('the NRI plugin handles the StateChange call that runtimes used before NRI 0.12', () => {
   const session = connected();
   session.handleBytes(fromHex(OLD_RUN), 1);
   const [action] = take(session);

@@ -119,7 +119,7 @@ test('parses the IP address and interface name from the pod annotation', () => {
   }
 });
 
-test('a secondary address without an interface is released one minute after its pod is gone', () => {
+test('an address on the secondary network is released one minute after its pod and interface are gone', () => {
   const lost = new LeakedAttachmentTracker();
   const [a, b] = ['a', 'b'].map((id) => formatCniAttachmentId('weave', id, 'net1')) as [
     string,

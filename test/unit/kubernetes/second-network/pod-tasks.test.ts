@@ -53,7 +53,7 @@ function due(
   ];
 }
 
-test('connects annotated pods that do not have a secondary interface yet', () => {
+test('the secondary network attaches annotated pods that do not have a secondary interface yet', () => {
   const pods = [
     ...[pod('asks'), pod('never', { annotation: undefined }), pod('no', { annotation: 'false' })],
     ...[pod('ended', { isTerminating: true }), pod('has'), pod('named')],
@@ -78,7 +78,7 @@ test("a pod's secondary network status is written only once, even if Multus conn
   assert.deepEqual(other, ['tell a True 198.18.0.9']);
 });
 
-test("records a connection failure in the pod's status and retries with backoff", () => {
+test("a failure to attach a pod to the secondary network is recorded in the pod's status and retried with backoff", () => {
   const review = new PodReconciler();
   assert.deepEqual(due(review, [pod('a')]), ['connect a']);
   assert.ok(review.handleFailure('a', 'no free address', 0));

@@ -94,7 +94,7 @@ test('a pod that is waiting for an address does not delay other pods', async (t)
   assert.equal(cni.pods.length, 2);
 });
 
-test('the pod that owns an interface is looked up in the container runtime when per-port rules are unavailable', async (t) => {
+test('without per-port firewall rules, the router asks the container runtime which pod owns an interface', async (t) => {
   const { api, cni } = await start(t, ['a']);
   cni.isAnonymous = true;
   const patchBodies = (): string => api.patches.map(({ body }) => body).join();

@@ -79,7 +79,7 @@ function compare(first: Versions, second: Versions): number {
   return bytes;
 }
 
-test('a digest exchange synchronises two peers, using under 30 bytes if their state is identical', () => {
+test('a gossip digest exchange synchronises two peers, and takes under 30 bytes if they are already in sync', () => {
   forSeeds(9100, 30, (random) => {
     const [a, b] = [new Versions(), new Versions()];
     const count = 1 + random.below(600);
@@ -122,7 +122,7 @@ test('the initial digests of all gossip channels are sent in one message', () =>
   );
 });
 
-test('a peer that receives a digest for a gossip channel that it only relays requests the full state', () => {
+test('a peer that only relays a gossip channel answers a digest by requesting the full state', () => {
   const channel = new Versions();
   channel.known.set(1, 1);
   const [request] = [...createDigestCompareMessage(channel).encode()] as [Uint8Array];

@@ -51,7 +51,7 @@ test('the send queue serves gossip channels round-robin', () => {
   ]);
 });
 
-test('the send queue emits one message for each payload that a gossip update encodes to', () => {
+test('a gossip update that encodes to several payloads is sent as one message per payload', () => {
   const slots = newSlots();
   const data = (payloads: readonly string[]) => ({
     encode: () => payloads.map(encodeUtf8),
@@ -62,7 +62,7 @@ test('the send queue emits one message for each payload that a gossip update enc
   assert.deepEqual(drain(slots), ['gossip double 1: x', 'gossip double 1: y']);
 });
 
-test('queued unicast gossip is sent in order without starving other gossip, up to a queue limit', () => {
+test('unicast gossip is queued up to a limit and sent in order, without starving other gossip', () => {
   const slots = newSlots();
   slots.offerGossip('a', new WordSetGossip(['news']));
   for (let i = 0; i < MAX_QUEUED_UNICASTS; i++) {
@@ -102,7 +102,7 @@ test("the send queue's byte count returns to zero when its messages are sent or 
   assert.equal(slots.shed(), false);
 });
 
-test('a small message in the send queue does not prevent a large buffer from being garbage collected', () => {
+test('a small queued message does not keep a large buffer from being garbage collected', () => {
   const slots = newSlots();
   slots.offerUnicast('a', name(2), name(3), new Uint8Array(1024 * 1024).subarray(7, 17));
   assert.equal(slots.next()?.payload.buffer.byteLength, 10);

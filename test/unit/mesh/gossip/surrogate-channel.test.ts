@@ -41,7 +41,7 @@ test('the deduplication cache for an unknown gossip channel holds a bounded numb
   assert.equal(channel.rememberedCount, MAX_SEEN_PAYLOAD_HASHES);
 });
 
-test('merging gossip for an unknown channel appends payloads up to a limit without mutating the inputs', () => {
+test('merging gossip for an unknown channel concatenates a limited number of payloads and leaves the inputs unchanged', () => {
   const [a, b] = [new OpaqueGossipData(encodeUtf8('a')), new OpaqueGossipData(encodeUtf8('b'))];
   const merged = a.merge(b);
   assert.deepEqual(merged.encode().map(toHex), ['61', '62']);

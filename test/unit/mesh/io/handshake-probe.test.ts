@@ -64,7 +64,7 @@ for (const [name, password] of [
   ['with a password', CORRECT_PASSWORD],
   ['without a password', null],
 ] as const) {
-  test(`a legacy peer sees a handshake probe as a connection from itself (${name})`, async (t) => {
+  test(`a handshake probe identifies itself to a legacy peer with that peer's own name and UID (${name})`, async (t) => {
     const own = { password: password && networkPassword(password) };
     const { answer, rigs } = await call(t, { password, maxVersion: 2 }, own);
     assert.deepEqual(answer, { type: 'accepted' });
@@ -91,7 +91,7 @@ test('a rejected handshake probe reports whether the password or the cipher did 
   assert.match(answer.type === 'refused' ? answer.reason : '', /no cipher in common/);
 });
 
-test('a handshake probe to a closed port returns `silent`', async () => {
+test('a handshake probe to a closed port returns the result `silent`', async () => {
   const answer = await probeHandshake('127.0.0.1:1', OPTIONS, { random: systemRandom });
   assert.deepEqual(answer, { type: 'silent' });
 });

@@ -29,7 +29,7 @@ function dial(t: TestContext, addresses: readonly string[]) {
   return { attempt, sockets, outcomes, fail, isOpen };
 }
 
-test('Happy Eyeballs dials the second address after a delay but still uses the first if it connects sooner', (t) => {
+test('Happy Eyeballs tries the second address after a delay, but uses the first address if that connects first', (t) => {
   const { sockets, outcomes, isOpen } = dial(t, ['a', 'b', 'c']);
   mock.timers.tick(CONNECTION_ATTEMPT_DELAY_MS - 1);
   assert.deepEqual([...sockets.keys()], ['a']);
@@ -58,7 +58,7 @@ test('Happy Eyeballs reports the most informative error when all addresses fail'
   assert.deepEqual(outcomes, ['ECONNREFUSED b']);
 });
 
-test('a dial ended by giveUp() reports a timeout, while one ended by cancel() reports nothing', (t) => {
+test('a connection attempt reports a timeout after giveUp(), but reports nothing after cancel()', (t) => {
   const first = dial(t, ['a', 'b']);
   first.attempt.giveUp();
   assert.deepEqual([first.outcomes, first.isOpen('a')], [['timeout a'], false]);

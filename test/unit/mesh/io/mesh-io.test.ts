@@ -127,7 +127,7 @@ test('control connections limit their TCP MSS so that they survive PMTU black ho
   assert.ok(getIntOption(fd, IPPROTO_TCP, TCP_MAXSEG) <= TCP_MSS_BYTES);
 });
 
-test('three routers form a mesh over real TCP sockets that delivers a large broadcast and detects a stopped peer', async (t) => {
+test('three routers connected over real TCP sockets deliver a large broadcast and detect a stopped peer', async (t) => {
   const port = await freePort();
   const password = encodeUtf8('wfvAwt7sj');
   const [a, b, c] = [
@@ -333,7 +333,7 @@ test('slow message processing yields to the event loop between chunks', async (t
   assert.equal(bytes, 100_000);
 });
 
-test('a connection is reported once when the route to its peer starts using a different source address', async (t) => {
+test('the router reports once when the route to a connected peer switches to a different source address', async (t) => {
   const tcp = new TcpTransport(
     { addresses: [parseIp('127.0.0.9')], port: 0 },
     { log: silentLogger },
@@ -364,7 +364,7 @@ test('a peer with a full receive window is not mistaken for a dead peer', async 
   assert.equal(socket.destroyed, false);
 });
 
-test('resolves IP addresses, hostnames and ports in peer targets, and rejects invalid ones', async () => {
+test('peer addresses are resolved from IP addresses, hostnames and ports, and invalid addresses are rejected', async () => {
   const [ipv4, ipv6] = ['192.0.2.7', '2001:db8::1'].map(parseIp) as [Ip, Ip];
   assert.deepEqual(await resolveTarget(ipv4), { text: ipv4, ips: [ipv4], port: null });
   assert.deepEqual(await resolveTarget(ipv6), { text: ipv6, ips: [ipv6], port: null });

@@ -131,7 +131,7 @@ describe('LAN neighbour discovery', () => {
     assert.deepEqual(kinds, ['announce', 'forget']);
   });
 
-  it("LAN discovery ignores the local router's own announcements, replayed announcements and floods", () => {
+  it('LAN discovery ignores its own announcements, replayed announcements and announcement floods', () => {
     const fixture = new Fixture();
     fixture.receive(SELF, 1, 0);
     fixture.receive(OTHER, 5, 0);

@@ -300,7 +300,7 @@ test('when one host closes a direct link, the other host stops sending over that
   assert.deepEqual(b.take(), ['stop'], 'the end that gave up asks for another one, if it wants');
 });
 
-test('hole punching ignores loopback, multicast, link-local and overlay addresses and tries few ports per address', () => {
+test('hole punching skips loopback, multicast, link-local and overlay addresses, and limits the ports tried per address', () => {
   const theirs = [
     ...['203.0.113.9:1', '203.0.113.9:2', '203.0.113.9:3', '10.32.0.5:6783', '127.0.0.1:22'],
     ...['224.0.0.1:5', '[fe80::1]:6783', '[ff02::1]:6783'],

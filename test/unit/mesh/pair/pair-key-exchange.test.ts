@@ -121,7 +121,7 @@ test('the key exchange selects AEGIS-256 only if both hosts support it', () => {
   }
 });
 
-test('when both hosts request a key simultaneously, the request from the lower peer name wins', () => {
+test('when both hosts request a key simultaneously, the request from the host with the lower peer name wins', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
   a.pairing.requestKey(B, 0);
@@ -132,7 +132,7 @@ test('when both hosts request a key simultaneously, the request from the lower p
   assert.equal(a.keys[0]?.isReady, true);
 });
 
-test('two hosts agree on one end-to-end key even if their requests cross on a slow path', () => {
+test('two hosts agree on one end-to-end key even if both have a request in flight on a slow path', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
   a.pairing.requestKey(B, 0);

@@ -67,7 +67,7 @@ test('a Weave Net 2 peer is rejected over IPv6 because its data path supports on
   assert.equal(decideAdmission({ ...request, seniorityMs: null }, view).type, 'admit');
 });
 
-test("admission selects the best common cipher, or fails with an error that lists both peers' ciphers", () => {
+test("a new connection uses the best common cipher, or fails with an error that lists both peers' ciphers", () => {
   const ciphers = (
     theirs: readonly string[] | null,
     ours: AdmissionMeshState['ciphers'],
@@ -98,7 +98,7 @@ test("admission selects the best common cipher, or fails with an error that list
   }
 });
 
-test('a connection to an address learnt from gossip is rejected if the peer there is not in the topology', () => {
+test('a connection to a gossiped address is rejected if the peer that answers is not in the topology', () => {
   const found = refusal({ mayBeUnknown: false });
   assert.equal(found?.text, 'Found unknown remote name: 00:00:00:00:00:02 at 10.0.0.2:6783');
   const known = decideAdmission({ ...request, mayBeUnknown: false }, { ...view, known: true });
@@ -116,7 +116,7 @@ test('the error for a peer name collision identifies both hosts and suggests --n
   assert.match(`${original?.code} ${original?.text}`, /^name-collision .*another --name$/);
 });
 
-test('a peer with the local name and UID is rejected as a self-connection', () => {
+test('a peer with the same name and UID as the local router is rejected as a connection to itself', () => {
   for (const mayBeUnknown of [true, false]) {
     const found = refusal({ name: 1 as PeerName, uid: 10n, mayBeUnknown }, { known: true });
     assert.equal(found?.text, 'cannot connect to ourself');
@@ -131,13 +131,13 @@ test('a peer is rejected if it advertises no transport that the local router sup
   assert.ok((long?.text.length ?? 0) < 300, 'what the peer says is cut');
 });
 
-test('a new connection always replaces an existing one that the dialling peer no longer has open', () => {
+test('a new connection always replaces an existing connection that the remote peer has already lost', () => {
   const existing = { connId: 7, connectionUid: 400n, isLost: true };
   const decision = decideAdmission(request, { ...view, existing });
   assert.equal(decision.type === 'admit' && decision.replaces?.code, 'lost-by-peer');
 });
 
-test('an existing connection is considered stale if the peer dials again without listing it as open', () => {
+test('an existing connection is treated as stale if the peer reconnects and does not list it among its open connections', () => {
   const uids = [1n, 2n ** 63n + 5n];
   const advertised = parseOpenConnectionsFeature(
     buildOpenConnectionsFeature(uids)[OPEN_CONNECTIONS_FEATURE_KEY],

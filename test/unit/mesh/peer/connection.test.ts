@@ -142,7 +142,7 @@ test('an unknown encryption flag closes the session', () => {
   assert.equal(rig.reason?.code, 'encryption-flag');
 });
 
-test('excess or unexpected gob type definitions close a protocol 1 session', () => {
+test('a protocol 1 session is closed if the peer sends too many or unexpected gob type definitions', () => {
   const rig = new ConnectionRig({ maxVersion: 1 }).start().feed(encodeUtf8('weave\x01\x02'));
   for (let id = 65; id < 74; id++) {
     const definition = fromHex('0eff81040102ff8200010c010c0000');
@@ -206,7 +206,7 @@ test('a session that carries only heartbeats stays open', () => {
   assert.equal(a.connection.counters.heartbeatsIn, 20);
 });
 
-test('a large message that trickles in extends the 60 s read timeout to at most ten minutes', () => {
+test('a slowly arriving large message extends the 60 s read timeout, up to a maximum of ten minutes', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.feed(fromHex('000fffff'));
@@ -263,7 +263,7 @@ test('sending or receiving a control message above 10 MiB closes the session', (
   assert.equal(b.reason?.code, 'frame-too-large');
 });
 
-test('the handshake rejects a feature map that exceeds the size limit', () => {
+test("the handshake fails if the peer's list of features exceeds the size limit", () => {
   const rig = new ConnectionRig().start().feed(fromHex('7765617665010200' + '00010001'));
   assert.equal(rig.reason?.code, 'frame-too-large');
 });

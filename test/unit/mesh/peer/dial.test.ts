@@ -84,7 +84,7 @@ const item = (text: string, ips: string, port: number | null = null) => ({
 const stateOf = (dialer: Dialer, address: string) =>
   dialer.targets().find((target) => target.address === address);
 
-test("configured peers are dialled immediately, on the local router's port unless a port is specified", () => {
+test("configured peers are dialled immediately, and their port defaults to the local router's port", () => {
   const { dialer } = setup({ ownPort: 7000 });
   dialer.connect(
     [item('a', '10.0.0.1'), item('b:9', '10.0.0.2', 9), item('c', 'fe80::1')],
@@ -179,7 +179,7 @@ test('former neighbours that have left the topology are redialled for one day', 
   assert.deepEqual(next.knownPeers(), [], 'a new list of peers replaces them');
 });
 
-test('redials immediately after a session that lasted over a minute, and with backoff otherwise', () => {
+test('a peer is redialled immediately if its session lasted over a minute, and with backoff otherwise', () => {
   const { dialer, world } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   dials(dialer);
@@ -263,7 +263,7 @@ test('all addresses of a hostname are treated as a single peer to dial', () => {
   assert.deepEqual(dials(dialer), [both]);
 });
 
-test('the dialer skips addresses of a hostname that belong to the local host or to an incompatible peer', () => {
+test('when a hostname has several addresses, the dialer skips those of the local host and of incompatible peers', () => {
   const { dialer } = setup();
   const key = '[2001:db8::1]:6783';
   dialer.connect([item('a', '2001:db8::1 10.0.0.1 10.0.0.2')], false, 0);
@@ -309,14 +309,14 @@ test('the dialer does not dial an address to which it has an open connection', (
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
-test('a host with an inbound connection is not dialled unless it was configured with an explicit port', () => {
+test('a host that has already connected to this router is not dialled unless it was configured with an explicit port', () => {
   const { dialer, world } = setup();
   world.connections.push({ remoteAddr: '10.0.0.1:40123', outbound: false });
   dialer.connect([item('a', '10.0.0.1'), item('a:6784', '10.0.0.1', 6784)], false, 0);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6784 direct']);
 });
 
-test('when a connection is not needed, the dialer pauses a configured target but forgets a discovered one', () => {
+test('when a connection is not needed, the dialer suspends retries to a configured peer and forgets a discovered peer', () => {
   const { dialer, world } = setup();
   world.peers = [entry(2, { connections: linkMap([link(3)]) })];
   dialer.connect([item('a', '10.0.0.1')], false, 0);
@@ -357,7 +357,7 @@ test('replacing or forgetting configured peers stops retries but keeps existing 
   assert.equal(dialer.nextTimeout(), null);
 });
 
-test("peer discovery dials the gossiped address of an inbound connection on the local router's port", () => {
+test("when gossip reports an inbound connection, discovery dials its source IP address on the local router's port", () => {
   const { dialer, world } = setup({ ownPort: 7000 });
   world.connectedPeers.add(2 as PeerName);
   const links = [
@@ -402,7 +402,7 @@ test('at the connection limit, a configured peer is dialled only if no other pee
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct', '10.0.0.4:6783']);
 });
 
-test('a router with one free connection slot still backs off when several peers reject it in turn', () => {
+test('a router that is one connection below its limit still backs off when several peers reject it', () => {
   const { world, dialer } = setup({ connLimit: 1 });
   world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
   dialer.refresh(0);

@@ -75,7 +75,7 @@ test('a member cannot take the peer name of a running host by forging name claim
   assert.equal(owner.isLost, false);
 });
 
-test('a newly started host gives up a duplicate peer name seen in gossip only if all its neighbours are legacy peers', () => {
+test('a new host gives up its peer name because of a duplicate in gossip only if all its neighbours are legacy peers', () => {
   for (const hasOnlyLegacyNeighbours of [false, true]) {
     const young = host(5n, ownKey, false, hasOnlyLegacyNeighbours);
     // A v3 neighbour would have checked with this host before admitting another with the same name.

@@ -31,7 +31,7 @@ interface Case {
 const { cases } = loadVectors<{ cases: Case[] }>('features.json');
 
 for (const item of cases) {
-  test(`parses a feature map the same way as Weave Net 2: ${item.name}`, () => {
+  test(`the handshake feature list is parsed the same way as in Weave Net 2: ${item.name}`, () => {
     const received = decodeFeatures(encodeFeatures(new Map(Object.entries(item.features))));
     const { result } = item;
     if (!result.ok) {
@@ -63,7 +63,7 @@ const identity = {
   shortId: 291,
 };
 
-test('the feature map contains the Weave Net 2 keys and the v3 keys in sorted order', () => {
+test('the handshake feature list contains both the Weave Net 2 keys and the v3 keys, in sorted order', () => {
   const features = buildHandshakeFeatureMap({
     identity,
     connectionId: 81985529216486895n,
@@ -91,7 +91,7 @@ test('the feature map contains the Weave Net 2 keys and the v3 keys in sorted or
   ]);
 });
 
-test('the handshake feature map omits ShortID and Ciphers when they carry no information', () => {
+test('the handshake omits the ShortID and Ciphers fields if there is no short ID and NaCl is the only cipher', () => {
   const features = buildHandshakeFeatureMap({
     identity: { ...identity, shortId: null },
     connectionId: 1n,

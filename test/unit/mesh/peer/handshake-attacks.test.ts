@@ -39,7 +39,7 @@ const oldStyleKey = concatBytes(Uint8Array.of(1), attacker.publicKey);
 for (const outbound of [false, true]) {
   const name = outbound ? 'a responder' : 'an initiator';
 
-  test(`${name} without the password receives no encrypted data in protocol 2`, () => {
+  test(`in protocol 2, ${name} that does not know the password receives no encrypted data`, () => {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     assert.equal(rig.written.length, HEADER_BYTES + SHARE_BYTES, 'header, flag and public key');
     const sent = rig.written.length;
@@ -49,7 +49,7 @@ for (const outbound of [false, true]) {
     assert.equal(rig.reason?.code, 'password-proof-timeout');
   });
 
-  test(`the reply to a wrong password from ${name} cannot be decrypted with the real password in protocol 2`, () => {
+  test(`in protocol 2, the reply to ${name} that sent a wrong password cannot be decrypted with the real password`, () => {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
     const guess = deriveSessionKey(attacker, theirPublic, encodeUtf8('guess'));
@@ -64,7 +64,7 @@ for (const outbound of [false, true]) {
     assert.equal(secretboxOpen(reply, nonce, right), null);
   });
 
-  test(`an invalid message from ${name} gets the same reply with a right or wrong password in protocol 2`, () => {
+  test(`in protocol 2, the reply to an invalid message from ${name} does not reveal whether its password was right`, () => {
     const replies = [encodeUtf8('guess'), password].map((word) => {
       const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
       const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
@@ -77,7 +77,7 @@ for (const outbound of [false, true]) {
     assert.equal(replies[0], replies[1]);
   });
 
-  test(`${name} cannot test many passwords with one large message in protocol 2`, () => {
+  test(`in protocol 2, ${name} cannot test many passwords with one large message`, () => {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     rig.feed(Uint8Array.of(0, 0, 4, 1));
     assert.equal(rig.reason?.code, 'frame-too-large');

@@ -90,7 +90,7 @@ for (const item of vectors.cases) {
   for (const outbound of [true, false]) {
     const [self, other] = outbound ? [item.outbound, item.inbound] : [item.inbound, item.outbound];
     for (const chunkBytes of [1, 7, 100_000]) {
-      test(`replays the Weave Net 2 handshake "${item.name}" as the ${outbound ? 'outbound' : 'inbound'} side in ${chunkBytes}-byte chunks`, () => {
+      test(`the ${outbound ? 'outbound' : 'inbound'} side completes the recorded Weave Net 2 handshake "${item.name}" when fed ${chunkBytes}-byte chunks`, () => {
         replay(self, other, outbound, chunkBytes);
       });
     }

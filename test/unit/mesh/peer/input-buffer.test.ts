@@ -23,7 +23,7 @@ test('the input buffer preserves byte order for any sequence of append and take 
   );
 });
 
-test('taking more bytes than available throws a RangeError', () => {
+test('the input buffer throws a RangeError when asked for more bytes than it holds', () => {
   assert.throws(() => new InputBuffer().take(1), RangeError);
 });
 

@@ -163,7 +163,7 @@ function connectAltered(
   return ends[1].reason?.code;
 }
 
-test('an initiator without the password triggers no key generation and receives only a rejection', () => {
+test('an initiator with the wrong password is rejected before the responder generates an ephemeral key', () => {
   for (const password of Object.values(PASSWORDS)) {
     let draws = 0;
     const bytes = (count: number): Uint8Array => {

@@ -32,7 +32,7 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
   };
 }
 
-test('evicts the session with the most buffered input when the shared memory limit is exceeded', () => {
+test('when all sessions together exceed the memory limit, the session with the most buffered input is closed', () => {
   const table = new SessionTable();
   const [a, b, c] = [session(1), session(2), session(3)];
   for (const one of [a, b, c]) table.add(one);

@@ -149,7 +149,7 @@ test('a replicated record is rejected unless it is signed by the host that publi
   assert.equal(bob.pages().length, 1);
 });
 
-test('a replicated record applies only while its publisher is in the topology and has a known key', () => {
+test("a replicated record is used only while its publisher is in the topology and the publisher's key is known", () => {
   const [alice, bob, world] = hosts();
   alice.write('web');
   world.keys.delete(ALICE);
@@ -199,7 +199,7 @@ test('a replicated record becomes invalid when its publisher changes its signing
   assert.equal(bob.of(ALICE), 'mine');
 });
 
-test('a restarted host supersedes its old records, even if its clock was previously ahead', () => {
+test("a restarted host's new records replace its old ones, even if its clock has moved backwards", () => {
   for (const aheadMs of [0, 365 * 86_400_000]) {
     const world = new SharedState();
     world.wallMs += aheadMs;
@@ -274,7 +274,7 @@ test('the record store keeps records even if their type is unknown or their cont
   assert.deepEqual(bob.counts, ['records-unreadable']);
 });
 
-test('in a network without a password, a forged record with the maximum version does not block real updates', () => {
+test('in a network without a password, a forged record with the maximum version number does not block genuine updates', () => {
   const world = new SharedState();
   world.hasKeys = false;
   const [alice, bob] = hosts(world);
@@ -289,7 +289,7 @@ test('in a network without a password, a forged record with the maximum version 
   assert.equal(bob.of(ALICE), 'web');
 });
 
-test("records that exceed a neighbour's signature verification rate limit are deferred rather than dropped", () => {
+test('when a neighbour exceeds the rate limit for signature checks, its records are deferred rather than dropped', () => {
   const [alice, bob, world] = hosts();
   alice.write('first');
   const [own] = alice.pages() as [SignedRecord];

@@ -69,7 +69,7 @@ test('full topology entries and deltas survive a round trip, while corrupt ones 
   }
 });
 
-test('the topology decoder can skip a known entry and still decode the entries that refer to it', () => {
+test('the topology decoder can skip an entry that it already has and still decode references to that entry', () => {
   forSeeds(9400, 200, (random) => {
     const updates = Array.from({ length: 8 }, (_, index): TopologyEntryUpdate => {
       const links = Array.from({ length: random.below(6) }, () => {

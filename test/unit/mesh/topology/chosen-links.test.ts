@@ -26,7 +26,7 @@ function ringsOf(seed: number): Map<PeerName, Set<PeerName>> {
   return new Map(names.map((name) => [name, rings.neighboursOf(name)]));
 }
 
-test('each host in a partial mesh selects at most eight neighbours, all of which also select that host', () => {
+test('in a partial mesh, each host selects at most eight neighbours, and the selection is mutual', () => {
   const rings = ringsOf(1);
   for (const [name, neighbours] of rings) {
     assert.ok(neighbours.size >= 4 && neighbours.size <= 8, `${neighbours.size} neighbours`);

@@ -10,7 +10,7 @@ import {
 
 const PORT = 6783;
 
-test('IPv4 link addresses use the same topology format as Weave Net 2', () => {
+test('IPv4 link addresses in topology gossip use the same format as in Weave Net 2', () => {
   const outboundLink = { remoteTcpAddr: '192.0.2.1:7000', outbound: true };
   const inboundLink = { remoteTcpAddr: '192.0.2.1:40123', outbound: false };
   for (const link of [outboundLink, inboundLink]) {

@@ -130,7 +130,7 @@ test('short peer ID collisions are resolved as in the Weave Net 2 test vectors',
   }
 });
 
-test("adding, establishing or removing a local connection increments the local entry's version", () => {
+test('the version of the local topology entry is incremented when a connection is added, established or removed', () => {
   const topology = newTopology();
   topology.introduce(2 as PeerName, 'two', 7n, 9);
   topology.addConnection(link(2));
@@ -182,7 +182,7 @@ test('the local peer picks a new short ID when a peer with a lower name uses the
   assert.equal(topology.shortIds.ownerOf(topology.self.shortId!), 5);
 });
 
-test('when no short ID is free, the local peer keeps its conflicting ID until one is released', () => {
+test('when no short ID is free, a peer keeps its conflicting short ID until another becomes available', () => {
   const topology = newTopology({ name: 9999 as PeerName, shortId: 0 });
   const peers = Array.from({ length: 4096 }, (_, id) => entry(id + 1, { shortId: id }));
   const update = topology.applyUpdate(encodeTopology(peers));
@@ -244,7 +244,7 @@ for (const [what, made] of [
 ] as const) {
   for (const isShort of [false, true]) {
     const form = isShort ? 'compact' : 'legacy';
-    test(`the local peer overrides a forged entry about itself with ${what} (${form} encoding)`, () => {
+    test(`a peer overrides a forged copy of its own topology entry that has ${what} (${form} encoding)`, () => {
       const local = newTopology();
       const other = newTopology({ name: 2 as PeerName, uid: 7n });
       const [ownName, ownEntry] = [1 as PeerName, (): unknown => other.peers.get(1 as PeerName)];
@@ -275,7 +275,7 @@ test('a topology update that exceeds the peer limit is rejected as a whole', () 
   assert.throws(() => topology.introduce(3 as PeerName, '', 1n, null), ProtocolError);
 });
 
-test('a newer topology entry with the local peer name but a different UID is reported as a name conflict', () => {
+test("a name conflict is reported if a newer topology entry has this peer's name but a different UID", () => {
   const topology = newTopology();
   const rival = (version: bigint) => encodeTopology([entry(1, { uid: 5n, version })]);
   assert.equal(topology.applyUpdate(rival(topology.self.version + 1n)).rival?.uid, 5n);

@@ -243,7 +243,7 @@ test('in a symmetric topology, every reachable peer receives each broadcast exac
   );
 });
 
-test('gossip neighbours are chosen in proportion to the number of peers reached through them', () => {
+test('a neighbour is chosen for gossip with a probability proportional to the number of peers behind it', () => {
   // Neighbour 2 is a leaf (weight 1) and neighbour 3 leads to eight more peers (weight 9). Both are
   // always selected, so the weights only decide which comes first.
   const names = [1, 2, 3, 11, 12, 13, 14, 15, 16, 17, 18];

@@ -8,7 +8,7 @@ import { seededRandom } from '../../../support/topology.js';
 
 const [A, B, C] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 
-test('a short ID claimed by several peers belongs to the remaining peer with the lowest name', () => {
+test('a short ID that several peers claim goes to the lowest-named peer that is still present', () => {
   const ids = new ShortIdRegistry();
   assert.equal(ids.add(B, 5), false, 'a fresh id changes no mapping');
   assert.equal(ids.add(C, 5), false, 'a higher name waits');
@@ -23,7 +23,7 @@ test('a short ID claimed by several peers belongs to the remaining peer with the
   assert.equal(ids.add(C, 5), true, 'an id that was used before counts as changed');
 });
 
-test('looking up an absent short ID or one wider than 12 bits returns no peer', () => {
+test('looking up a short ID returns no peer if the ID is unassigned or wider than 12 bits', () => {
   const ids = new ShortIdRegistry();
   for (const id of [SHORT_ID_COUNT, 65535, null]) {
     assert.equal(ids.add(A, id), false);

@@ -46,7 +46,7 @@ for (const { name, hex, peers } of loadVectors<GossipVectors>('topology-gossip.j
   });
 }
 
-test('a peer with one connection encodes to the example bytes in the wire protocol reference', () => {
+test('the encoding of a peer with one connection matches the example in the wire protocol reference', () => {
   // Source: docs/reference/wire-protocol.md, section 2.3.
   const expected =
     '62ff81030101' +

@@ -39,7 +39,7 @@ const forgedEntry = (version: bigint): Uint8Array =>
   encodeTopology([entry(OWNER, { uid: LAST, version })]);
 const hasGenuineEntry = (table: PeerTable): boolean => table.peers.get(OWNER)?.uid === 5n;
 
-test('a host overrides every forged topology entry without running out of version numbers', () => {
+test('a host can override any forged copy of its topology entry without running out of version numbers', () => {
   const { owner, reader, sendOwnEntry } = twoHosts();
   let taken = 0;
   for (const start of [7n, 2n ** 32n, 2n ** 40n, 2n ** 63n, LAST]) {

@@ -12,7 +12,7 @@ const at = (port: object) => policy({ podSelector: {}, ingress: [{ ports: [port]
 
 const unknownSelector = { matchExpressions: [{ key: 'a', operator: 'Near', values: ['b'] }] };
 
-test('rejects a policy with an invalid pod selector or policy type, reporting its name and an error code', () => {
+test('a network policy with an invalid pod selector or policy type is rejected with its name and an error code', () => {
   const refusals: readonly (readonly [ReturnType<typeof policy>, string])[] = [
     [policy({ podSelector: unknownSelector }), 'selector-invalid'],
     [policy({ policyTypes: ['Sideways'] }), 'object-malformed'],
@@ -55,7 +55,7 @@ test('the valid parts of a partly invalid network policy still apply', () => {
   assert.deepEqual([rule?.peers?.length, rule?.ports?.length, more], [1, 1, undefined]);
 });
 
-test('clears host bits in an ipBlock CIDR and logs a warning', () => {
+test("host bits in a network policy's ipBlock CIDR are cleared with a warning", () => {
   const parsed = from({ ipBlock: { cidr: '10.1.2.3/8', except: ['fd00::1/16'] } });
   assert.ok(parsed.ok);
   assert.equal(parsed.warnings.length, 2);

@@ -77,7 +77,7 @@ test('network policies are evaluated after Service DNAT and before the standard 
   assert.ok(HOOK_PRIORITY > -100 && HOOK_PRIORITY < 0);
 });
 
-test('installs the netfilter hooks only while at least one pod is isolated', () => {
+test('the network policy netfilter hooks are installed only while at least one pod is isolated', () => {
   const content = cluster(1);
   const isolated = compileNodeRuleset(content, NODE, { allowMulticast: true });
   content.delete('policies', { namespace: 'ns-0', name: 'team', uid: '' });

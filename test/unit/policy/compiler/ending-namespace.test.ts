@@ -48,7 +48,7 @@ function clusterWithPod(): ClusterState {
 const isIsolated = (cluster: ClusterState): boolean =>
   compileNodeRuleset(cluster, 'n1', { allowMulticast: true }).ingress.has(parseIp('10.0.0.1'));
 
-test('keeps enforcing the policies of a terminating namespace until the namespace is deleted', () => {
+test('the network policies of a terminating namespace stay enforced until the namespace is deleted', () => {
   const cluster = clusterWithPod();
   put(cluster, 'first', true);
   cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1' });
@@ -73,7 +73,7 @@ test('a recreated namespace does not inherit the policies of its predecessor', (
   assert.ok(!isIsolated(cluster), 'a namespace that stays lets its policies go');
 });
 
-test('a deleted policy is enforced again if a delayed event shows that namespace termination caused the deletion', () => {
+test('a deleted network policy is enforced again if it turns out that its namespace was already terminating', () => {
   const cluster = clusterWithPod();
   // Here the administrator deletes the policy first and the namespace afterwards.
   cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1', version: 20 });

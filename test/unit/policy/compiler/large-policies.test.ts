@@ -24,7 +24,7 @@ function compiledExceptions(cidr: string, except: readonly string[]): readonly s
   return rule?.peer?.kind === 'block' ? rule.peer.except.map(formatCidr) : null;
 }
 
-test('reduces ipBlock exceptions to disjoint CIDRs within the block', () => {
+test("an ipBlock's exceptions are normalised to non-overlapping CIDRs within the block", () => {
   const except = ['10.2.0.0/16', '10.1.0.0/16', '10.1.2.0/24', '10.1.0.0/24', '10.1.0.0/16'];
   const foreign = ['11.0.0.0/8', 'a::/16', '::/0'];
   assert.deepEqual(compiledExceptions('10.0.0.0/8', [...except, ...foreign]), [
@@ -49,7 +49,7 @@ test('compiles 5,000 ipBlock exceptions in under 10 seconds of CPU time', () => 
 const manyBlocks = (length: number) =>
   Array.from({ length }, (_, at) => ({ ipBlock: { cidr: `10.${at >> 8}.${at & 255}.0/24` } }));
 
-test('the nftables rule count grows with the number of CIDRs but is not multiplied by the number of named ports', () => {
+test('the number of nftables rules is not the product of the number of CIDRs and the number of named ports', () => {
   const ports = Array.from({ length: 1000 }, (_, at) => ({ port: `p${at}` }));
   const parsed = parsePolicy({
     metadata: { name: 'in', namespace: 'x' },

@@ -90,7 +90,7 @@ test("an ipBlock that contains a node's IP address also allows traffic from that
   assert.equal(explainDrop(cluster, flow, 'ingress').from, 'n3');
 });
 
-test('denies a node listed in an ipBlock exception, even if the block contains its bridge address', () => {
+test("a node listed in an ipBlock exception is denied, even if the block contains the node's bridge address", () => {
   const cluster = clusterWith({ cidr: '0.0.0.0/0', except: ['192.0.2.2/32'] });
   putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
   putNode(cluster, 'n3', '192.0.2.3', '10.40.0.1');

@@ -43,7 +43,7 @@ const port = (name: string, pod: string, address: string, isClosed = false): Pod
 const addressesOf = (cluster: ClusterState, name: string): readonly string[] =>
   cluster.pods.get(`x/${name}`)?.addresses ?? [];
 
-test("network policies use a pod's address from its bridge port before the API server reports the address", () => {
+test("network policies use the address on a pod's bridge port until the API server reports the pod's address", () => {
   const cluster = new ClusterState();
   addPod(cluster, 'a', '');
   cluster.setPorts([port('p1', 'uid-a', '10.0.0.1', true)]);
@@ -63,7 +63,7 @@ test('a reused IP address is attributed to the pod that currently has it on its 
   assert.deepEqual(addressesOf(cluster, 'new'), ['10.0.0.1']);
 });
 
-test("matches bridge ports to pods by name, by address, or by a static pod's config hash", () => {
+test("bridge ports are matched to pods by name, by address or by a static pod's config hash", () => {
   const cluster = new ClusterState();
   addPod(cluster, 'named', '');
   addPod(cluster, 'old', '10.0.0.2');
@@ -111,7 +111,7 @@ test('per-port filter rules are installed only for pods whose policies can deny 
   assert.ok(ingress.has(parseIp('fe80::3')), 'its link-local address is isolated like the others');
 });
 
-test("a new pod's bridge port is unblocked once the policy ruleset includes the pod", () => {
+test("a new pod's traffic is unblocked once the network policy rules include the pod", () => {
   const cluster = new ClusterState();
   const compiler = new PolicyCompiler(cluster, NODE, { allowMulticast: false });
   addPod(cluster, 'known', '');

@@ -81,7 +81,7 @@ test('random IPv6 policies allow exactly the traffic that the specification allo
   );
 });
 
-test('explanations of random policies give the same verdict as the specification', () => {
+test('for random network policies, the explained verdict agrees with the specification', () => {
   fc.assert(
     fc.property(arbitraryClusterModel(IPV4), fc.nat(), (world, pick) => {
       const attempts = attemptsOf(world, OUTSIDE[4]).filter(({ from, to }) => from !== to);

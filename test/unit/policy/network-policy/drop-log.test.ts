@@ -75,7 +75,7 @@ test('logs a dropped packet in the Weave Net 2 format, with pod and policy names
   ]);
 });
 
-test('logs a repeatedly dropped flow once every ten seconds, with the number of suppressed lines', () => {
+test('the drop log records a repeatedly dropped flow once every ten seconds, with a count of suppressed lines', () => {
   const { lines, log } = rig();
   for (let ms = 0; ms <= 10_000; ms += 1000) log.handlePacket(SYN, 'p', ms);
   assert.equal(lines.length, 2);

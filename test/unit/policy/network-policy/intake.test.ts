@@ -56,7 +56,7 @@ test('pod fields that network policies do not need are discarded when pods are l
   assert.equal(intake.problems().length, 1, 'what is malformed is still named');
 });
 
-test("the secondary network enforces policies with the policy-for annotation on pods' secondary addresses", () => {
+test("network policies with the policy-for annotation are enforced on the pods' secondary network addresses", () => {
   const cluster = new ClusterState();
   const deps = {
     cluster,

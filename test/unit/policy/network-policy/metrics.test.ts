@@ -64,7 +64,7 @@ test('the network policy metrics include all those that Weave Net 2 exported', a
   }
 });
 
-test('the policy status shows what is enforced and lists objects with problems', () => {
+test('the network policy status shows which policies are enforced and lists the objects that have problems', () => {
   const page = formatNetworkPolicyReport(REPORT);
   assert.match(page, /Status: enforcing\n/);
   assert.match(page, /4 policies, 3 namespaces, 5 pods \(2 on this node\)/);

@@ -10,7 +10,7 @@ const TCP = `${MACS}0800450003da00004000400600000a0000010a0000029c400050`;
 /** Headers of an ICMPv6 frame with a 946-byte payload. */
 const ICMP6 = `${MACS}86dd6000000003b23a40fd${'00'.repeat(14)}01fd${'00'.repeat(14)}0280000000`;
 
-test('aggregates sampled frames into flow rates, sorted with the largest first', () => {
+test('the flow table aggregates sampled frames into per-flow rates and lists the largest flows first', () => {
   const table = new FlowTable(0);
   table.addSample(fromHex(TCP), 2);
   for (let i = 0; i < 10; i++) table.addSample(fromHex(ICMP6), 1);

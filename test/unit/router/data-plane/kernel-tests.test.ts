@@ -9,7 +9,7 @@ import { KernelSelfTestCache } from '../../../../router/data-plane/kernel-tests.
 import { StateStore } from '../../../../router/state/state-store.js';
 import { newHealth } from '../../../support/env.js';
 
-test('a passed kernel self-test is cached only for the current boot and router version', async () => {
+test('a successful kernel self-test is cached until the host reboots or the router version changes', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'kernel-tests-'));
   // The store saves in the background, possibly after the test has ended.
   process.once('exit', () => rmSync(directory, { recursive: true }));

@@ -42,7 +42,7 @@ async function request(prefix: readonly string[], host: string, port: number, me
 }
 
 for (const host of ['127.0.0.1', '::1']) {
-  test(`only root can make API changes over ${host}, while other users can read`, async (t) => {
+  test(`over ${host}, any user can read from the HTTP API but only root can make changes`, async (t) => {
     if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
     const { control, counters, port } = await listen(t, host, lookUpClientUid);
     assert.match(await request(NOBODY, host, port, 'GET'), /^200 /);

@@ -81,7 +81,7 @@ test("the HTTP API's responses match those captured from Weave Net 2", async () 
   }
 });
 
-test('Docker API requests to the router get a 404 that points to weave env', async () => {
+test('a Docker API request sent to the router gets a 404 response that suggests weave env', async () => {
   const { send } = control();
   // `docker build` uses /session and /grpc, and the Python client uses /version.
   for (const url of ['/v1.41/containers/json', '/_ping', '/version', '/session', '/grpc']) {
@@ -189,7 +189,7 @@ test('an invalid request gets a 400 response that names the field', async () => 
   assert.deepEqual(counters.rejections(), { 'bad-request': 11, 'too-large': 1 });
 });
 
-test("the HTTP endpoints for expose and hide change the host's addresses or return 500 on an internal error", async () => {
+test("the expose and hide HTTP endpoints update the host's addresses, and return 500 on an internal error", async () => {
   const { fake, counters, send } = control();
   await send({ method: 'POST', url: '/expose/10.2.1.1/24?skipNAT=1' });
   const { body } = await send({ method: 'GET', url: '/exposures' });

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { readLocalFile } from '../../../../router/options/local-files.js';
 
-test('treats a dangling symlink to the password file as an error, not as a missing file', (t) => {
+test('a password file that is a dangling symlink causes an error instead of being treated as absent', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-files-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const link = join(folder, 'password');

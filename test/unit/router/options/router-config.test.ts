@@ -152,7 +152,7 @@ test('parses and validates the DNS options', () => {
   }
 });
 
-test('the number of data plane lanes is reduced if their ports would collide with DNS or exceed 65535', () => {
+test('the number of data plane threads is reduced if their ports would collide with the DNS port or exceed 65535', () => {
   const most = (...argv: string[]): number => loaded(argv).config.maxLanes;
   assert.deepEqual([most(), most('--dns-listen-address=:6805'), most('--port=65513')], [3, 1, 2]);
   assert.equal(loaded([], { files: { [YAML]: 'lanes: 0\n' } }).config.lanes, 0);
@@ -261,7 +261,7 @@ test('rejects invalid option values and conflicting options', () => {
   );
 });
 
-test('--min-protocol-version=3 is rejected without a password and causes a warning with a weak one', () => {
+test('--min-protocol-version=3 requires a password and causes a warning if the password is weak', () => {
   assert.match(refused(['--min-protocol-version=3']), /^--min-protocol-version: .*password/);
   const strong = 'gJ8mTq2ZrXw5VhLs9KdPcYb4';
   const { config, warnings } = loaded(['--min-protocol-version=3'], {

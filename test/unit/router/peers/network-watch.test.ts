@@ -8,7 +8,7 @@ import { HostNetworkChangeWatcher } from '../../../../router/peers/network-watch
 /** Number of polls needed to get past the hold-down period after a change. */
 const ROUNDS = 3;
 
-test('the network watcher survives EMFILE and reports the address changes that it missed', () => {
+test('the network change monitor recovers from EMFILE and reports the address changes that it missed', () => {
   const kernel = { addresses: ['192.0.2.1', '192.0.2.2'], hasNews: false, isFull: false };
   const check = (): void => {
     if (kernel.isFull) throw new Error('EMFILE');

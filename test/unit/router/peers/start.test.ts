@@ -16,7 +16,7 @@ const all: PeerNameInput = {
   systemIds: ids,
 };
 
-test('takes the peer name from the option, the stored state, the bridge MAC or the machine ID, in that order', () => {
+test('the peer name is taken from --name, the saved state, the bridge MAC or the machine ID, in that order', () => {
   const random = seededRandom(1);
   const choose = (input: Partial<PeerNameInput>) => choosePeerName({ ...all, ...input }, random);
   assert.deepEqual(choose({}), { name: parsePeerName('::1'), source: 'option' });
@@ -48,7 +48,7 @@ test('a host with no stable identity gets a random, locally administered unicast
   }
 });
 
-test('a resumed router dials its saved peers unless different peers are given', () => {
+test('a restarted router dials its saved peers unless different peers are given', () => {
   const stored = { given: ['a'], targets: ['a', 'b'] };
   assert.deepEqual(chooseInitialPeers({ given: ['a'], resume: false, stored }), ['a', 'b']);
   assert.deepEqual(chooseInitialPeers({ given: ['c'], resume: false, stored }), ['c']);

@@ -47,7 +47,7 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
   return { machine, watch, poll };
 }
 
-test('a VM clone is detected only once when both the kernel log and a clock jump indicate it', () => {
+test('a VM cloning event is reported only once, even if both the kernel log and a clock jump indicate it', () => {
   const { machine, watch, poll } = watched({ log: true, hardware: true });
   machine.texts.push('eth0: link is up', NOTICE, 'eth0: link is down');
   assert.equal(poll(), 1);
@@ -62,7 +62,7 @@ test('a VM clone is detected only once when both the kernel log and a clock jump
   watch.stop();
 });
 
-test('detects a VM clone from a hardware clock jump when the hypervisor gives no notice', () => {
+test('VM cloning is detected from a hardware clock jump if the hypervisor does not signal it', () => {
   const { watch, poll } = watched({ log: true, hardware: true });
   for (let i = 0; i < 3; i++) {
     assert.equal(poll({ hardware: HOUR }), 1);
@@ -74,7 +74,7 @@ test('detects a VM clone from a hardware clock jump when the hypervisor gives no
   watch.stop();
 });
 
-test('a large system clock jump is treated as a VM clone when no other signal is available', () => {
+test('a large system clock jump is treated as a sign of VM cloning if no other signal is available', () => {
   const { watch, poll } = watched({ log: false, hardware: false });
   for (let i = 0; i < 100; i++) assert.equal(poll({ wall: i % 2 === 0 ? 900 : -400 }), 0);
   assert.equal(poll({ wall: -HOUR }), 0);
@@ -83,7 +83,7 @@ test('a large system clock jump is treated as a VM clone when no other signal is
   watch.stop();
 });
 
-test('still detects a VM clone after the system clock has been stepped', () => {
+test('VM cloning is still detected after the system clock has been stepped', () => {
   const { machine, watch, poll } = watched({ log: true, hardware: true });
   assert.equal(poll({ wall: 20_000 }), 1, 'a time server, after the start');
   machine.texts.push(NOTICE);
@@ -95,7 +95,7 @@ test('still detects a VM clone after the system clock has been stepped', () => {
   silent.watch.stop();
 });
 
-test('does not treat repeated clock adjustments as VM clones', () => {
+test('repeated clock adjustments are not mistaken for VM cloning', () => {
   const { watch, poll } = watched({ log: false, hardware: true });
   assert.equal(poll({ hardware: -HOUR }), 0);
   assert.equal(poll({ hardware: HOUR / 2 }), 1);

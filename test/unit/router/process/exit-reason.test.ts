@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { StateFileName } from '../../../../api/host-resources.js';
 import { ExitReasonRecorder } from '../../../../router/process/exit-reason.js';
 
-test('does not throw if the last exit reason cannot be written to disk', (t) => {
+test('the router does not crash if it cannot write its exit reason to disk', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'fault-'));
   t.after(() => rmSync(folder, { recursive: true }));
   // A directory at this path cannot be written or unlinked, even by root.

@@ -18,7 +18,7 @@ const STARTED: LoadedConfig = {
   args: [],
 };
 
-test('a reload starts a replacement process for settings that cannot be changed in place', async () => {
+test('a configuration reload starts a new router process if a changed setting cannot be applied at run time', async () => {
   let next = STARTED;
   const tracker = newHealth();
   let replaced = 0;

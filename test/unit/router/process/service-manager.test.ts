@@ -4,7 +4,7 @@ import { mock, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import { ServiceManager } from '../../../../router/process/service-manager.js';
 
-test('sends nothing without a systemd notify socket, and only warns if the socket does not exist', () => {
+test('systemd notifications are skipped if no socket is configured, and a missing socket causes only a warning', () => {
   const warnings: string[] = [];
   const log = { ...silentLogger, warn: (text: string) => warnings.push(text) };
   const none = new ServiceManager(
@@ -22,7 +22,7 @@ test('sends nothing without a systemd notify socket, and only warns if the socke
   assert.equal(warnings.length, 1);
 });
 
-test('pings the systemd watchdog twice per period until the data plane hangs', (t) => {
+test('the router pings the systemd watchdog twice per watchdog interval, and stops if the data plane hangs', (t) => {
   mock.timers.enable({ apis: ['setInterval'] });
   t.after(() => mock.timers.reset());
   let failures = 0;

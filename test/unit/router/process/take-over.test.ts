@@ -98,7 +98,7 @@ for (const [name, answers, isReplaced] of [
   ['one peer refuses', { '192.0.2.1:7783': 'accepted', '192.0.2.2:6783': 'refused' }, false],
   ['no peer responds', {}, false],
 ] as const) {
-  test(`a new router takes over only if it can connect to the existing peers (${name})`, async (t) => {
+  test(`a new router process replaces the running one only if it can connect to the existing peers (${name})`, async (t) => {
     const where = tempLocation(t);
     const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
     let nowMs = 0;
@@ -123,7 +123,7 @@ for (const [name, answers, isReplaced] of [
   });
 }
 
-test('aborts a takeover if none of the newly configured peers responds', async (t) => {
+test('a router handover is aborted if none of the newly configured peers responds', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
   const dialled: string[] = [];
@@ -146,7 +146,7 @@ test('aborts a takeover if none of the newly configured peers responds', async (
   assert.deepEqual(calls, []);
 });
 
-test('refuses to take over from a router that uses a different state directory', async (t) => {
+test('a new router refuses to replace a running router that uses a different state directory', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 202);
   const next = new RouterHandover(
@@ -157,7 +157,7 @@ test('refuses to take over from a router that uses a different state directory',
   next.release();
 });
 
-test('a takeover proceeds even if peers cannot be dialled when the running router has only inbound connections', async (t) => {
+test('a router handover does not require dialling peers if the running router has only inbound connections', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
   const next = new RouterHandover({ ...where, takeOver: true }, deps);
@@ -167,7 +167,7 @@ test('a takeover proceeds even if peers cannot be dialled when the running route
   next.release();
 });
 
-test("does not request a handover if the new router's dry run fails", async (t) => {
+test('a new router does not request a handover if its dry run fails', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
   const next = new RouterHandover(
@@ -182,7 +182,7 @@ test("does not request a handover if the new router's dry run fails", async (t) 
   assert.deepEqual(calls, []);
 });
 
-test('aborts a takeover if the running router does not support handover', async (t) => {
+test('a new router gives up replacing a running router that does not support handover', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 404);
   const next = new RouterHandover({ ...where, takeOver: true }, deps);
@@ -190,7 +190,7 @@ test('aborts a takeover if the running router does not support handover', async 
   await assert.rejects(next.finish(), { code: 'hand-over-refused' });
 });
 
-test('names the path in the error if the state directory cannot be created', async (t) => {
+test('the error for a state directory that cannot be created includes its path', async (t) => {
   const { socketPath } = tempLocation(t);
   const options = { dbPrefix: '/dev/null/db', socketPath, port: 6783, takeOver: false };
   const next = new RouterHandover(options, deps);

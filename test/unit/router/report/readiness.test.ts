@@ -82,7 +82,7 @@ test('the router is not ready if addresses conflict or its API socket was delete
   assert.deepEqual(subject.checkLocal(), { ok: true, text: 'ok' }, 'who is at fault is unknown');
 });
 
-test('a router with no reachable peers is ready if a probe frame passes through the data plane', async () => {
+test('a router with no reachable peers is ready if its data plane can forward a test frame', async () => {
   assert.equal(await isReady({}), true);
   assert.equal(await isReady({ comesThrough: false }), false);
   assert.equal(await isReady({ states: ['failed', 'retrying'] }), true);

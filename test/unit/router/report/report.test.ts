@@ -30,7 +30,7 @@ const line = (changed: Partial<ConnectionStatus>, encryption = true): string | u
   );
 };
 
-test('formats a status line for every connection state', () => {
+test('the status output has a line format for every connection state', () => {
   const dead = {
     peer: null,
     overlay: null,
@@ -95,7 +95,7 @@ test('the connection status lists direct connections first, then relayed peers w
   assert.equal(rows.length, 22);
 });
 
-test('includes RTT and packet loss in the report, the status and the metrics', async () => {
+test('RTT and packet loss appear in weave report, weave status and the metrics', async () => {
   const link = {
     peer: HOST2_PEER,
     roundTripMs: 0.3141,
@@ -124,7 +124,7 @@ test('includes RTT and packet loss in the report, the status and the metrics', a
   }
 });
 
-test('the report has the same keys as Weave Net 2, in the same order', () => {
+test('the JSON report has the same keys as in Weave Net 2, in the same order', () => {
   const vectors = loadVectors<{ cases: { report: string }[] }>('status-pages.json');
   const original = JSON.parse(vectors.cases[4]?.report ?? '') as RouterStatusReport;
   const ours = JSON.parse(
@@ -145,7 +145,7 @@ test('the report has the same keys as Weave Net 2, in the same order', () => {
   }
 });
 
-test('the JSON report encodes 64-bit integers exactly and empty lists other than TrustedSubnets as null', () => {
+test('the JSON report keeps 64-bit integers exact and encodes empty lists as null, except for TrustedSubnets', () => {
   const text = stringifyReportJson(
     buildReport(sampleReportInput({ mesh: mesh({ targets: [] }) })),
     4,
@@ -210,7 +210,7 @@ test('the router metrics include all those that Weave Net 2 exported', async () 
   assert.ok(!/weave_(flows|ips|max_ips|ipam|dns)/.test(text));
 });
 
-test('builds the report even if the data plane does not respond', async () => {
+test('the router builds its status report even if the data plane does not respond', async () => {
   const report = buildReport(sampleReportInput({ dataPlane: null }));
   assert.equal(report.WeaveNet?.DataPlane, null);
   assert.deepEqual(report.Router.MACs, []);
@@ -223,7 +223,7 @@ test('builds the report even if the data plane does not respond', async () => {
   assert.equal(buildReport(sampleReportInput({ dataPlane: stray })).Router.MACs?.[0]?.NickName, '');
 });
 
-test('escapes control characters in peer nicknames in the status and the report', () => {
+test('control characters in peer nicknames are escaped in weave status and weave report', () => {
   const evil = 'h\x1b[2J\x9b1m\n82:00:00:00:00:09(admin)\u202e';
   const status = mesh({
     nickname: evil,
@@ -255,7 +255,7 @@ test('escapes control characters in peer nicknames in the status and the report'
   assert.equal((pages[2] as string).split('\n').length, 3, 'a peer, its connection, and the end');
 });
 
-test('reports process CPU time, memory and start time', () => {
+test('the router reports its CPU time, memory usage and start time', () => {
   const { eventLoopDelay, cpuSeconds, ...others } = startProcessStatsMonitor()();
   assert.deepEqual(eventLoopDelay, { median: 0, p99: 0, max: 0 });
   const { user } = process.cpuUsage();

@@ -77,7 +77,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
   await host.noteBridgeAddresses([]);
 }
 
-test('refuses to start and changes nothing if any state file has a newer schema', async (t) => {
+test('the router refuses to start, and changes nothing, if a state file has a newer schema version', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-newer-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const dbPrefix = join(folder, 'weave');

@@ -67,7 +67,7 @@ test('the OpenSSL library bundled with Node can be called directly through FFI',
   assert.notEqual(loadAead().library, 'node:crypto');
 });
 
-test('sealing and opening a batch gives the same result as processing each datagram separately', () => {
+test('encrypting and decrypting a batch gives the same result as processing each datagram separately', () => {
   const STRIDE = 150;
   for (const { makeSealer, makeOpener, library } of available) {
     for (const [count, lastBytes] of [
@@ -145,7 +145,7 @@ test('interleaving batches with different keys does not mix up cipher state', ()
   );
 });
 
-test('sealed datagrams of all sizes match the reference cipher, with counters starting at 0', () => {
+test('encrypted datagrams of all sizes match the reference cipher, with counters starting at 0', () => {
   const sizes = fc.array(
     fc.oneof(fc.nat(100), fc.nat(2000), fc.nat(MAX_PLAINTEXT), fc.constantFrom(0, MAX_PLAINTEXT)),
     { minLength: 1, maxLength: 6 },
@@ -177,7 +177,7 @@ test('sealed datagrams of all sizes match the reference cipher, with counters st
   );
 });
 
-test('AEAD implementations open datagrams sealed by each other, even if reordered or repeated', () => {
+test('each AEAD implementation decrypts the datagrams of the others, even if they are reordered or repeated', () => {
   for (const from of available) {
     const sealer = from.makeSealer(KEY, SALT, CONTEXT);
     const sealed = Array.from({ length: 5 }, (_, i) => {
@@ -197,7 +197,7 @@ test('AEAD implementations open datagrams sealed by each other, even if reordere
   }
 });
 
-test('a datagram fails to open if it is modified or truncated, or if the key, salt or context differs', () => {
+test('decryption fails if a datagram is modified or truncated, or if the key, salt or context differs', () => {
   for (const { makeOpener, library } of available) {
     const sealed = new Uint8Array(24 + 50);
     otherOf(library).makeSealer(KEY, SALT, CONTEXT).seal(sealed, 0, 50);

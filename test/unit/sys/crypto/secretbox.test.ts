@@ -45,7 +45,7 @@ test('every secretbox library produces the reference ciphertext and can decrypt 
   );
 });
 
-test('a secretbox fails to open if it is modified or truncated, or if the key is wrong', async () => {
+test('secretbox decryption fails if the message is modified or truncated, or if the key is wrong', async () => {
   const nonce = new Uint8Array(24).fill(1);
   const key = new Uint8Array(32).fill(2);
   const sealed = secretboxSeal(new Uint8Array(100).fill(3), nonce, key);

@@ -33,7 +33,7 @@ test('an interrupted netlink dump is retried until it is consistent', () => {
   assert.equal(readings.length, 1);
 });
 
-test('a netlink dump that keeps being interrupted returns its last result after a limited number of retries', () => {
+test('a netlink dump that is repeatedly interrupted is retried a limited number of times and returns the last result', () => {
   let readings = 0;
   const last = readConsistentDump(() => [
     message(RTM_NEWLINK, `${++readings}`, NLM_F_DUMP_INTR),

@@ -16,7 +16,7 @@ import { addNetns, addVethPair, sysctl } from '../netns-lab.js';
 const ETH_P_ARP_BE = 0x0608;
 const WAIT_MS = 500;
 
-test('asking the kernel to announce an interface sends a gratuitous ARP for its address', (t) => {
+test("the kernel sends a gratuitous ARP for an interface's address when asked to through netlink", (t) => {
   if (!requireNetns(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
   addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', null);

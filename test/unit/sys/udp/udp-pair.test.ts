@@ -141,7 +141,7 @@ for (const grouping of [true, false]) {
 }
 
 for (const family of FAMILIES) {
-  test(`datagrams from all senders arrive on the first of two sockets that share a port (IPv${family})`, async (t) => {
+  test(`when two UDP sockets share a port, the first socket receives all datagrams (IPv${family})`, async (t) => {
     if (!requireIpv6(t, family)) return;
     const pair = open(family);
     t.after(() => pair.close());
@@ -346,7 +346,7 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
   );
 });
 
-test('UDP GSO is disabled for one minute for a destination where it keeps failing, but not for others', (t) => {
+test('if UDP GSO keeps failing for one destination, it is disabled for that destination for one minute', (t) => {
   const SO_NO_CHECK = 11;
   const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
   t.after(() => [a, b].map((pair) => pair.close()));

@@ -64,7 +64,7 @@ function rig() {
   return { state, clock, probes, warnings, late };
 }
 
-test('an address is considered free if its ARP probe is unanswered, and further candidates are probed in parallel', async () => {
+test('an address is considered free if its ARP probe gets no reply, and the next candidates are probed in parallel', async () => {
   const { state, clock, probes } = rig();
   const third = nextIp(FIRST, 2);
   state.used.add(third);
@@ -81,7 +81,7 @@ test('an address is considered free if its ARP probe is unanswered, and further 
   assert.equal(await probes.findOwner(third), null);
 });
 
-test('a burst of allocations sends ARP probes for each address once and for only a few spare addresses', async () => {
+test('a burst of IP allocations probes each address once with ARP, and probes a limited number of extra addresses', async () => {
   const { state, probes } = rig();
   for (let count = 0; count < 200; count++) {
     const address = nextIp(FIRST, count);

@@ -72,7 +72,7 @@ test('addresses that a pod assigned to itself are not reserved in IPAM at startu
   assert.deepEqual(await claimed(host([greedy], pods), new Map()), ['cni-1 10.32.0.7/12']);
 });
 
-test("an address allocated through Docker's IPAM driver is not reassigned to the container ID when state is rebuilt", async () => {
+test("rebuilding IPAM state does not move an address allocated by Docker's IPAM driver to the container ID", async () => {
   const found = host([['c1', 'vethwepg1', ['10.32.0.7/12']]]);
   const { claims } = await findExistingAllocations(
     found,
@@ -94,7 +94,7 @@ test("an address allocated through Docker's IPAM driver is not reassigned to the
   );
 });
 
-test('IPAM reserves only a limited number of addresses that a non-pod workload assigned to itself', async () => {
+test('IPAM reserves only a limited number of the addresses that a non-Kubernetes workload assigns to itself', async () => {
   const many = Array.from({ length: 5000 }, (_, i) => `10.33.${i >> 8}.${i & 255}/12`);
   const filed = filedAs({ '10.32.0.9': 'c1' });
   const found = await claimed(host([['c1', 'vethwepl1', [...many, '10.32.0.9/12']]]), filed);

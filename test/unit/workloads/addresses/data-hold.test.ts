@@ -13,7 +13,7 @@ import type { WorkloadRenumberer } from '../../../../workloads/addresses/renumbe
 import { testEnv } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
-test('workload traffic stays blocked until renumbering finishes, even if a second check finds no conflicts', async () => {
+test('workload traffic stays blocked until conflicting addresses have been replaced, even if a later check finds no conflicts', async () => {
   const subnet = parseIpv4Cidr('10.32.0.0/12');
   const mesh = {
     dataHold: () => null,

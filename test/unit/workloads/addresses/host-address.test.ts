@@ -27,7 +27,7 @@ test('a new host gets an overlay address unless legacy peers are present or the 
   assert.equal(kind({ hosts: 17 }, '10.32.0.0/12', '10.32.0.0/24'), 'rest');
 });
 
-test('no overlay address is assigned automatically to a host that has saved weave expose or weave hide settings', () => {
+test('a host gets no automatic overlay address if it has saved settings from weave expose or weave hide', () => {
   const exposure = { cidr: '10.32.0.1/12', masquerade: false, automatic: true };
   // `weave hide` leaves an empty list.
   for (const stored of [[], [exposure]]) {

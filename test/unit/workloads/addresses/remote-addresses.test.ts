@@ -14,7 +14,7 @@ const IPV6 = `${HEAD}   0: 0000000000000000FFFF0000010200C0:0016 000000000000000
    1: B80D0120000000000000000001000000:0016 B80D0120000000000000000002000000:C3D4 01 0
 `;
 
-test('the host lists the IPv4 addresses of its nameservers and of the remote ends of its TCP connections', () => {
+test("the router can list the IPv4 addresses of the host's nameservers and TCP peers", () => {
   const found = listActiveRemoteAddresses(
     [IPV4, IPV6],
     ['nameserver 10.33.0.10\nnameserver fd00::1\n', ''],

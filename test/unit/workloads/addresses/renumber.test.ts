@@ -91,7 +91,7 @@ async function replace(given: Case) {
   return { done, said: renumbering.recent.map(formatRenumberedWorkload) };
 }
 
-test('renumbering attaches the new address and moves DNS names before detaching the old address', async () => {
+test('renumbering a workload adds the new address and updates its DNS names before removing the old address', async () => {
   const { done, said } = await replace({ ident: 'blue', attachment: {} });
   assert.deepEqual(done, [
     'free blue 10.32.0.5',
@@ -102,7 +102,7 @@ test('renumbering attaches the new address and moves DNS names before detaching 
   assert.deepEqual(said, ['blue: 10.32.0.5 -> 10.40.0.3']);
 });
 
-test('a container is renumbered either with its original attach options or through its container engine', async () => {
+test("a container's address is replaced either with its original attach options or through its container engine", async () => {
   const attached = await replace({ ident: CONTAINER, attachment: {} });
   assert.equal(attached.done[1], 'attach blue net:10.32.0.0/12 nameless');
   assert.deepEqual(attached.said, ['web: 10.32.0.5 -> 10.40.0.3']);
@@ -137,7 +137,7 @@ test('a conflicting address is detached and reported even if no replacement addr
   assert.deepEqual(await replace({ ident: 'elsewhere' }), { done: [], said: [] });
 });
 
-test('when no address is free, renumbering waits 30 seconds for the first workload but not for the rest', async (t) => {
+test('if no address is free, renumbering waits 30 s for the first workload and only 1 s for each of the others', async (t) => {
   const limits: number[] = [];
   t.mock.method(AbortSignal, 'timeout', (limitMs: number) => {
     limits.push(limitMs);

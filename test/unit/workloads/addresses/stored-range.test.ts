@@ -9,7 +9,7 @@ import { deriveDefaultIpv6Range } from '../../../../core/ipv6-mapping.js';
 import type { IpamConfig } from '../../../../workloads/addresses/options.js';
 import { resolveEffectiveIpamConfig } from '../../../../workloads/addresses/stored-range.js';
 
-test('a change to ipalloc-range does not take effect while the current IPv4 and IPv6 ranges are in use', () => {
+test('a new ipalloc-range setting is not applied while the current IPv4 and IPv6 ranges are in use', () => {
   const universe = parseCidr('10.50.0.0/16');
   const given = { universe, defaultSubnet: universe, ipv6Range: deriveDefaultIpv6Range(universe) };
   const kept = { universe: '10.36.0.0/16', defaultSubnet: '10.36.0.0/16', isUsed: true };

@@ -108,7 +108,7 @@ test('when two hosts with the same DNS name connect, one of them is renamed', ()
   assert.deepEqual(names, ['debian.weave.local.', 'debian-0002.weave.local.']);
 });
 
-test("a host's DNS name tracks its address and gets a suffix if a workload registers the same name", () => {
+test("a host's DNS name follows its address changes, and gets a suffix if a workload registers the same name", () => {
   const host = new Mesh().host(1, 'web');
   host.check();
   host.addresses = ['10.32.0.7'];

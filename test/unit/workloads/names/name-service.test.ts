@@ -7,7 +7,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { NameService, type NameServiceDeps } from '../../../../workloads/names/name-service.js';
 import { testEnv } from '../../../support/env.js';
 
-test('registering DNS names for a new workload does not list all attached workloads', async () => {
+test("registering a new workload's DNS names does not require listing all attached workloads", async () => {
   let lists = 0;
   const host = {
     attachments: async () => {

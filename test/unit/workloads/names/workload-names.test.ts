@@ -85,7 +85,7 @@ test('an attached container gets a DNS name only while it is running', async () 
   assert.equal(await workloads.nameOf(ID), null);
 });
 
-test('addresses attached without DNS get no automatic name', async () => {
+test('an address attached with DNS disabled gets no automatic DNS name', async () => {
   const { engine, workloads, live, names, state } = rig();
   engine.set(ID, container());
   // The engine's container list may be processed before the attach request completes.

@@ -61,7 +61,7 @@ test('a workload interface is recognised by its bridge or by its port name', () 
   assert.equal(find(portWith(), { ...inner, kind: 'dummy', peerIndex: null }), null);
 });
 
-test("a pod's interface is matched only by its own attachment ID, while other workloads match by any identifier", () => {
+test("a pod's interface is found only by its CNI attachment ID, while other interfaces are found by any workload identifier", () => {
   const pod = 'cni:net:c1:ethwe';
   const find = (port: Partial<LinkState>, alias: string) =>
     connector(inner, portWith({ master: 'weave', ...port })).find(WORKLOAD, 'ethwe', alias) !==

@@ -75,7 +75,7 @@ function rig(t: TestContext) {
   return { engine, watch, seen };
 }
 
-test('container state follows engine events and is resynchronised after an engine restart', async (t) => {
+test('container state is updated from container engine events and resynchronised after the engine restarts', async (t) => {
   const { engine, watch, seen } = rig(t);
   const states = () => [A, B, C].map((id) => watch.stateOf(id));
   assert.deepEqual(states(), [null, null, null], 'no engine, no answer');

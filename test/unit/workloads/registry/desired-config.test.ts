@@ -24,7 +24,7 @@ function gateways(own: string, exposed: string, forwardsIpv6: boolean): string {
   return [...routes.map(({ gateway }) => gateway), resolver?.address].join(' ');
 }
 
-test('the gateway and nameserver of a workload are the first host addresses in its subnet', () => {
+test("a workload uses the host's first address in the workload's subnet as its gateway and nameserver", () => {
   const both = '10.2.1.5/24 fd00::a02:105/120';
   const host = '10.9.0.1/16 10.2.1.1/24 fd00::a02:101/120 10.2.1.2/24';
   assert.equal(gateways(both, host, true), '10.2.1.1 fd00::a02:101 10.2.1.1');
@@ -34,7 +34,7 @@ test('the gateway and nameserver of a workload are the first host addresses in i
   assert.equal(gateways(both, '', true), '  ');
 });
 
-test('derived IPv6 addresses follow a change of range, and unrelated IPv6 addresses are kept', () => {
+test('when the address range changes, derived IPv6 addresses are updated and other IPv6 addresses are kept', () => {
   const present = cidrs('10.2.1.5/24 fd00::a02:105/120 10.2.1.7/24 fd00::5/64 fd77::a02:107/120');
   const derivedAddressesFor = (range: string | null) => {
     const ipv6Mapping = new Ipv6Mapping(range === null ? null : parseCidr(range));

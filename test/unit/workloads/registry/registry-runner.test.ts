@@ -30,7 +30,7 @@ function rig(first: readonly string[] | null) {
   };
 }
 
-test('subscribers are notified of a bridge port change once, with a retry if their handler fails', async () => {
+test('subscribers are notified once of a bridge port change, and again only if their handler fails', async () => {
   const { state, workloads } = rig(['a']);
   const calls: string[] = [];
   let fails = true;
@@ -90,7 +90,7 @@ test('a workload whose bridge port disappears loses its DNS names, pending reque
   assert.deepEqual(calls.slice(2), ['addresses of blue']);
 });
 
-test('a caller that restarts a container can wait for it to be reattached', async () => {
+test('code that restarts a container can wait until the container is reattached', async () => {
   const { workloads, health } = rig([]);
   const calls: string[] = [];
   workloads.addSpec(ID, { ...EMPTY_ATTACH_SPEC, cidrs: ['10.36.0.1/16'] });

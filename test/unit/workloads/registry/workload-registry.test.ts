@@ -63,7 +63,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
   return { registry, ports, namespaces, state, done, pass, happens };
 }
 
-test('a workload without a bridge port is considered gone after two checks fail to find it running', () => {
+test('a workload without a bridge port is treated as gone after two checks find that it is not running', () => {
   const { registry, namespaces, state, pass } = rig();
   namespaces.add('blue');
   for (const id of ['blue', 'gone', ID]) registry.expect(id);
@@ -75,7 +75,7 @@ test('a workload without a bridge port is considered gone after two checks fail 
   assert.deepEqual(pass(10 * SECOND), ['ended abab']);
 });
 
-test('a dead container stays attached only while its bridge port still exists, as in a shared namespace', () => {
+test('a stopped container counts as attached only while its bridge port exists, for example in a shared namespace', () => {
   const { registry, ports, state, pass, happens } = rig();
   registry.expect(ID, 'p1');
   ports.add('p1');
@@ -103,7 +103,7 @@ test('reusing a bridge port name does not restore the workload that previously h
   assert.deepEqual([...registry.ports()], [['p1', 'blue']]);
 });
 
-test('a running container that lost an interface is not considered gone while its engine restarts', () => {
+test('a running container that lost an interface is not treated as gone while its container engine restarts', () => {
   const { registry, state, pass } = rig();
   registry.expect(ID, 'p1');
   state.container = 'running';
@@ -114,7 +114,7 @@ test('a running container that lost an interface is not considered gone while it
   assert.deepEqual(pass(10 * SECOND), ['ended abab']);
 });
 
-test('a container that no engine knows is forgotten once its bridge port or last address is removed', () => {
+test('a container that is unknown to every container engine is forgotten once its bridge port or last address is removed', () => {
   const { registry, ports, pass } = rig();
   for (const end of [() => ports.clear(), () => registry.detach(ID, ['10.36.0.1/16'], true)]) {
     ports.add('p1');
@@ -186,7 +186,7 @@ test('the /etc/hosts entries of a container are remembered until its last addres
   assert.equal(registry.getSpec(ID)?.hosts, null);
 });
 
-test('an address added while a container is being reattached is kept for the next reattach', () => {
+test('an address added while a container is being reattached is also restored the next time it is reattached', () => {
   const { registry, happens } = rig();
   registry.addSpec(ID, attachSpec({ cidrs: ['net:10.36.0.0/16'] }));
   happens('started');
@@ -196,7 +196,7 @@ test('an address added while a container is being reattached is kept for the nex
   assert.deepEqual(registry.getSpec(ID)?.nameless, ['10.2.1.1/24']);
 });
 
-test('a reattached container gets a new address if its automatically allocated one is now in use', () => {
+test('a reattached container gets a new address if its previous automatically allocated address has been reused', () => {
   const { registry, done, happens } = rig();
   const refusal = { code: 'address-in-use', text: 'taken' };
   const cidrs = ['net:10.37.0.0/16', '10.36.0.1/16'];

@@ -52,7 +52,7 @@ function deps(open: string[]): WorkloadTargetDeps {
   return { netns, engines };
 }
 
-test('an attach target is resolved as a path, namespace name, PID or container, in that order', async () => {
+test('the target of weave attach is tried as a path, a namespace name, a PID and a container, in that order', async () => {
   const expected: Record<string, string> = {
     '/some/path': '/some/path',
     c1: '/run/netns/c1',

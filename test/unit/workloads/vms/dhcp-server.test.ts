@@ -63,7 +63,7 @@ test('the host that holds the DHCP lease replies immediately, wherever the VM is
   }
 });
 
-test('a VM without a lease gets an address from its own host after a delay, unless it selects another DHCP server', () => {
+test('a VM without a lease gets an address from the host it runs on after a delay, unless it selects another DHCP server', () => {
   assert.deepEqual(ask({ wanted: A }), [`later: obtain ${A}`]);
   assert.deepEqual(ask({}, { isBeside: false }), []);
   assert.deepEqual(ask({}, {}, request({ wanted: A, server: OTHER })), []);
@@ -71,7 +71,7 @@ test('a VM without a lease gets an address from its own host after a delay, unle
   assert.deepEqual(ask(request({ wanted: A })), [`later: obtain ${A}`]);
 });
 
-test('a DHCP request for a wrong address gets a NAK only from the selected server or a local host holding the lease', () => {
+test("a DHCPREQUEST for the wrong address gets a NAK only from the selected server, or from the VM's own host if it holds the lease", () => {
   const after = request({ wanted: B });
   assert.deepEqual(ask(after, { held: [A] }), ['at once: answer none']);
   assert.deepEqual(ask(after, { held: [A], isBeside: false }), []);

@@ -46,7 +46,7 @@ class Fixture {
   }
 }
 
-test('the address of a VM stays reserved until the VM has been gone for 30 days', () => {
+test('the address of a VM stays reserved for 30 days after the VM was last seen', () => {
   const fixture = new Fixture();
   assert.deepEqual(fixture.look(0, ['tap1', '10.32.0.7'], ['tap1', '192.0.2.1']), ['hold']);
   assert.deepEqual(fixture.look(1000, ['tap1', '10.32.0.7']), []);

@@ -88,7 +88,7 @@ function flow(sizes: readonly number[], spec: Partial<IpFrameSpec> = {}): Uint8A
   });
 }
 
-test('coalesces consecutive segments of a flow into one frame, including a short final segment', () => {
+test('consecutive segments of a flow are coalesced into one frame, including a short final segment', () => {
   const specs = [{}, { ipv6: true }, { optionBytes: 0 }, { udp: true }, { udp: true, ipv6: true }];
   for (const spec of [...specs, { fragmentable: true }, { udp: true, fragmentable: true }]) {
     const inputs = flow([1000, 1000, 1000, 401], spec);
@@ -126,7 +126,7 @@ test('a segment with a bad checksum is passed through unchanged and not coalesce
   assert.deepEqual(join(badIp).writes, [1, 1]);
 });
 
-test('UDP datagrams are not coalesced if they are empty, have no checksum or are larger than the previous one', () => {
+test('a UDP datagram is not coalesced if it is empty, has no checksum or is larger than the preceding datagram', () => {
   const udp = { udp: true };
   assert.deepEqual(join(flow([700, 701, 701, 699, 699], udp)).writes, [1, 3, 1]);
   assert.deepEqual(join(flow([5, 0, 5, 5], udp)).writes, [1, 1, 2]);
@@ -159,7 +159,7 @@ test('UDP datagrams are not coalesced if they are empty, have no checksum or are
   assert.deepEqual(join([first, other, second]).writes, [1, 1, 1]);
 });
 
-test('coalesces packets without DF only if their IP IDs are consecutive', () => {
+test('packets without the DF flag are coalesced only if their IP IDs are consecutive', () => {
   for (const udp of [false, true]) {
     const inputs = flow([500, 500, 500, 500], { udp, fragmentable: true, id: 65533 });
     assert.deepEqual(join(inputs).writes, [4]);
@@ -176,7 +176,7 @@ test('coalesces packets without DF only if their IP IDs are consecutive', () => 
   }
 });
 
-test('does not coalesce segments with mismatched headers, padding or a sequence gap', () => {
+test('segments are not coalesced if they have mismatched headers, padding or a sequence gap', () => {
   const [a, b] = flow([300, 300]) as [Uint8Array, Uint8Array];
   const change = (at: number, value: number): Uint8Array => {
     const out = b.slice();
@@ -218,7 +218,7 @@ function withoutId(frame: Uint8Array): Uint8Array {
   return out;
 }
 
-test('coalescing preserves the content and order of any mix of flows and random bytes', () => {
+test('segment coalescing preserves packet content and order for any mix of flows and random input', () => {
   const chunk = fc.oneof(
     fc.uint8Array({ maxLength: 100 }).map((bytes) => [bytes]),
     fc

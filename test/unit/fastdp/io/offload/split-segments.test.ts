@@ -153,7 +153,7 @@ test('GSO segmentation stops when the per-segment callback returns false', () =>
   assert.deepEqual(split(withHeader(vnet, built.bytes), 2).frames.length, 2);
 });
 
-test('rejects a virtio-net header that does not match its frame, without throwing', () => {
+test('a virtio-net header that does not match its frame is rejected without an exception', () => {
   const built = buildIpFrame({ payload: new Uint8Array(500) });
   const good = { flags: 1, gsoType: 1, gsoSize: 100, start: built.transportAt, offset: 16 };
   const bad: Vnet[] = [

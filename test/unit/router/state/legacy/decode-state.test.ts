@@ -24,7 +24,7 @@ function read(file: Uint8Array): LegacyRouterState {
 const addressesByOwner = ({ owned }: LegacyRouterState): Record<string, string[]> =>
   Object.fromEntries(owned.map(({ ident, cidrs }) => [ident, cidrs.map(formatIpv4Cidr)]));
 
-test('reads the peer name, addresses, ring and targets from a Weave Net 2 database', () => {
+test('the peer name, addresses, IPAM ring and configured peers are read from a Weave Net 2 database', () => {
   const state = read(legacyDatabase('small'));
   assert.equal(formatPeerName(state.peer), '02:00:00:00:00:0a');
   assert.deepEqual(addressesByOwner(state), {

@@ -52,7 +52,7 @@ class Rig {
 }
 
 for (const suffix of ['data.db', '-netdata.db']) {
-  test(`imports the peer name, ring, addresses and targets from ${suffix} only once`, async (t) => {
+  test(`the peer name, IPAM ring, addresses and configured peers are imported from ${suffix} only once`, async (t) => {
     const rig = new Rig(t);
     const file = rig.prefix + suffix;
     writeFileSync(file, legacyDatabase('small'));
@@ -90,7 +90,7 @@ test('an interrupted Weave Net 2 database import is repeated at the next start',
   assert.equal(rig.addresses().load()?.owned.length, 65);
 });
 
-test('logs and skips imported data that belongs to another peer or address range', async (t) => {
+test('the Weave Net 2 import logs and skips data that belongs to another peer or address range', async (t) => {
   const otherName = new Rig(t);
   writeFileSync(`${otherName.prefix}data.db`, legacyDatabase('small'));
   await otherName.import(parsePeerName('02:00:00:00:00:0c'));
