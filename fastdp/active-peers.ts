@@ -8,9 +8,7 @@ import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay.js';
 
 export class ActivePeerTracker {
   readonly #onActive: (peer: PeerName) => void;
-  /**
-   * The time at which each peer was last reported as active. BOUNDED by the number of known peers.
-   */
+  /** The time at which each peer was last reported as active. */
   readonly #reportedMs = new Map<PeerName, number>();
   /**
    * The peer of the previous frame. It is cached to skip the map lookup, because consecutive frames

@@ -31,7 +31,7 @@ export class DataPlaneCounters {
   keyChanges = 0;
   /** Number of TCP SYN and SYN-ACK packets whose MSS was clamped. */
   mssClamped = 0;
-  /** Per-neighbour counters. BOUNDED by the number of peers in the topology. */
+  /** Traffic counters for each neighbour. An entry is removed when its peer leaves the network. */
   readonly #traffic = new Map<PeerName, PeerTrafficCounters>();
 
   /** Counts a drop and returns its reason. `DropReason.none` is not counted. */

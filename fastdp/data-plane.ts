@@ -118,8 +118,8 @@ const EMSGSIZE = 90;
  */
 const QUERIER_MAC_OFFSET = 2 ** 47;
 /**
- * Rate limit for "frame too big" notifications. This host sends such a notification to the source
- * peer when it cannot relay an end-to-end encrypted frame because of the link's MTU.
+ * Rate limit for "frame too big" notifications. When a relayed, end-to-end encrypted frame exceeds
+ * the MTU of the next hop, this host notifies the peer that sent the frame.
  */
 const TOO_BIG_REPORTS = { capacity: 16, refillMs: 100 };
 const KEY_EXHAUSTED_REASON =
@@ -151,36 +151,33 @@ export class DataPlane {
   /** The datagram being processed. The object is reused to avoid allocation. */
   readonly #datagram = new ReceivedDatagram();
   readonly #opened = new Uint8Array(MAX_BATCH_DATAGRAMS);
-  /** Links by connection ID. BOUNDED by the mesh's connection limit. */
+  /** The UDP link of each peer connection, keyed by connection ID. */
   readonly #links = new Map<number, Link>();
   /**
-   * Links whose state machines may have queued actions, which the next `flush` performs. BOUNDED by
-   * the number of links.
+   * Links whose state machines may have queued actions. The next `flush` performs those actions.
    */
   readonly #dirty = new Set<Link>();
   /**
-   * Events waiting to be returned by `pollEvent`. BOUNDED, because each link limits the rate at
-   * which it replies to probes.
+   * Events waiting to be returned by `pollEvent`. A remote peer cannot flood this queue, because
+   * replies to probes are rate-limited.
    */
   readonly #events: OverlayEvent[] = [];
-  /** Ping replies queued for `pollPong`. BOUNDED by the number of `ping` calls. */
+  /** Ping replies waiting to be returned by `pollPong`. */
   readonly #pongs: Pong[] = [];
-  /** Links on which UDP GSO batches are being lost. BOUNDED by the number of links. */
+  /** Links on which datagrams sent with UDP GSO are being lost. */
   readonly #gsoLossLinks = new Set<Link>();
-  /**
-   * Peers whose links lose UDP GSO batches, queued for reporting. BOUNDED by the number of links.
-   */
+  /** Peers for which UDP GSO packet loss has been detected but not yet reported to the caller. */
   readonly #gsoLossPeers: PeerName[] = [];
   /**
    * Timer for the next check for neighbours that have stopped responding. It is null while there is
    * no traffic.
    */
-  #watch: TimerDeadline | null = null;
+  #silenceCheckTimer: TimerDeadline | null = null;
   /**
    * The total frame count (`framesMoved`) at the time of the last check for unresponsive
    * neighbours.
    */
-  #watchedFrames = 0;
+  #framesAtLastCheck = 0;
   /** Cached next timeout, or undefined if it must be recomputed. */
   #timeout: TimerDeadline | null | undefined;
   /**
@@ -249,7 +246,7 @@ export class DataPlane {
   }
 
   setForwarding(tables: ForwardingTables): void {
-    this.#endRuns();
+    this.#invalidateFlowCaches();
     this.#routes.setTables(tables);
     this.#shortIds = tables.shortIds ?? this.#shortIds;
     this.#kernelAddresses?.setShortIds(this.#shortIds);
@@ -307,7 +304,7 @@ export class DataPlane {
   confirm(connId: number, nowMs: number): void {
     const link = this.#links.get(connId);
     if (link === undefined || link.active || link.path.state !== 'prepared') return;
-    this.#endRuns();
+    this.#invalidateFlowCaches();
     this.#routes.addLink(link);
     link.confirm(nowMs);
     this.#touch(link);
@@ -372,7 +369,7 @@ export class DataPlane {
    * is still a neighbour.
    */
   forgetPeer(peer: PeerName): void {
-    this.#endRuns();
+    this.#invalidateFlowCaches();
     this.#kernelAddresses?.peerForgotten(peer, this.#nowMs);
     this.#macs.forgetPeer(peer);
     this.#active.forget(peer);
@@ -511,7 +508,8 @@ export class DataPlane {
     this.#pairs.handleTimeout(nowMs);
     this.#kernelAddresses?.handleTimeout(nowMs);
     this.#floodUnansweredArp(nowMs);
-    if (this.#watch !== null && nowMs >= this.#watch.atMs) this.#watchLinks(nowMs);
+    if (this.#silenceCheckTimer !== null && nowMs >= this.#silenceCheckTimer.atMs)
+      this.#checkForSilentPeers(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
     // When one link is due for an RTT probe, also probe the links that will be due soon. Sending
@@ -528,8 +526,8 @@ export class DataPlane {
       // Idle links are probed less often. A link is idle if it has carried no frames since its last
       // probe. This thread cannot see traffic on the kernel fast path, so no link counts as idle
       // while the fast path is in use.
-      const isSeen = this.#kernelAddresses === null;
-      const isIdle = isSeen && meter.isDue(probesUntilMs) && !link.takeActivity();
+      const seesAllTraffic = this.#kernelAddresses === null;
+      const isIdle = seesAllTraffic && meter.isDue(probesUntilMs) && !link.takeActivity();
       const waitMs = isIdle ? IDLE_PROBE_INTERVAL_MS : intervalMs;
       meter.handleTimeout(nowMs, waitMs, this.#preciseMs(), probesUntilMs);
       this.#dirty.add(link);
@@ -543,7 +541,7 @@ export class DataPlane {
     const arp =
       arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'arp-reply' };
     const tables = earliestTimeout(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
-    const others = earliestTimeout(this.#watch, earliestTimeout(arp, tables));
+    const others = earliestTimeout(this.#silenceCheckTimer, earliestTimeout(arp, tables));
     if (this.#timeout !== undefined) return earliestTimeout(this.#timeout, others);
     let next = this.#kernelAddresses?.nextTimeout() ?? null;
     for (const link of this.#links.values()) next = earliestTimeout(next, link.nextTimeout());
@@ -557,7 +555,10 @@ export class DataPlane {
     return framesCaptured + framesInjected + framesRelayed;
   }
 
-  /** Total number of broadcast copies made. The caller uses this to limit the work per batch. */
+  /**
+   * Total number of copies of broadcast frames sent. The main loop uses this counter to limit how
+   * much flooding it does in one iteration.
+   */
   get broadcastCopies(): number {
     return this.#counters.broadcastCopies;
   }
@@ -681,14 +682,14 @@ export class DataPlane {
    * there has been traffic since the last check, so an idle host does not wake up for it.
    */
   #scheduleSilenceCheck(nowMs: number): void {
-    if (this.#watch !== null || this.framesMoved === this.#watchedFrames) return;
-    this.#watch = { atMs: nowMs + SILENCE_CHECK_INTERVAL_MS, reason: 'silence-check' };
+    if (this.#silenceCheckTimer !== null || this.framesMoved === this.#framesAtLastCheck) return;
+    this.#silenceCheckTimer = { atMs: nowMs + SILENCE_CHECK_INTERVAL_MS, reason: 'silence-check' };
   }
 
-  #watchLinks(nowMs: number): void {
-    this.#watch = null;
+  #checkForSilentPeers(nowMs: number): void {
+    this.#silenceCheckTimer = null;
     this.#scheduleSilenceCheck(nowMs);
-    this.#watchedFrames = this.framesMoved;
+    this.#framesAtLastCheck = this.framesMoved;
     for (const link of this.#links.values()) {
       link.path.watch(nowMs);
       if (link.isActive) link.meter.hasten(nowMs + this.#probeIntervalMs);
@@ -712,7 +713,7 @@ export class DataPlane {
    * Invalidates the cached forwarding decisions for inbound and outbound frames. Call this whenever
    * a peer, route or link changes.
    */
-  #endRuns(): void {
+  #invalidateFlowCaches(): void {
     this.#dispatcher.endRun();
     this.#outbound.endRun();
   }
@@ -723,8 +724,9 @@ export class DataPlane {
   }
 
   /**
-   * Source MAC address for IGMP and MLD queries. It must differ from the local peer name, which is
-   * the bridge's MAC address.
+   * Returns the source MAC address for IGMP and MLD queries. The address is derived from the local
+   * peer name. It cannot be the peer name itself, because the bridge already uses that as its MAC
+   * address.
    */
   get #querierMac(): Mac {
     return ((this.#localPeer + QUERIER_MAC_OFFSET) % 2 ** 48) as Mac;
@@ -821,7 +823,7 @@ export class DataPlane {
   }
 
   #detach(link: Link): void {
-    this.#endRuns();
+    this.#invalidateFlowCaches();
     link.active = false;
     this.#sealer.discard(link);
     this.#routes.removeLink(link);

@@ -29,12 +29,12 @@ export const DropReason = {
   tooBigBroadcast: 9,
   /** The packet exceeds the path MTU, and an ICMP error was returned to the sender. */
   tooBigAnswered: 10,
-  /** The packet exceeds the path MTU, but ICMP rules forbid sending an error for it. */
-  tooBigSilent: 11,
   /**
-   * The frame does not fit into one UDP datagram. The size limit depends on whether the datagram is
-   * sent with the DF (don't fragment) bit.
+   * The packet exceeds the path MTU and was dropped silently, because the ICMP RFCs do not allow an
+   * error reply to this kind of packet.
    */
+  tooBigSilent: 11,
+  /** The frame is too large to fit in one UDP datagram. */
   exceedsDatagram: 12,
   /** The IPv4 packet cannot be fragmented because it is truncated or the MTU is too small. */
   notFragmentable: 13,
@@ -103,8 +103,8 @@ export const DropReason = {
    */
   noPairKey: 39,
   /**
-   * A lane (an additional data plane thread) received a broadcast, multicast or relayed frame.
-   * Lanes handle only direct unicast.
+   * An additional data plane thread received a broadcast, multicast or relayed frame. Only the
+   * primary thread can handle such frames.
    */
   notForLane: 40,
 } as const;

@@ -49,7 +49,7 @@ export class SharedMacTableReader implements MacLookup {
   readonly #table: ReadonlyMacTable;
   readonly #onHeard: (heard: ObservedMac) => void;
   readonly #reports = new TokenBucket(REPORTS, 0);
-  /** Cached MAC table lookups, keyed by MAC address. BOUNDED by MAX_KNOWN. */
+  /** Cached MAC table lookups, keyed by MAC address. Holds at most MAX_KNOWN entries. */
   readonly #known = new Map<number, CacheEntry>();
 
   constructor(localPeer: PeerName, table: ReadonlyMacTable, onHeard: (heard: ObservedMac) => void) {

@@ -2,10 +2,10 @@
  * The MAC learning table, which maps each MAC address to the peer that hosts it.
  * Source: docs/reference/wire-protocol.md 12.1, 12.2, 12.5, notes C7 and C8.
  *
- * The table is BOUNDED by `maxMacs` in total and `maxMacsPerPeer` per peer, so a peer that floods
- * it with addresses evicts only its own entries. At a limit, the least recently seen entry is
- * evicted from that peer, or from the peer with the most entries. Frames for an evicted address are
- * flooded until it is learnt again.
+ * The table holds at most `maxMacs` entries in total and `maxMacsPerPeer` entries per peer. A peer
+ * that reaches its own limit loses its least recently seen entry. If the whole table is full, the
+ * peer with the most entries loses one. Frames for an evicted address are flooded until the address
+ * is learnt again.
  *
  * Learning is also rate-limited per peer, which limits the cost of a MAC flooding attack. Frames
  * from addresses that were not learnt are still forwarded.
@@ -29,9 +29,9 @@ const MAX_AGE_MS = 10 * 60_000;
 const REFRESH_MS = 60_000;
 const SCAN_MS = 60_000;
 /**
- * After a frame from a remote MAC address arrives, the address cannot be learnt as local for this
- * long. The local bridge sometimes sends such frames back within milliseconds, and that must not
- * look like a move. outbound.ts detects most real moves sooner by checking the frame's contents.
+ * How long a MAC address stays remote after a frame from it arrives from another host. The local
+ * bridge sometimes reflects such a frame within milliseconds, and the reflection must not be
+ * mistaken for the address moving to this host. See also `#hasMoved` in outbound.ts.
  */
 export const MAC_MOVE_HOLD_DOWN_MS = 2_000;
 /**
@@ -84,8 +84,8 @@ interface MacEntry {
    */
   seenMs: number;
   /**
-   * When the last frame from this address arrived from a remote peer. Frames that hit the flow
-   * cache do not update it. The time is compared with MAC_MOVE_HOLD_DOWN_MS to detect moves.
+   * The time at which the last frame from this address arrived from a remote peer. For
+   * MAC_MOVE_HOLD_DOWN_MS after this time, the address is not relearnt as local.
    */
   remoteFrameMs: number;
   /** Number of moves since `movesSinceMs`. The count restarts after CONTEST_MS. */
@@ -106,7 +106,7 @@ export class MacTable {
    */
   #lastLearnt: MacEntry | undefined;
   #lastLookup: MacEntry | undefined;
-  /** Per-peer rate limits for learning. BOUNDED by the number of peers in the topology. */
+  /** The rate limit for learning new MAC addresses from each peer. */
   readonly #newMacs = new Map<PeerName, TokenBucket>();
   #scanAtMs: number | null = null;
   /**
@@ -115,7 +115,7 @@ export class MacTable {
    */
   #scan: TimerDeadline | null = null;
   #moves = 0;
-  /** Addresses that keep moving between two peers. BOUNDED by MAX_CONTESTED. */
+  /** MAC addresses that keep moving between two peers. Holds at most MAX_CONTESTED entries. */
   readonly #contested = new Map<number, FlappingMac & { readonly atMs: number }>();
   #changes = 0;
   #notLearnt = 0;

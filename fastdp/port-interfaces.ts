@@ -25,9 +25,9 @@ export interface DatagramPort {
    */
   readonly arena: Uint8Array;
   /**
-   * Working memory in which DatagramSealer assembles up to 16 datagrams of 65,507 bytes each.
-   * Copying is faster if it shares an ArrayBuffer with `arena`. If omitted, DatagramSealer
-   * allocates its own memory.
+   * Scratch memory for assembling outgoing datagrams. It must have room for 16 datagrams of 65,507
+   * bytes each. Copying is faster if it is part of the same ArrayBuffer as the send buffer
+   * (`arena`). If omitted, the data plane allocates its own scratch memory.
    */
   readonly scratch?: Uint8Array;
   /**

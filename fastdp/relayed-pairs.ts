@@ -26,9 +26,9 @@ const MAX_WAITING = 1024;
 const WAIT_MS = 3_000;
 const KEY_REQUEST_INTERVAL_MS = 1_000;
 /**
- * An encrypted frame from a peer without a known key triggers a key exchange, for example after
- * this host restarts. These exchanges are rate-limited, because the frame's source peer could be
- * spoofed.
+ * Rate limit for key exchanges that are triggered by receiving an encrypted frame for which this
+ * host has no key, as happens after a restart. The limit is needed because the frame's source peer
+ * could be spoofed.
  */
 const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
 
@@ -38,7 +38,10 @@ export interface RelayedPeerKeyState {
   mtu: number;
   usedAtMs: number;
   wantedAtMs: number;
-  /** Frames waiting for a key, oldest first. BOUNDED by MAX_WAITING_EACH. */
+  /**
+   * Frames that are waiting for an encryption key, oldest first. Holds at most MAX_WAITING_EACH
+   * frames.
+   */
   waiting: WaitingFrame[];
 }
 
@@ -58,7 +61,7 @@ export class RelayedPeerKeyStore {
   onReady: (peer: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #deps: RelayedPeerKeyStoreDeps;
-  /** Key state by peer. BOUNDED by MAX_PAIRS. */
+  /** The end-to-end encryption state for each peer. Holds at most MAX_PAIRS entries. */
   readonly #pairs = new Map<PeerName, RelayedPeerKeyState>();
   /** Total number of frames waiting for a key. */
   #waitingCount = 0;

@@ -13,11 +13,11 @@ const NO_LINKS: readonly Link[] = [];
 export class ForwardingTable {
   readonly #localPeer: PeerName;
   #tables: ForwardingTables = { peers: new Set(), unicast: new Map(), broadcast: new Map() };
-  /** The active link to each neighbour. BOUNDED by the connection limit. */
+  /** The active link to each neighbour. */
   readonly #links = new Map<PeerName, Link>();
   /**
-   * Cached broadcast links by source, cleared when links or tables change. BOUNDED by the size of
-   * the broadcast table.
+   * For each source peer, the links on which this host forwards its broadcasts. This cache is
+   * cleared when the links or forwarding tables change.
    */
   readonly #broadcastLinks = new Map<PeerName, readonly Link[]>();
   #version = 0;

@@ -64,8 +64,8 @@ export interface MulticastStreamStats {
   /** Number of copies sent to neighbours. */
   readonly copies: number;
   /**
-   * Number of copies sent to hosts that have not joined the group but receive all groups. These are
-   * included in `copies`.
+   * Number of frame copies sent to hosts that receive all multicast groups but have not joined this
+   * group. This number is included in `copies`.
    */
   readonly unaskedCopies: number;
   /**

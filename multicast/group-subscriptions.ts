@@ -57,8 +57,8 @@ export class GroupSubscriptionTable {
   onNeeds: (host: PeerName, needs: GroupSubscription | null) => void = () => {};
   readonly #deps: GroupSubscriptionTableDeps;
   /**
-   * The latest subscription list that each host has published, even if the host has since
-   * restarted. BOUNDED by the number of hosts in the record store.
+   * The latest list of multicast subscriptions that each host has published, even if the host has
+   * since restarted.
    */
   readonly #records = new Map<PeerName, GroupRecord>();
   /**
@@ -153,7 +153,7 @@ export function decodeGroupRecord(content: Uint8Array): GroupRecord {
     if (groups.size > MAX_MULTICAST_GROUPS) {
       throw new DecodeError(
         'multicast-invalid',
-        `the record lists more than ${MAX_MULTICAST_GROUPS} multicast groups`,
+        `a host's subscription list has more than ${MAX_MULTICAST_GROUPS} multicast groups`,
       );
     }
   };

@@ -45,14 +45,17 @@ const ROUTER_LIFETIME_MS = 255_000;
 const STARTUP_QUERIES = 3;
 const STARTUP_INTERVAL_MS = 5_000;
 const STARTUP_RESPONSE_MS = 4_000;
-/** Maximum response time for last member queries, and for queries to a new workload. */
+/**
+ * Maximum response time advertised in IGMP and MLD last member queries. The same time is used for
+ * the query that is sent to a newly attached workload.
+ */
 const LAST_MEMBER_RESPONSE_MS = 800;
 const LAST_MEMBER_INTERVAL_MS = 1_000;
 const LAST_MEMBER_QUERIES = 2;
 /**
- * A group is removed when its last member queries time out. If that timer fires more than this much
- * too late, the process was probably stalled and reports may still be queued. The removal is then
- * postponed by the same amount.
+ * Tolerance for the timer that removes a multicast group after its last member query. If the timer
+ * fires later than this, the process was probably stalled and membership reports may be waiting to
+ * be read. The removal is then postponed by this long.
  */
 const LATE_MS = 200;
 /** Rate limit for queries to a single group or workload: a burst of 64, then one every 5 ms. */
@@ -74,24 +77,28 @@ interface Membership {
   /** Time of the last report from each listener. */
   readonly listeners: Map<Mac, number>;
   /**
-   * Progress of the IGMP or MLD queries that are sent after the group's last listener leaves. It
-   * holds the number of queries sent and the time of the next step. It is null while the group has
-   * listeners.
+   * The state of the last member queries, which are sent after the group's last listener leaves.
+   * `asked` is the number of queries sent, and `nextMs` is the time of the next query or timeout.
+   * The field is null while the group has listeners.
    */
   search: { asked: number; nextMs: number } | null;
 }
 
 export class LocalMulticastListenerTable {
-  /** Membership by group. BOUNDED by MAX_MULTICAST_GROUPS and MAX_LISTENERS. */
+  /**
+   * The local listeners of each multicast group. Holds at most MAX_MULTICAST_GROUPS groups and
+   * MAX_LISTENERS listeners.
+   */
   readonly #groups = new Map<MulticastGroup, Membership>();
   #listenerCount = 0;
   /**
-   * The time at which each local multicast router or querier was last seen. BOUNDED by MAX_ROUTERS.
+   * The time at which each local multicast router or querier was last seen. Holds at most
+   * MAX_ROUTERS entries.
    */
   readonly #routers = new Map<Mac, number>();
   /**
-   * IGMP and MLD queries waiting to be returned by `pollQuery`. BOUNDED by QUERY_LIMIT, because the
-   * caller empties the queue after every event.
+   * IGMP and MLD queries waiting to be returned by `pollQuery`. The caller empties the queue after
+   * every event.
    */
   readonly #queries: MulticastMembershipQuery[] = [];
   readonly #queryLimit: TokenBucket;

@@ -25,7 +25,7 @@ export const multicastMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   ),
   counter(
     'weave_multicast_copies_dropped_total',
-    'Number of multicast frame copies dropped by the rate limit on flooding to unsubscribed hosts.',
+    'Multicast frame copies dropped by the flooding rate limit, by workload and group.',
     perStream(({ DroppedCopies }) => DroppedCopies),
   ),
 ];

@@ -36,8 +36,8 @@ const COLLECT_MS = 10;
  */
 const PUBLISH_LIMIT = { capacity: 20, refillMs: 1_000 };
 /**
- * If this host joins groups faster than PUBLISH_LIMIT lets it announce them, it subscribes to all
- * groups instead. It stays subscribed to all groups for this long.
+ * How long this host receives all multicast groups after exceeding PUBLISH_LIMIT. Subscribing to
+ * all groups ensures that no traffic is lost while individual joins cannot be announced.
  */
 const BACKOFF_MS = 60_000;
 
@@ -82,7 +82,7 @@ export class MulticastTable {
   readonly #subscriptions: GroupSubscriptionTable;
   /**
    * Requests from other components for this host to receive every multicast group. The key is the
-   * component's name and the value is its reason. BOUNDED by the number of components.
+   * component's name and the value is its reason.
    */
   readonly #reasons = new Map<string, string>();
   readonly #budget: TokenBucket;
@@ -207,8 +207,9 @@ export class MulticastTable {
       this.#publishAtMs = this.#backoffUntilMs;
       return;
     }
-    // Skip publishing if the subscriptions have not changed. A host that has published nothing
-    // receives every group, so null is replaced by a string, which also means "every group".
+    // Skip publishing if the subscriptions have not changed. Any string means "all groups". The
+    // empty string stands in for null here, because a host that has published nothing also receives
+    // all groups.
     if (covers(published ?? '', needs) && covers(needs, published ?? '')) return;
     if (!this.#budget.tryTake(nowMs)) {
       if (covers(published ?? '', needs)) {
@@ -223,7 +224,7 @@ export class MulticastTable {
   }
 }
 
-const NO_RECORD_REASON = 'it has just started or is running Weave Net 2';
+const NO_RECORD_REASON = 'the host has just started or is running Weave Net 2';
 
 /** Returns true if the published groups include every group in `needs`. */
 function covers(published: GroupSubscription, needs: GroupSubscription): boolean {

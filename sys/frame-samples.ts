@@ -18,8 +18,8 @@ const ETH_P_IPV6 = 0x86dd;
  */
 const HEAD_BYTES = 78;
 /**
- * Size of the socket receive buffer. It has to be large because the kernel charges each queued
- * sample at the size of the whole frame, even though only the headers are read.
+ * Size of the socket receive buffer. It has to be large because the kernel counts the full size of
+ * each sampled frame against the buffer, even though only the headers are read.
  */
 const BUFFER_BYTES = 4 * 1024 * 1024;
 /**

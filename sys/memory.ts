@@ -16,9 +16,9 @@ export const munmap = declareCFunction<(address: number, bytes: number) => numbe
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**
- * The address range in which `Memory.low` maps buffers. It ends below 2^31, because V8 can pass
- * smaller addresses around without allocating a heap number. It starts above the usual location of
- * the C heap.
+ * The address range in which `Memory.low` allocates buffers. The range ends below 2^31, because V8
+ * represents numbers below that limit without allocating. It starts above the usual location of the
+ * C heap.
  */
 const LOW_END = 0x7fff_0000;
 const LOW_START = 0x4000_0000;

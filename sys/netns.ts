@@ -47,7 +47,10 @@ function runInNamespace<T>(enter: () => void, work: () => T): T {
     try {
       const result = work();
       if (result instanceof Promise) {
-        throw new WeaveError('netns-async', 'work inside a network namespace must be synchronous');
+        throw new WeaveError(
+          'netns-async',
+          'the callback passed to withNetns or withNewNetns must be synchronous, but it returned a promise',
+        );
       }
       return result;
     } finally {

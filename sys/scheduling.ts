@@ -57,10 +57,12 @@ export function setThreadNice(nice: number): string | null {
 }
 
 /**
- * Sets the nice value of the scheduler autogroup of this process's session. With autogrouping
- * enabled, a thread's own nice value has no effect relative to other sessions. The function does
- * nothing unless this process is the session leader, because it would otherwise also change the
- * priority of the user's shell. Returns null on success, or an error code on failure.
+ * Sets the nice value of this process's scheduler autogroup. Returns null on success, or an error
+ * code on failure.
+ *
+ * With autogrouping enabled, the kernel divides CPU time between sessions first, so a thread's own
+ * nice value only matters within its session. The function does nothing unless this process is the
+ * session leader. This avoids changing the priority of the user's shell.
  * Source: sched(7), "The autogroup feature".
  */
 export function setAutogroupNice(nice: number): string | null {

@@ -22,7 +22,9 @@ export function sdNotify(socketPath: string, state: string): void {
   const abstract = path[0] === 0x40;
   // A path needs room for a terminating NUL, but an abstract name does not.
   if (path.length > PATH_LIMIT_BYTES - (abstract ? 0 : 1)) {
-    throw new RangeError(`notification socket path of ${path.length} bytes is too long`);
+    throw new RangeError(
+      `the systemd notification socket path (NOTIFY_SOCKET) is too long: ${path.length} bytes`,
+    );
   }
   const address = new Memory(2 + PATH_LIMIT_BYTES);
   address.setShort(0, AF_UNIX);

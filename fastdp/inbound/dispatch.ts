@@ -41,8 +41,8 @@ export interface DispatchOptions {
   /** Whether to accept unencrypted frames only from the neighbour's IP address. */
   readonly strictSource: boolean;
   /**
-   * Whether this is a lane (an additional data plane thread). Lanes accept only direct unicast
-   * frames.
+   * Whether this dispatcher runs on an additional data plane thread. Such threads accept only
+   * unicast frames that come directly from a neighbour.
    */
   readonly isLane?: boolean;
 }
@@ -62,8 +62,8 @@ export class RecordDispatcher implements RecordSink {
   #datagram = new ReceivedDatagram();
   readonly #flowCache = new InboundFlowCache();
   /**
-   * Loop detection for relayed frames. Broadcasts use a separate guard, because the same ARP
-   * request may be sent first as unicast and then as a broadcast.
+   * Detects forwarding loops among relayed frames. Broadcasts have a separate detector. Otherwise
+   * an ARP request that is sent as unicast and then retried as a broadcast could look like a loop.
    */
   readonly #relayed = new LoopGuard();
   /**
@@ -218,7 +218,8 @@ export class RecordDispatcher implements RecordSink {
   }
 
   /**
-   * Relays a frame towards its destination peer. `from` is null if the frame arrived over VXLAN.
+   * Relays a frame towards its destination peer. `from` is the link that received the frame, or
+   * null if the frame arrived over VXLAN.
    */
   #relay(
     frame: Frame,

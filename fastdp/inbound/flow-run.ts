@@ -13,8 +13,8 @@ import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
 import type { ReceivedDatagram } from './datagram.js';
 
 /**
- * Combined size of the source and destination peer names in the header that precedes each
- * encapsulated frame.
+ * Each encapsulated frame has a header that starts with the source and destination peer names. This
+ * is the combined size of the two names.
  */
 const NAMES_BYTES = 12;
 /** Size of the two MAC addresses that precede the EtherType. */

@@ -24,8 +24,8 @@ export const LOOP_DETECTION_WINDOW_MS = 500;
  */
 const TABLE_SIZE = 8_192;
 /**
- * Number of leading bytes that are hashed in full in each hashed region of a frame. For speed, the
- * rest of the region is only sampled, at four bytes in every STRIDE_BYTES.
+ * For speed, only this many bytes at the start of a byte range are hashed in full. After that, the
+ * hash samples four bytes out of every STRIDE_BYTES.
  */
 const DENSE_BYTES = 128;
 const STRIDE_BYTES = 32;

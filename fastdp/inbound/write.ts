@@ -54,9 +54,9 @@ export function deliverInboundFrame(
   if (frame.bytes <= MAX_ARP_FRAME_BYTES) deps.arp?.noteRemote(frame);
   const isLocalDestination = forwarding.isLocalDestination(frame.destinationMac);
   if (frame.mayBePartial && !isLocalDestination) {
-    // Complete the checksum now, because the frame must not change once it is queued for the TAP
-    // device. Otherwise, forwarding the frame to a Weave Net 2 peer would complete the checksum
-    // later, in the same buffer.
+    // Complete the offloaded checksum before queueing the frame for the TAP device. If the frame is
+    // then forwarded to a Weave Net 2 peer, the forwarding code will not need to modify the queued
+    // buffer.
     forwarding.completeChecksum(frame);
   }
   const connId = from?.connId ?? NO_CONNECTION_ID;
@@ -84,10 +84,9 @@ function writeToGroup(deps: BridgeWriteDeps, frame: Frame): void {
     writeToBridge(deps, buffer, offset, bytes, mayBePartial);
     return;
   }
-  // Change the query's destination MAC address to broadcast, so that the bridge's multicast
-  // snooping ignores it. If the bridge saw an MLD query, it would start filtering IPv6 neighbour
-  // discovery. If it saw a group-specific IGMP query, it would drop listeners that do not reply,
-  // and such a query could be forged.
+  // Hide the query from the bridge's multicast snooping by changing its destination MAC address to
+  // broadcast. An MLD query would make the bridge start filtering IPv6 neighbour discovery. A
+  // forged group-specific IGMP query could make the bridge remove listeners from the group.
   const copy = buffer.slice(offset, offset + bytes);
   writeU48(copy, 0, BROADCAST_MAC);
   writeToBridge(deps, copy, 0, bytes, mayBePartial);

@@ -24,7 +24,7 @@ import type { QueueSteeringHandles } from './steering.js';
 
 export interface SleeveOptions {
   readonly localPeer: PeerName;
-  /** UDP port, which has the same number as the mesh's TCP port. */
+  /** The UDP port to bind. It has the same number as the TCP port for peer connections. */
   readonly port: number;
   /**
    * Addresses to bind, at most one per family. Defaults to the IPv4 and IPv6 wildcard addresses.
@@ -88,7 +88,8 @@ export type DataPlaneCommand =
   /** Enables the kernel fast path. `addressesFd` is its eBPF map of MAC addresses. */
   | { readonly type: 'use-kernel'; readonly addressesFd: number }
   /**
-   * Disables the kernel fast path, so every frame from the TAP device is treated as a bridge frame.
+   * Disables the kernel fast path. Afterwards, the data plane assumes that every frame on the TAP
+   * device comes from the local bridge.
    */
   | { readonly type: 'leave-kernel' }
   /**
@@ -129,7 +130,7 @@ export interface IoCounters {
   readonly tapWrites: number;
   /** Number of frames lost because the TAP device was down, deleted or out of memory. */
   readonly tapWriteFailures: number;
-  /** Number of captured frames with an inconsistent vnet header. */
+  /** Number of frames read from the TAP device whose virtio-net header was invalid. */
   readonly tapMalformed: number;
   readonly tapReopens: number;
   /**
@@ -184,8 +185,8 @@ export type DataPlaneReport =
   | { readonly type: 'group-message'; readonly message: MulticastSnoopingEvent }
   | { readonly type: 'status'; readonly requestId: number; readonly status: SleeveStatus }
   /**
-   * A ping result. `roundTripMs` is null if the peer is not a neighbour. Lost pings are not
-   * reported.
+   * The result of a ping. `roundTripMs` is null if this host has no direct connection to the peer.
+   * No report is sent if the ping is lost.
    */
   | { readonly type: 'pong'; readonly requestId: number; readonly roundTripMs: number | null }
   | {

@@ -42,7 +42,7 @@ const BRIDGE = 'wtest-br';
  * after startup.
  */
 export function runOffloadSelfTest(offloads: Offloads): () => void {
-  /** Test devices to close. BOUNDED by the three devices that `testTap` opens. */
+  /** The TAP devices that the test has opened and that must be closed afterwards. */
   const devices: TapDevice[] = [];
   try {
     withNewNetns(() => {
@@ -75,7 +75,7 @@ function guard(
 }
 
 function untested(error: unknown): string {
-  return `not tested (${errorCode(error)})`;
+  return `self-test could not be run (${errorCode(error)})`;
 }
 
 function testUdp(offloads: Offloads): void {
@@ -118,8 +118,8 @@ function exchangeDatagrams(
       at += bytes.length;
     }
     batch.flush(() => {});
-    // Fail the test if the kernel rejected the batch, because the fallback to single sends would
-    // hide that.
+    // Fail the test if the kernel rejected the UDP GSO batch. The sender would then have resent the
+    // datagrams individually, and the test would wrongly pass.
     if (grouped && batch.counters.messages !== 1) return [];
     const arrived: TestPacket[] = [];
     const receive = new ReceiveBatch(to.plainFd, sent.length);

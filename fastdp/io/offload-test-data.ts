@@ -10,7 +10,8 @@ import { type Offloads, SELF_TEST_PASSED } from './offloads.js';
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;
 /**
- * Increment between consecutive payload bytes. A prime makes shifted or repeated bytes detectable.
+ * Increment between consecutive bytes of the test payload. The varying pattern lets the test detect
+ * shifted or repeated data.
  */
 const PATTERN_STEP = 7;
 /** Initial TCP sequence number, chosen so that it wraps during the test. */
@@ -34,7 +35,10 @@ export type TestPacketSender = (sent: readonly TestPacket[]) => readonly TestPac
 export interface UdpOffloadTestSenders {
   /** Sends with UDP GSO to a socket without GRO, so the kernel segments the batch. */
   readonly cut: TestPacketSender;
-  /** Sends to a socket with UDP GRO. `grouped` selects whether the sender uses UDP GSO. */
+  /**
+   * Sends datagrams to a socket that has UDP GRO enabled. If `grouped` is true, they are sent as
+   * one UDP GSO batch.
+   */
   readonly joined: (sent: readonly TestPacket[], grouped: boolean) => readonly TestPacket[];
 }
 
@@ -113,14 +117,15 @@ export function findPacketMismatch(
   sent: readonly TestPacket[],
   arrived: readonly TestPacket[],
 ): string | null {
-  if (arrived.length !== sent.length) return `${arrived.length} of ${sent.length} arrived`;
+  if (arrived.length !== sent.length)
+    return `${arrived.length} of ${sent.length} test packets arrived`;
   for (const [i, expected] of sent.entries()) {
     const got = arrived[i] as TestPacket;
     if (got.length !== expected.length) {
-      return `packet ${i} arrived with ${got.length} of ${expected.length} bytes`;
+      return `test packet ${i} arrived with ${got.length} bytes instead of ${expected.length}`;
     }
     const at = expected.findIndex((byte, offset) => byte !== got[offset]);
-    if (at >= 0) return `packet ${i} was corrupted at byte ${at}`;
+    if (at >= 0) return `test packet ${i} was corrupted at byte ${at}`;
   }
   return null;
 }

@@ -58,7 +58,7 @@ export interface OffloadState {
 const NEED_CHECKSUM: readonly OffloadName[] = ['tap-segmentation', 'tap-join', 'tap-udp'];
 
 export class Offloads {
-  /** State of each offload. BOUNDED by OFFLOAD_NAMES. */
+  /** The current state of each offload. */
   readonly #states = new Map<OffloadName, OffloadState>();
 
   constructor(disabled: readonly DataPathFeature[] = []) {

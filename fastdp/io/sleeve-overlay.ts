@@ -75,11 +75,9 @@ export class SleeveOverlay implements OverlayTransport {
   readonly #log: Logger;
   readonly #thread: DataPlaneThread;
   readonly #wake = EventFd.create();
-  /** Outstanding status requests. BOUNDED by MAX_STATUS_REQUESTS. */
+  /** Status requests that are waiting for a reply. Holds at most MAX_STATUS_REQUESTS entries. */
   readonly #statusRequests = new Map<number, StatusRequest>();
-  /**
-   * Outstanding pings. BOUNDED by the number of concurrent API requests, since each ping times out.
-   */
+  /** Callbacks for pings that are waiting for a reply, keyed by request ID. */
   readonly #pings = new Map<number, (result: number | 'lost' | 'no-neighbour') => void>();
   #nextRequestId = 1;
   #ready: ReadyReport | null = null;
@@ -399,7 +397,10 @@ export class SleeveOverlay implements OverlayTransport {
   #handleGsoLoss(peer: PeerName): void {
     if (this.#isGsoDisabled) return;
     const reason = 'datagrams sent with UDP segmentation offload are being lost';
-    this.#log.warn(`${reason}; sending them individually`, { peer: formatPeerName(peer) });
+    this.#log.warn(
+      'datagrams sent with UDP segmentation offload are being lost; sending them individually',
+      { peer: formatPeerName(peer) },
+    );
     this.#isGsoDisabled = this.#lastGsoLossPeer !== null && this.#lastGsoLossPeer !== peer;
     this.#lastGsoLossPeer = peer;
     this.#send({ type: 'send-singly', peer: this.#isGsoDisabled ? null : peer, reason });

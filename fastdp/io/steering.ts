@@ -52,12 +52,9 @@ export interface QueueSteeringHandles {
 export class TapQueueSteering {
   readonly handles: QueueSteeringHandles;
   readonly program: BpfProgram;
-  readonly #where = BpfMap.create('weave_where', SHAPE);
+  readonly #macMap = BpfMap.create('weave_where', SHAPE);
   readonly #queues = BpfMap.create('weave_queues', SHAPE);
-  /**
-   * The lanes (additional data plane threads) that can reach each peer. BOUNDED by the number of
-   * connections.
-   */
+  /** For each peer, the indexes of the additional data plane threads that can reach it. */
   readonly #lanes = new Map<PeerName, readonly number[]>();
 
   /**
@@ -65,10 +62,10 @@ export class TapQueueSteering {
    * @throws {WeaveError} If eBPF is unavailable.
    */
   constructor() {
-    const code = steeringProgram(this.#where.fd, this.#queues.fd);
+    const code = steeringProgram(this.#macMap.fd, this.#queues.fd);
     this.program = BpfProgram.load('weave_steer', code, 'socket-filter');
     const changes = new SharedArrayBuffer(4);
-    this.handles = { whereFd: this.#where.fd, programFd: this.program.fd, changes };
+    this.handles = { whereFd: this.#macMap.fd, programFd: this.program.fd, changes };
   }
 
   /**
@@ -94,12 +91,12 @@ export class TapQueueSteering {
 
   /** Closes the program and its maps. Call this after the data plane threads have exited. */
   close(): void {
-    for (const part of [this.program, this.#where, this.#queues]) part.close();
+    for (const part of [this.program, this.#macMap, this.#queues]) part.close();
   }
 }
 
 /**
- * A copy of the MAC table in the eBPF map named `where`. The primary data plane thread writes it,
+ * A copy of the MAC table that is stored in an eBPF map. The primary data plane thread writes it,
  * and the other data plane threads read it.
  */
 export class SharedMacTable implements MacObserver, ReadonlyMacTable {

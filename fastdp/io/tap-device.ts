@@ -44,7 +44,7 @@ export interface TapDeviceOptions extends Pick<TapOptions, 'isMultiQueue' | 'ste
 }
 
 export class TapDevice implements TapPort {
-  /** Numbers of frames read and written. A GSO frame counts as one. */
+  /** Number of frames read from the device. A GSO frame counts as one frame. */
   reads = 0;
   writes = 0;
   writeFailures = 0;
@@ -54,7 +54,10 @@ export class TapDevice implements TapPort {
   readonly #options: TapDeviceOptions;
   readonly #onEvent: (event: DeviceEvent) => void;
   readonly #memory: Memory;
-  /** Receives frames punted by the kernel fast path. Null while the fast path is not in use. */
+  /**
+   * Callback for frames that the kernel fast path passes to user space. It is null while the fast
+   * path is not in use.
+   */
   onPuntedFrame: PuntedFrameSink | null = null;
   readonly #splitter = new FrameSplitter();
   readonly #coalescer: SegmentCoalescer;

@@ -23,8 +23,8 @@ const UDP_HEADER_BYTES = 8;
 /** Minimum heartbeat length, which is the number of bytes that the eBPF program reads. */
 const MIN_FRAME_BYTES = 30;
 /**
- * Liveness probes and their replies are heartbeats that differ only in length. These are the frame
- * lengths of a reply (`answer`) and of a probe (`question`).
+ * Frame lengths, in bytes, of a liveness probe (`question`) and its reply (`answer`). Both use the
+ * heartbeat format, so the receiver tells them apart by length.
  */
 export const LIVENESS_PROBE_FRAME_BYTES = {
   answer: MIN_FRAME_BYTES,
@@ -59,7 +59,10 @@ export const FastdpControlTag = {
    * Net 2 does not support this message.
    */
   silent: 2,
-  /** The reply to `silent`. Confirms that the router is running and has sent another heartbeat. */
+  /**
+   * The reply to a `silent` message. It confirms that the sender is still running and has just sent
+   * another heartbeat.
+   */
   alive: 3,
   /**
    * Tells the peer that its heartbeat is late. The peer should send another heartbeat and recheck
@@ -73,7 +76,8 @@ export const FastdpControlTag = {
   echo: 5,
   echoed: 6,
   /**
-   * Reports that the peer has not responded to recent frames, and asks it to recheck the path MTU.
+   * Tells the peer that this host's recent frames got no response, and asks the peer to recheck the
+   * path MTU.
    */
   unanswered: 7,
 } as const;
@@ -93,8 +97,8 @@ export function encodeHeartbeat(uid: bigint, vni: number, frameBytes: number): U
 }
 
 /**
- * Parses bytes 22 to 29 of a heartbeat. They hold the frame length and a marker that identifies v3
- * peers.
+ * Parses bytes 22 to 29 of a heartbeat frame. They contain the frame length and a marker that
+ * identifies Weave Net 3 peers.
  */
 export function parseHeartbeatFields(fieldBytes: Uint8Array): {
   frameBytes: number;

@@ -27,11 +27,11 @@ export class KernelMacSync {
   readonly #localPeer: PeerName;
   readonly #table: KernelMacMap;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
-  /** Remote addresses in the data plane's MAC table. BOUNDED by the size of that table. */
+  /** The remote MAC addresses in the data plane's MAC table, each with the peer that hosts it. */
   readonly #known = new Map<number, PeerName>();
   /**
-   * When traffic was last seen from each MAC address that is in the eBPF map but no longer in the
-   * data plane's MAC table. BOUNDED by the size of the eBPF map.
+   * MAC addresses that are still in the eBPF map but no longer in the data plane's MAC table. The
+   * value is the time at which traffic from the address was last seen.
    */
   readonly #orphaned = new Map<number, number>();
   #scanAtMs: number | null = null;
@@ -53,7 +53,7 @@ export class KernelMacSync {
     for (const [mac, peer] of this.#known) if (changed.has(peer)) this.#enter(mac, peer);
   }
 
-  /** Records that a MAC address was learnt at, or moved to, a peer. */
+  /** Records that a MAC address is now hosted by `peer`. */
   placed(mac: number, peer: PeerName): void {
     this.#orphaned.delete(mac);
     if (peer === this.#localPeer) {

@@ -71,7 +71,7 @@ export interface VxlanSender {
 export interface RecordedHeartbeats {
   readonly count: number;
   readonly remoteIp: Ip;
-  /** Bytes 22 to 29 of the most recent heartbeat. */
+  /** Bytes 22 to 29 of the most recent heartbeat, which contain its length and version marker. */
   readonly rest: Uint8Array;
 }
 
@@ -81,7 +81,7 @@ export interface FrameCounts {
   readonly framesReceived: number;
 }
 
-/** The eBPF map operations that paths need, implemented in io/kernel-tables.ts. */
+/** The eBPF map operations that KernelPathManager needs. See io/kernel-tables.ts. */
 export interface FastPathMapOperations {
   setRoute(shortId: number, route: KernelRoute): void;
   deleteRoute(shortId: number): void;
@@ -127,16 +127,13 @@ interface Path {
   readonly overheadBytes: number;
   /** Whether frames may be sent only to the remote address of the TCP connection. */
   readonly isPinned: boolean;
-  /**
-   * The number of heartbeats received when the eBPF maps were last polled. `frames` holds the frame
-   * counters from the same poll.
-   */
+  /** The number of heartbeats that had been received when the eBPF maps were last polled. */
   heartbeats: number;
   frames: FrameCounts | null;
   confirmedMs: number | null;
   /**
-   * The IP address from which the neighbour's VXLAN frames are accepted, or null if none are
-   * accepted yet. `relays` is true if the neighbour may also relay frames from other peers.
+   * The IP address from which this host accepts the neighbour's VXLAN frames, or null if it does
+   * not accept them yet. `relays` is true if the neighbour may also relay frames from other peers.
    */
   admitted: { readonly remoteIp: Ip; readonly relays: boolean } | null;
   /** The route for outgoing frames, or null if the path is not in use. */
@@ -155,7 +152,7 @@ interface Lingering extends Omit<KernelRoute, 'vni'> {
   readonly sinceMs: number;
 }
 
-/** The eBPF map contents for one short ID. */
+/** The VXLAN route and allowed senders that the eBPF maps hold for one peer. */
 interface Entry {
   readonly route: KernelRoute | null;
   readonly pairs: readonly VxlanSender[];
@@ -166,24 +163,21 @@ const NO_ENTRY: Entry = { route: null, pairs: [] };
 export class KernelPathManager {
   readonly #options: KernelPathManagerOptions;
   readonly #deps: KernelPathManagerDeps;
-  /** Paths by connection ID. BOUNDED by the mesh's connection limit. */
+  /** The VXLAN path of each unencrypted connection, keyed by connection ID. */
   readonly #paths = new Map<number, Path>();
-  /**
-   * Paths that are still in use after their connection closed, keyed by the peer's short ID.
-   * BOUNDED by the number of short IDs.
-   */
+  /** VXLAN paths that are still in use after their connection closed, keyed by short peer ID. */
   readonly #lingering = new Map<number, Lingering>();
   readonly #entries = new Map<number, Entry>();
   /**
-   * Obsolete VXLAN senders whose frames are still accepted until a deadline. BOUNDED by the number
-   * of map changes within RETIRE_MS.
+   * VXLAN senders whose path has been removed. Their frames are still accepted for a grace period
+   * of RETIRE_MS.
    */
   #retired: { readonly pair: VxlanSender; readonly untilMs: number }[] = [];
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   #unicast: ReadonlyMap<PeerName, PeerName> = new Map();
   /**
-   * Events waiting to be returned by `pollEvent`. BOUNDED, because the caller empties the queue
-   * after every method call.
+   * Events waiting to be returned by `pollEvent`. The caller empties the queue after every method
+   * call.
    */
   readonly #events: OverlayEvent[] = [];
   #pollAtMs: number | null = null;
@@ -326,7 +320,7 @@ export class KernelPathManager {
       const { peer, lifecycle } = path;
       this.#begin(path, nowMs);
       if (before.get(peer) !== peer || (unicast.get(peer) ?? peer) === peer) continue;
-      lifecycle.giveUp('the sleeve link is also down', nowMs);
+      lifecycle.giveUp('the user-space (sleeve) link to the peer is also down', nowMs);
       this.#drain(path, nowMs);
     }
     this.#syncMaps(nowMs);
@@ -387,7 +381,10 @@ export class KernelPathManager {
       return { code: 'address-link-local', reason: `${remoteIp} is a link-local address` };
     }
     if (remotePort !== null && remotePort !== this.#options.port) {
-      return { code: 'port-differs', reason: `the neighbour listens on port ${remotePort}` };
+      return {
+        code: 'port-differs',
+        reason: `both peers must use the same port for VXLAN to work, but the remote peer uses port ${remotePort}`,
+      };
     }
     return null;
   }
@@ -524,7 +521,7 @@ export class KernelPathManager {
       this.#events.push({
         type: 'held',
         connId,
-        reason: 'the short ID of a peer is not known yet',
+        reason: 'the short peer ID of this host or its neighbour is not known yet',
       });
   }
 

@@ -88,9 +88,9 @@ export const ALLOWED_SENDERS_MAP_LAYOUT = {
 export const ANY_VNI = 0xffff_ffff;
 
 /**
- * Layout of the `senders` eBPF array, which speeds up the check for allowed senders. It is indexed
- * by short peer ID. Each value is a copy of that peer's latest key in the `pairs` hash map, or all
- * zeros if the peer has no key.
+ * Layout of the `senders` eBPF array, which is a cache that avoids a hash map lookup for each
+ * received frame. It is indexed by short peer ID. Each value is the peer's allowed IP address and
+ * VNI, or all zeros if the peer is not allowed.
  */
 export const SENDERS_MAP_LAYOUT = { valueBytes: ALLOWED_SENDERS_MAP_LAYOUT.keyBytes } as const;
 

@@ -32,8 +32,8 @@ const BACKOFF_MS = 30_000;
 /** Heartbeat interval while frames are flowing. */
 const HEARTBEAT_MS = 500;
 /**
- * A peer that is sending traffic must also send heartbeats. Its next heartbeat counts as overdue
- * this long after its previous heartbeat. The value allows for one polling delay on each host.
+ * Maximum expected time between heartbeats from a peer that is sending traffic. After this time,
+ * the next heartbeat is overdue. The value includes one polling delay on each host.
  */
 const DUE_MS = HEARTBEAT_MS + 2 * COUNTER_POLL_INTERVAL_MS;
 /** Interval between requests for an overdue heartbeat. */
@@ -102,10 +102,7 @@ export class KernelPathStateMachine {
   #echoSentMs = 0;
   /** Whether frames were sent since the previous poll. */
   #isSending = false;
-  /**
-   * Three timestamps: when this host last sent a full-size heartbeat, when it last received such a
-   * heartbeat, and when it last sent a liveness probe.
-   */
+  /** The time at which this host last sent a full-size heartbeat. */
   #sentMs = Number.NEGATIVE_INFINITY;
   #receivedMs = Number.NEGATIVE_INFINITY;
   #lastProbeMs = Number.NEGATIVE_INFINITY;
@@ -123,7 +120,9 @@ export class KernelPathStateMachine {
    */
   #lastReceivedBytes = 0;
   #isV3Peer = false;
-  /** Pending actions. BOUNDED, because the caller drains them after every input. */
+  /**
+   * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
+   */
   readonly #actions: KernelPathAction[] = [];
 
   constructor({ remoteIp, maxFrameBytes }: KernelPathStateMachineOptions) {
@@ -216,8 +215,8 @@ export class KernelPathStateMachine {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
       this.#actions.push({ type: 'control', subTag: FastdpControlTag.heard, data });
     }
-    // Store the size even if it has decreased. A heartbeat is acknowledged only if it is larger
-    // than the stored size, so this lets the peer raise the size again later.
+    // Store the size even if it has decreased. Only a heartbeat that is larger than the stored size
+    // is acknowledged, so keeping the old size would prevent the peer from raising its MTU again.
     this.#lastReceivedBytes = frameBytes;
     this.#isReceivingHeartbeats = true;
     this.#receivedMs = nowMs;
@@ -228,7 +227,10 @@ export class KernelPathStateMachine {
     this.#tryUse(nowMs);
   }
 
-  /** Takes the path to a v3 peer out of use and restarts probing in both directions. */
+  /**
+   * Stops using the VXLAN path and restarts probing in both directions. Does nothing if the
+   * neighbour runs Weave Net 2.
+   */
   giveUp(reason: string, nowMs: number): void {
     if (this.#state !== 'in-use' || !this.#isV3Peer) return;
     this.#reportSilence();
@@ -398,7 +400,8 @@ export class KernelPathStateMachine {
   #leaveSilent(nowMs: number): void {
     this.#leaveAtMs = null;
     this.#heartbeatAtMs ??= nowMs;
-    this.#leave(`no heartbeat for ${(this.#isV3Peer ? V3_SILENT_MS : LEGACY_SILENT_MS) / 1000} s`);
+    const seconds = (this.#isV3Peer ? V3_SILENT_MS : LEGACY_SILENT_MS) / 1000;
+    this.#leave(`no heartbeat for ${seconds} s`);
   }
 
   #leave(reason: string): void {

@@ -12,8 +12,8 @@
 export const COUNTER_POLL_INTERVAL_MS = 200;
 export const MAX_ROUND_TRIP_MS = 3_000;
 /**
- * How long to wait for a reply, in addition to the RTT, before suspecting a path failure. The path
- * is declared dead DEAD_MS later.
+ * How long to wait for a reply, in addition to the RTT, before suspecting a path failure. If there
+ * is still no reply after a further DEAD_MS, the path is declared dead.
  */
 const DOUBT_MS = 300;
 const DEAD_MS = 600;

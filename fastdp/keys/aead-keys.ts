@@ -132,8 +132,8 @@ export type DecryptResult = (typeof DecryptResult)[keyof typeof DecryptResult];
 const MIN_BYTES = AEAD_NONCE_COUNTER_OFFSET + 8 + 16;
 
 /**
- * Returns true if the datagrams at offsets `first` and `other` come from the same sender and use
- * the same key. The upper 32 bits of their nonce counters must also match.
+ * Returns true if two datagrams in `buffer` have the same sender, the same key number and the same
+ * upper 32 bits of the nonce counter.
  */
 function hasSamePrefix(buffer: Uint8Array, first: number, other: number): boolean {
   for (let i = 0; i < AEAD_NONCE_COUNTER_OFFSET + 4; i++) {

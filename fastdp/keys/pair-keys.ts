@@ -95,9 +95,9 @@ export class EndToEndKeyring {
     const { localPeer, remotePeer } = this.#options;
     const last = this.#next;
     if (last !== null) {
-      // An earlier key is still waiting to be confirmed. Make it the current key if this host has
-      // used it or initiated the new key exchange. Otherwise discard it, because it may have come
-      // from a replayed request.
+      // The key from the previous key exchange has not been confirmed yet. Keep that key if this
+      // host has already sent frames with it, or if this host started the new exchange. Otherwise
+      // discard the key, because an attacker may have replayed the request that created it.
       if (isReady || last === this.#sealing) this.#advance(last, nowMs);
       else this.#drop(last);
     }

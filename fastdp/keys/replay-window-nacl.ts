@@ -13,8 +13,8 @@ const PAGES_PER_WINDOW = 1 << (WINDOW_BITS - PAGE_BITS);
 const WORDS_PER_PAGE = (1 << PAGE_BITS) / 32;
 
 /**
- * A bitmap of the sequence numbers seen in one replay window. It is split into pages, which are
- * allocated on demand. BOUNDED by PAGES_PER_WINDOW.
+ * A bitmap of the sequence numbers seen in one replay window. It is split into PAGES_PER_WINDOW
+ * pages, which are allocated on demand.
  */
 type Pages = (Uint32Array | undefined)[];
 
@@ -23,7 +23,7 @@ export class NaclReplayWindow {
   #used: Pages = new Array(PAGES_PER_WINDOW).fill(undefined);
   /** Bitmap of the previous window, or null until the window first advances. */
   #previous: Pages | null = null;
-  /** Zeroed pages available for reuse. BOUNDED by the number of pages in two windows. */
+  /** Zeroed bitmap pages that are available for reuse. */
   readonly #spare: Uint32Array[] = [];
 
   /**

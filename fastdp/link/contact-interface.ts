@@ -8,8 +8,8 @@ import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 
 /**
- * The types of reachability frames. They all carry the connection UID and differ only in length, so
- * each value here is a frame length in bytes. Weave Net 2 supports only `heartbeat`.
+ * The frame types used to test whether a peer is reachable. They differ only in length, so each
+ * value here is a frame length in bytes. Weave Net 2 supports only `heartbeat`.
  */
 export const ReachabilityFrame = {
   /** A heartbeat tells the receiver that the sender has selected this UDP path for its traffic. */
@@ -53,8 +53,8 @@ export interface ReachabilityOptions {
   /** Additional candidate addresses for the peer, in either address family. */
   readonly others?: readonly SocketAddress[];
   /**
-   * Whether this is a UDP-only link to a peer to which this host has no TCP connection. Such a link
-   * probes all of the peer's addresses from the start.
+   * Whether the link exists without a TCP connection to the peer. Such a link probes all of the
+   * peer's addresses from the start.
    */
   readonly isDirect?: boolean;
   /**

@@ -36,8 +36,8 @@ export const LINK_DOWN_REPORT_DELAY_MS = 10_000;
 /** Interval between fragmentation probes while frames are flowing. */
 const FRAGMENTATION_TEST_INTERVAL_MS = 5 * 60_000;
 /**
- * Burst size of the rate limit for acknowledging a peer's MTU probes. It leaves room for several
- * batches of probes: Weave Net 3 sends up to 24 at a time, and Weave Net 2 sends 8.
+ * Number of MTU probes from one peer that this host acknowledges in a burst. The limit allows for
+ * several batches of probes: Weave Net 3 sends up to 24 at a time, and Weave Net 2 sends 8.
  */
 const PROBE_ACK_BURST = 64;
 const PROBE_ACK_REFILL_MS = 10;
@@ -73,7 +73,7 @@ export interface LinkLifecycleOptions extends ReachabilityOptions {
   /** The connection UID that heartbeats must contain. */
   readonly connectionUid: bigint;
   readonly cipher: DataCipher;
-  /** Whether the neighbour is a v3 peer. */
+  /** Whether the neighbour runs Weave Net 3. */
   readonly isV3Peer: boolean;
   /**
    * Whether the link may use only the remote IP address of the TCP connection. Heartbeats and path
@@ -104,7 +104,9 @@ export class LinkLifecycle {
   /** The last reported overlay MTU, or 0 before the first report. */
   #reportedMtu = 0;
   #probeAckLimit: TokenBucket | null = null;
-  /** Pending actions. BOUNDED, because the caller drains them after every input. */
+  /**
+   * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
+   */
   readonly #actions: LinkAction[] = [];
 
   constructor(options: LinkLifecycleOptions) {
@@ -410,8 +412,8 @@ export class LinkLifecycle {
     const isNew = this.#options.isV3Peer || mtu < this.#reportedMtu;
     if (isNew) this.#sendFragmentationTest(nowMs);
     this.#reportedMtu = mtu;
-    // A UDP-only link (one without its own TCP connection) is reported as established only now that
-    // its MTU is known. Until this point, frames keep using the existing route to the peer.
+    // If the link has no TCP connection of its own, report it as established now that its MTU is
+    // known. Until now, frames to this peer have used a relayed route.
     if (this.#options.isDirect === true) this.#actions.push({ type: 'established' });
     this.#actions.push({
       type: 'attributes',

@@ -51,10 +51,7 @@ export class Link {
   /** Key derivation parameters for the send and receive directions. */
   readonly #outward: KeyDerivationContext;
   readonly #inward: KeyDerivationContext;
-  /**
-   * Size of the header at the start of each datagram, in bytes. `overheadBytes` is the header plus
-   * any authentication tag at the end.
-   */
+  /** Size of the header at the start of each datagram, in bytes. */
   readonly headerBytes: number;
   readonly overheadBytes: number;
   readonly path: LinkLifecycle;
@@ -108,9 +105,9 @@ export class Link {
         'no-lane',
         'additional data plane threads require AEGIS-256 or AES-256-GCM encryption',
       );
-    // Only Weave Net 3 peers accept frames with partial (offloaded) checksums. A peer that
-    // negotiated an AEAD cipher must be running Weave Net 3, because Weave Net 2 has no such
-    // cipher.
+    // Only Weave Net 3 peers accept frames with partial (offloaded) checksums. Any peer that
+    // negotiated an AEAD cipher runs Weave Net 3, because Weave Net 2 does not support those
+    // ciphers.
     this.partialChecksums = !isLegacyCipher || peering.partialChecksums === true;
     this.path = new LinkLifecycle({
       connectionUid: peering.connectionUid,

@@ -41,16 +41,16 @@ const ROUNDS_BEFORE_BACKOFF = 60;
  */
 const PRIMARY_ONLY_ROUNDS = 3;
 /**
- * Number of probes sent in each retry when a neighbour does not reply. The retries add up to about
- * 30 probes, so a link stays up even with 50% packet loss.
+ * Number of probes sent in each retry when a neighbour does not reply. About 30 probes are sent in
+ * total before the link is declared down, so the link survives 50% packet loss.
  */
 const PROBES_PER_RETRY = 3;
 const REPEAT_MS = 50;
 /** Minimum probe timeout on an active link. The timeout is twice the RTT if that is longer. */
 const SILENT_MS = 750;
 /**
- * Outgoing traffic counts as a continuous stream once this many consecutive checks have seen it.
- * When a stream stops, the peer is probed in case a path failure caused the stall.
+ * Outgoing traffic counts as a continuous stream if frames were sent in this many consecutive check
+ * intervals. When a stream stops, the peer is probed in case a path failure stopped it.
  */
 const STREAM_CHECKS = 3;
 const MAX_TIMEOUT_MS = 5_000;
@@ -104,8 +104,8 @@ export class PathFailover implements ReachabilityMonitor {
   #successesNeeded = 1;
   #hasRoundReply = false;
   /**
-   * Whether the neighbour has reported that it receives no datagrams. If so, the next probe reply
-   * must trigger a heartbeat.
+   * Whether the neighbour has reported that it receives no datagrams from this host. If so, this
+   * host sends a heartbeat as soon as one of its probes gets a reply.
    */
   #isHeartbeatRequested = false;
   #heartbeatRequestedMs = Number.NEGATIVE_INFINITY;
@@ -118,8 +118,8 @@ export class PathFailover implements ReachabilityMonitor {
   /** Number of probe attempts made since the neighbour stopped responding. */
   #retries = 0;
   /**
-   * Whether this host is waiting for the reply to its first probe after the neighbour stopped
-   * responding. The flag is cleared when a reply arrives or when the neighbour is notified over
+   * Whether the neighbour has stopped responding and the first probe is still unanswered. The flag
+   * is cleared when a reply arrives, or when this host reports the problem to the neighbour over
    * TCP.
    */
   #isFirstProbePending = false;
@@ -130,7 +130,7 @@ export class PathFailover implements ReachabilityMonitor {
   #idleSinceMs: number | null = null;
   #framesSent = 0;
   #framesReceived = 0;
-  /** Number of consecutive `watch` calls that found new outgoing frames. */
+  /** Number of consecutive check intervals in which this host sent frames to the neighbour. */
   #busyChecks = 0;
   /**
    * Whether this host expects traffic from the neighbour. If so, and nothing arrives by the next
@@ -149,7 +149,9 @@ export class PathFailover implements ReachabilityMonitor {
   #isSeen = false;
   #otherPort = 0;
   #portProbeAtMs = 0;
-  /** Pending actions. BOUNDED, because the caller drains them after every input. */
+  /**
+   * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
+   */
   readonly #actions: ReachabilityAction[] = [];
 
   constructor(options: ReachabilityOptions) {
@@ -220,8 +222,9 @@ export class PathFailover implements ReachabilityMonitor {
       this.#isHeartbeatRequested = true;
       for (let i = 0; i < PROBES_PER_RETRY; i++)
         this.#send(ReachabilityFrame.question, this.#path.remote);
-      // Also check that the neighbour's datagrams reach this host. The neighbour will consider the
-      // link healthy once the probes above arrive, even if its replies are lost.
+      // Check the inbound direction too. The neighbour will consider the link healthy as soon as it
+      // receives the probes sent above, so it would not notice if its own datagrams were being
+      // lost.
       this.doubt(nowMs);
     }
     if (subTag !== ControlTag.seen || (data.length !== 6 && data.length !== 18)) return;
@@ -240,9 +243,9 @@ export class PathFailover implements ReachabilityMonitor {
     this.#busyChecks = isSending ? this.#busyChecks + 1 : 0;
     const isStream = this.#busyChecks >= STREAM_CHECKS || this.#options.isOptional === true;
     const expectedMore = this.#expectsMore;
-    // Keep expecting traffic from the neighbour in two cases. The first is a continuous stream,
-    // where both hosts need to notice a stall. The second is when this host has sent frames and
-    // received none, because the sent frames may have been lost.
+    // Expect more traffic from the neighbour if this host is sending a continuous stream, so that a
+    // stall is noticed. Also expect traffic if this host has sent frames and received none, because
+    // its frames may have been lost.
     this.#expectsMore = isSending && (isStream || !isReceiving);
     if (!this.#works || this.#checkReceived(nowMs) || this.#silentSinceMs !== null) return;
     if (isSending || expectedMore) this.#probeSilentPeer(nowMs);
@@ -287,8 +290,8 @@ export class PathFailover implements ReachabilityMonitor {
     // direction may be broken, so notify the neighbour over TCP.
     if (this.#isFirstProbePending) this.#reportSilence();
     // Schedule the next keepalive. If no probe was sent recently, this host's NAT mapping may
-    // expire soon. In that case, the host that opened the connection waits only half of the usual
-    // interval.
+    // expire soon, so use half of the usual interval. Only the host that opened the connection does
+    // this.
     const wasProbed = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
     const usesFullInterval = wasProbed || this.#options.isLeader !== true;
     this.#silentSinceMs = null;

@@ -32,8 +32,9 @@ export const MTU_SEARCH_TIMEOUTS_MS = [250, 400, 650];
  */
 export const MTU_SEARCH_REORDER_WAIT_MS = 100;
 /**
- * An MTU search accepts a smaller MTU only after this many larger probes have been lost, across at
- * least two attempts. With 33% random packet loss, the MTU is wrongly lowered about once a day.
+ * Number of larger probes that must be lost, in at least two attempts, before path MTU discovery
+ * accepts a smaller MTU. At 33% random packet loss, this threshold lowers the MTU by mistake about
+ * once a day.
  */
 export const LOST_PROBE_THRESHOLD = 10;
 export const MAX_MTU_SEARCH_ROUNDS = 12;

@@ -7,18 +7,14 @@
 import { LOST_PROBE_THRESHOLD } from './pmtu-plan.js';
 
 export class PmtuSweep {
-  /**
-   * Overlay MTUs being probed, in descending order. BOUNDED by the number of common sizes plus two.
-   */
+  /** The overlay MTUs being probed, in descending order. */
   #sizes: readonly number[] = [];
   /** The probe sizes used in the previous MTU search. */
   #earlier: readonly number[] = [];
   #limit = 0;
   #best = 0;
   #lostBefore = 0;
-  /**
-   * Number of acknowledgements received for each probe size. BOUNDED by the number of probe sizes.
-   */
+  /** Number of acknowledgements received for each probe size. */
   readonly #answers = new Map<number, number>();
 
   /** The largest acknowledged size, or 0 if there is none. */
@@ -32,8 +28,8 @@ export class PmtuSweep {
   }
 
   /**
-   * Whether enough larger probes have been lost to conclude that the largest acknowledged size
-   * (`best`) is the largest that fits.
+   * Whether the search has a reliable result. This is the case once enough probes larger than
+   * `best` have been lost to rule out random packet loss.
    */
   get isCertain(): boolean {
     const rounds = this.#answers.get(this.#best) ?? 0;
@@ -61,9 +57,8 @@ export class PmtuSweep {
   }
 
   /**
-   * Returns the sizes of the next batch of MTU probes, in descending order. Sizes below the largest
-   * acknowledged size are skipped. That size itself is probed again, to confirm that the path is
-   * still up.
+   * Returns the sizes of the next batch of MTU probes, in descending order. The batch includes the
+   * largest size acknowledged so far, to confirm that the path is still up, but no smaller sizes.
    */
   beginRound(): readonly number[] {
     return this.#sizes.filter((mtu) => mtu >= this.#best);

@@ -82,10 +82,7 @@ export class PathMtuDiscovery {
   #raiseAtMs = 0;
   #largeTraffic = false;
   readonly #sweep = new PmtuSweep();
-  /**
-   * Sizes of the MTU probes that are waiting to be sent. BOUNDED, because each new batch of probes
-   * replaces the list.
-   */
+  /** Sizes of the MTU probes that are waiting to be sent. Each new batch replaces the list. */
   #probes: number[] = [];
 
   constructor(options: PathMtuDiscoveryOptions) {

@@ -55,8 +55,8 @@ const WINDOW = 150;
  */
 const MAX_AGE_MS = 11 * 60_000;
 /**
- * A link counts as idle if its probes are further apart than this. Only idle links discard probe
- * results by age (see MAX_AGE_MS).
+ * A link counts as idle if the interval between its RTT probes is longer than this. On an idle
+ * link, probe results expire after MAX_AGE_MS.
  */
 const IDLE_GAP_MS = 60_000;
 /** Number of recent samples used for the reported RTT. The median is taken to filter out spikes. */
@@ -67,8 +67,8 @@ const REPLY_REFILL_MS = 5;
 /** Maximum number of outstanding probes. */
 const MAX_PENDING = 256;
 /**
- * Weave Net 2 acknowledges a probe by its size, so outstanding probes must have different sizes.
- * The probes cycle through TEST_MTUS consecutive sizes, starting at TEST_MTU bytes.
+ * Weave Net 2 identifies a probe only by its size, so each outstanding probe needs a different
+ * size. TEST_MTU is the smallest size in bytes, and TEST_MTUS is the number of sizes used.
  */
 const TEST_MTU = 100;
 const TEST_MTUS = 64;
@@ -119,13 +119,16 @@ interface Pending {
 export class RoundTripMeter {
   readonly #isV3Peer: boolean;
   readonly #gsoTest = new UdpSegmentTest();
-  /** Outstanding probes by number, or by size for a legacy peer. BOUNDED by MAX_PENDING. */
+  /**
+   * Probes that are waiting for a reply. The key is the probe number, or the probe size for a Weave
+   * Net 2 peer. Holds at most MAX_PENDING entries.
+   */
   readonly #pending = new Map<number, Pending>();
-  /** Recent probe results, oldest first. BOUNDED by WINDOW. */
+  /** Recent probe results, oldest first. Holds at most WINDOW entries. */
   readonly #window: Result[] = [];
   /**
-   * RTT probes and replies that are waiting to be sent. BOUNDED by ANSWER_BURST and the number of
-   * `ping` calls, because the caller empties the queue after every event.
+   * RTT probes and replies that are waiting to be sent. The caller empties the queue after every
+   * event.
    */
   readonly #frames: LatencyProbeFrame[] = [];
   readonly #pongs: Pong[] = [];

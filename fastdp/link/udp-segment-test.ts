@@ -23,8 +23,9 @@ export const GSO_PROBE_BYTES = 1000;
 export const FIRST_GSO_PROBE_NUMBER = 0x8000_0000;
 const ALL = 2 ** GSO_PROBE_COUNT - 1;
 /**
- * UDP GSO is considered broken if the probe at the same position is lost in this many consecutive
- * test batches. With 10% random packet loss, a false result occurs about once a century.
+ * Number of consecutive test batches that must lose the probe at the same position before UDP GSO
+ * is considered broken. At 10% random packet loss, this gives a false positive about once a
+ * century.
  */
 const ROUNDS = 6;
 const ANSWER_MS = 500;
@@ -76,8 +77,8 @@ export class UdpSegmentTest {
   }
 
   /**
-   * Returns the deadline for probe replies, or null if no test is running. No timer is needed to
-   * start a test, because `handleTimeout` starts it whenever it is next called.
+   * Returns the deadline for probe replies, or null if no test is running. The start of a test
+   * needs no deadline, because it can wait until `handleTimeout` is called for another reason.
    */
   nextTimeoutMs(): number | null {
     return this.#isWaiting ? this.#atMs : null;

@@ -29,9 +29,9 @@ export const ARP_REPLY_TIMEOUT_MS = 100;
  */
 const REPEATED_MS = 5_000;
 /**
- * ARP and NDP requests are normally sent as unicast, but each workload has one request flooded at
- * this interval. The flood refreshes the workload's entry in other hosts' MAC tables, where it
- * would expire after ten minutes.
+ * How often one ARP or NDP request from each workload is flooded instead of being sent as unicast.
+ * Flooding keeps the workload's address in the MAC tables of other hosts, where entries expire
+ * after ten minutes.
  */
 export const ARP_REFLOOD_INTERVAL_MS = 4 * 60_000;
 /** Maximum number of cached addresses. Beyond this, the oldest entry is evicted. */
@@ -51,14 +51,19 @@ interface Waiting {
 }
 
 export class ArpUnicastConverter {
-  /** MAC addresses of remote workloads by IP address, oldest first. BOUNDED by MAX_ADDRESSES. */
+  /**
+   * The MAC address of each remote workload, keyed by IP address, oldest first. Holds at most
+   * MAX_ADDRESSES entries.
+   */
   readonly #owners = new Map<IpKey, Owner>();
   /**
-   * The time at which a request from each local workload was last flooded. BOUNDED by
-   * MAX_ADDRESSES.
+   * The time at which a request from each local workload was last flooded. Holds at most
+   * MAX_ADDRESSES entries.
    */
   readonly #lastFlooded = new Map<IpKey, { readonly mac: number; readonly atMs: number }>();
-  /** Unicast requests that are awaiting a reply, oldest first. BOUNDED by MAX_WAITING. */
+  /**
+   * Unicast requests that are awaiting a reply, oldest first. Holds at most MAX_WAITING entries.
+   */
   readonly #waiting = new Map<IpKey, Waiting>();
   #unicastCount = 0;
 

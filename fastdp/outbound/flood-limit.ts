@@ -27,7 +27,7 @@ export const MAX_RATE_LIMIT_TOKENS_PER_FRAME = 20;
 
 export class FloodRateLimiter {
   readonly #perSecond: number;
-  /** Token buckets, created on first use. BOUNDED by BUCKETS. */
+  /** The token buckets, which are created on first use. */
   readonly #buckets: (TokenBucket | undefined)[] = [];
 
   /**

@@ -143,8 +143,8 @@ export class FrameForwarder implements FragmentSink {
     const peer = this.#macs.lookup(mac);
     const isRemote = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
     if (!isRemote || this.#routes.nextLink(peer as PeerName) === null) return false;
-    // Reset the kernel fast path's record of traffic from this MAC address. Any traffic that it
-    // records from now on is then treated as a reply to this request.
+    // Clear the kernel fast path's `seen` flag for the target's MAC address. If the flag is set
+    // again before the timeout, the target is assumed to have replied to this request.
     this.#macs.takeSeen?.(mac, nowMs);
     this.#arp?.direct(frame, mac);
     this.forward(target, frame, nowMs);
@@ -192,8 +192,8 @@ export class FrameForwarder implements FragmentSink {
   }
 
   /**
-   * Notifies the source peer that its end-to-end encrypted frame exceeds the MTU. A relay cannot
-   * read the frame, so only the source can send an ICMP error.
+   * Notifies the source peer that its end-to-end encrypted frame exceeds the MTU. This host cannot
+   * build an ICMP error itself, because it cannot decrypt the frame.
    */
   #reportSealed({ link, source, destination }: SendTarget, frame: Frame): void {
     if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;

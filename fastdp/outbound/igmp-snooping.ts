@@ -16,12 +16,18 @@ const RATE_LIMIT = { capacity: 2_000, refillMs: 1 };
 const MISSED_INTERVAL_MS = 1_000;
 
 export class IgmpSnooping {
-  /** Messages queued for the main thread. BOUNDED by RATE_LIMIT. */
+  /**
+   * IGMP and MLD events waiting to be sent to the main thread. RATE_LIMIT restricts how fast the
+   * queue can grow.
+   */
   readonly #messages: MulticastSnoopingEvent[] = [];
   #rateLimit: TokenBucket | null = null;
   #missedMs = Number.NEGATIVE_INFINITY;
 
-  /** Queues the event for an IGMP, MLD or PIM frame. `kind` must be `report` or `router`. */
+  /**
+   * Parses an IGMP, MLD or PIM frame and queues an event for the main thread. `kind` must be
+   * `report` or `router`.
+   */
   snoop(frame: Frame, kind: MulticastFrameKind, nowMs: number): void {
     const mac = frame.sourceMac as Mac;
     if (kind === MulticastFrameKind.router) {

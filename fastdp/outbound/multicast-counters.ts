@@ -13,8 +13,8 @@ const MAX_STREAMS = 1_024;
 /** Idle time after which a stream may be evicted to make room for another. */
 const IDLE_MS = 60_000;
 /**
- * A stream's frame rate is averaged over at least this period. The same value is the minimum
- * interval between scans for idle streams.
+ * Minimum period over which a multicast stream's frame rate is averaged. It is also used as the
+ * minimum interval between scans for idle streams.
  */
 const WINDOW_MS = 1_000;
 /** Idle time after which a stream's rate is reported as zero. */
@@ -44,7 +44,10 @@ class Stream {
 }
 
 export class MulticastCounters {
-  /** Streams by source MAC address and group MAC address. BOUNDED by MAX_STREAMS in total. */
+  /**
+   * Multicast streams, keyed by source MAC address and then by group MAC address. Holds at most
+   * MAX_STREAMS streams in total.
+   */
   readonly #streams = new Map<number, Map<number, Stream>>();
   #count = 0;
   #last: Stream | null = null;

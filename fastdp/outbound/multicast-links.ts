@@ -51,10 +51,7 @@ const MAX_DIRECT = 8;
 /** The forwarding state for one source and group. */
 interface GroupRoute {
   readonly links: readonly Link[];
-  /**
-   * The links that lead to at least one host that has joined the group. This list excludes links
-   * that only lead to hosts that receive all groups.
-   */
+  /** The links that lead to at least one host that has explicitly joined the multicast group. */
   readonly asked: readonly Link[];
   /** The hosts that have joined the group, or an empty list if there are more than MAX_DIRECT. */
   readonly listeners: readonly PeerName[];
@@ -63,7 +60,9 @@ interface GroupRoute {
 interface Tree {
   /** The next hop towards each host, or null until the main thread has computed the branches. */
   branches: ReadonlyMap<PeerName, PeerName> | null;
-  /** Cached routes by group MAC address. BOUNDED by MAX_GROUP_ROUTES. */
+  /**
+   * Cached multicast routes, keyed by group MAC address. Holds at most MAX_GROUP_ROUTES entries.
+   */
   readonly groupRoutes: Map<number, GroupRoute>;
 }
 
@@ -78,13 +77,11 @@ export class MulticastLinkSelector {
   readonly #active: ActivePeerTracker;
   /**
    * The MAC addresses of the multicast groups that each remote host subscribes to. A host without
-   * an entry receives all groups. BOUNDED by MAX_PAIRS in multicast/group-subscriptions.ts.
+   * an entry receives all groups. MAX_PAIRS in multicast/group-subscriptions.ts limits the total
+   * size.
    */
-  readonly #needs = new Map<PeerName, ReadonlySet<number>>();
-  /**
-   * Multicast trees by source, cleared when routes change. BOUNDED by the number of peers in the
-   * topology.
-   */
+  readonly #subscriptions = new Map<PeerName, ReadonlySet<number>>();
+  /** The multicast distribution tree of each source peer. The map is cleared when routes change. */
   readonly #trees = new Map<PeerName, Tree>();
   /** The version of the routes from which the cached trees were built. */
   #routesVersion = -1;
@@ -111,9 +108,9 @@ export class MulticastLinkSelector {
    * `macs` is null, the host receives all groups.
    */
   setNeeds(host: PeerName, macs: readonly Mac[] | null): void {
-    const before = this.#needs.get(host);
-    if (macs === null) this.#needs.delete(host);
-    else this.#needs.set(host, new Set(macs));
+    const before = this.#subscriptions.get(host);
+    if (macs === null) this.#subscriptions.delete(host);
+    else this.#subscriptions.set(host, new Set(macs));
     const isOther = macs === null || before === undefined;
     for (const { groupRoutes } of this.#trees.values()) {
       if (isOther) groupRoutes.clear();
@@ -203,7 +200,7 @@ export class MulticastLinkSelector {
     const listeners: PeerName[] = [];
     const needed = new Set<PeerName>();
     for (const [host, neighbour] of branches) {
-      const needs = this.#needs.get(host);
+      const needs = this.#subscriptions.get(host);
       if (needs === undefined || needs.has(group)) needed.add(neighbour);
       if (needs?.has(group) !== true) continue;
       asked.add(neighbour);

@@ -72,16 +72,13 @@ export class DatagramSealer {
   /** The local peer name that starts every datagram, split into its high 16 and low 32 bits. */
   readonly #localHigh: number;
   readonly #localLow: number;
-  /**
-   * The encapsulation header that is copied in front of each segment of the current GSO frame.
-   * `#recordHeaderWords` is a 32-bit view of the same bytes, for faster copying.
-   */
+  /** The encapsulation header that is copied in front of each segment of the current GSO frame. */
   readonly #recordHeader = new Uint8Array(16);
   readonly #recordHeaderWords = new Int32Array(this.#recordHeader.buffer);
   readonly #copier: BufferCopier;
   /**
    * The pool of buffers in which outgoing datagrams are assembled. The first `#openCount` entries
-   * are in use, ordered from oldest to newest. BOUNDED by BUILDER_COUNT.
+   * are in use, ordered from oldest to newest.
    */
   readonly #builders: Builder[] = [];
   #openCount = 0;
@@ -153,7 +150,7 @@ export class DatagramSealer {
 
   /**
    * Sends each segment of a GSO frame in its own datagram. Returns false without sending anything
-   * if a segment is too large, or if several would fit in one datagram.
+   * if the segments are too large for a datagram, or so small that they should share datagrams.
    */
   appendLarge(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
     const link = target.link as Link;
@@ -227,9 +224,11 @@ export class DatagramSealer {
   }
 
   /**
-   * Sends a zero-filled control frame to the neighbour in its own datagram.
-   * @param uidHigh, uidLow Bytes 14 to 21 of the frame, if it is long enough.
-   * @param count Number of frames to send as one UDP GSO batch. `uidLow` is incremented for each.
+   * Sends a control frame, such as a heartbeat or probe, to the neighbour in its own datagram.
+   * @param uidHigh The value for bytes 14 to 17 of the frame. `uidLow` fills bytes 18 to 21, and
+   *   all other bytes are zero.
+   * @param count Number of frames to send as one UDP GSO batch. `uidLow` is incremented for each
+   *   frame.
    */
   sendSpecial(
     link: Link,
@@ -362,9 +361,8 @@ export class DatagramSealer {
 }
 
 /**
- * Notifies the link if a large datagram was sent, so that the link verifies its path MTU. Call this
- * for workload traffic only, with or without the DF bit. Calling it for probes would make each
- * probe trigger another.
+ * Triggers path MTU verification if a large datagram was sent. Call this only for workload traffic,
+ * because otherwise each MTU probe would trigger another probe.
  */
 function noteSize(link: Link, recordBytes: number): void {
   if (recordBytes <= LARGE_RECORD_BYTES) return;

@@ -1,7 +1,8 @@
 /**
- * The destination of a frame, reused across frames to avoid allocation. The peer names start as
- * null so that V8 stores them as references. With a plain double field, V8 would allocate a new
- * heap number for every frame.
+ * The destination of a frame. One object is reused for all frames to avoid allocation.
+ *
+ * The peer name fields are initialised to null on purpose. If they only ever held numbers, V8 would
+ * store them as unboxed doubles and allocate a heap number each time one is read.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Link } from '../link/link.js';

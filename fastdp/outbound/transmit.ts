@@ -8,8 +8,9 @@ import type { Link } from '../link/link.js';
 import type { DatagramPort } from '../port-interfaces.js';
 
 /**
- * Queues the first `bytes` of the region last reserved in the send buffer, as datagrams of
- * `segmentBytes` each. The last datagram may be shorter. The link's address must be known.
+ * Queues the data that the caller has just written to the send buffer. The data is `bytes` long and
+ * is sent as datagrams of `segmentBytes` each, of which the last may be shorter. The link's remote
+ * address must be known.
  */
 export function transmit(
   datagrams: DatagramPort,
@@ -17,8 +18,8 @@ export function transmit(
   bytes: number,
   segmentBytes: number,
   df: boolean,
-  way = link.path.way as UnderlayPath,
+  underlayPath = link.path.way as UnderlayPath,
 ): void {
   link.traffic.datagramsSent += Math.ceil(bytes / segmentBytes);
-  datagrams.commit(bytes, segmentBytes, way, df, link.connId);
+  datagrams.commit(bytes, segmentBytes, underlayPath, df, link.connId);
 }

@@ -22,7 +22,10 @@ export function checksumFinish(sum: number): number {
   return ~foldChecksum(sum) & 0xffff;
 }
 
-/** Folds a running sum below 2^48 into 16 bits, without complementing it. */
+/**
+ * Folds a running checksum into 16 bits by adding the carries, without complementing the result.
+ * `sum` must be less than 2^48.
+ */
 export function foldChecksum(sum: number): number {
   let folded = sum;
   if (folded > 0xffff_ffff) folded = (folded % 0x1_0000) + Math.floor(folded / 0x1_0000);

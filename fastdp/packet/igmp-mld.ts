@@ -126,10 +126,11 @@ function mldKind(frame: Frame): MulticastFrameKind {
 }
 
 /**
- * Returns the offset of the MLD message in the frame, or 0 if the frame is not MLD. Normally only a
- * hop-by-hop header precedes the message, but this function also skips other IPv6 extension
- * headers. It must recognise every report that a workload would accept, because hearing a report
- * can make a workload suppress its own.
+ * Returns the offset of the MLD message in the frame, or 0 if the frame is not MLD. Any IPv6
+ * extension headers before the message are skipped.
+ *
+ * The parser must recognise every MLD report that a workload would accept. An unrecognised report
+ * would be delivered to workloads, which could then suppress their own reports.
  */
 function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
   let next = buffer[offset + ipOffset + 6] as number;

@@ -30,8 +30,8 @@ export const SEALED_FRAME_KEY_EPOCH_OFFSET = 14;
 export const SEALED_HEADER_BYTES = 20;
 export const SEALED_OVERHEAD_BYTES = SEALED_HEADER_BYTES + AEAD_TAG_BYTES;
 /**
- * Offset at which the cipher expects its 8-byte nonce counter. The counter's top three bytes are
- * always zero, so on the wire they are replaced by the EtherType and the key epoch.
+ * Offset at which the cipher expects its 8-byte nonce counter. The top three bytes of the counter
+ * are always zero. After encryption, those bytes are reused for the EtherType and the key number.
  */
 export const SEALED_FRAME_COUNTER_OFFSET = 12;
 

@@ -62,7 +62,7 @@ export class BpfAssembler {
    * Defines a label at the next instruction, so that jumps can refer to that instruction by name.
    */
   label(name: string): this {
-    if (this.#labels.has(name)) throw assemblyError(`duplicate label "${name}"`);
+    if (this.#labels.has(name)) throw assemblyError(`duplicate label "${name}" in eBPF program`);
     this.#labels.set(name, this.#instructions.length);
     return this;
   }
@@ -196,7 +196,7 @@ export class BpfAssembler {
   #offsetOf({ offset, target }: Instruction, index: number): number {
     if (target === undefined) return offset;
     const place = this.#labels.get(target);
-    if (place === undefined) throw assemblyError(`undefined label "${target}"`);
+    if (place === undefined) throw assemblyError(`undefined label "${target}" in eBPF program`);
     return place - index - 1;
   }
 

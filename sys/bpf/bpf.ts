@@ -242,7 +242,7 @@ export class BpfProgram {
     const error = lastBpfError(`load program ${name}`);
     const lines = log.getText(0, LOG_BYTES).trimEnd().split('\n').slice(-LOG_LINES).join('\n');
     if (lines === '') throw error;
-    throw new WeaveError('bpf-refused', `${error.message}; verifier log:\n${lines}`);
+    throw new WeaveError('bpf-refused', `${error.message}; eBPF verifier log:\n${lines}`);
   }
 
   /**

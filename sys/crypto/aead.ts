@@ -71,7 +71,10 @@ export function createAeadFactory(library: string, makeKey: AeadKeyFactory): Aea
       key.length === AEAD_KEY_BYTES &&
       salt.length === AEAD_NONCE_SALT_BYTES &&
       context.length === AEAD_AAD_PREFIX_BYTES;
-    if (!isRight) throw new RangeError('the key, salt or context has the wrong length');
+    if (!isRight)
+      throw new RangeError(
+        'the encryption key, nonce salt or associated data has the wrong length',
+      );
     return makeKey(isSealing, key, salt, context);
   };
   return {
@@ -101,7 +104,7 @@ function checkBatch(
   const isRight =
     Math.min(bytes, lastBytes) >= AEAD_OVERHEAD_BYTES && Math.max(bytes, lastBytes) <= MAX_BYTES;
   if (!isInside || !isRight || count < 1 || count > MAX_BATCH_DATAGRAMS) {
-    throw new RangeError('a length or offset is out of range');
+    throw new RangeError('invalid offset, length or count for a batch of encrypted datagrams');
   }
 }
 

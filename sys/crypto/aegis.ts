@@ -27,10 +27,7 @@ import {
 import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
 
 const NONCE_BYTES = 32;
-/**
- * Size in bytes of the slot for one copy of the associated data. Each key stores two copies in
- * adjacent slots.
- */
+/** Number of bytes reserved for one copy of the AEAD associated data. */
 const AAD_SPACE = 16;
 
 /**
@@ -62,9 +59,9 @@ export function loadAegisBackend(
 }
 
 /**
- * State that is shared by all of a thread's encryption keys, or by all of its decryption keys. The
- * two directions have separate `NativeCallBatch` objects. With a single object, every switch of
- * direction would have to rewrite the arguments that otherwise stay constant.
+ * The call list and buffers that a thread's AEGIS keys share. Encryption and decryption have
+ * separate instances. This avoids rewriting the constant call arguments whenever the thread
+ * switches between encrypting and decrypting.
  */
 interface Shared {
   readonly calls: NativeCallBatch;

@@ -73,7 +73,7 @@ const mprotect = declareCFunction<(address: number, bytes: number, protection: n
 export function findNativeFunctionAddress(name: string, library: string | null = null): number {
   const handle = library === null ? 0 : libdl.open(library, RTLD_NOW);
   const address = library !== null && handle === 0 ? 0 : libdl.symbol(handle, name);
-  if (address === 0) throw new Error(`symbol ${name} not found`);
+  if (address === 0) throw new Error(`C function ${name} was not found`);
   return address;
 }
 
@@ -103,8 +103,7 @@ export class NativeCallBatch {
   readonly #run: Run | null;
   /**
    * The koffi wrapper for each C function, keyed by the function's address. The wrappers are used
-   * when the trampoline is unavailable. BOUNDED by the number of C functions that the program looks
-   * up.
+   * only if the machine code trampoline is unavailable.
    */
   readonly #functions = new Map<number, AnyFunction>();
   readonly #memory = Memory.low(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
@@ -115,8 +114,8 @@ export class NativeCallBatch {
   );
   readonly #address = this.#memory.address;
   /**
-   * For each entry in the call list, the ID of the caller that last used the entry. That caller's
-   * arguments are still in the entry, so it only has to rewrite the arguments that change.
+   * The ID of the last user of each entry in the call list. If the same user needs the entry again,
+   * it can leave its constant arguments in place.
    */
   readonly #owners = new Float64Array(MAX_NATIVE_CALLS_PER_BATCH);
   #ownerCount = 0;

@@ -75,8 +75,8 @@ export function loadOpensslGcmBackend(
   createCallBatch = () => new NativeCallBatch(),
 ): AeadFactory | null {
   try {
-    // Give encryption and decryption separate call batches. With a single batch, every switch of
-    // direction would have to rewrite the arguments that otherwise stay constant.
+    // Use separate call batches for encryption and decryption. This avoids rewriting the constant
+    // call arguments whenever the thread switches between encrypting and decrypting.
     const sealing = declareEvp(createCallBatch());
     const opening = { ...sealing, calls: createCallBatch(), buffers: new BufferAddressCache() };
     return createAeadFactory(

@@ -86,7 +86,7 @@ function checkBounds(
 ): void {
   const inside = offset >= 0 && bytes >= TAG && offset + bytes <= buffer.length;
   if (!inside || nonce.length !== NONCE_BYTES || key.length !== NACL_KEY_BYTES) {
-    throw new RangeError('secretbox: a length or offset is out of range');
+    throw new RangeError('invalid buffer offset or length for NaCl secretbox');
   }
 }
 

@@ -36,9 +36,9 @@ const FLAGS_OFFSET = 16;
 const NAME_LIMIT = 15;
 const SIOCSIFTXQLEN = 0x8943;
 /**
- * Length of the TAP transmit queue. Frames are dropped when the queue is full. The kernel's default
- * of 500 is too short for bursts such as an uncompressed camera image (700 to 4,000 frames). On
- * small hosts, the length is capped so that a queue of 64 KiB frames uses at most 1/16 of RAM.
+ * Length of the TAP device's transmit queue, in frames. The kernel's default of 500 drops frames
+ * during large bursts, such as an uncompressed camera image of 700 to 4,000 frames. On small hosts,
+ * the length is reduced so that a full queue uses at most 1/16 of RAM.
  */
 const QUEUED_FRAMES = Math.max(500, Math.min(4096, Math.floor(totalmem() / 2 ** 20)));
 
@@ -125,10 +125,14 @@ export class Tap {
     request.setInt(0, programFd ?? -1);
     const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.address);
     if (programFd === undefined) return;
-    checkSyscall(result, 'ioctl', `set steering program of ${this.name}`);
+    checkSyscall(
+      result,
+      'ioctl',
+      `failed to attach the eBPF queue steering program to TAP device ${this.name}`,
+    );
     libc.ioctl(this.fd, TUNGETIFF, request.address);
-    // The caller meant to add a queue to an existing persistent device. If the device is not
-    // persistent, the original device has been deleted and `open` has just created a new one by
+    // The caller wanted to add a queue to an existing persistent device. A device that is not
+    // persistent means that the original was deleted, and that `open` has created a new device by
     // accident.
     if ((request.getShort(FLAGS_OFFSET) & IFF_PERSIST) !== 0) return;
     throw new WeaveError('tap-missing', `interface ${this.name} has disappeared`);
@@ -146,7 +150,11 @@ export class Tap {
     const size = new Memory(8);
     size.setInt(0, VNET_HEADER_BYTES);
     const result = libc.ioctl(this.fd, TUNSETVNETHDRSZ, size.address);
-    checkSyscall(result, 'ioctl', `set vnet header size of ${this.name}`);
+    checkSyscall(
+      result,
+      'ioctl',
+      `failed to set the virtio-net header size of TAP device ${this.name}`,
+    );
     // Probe for UDP GSO. A kernel that does not support a flag rejects the call without changing
     // anything.
     this.supportsUdpGso = libc.ioctl(this.fd, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_USO) === 0;

@@ -10,7 +10,7 @@ interface AsyncClose {
 }
 const close = declareCFunction<AsyncClose>('int close(int)');
 
-/** Descriptors waiting to be closed. BOUNDED by this process's open file limit. */
+/** File descriptors that are waiting to be closed. */
 const waiting: number[] = [];
 let isClosing = false;
 

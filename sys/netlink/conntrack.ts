@@ -53,9 +53,9 @@ export class Conntrack {
         // Parse entries one at a time, because there may be hundreds of thousands.
         for (const { body } of this.#list(address, direction)) {
           const entry = parseAttributes(body.subarray(GENERIC_BYTES));
-          // An entry that involves none of the addresses shows that the kernel is not filtering the
-          // dump, as is the case before Linux 5.8. The dump then lists the whole address family, so
-          // no further dump is needed for that family.
+          // If an entry involves none of the requested addresses, the kernel must have ignored the
+          // filter, as kernels before Linux 5.8 do. This dump then covers the whole address family,
+          // so skip the remaining dumps for that family.
           if (!DIRECTIONS.some((one) => isIn(addresses, entry, one))) done.add(family);
           else if (this.#delete(body.readUInt8(0), entry)) count += 1;
         }

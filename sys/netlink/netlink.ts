@@ -181,7 +181,7 @@ function checkResponses(responses: NetlinkMessage[], operation: string): Netlink
   if (body.length < 4)
     throw new DecodeError(
       'netlink-message',
-      `${operation}: the netlink response has no status code`,
+      `failed to parse the kernel's netlink response to the "${operation}" request: the status code is missing`,
     );
   const error = -body.readInt32LE(0);
   if (error === 0) return responses;

@@ -325,7 +325,7 @@ export class RouteNetlink {
               .attributeU8(IFLA_VXLAN.collectMetadata, 1),
           ),
       );
-    this.#socket.request(writer, `add VXLAN device ${name} on UDP port ${port}`);
+    this.#socket.request(writer, `failed to create VXLAN device ${name} on UDP port ${port}`);
   }
 
   deleteLink(index: number): void {
@@ -432,10 +432,11 @@ export class RouteNetlink {
   }
 
   /**
-   * Makes the kernel send a gratuitous ARP for each of an interface's IPv4 addresses. It does so by
-   * setting the interface's MAC address to its current value, which triggers the announcement if
-   * the `arp_notify` sysctl is enabled. Sending the frames directly would be slower, because
-   * closing a packet socket takes milliseconds.
+   * Makes the kernel send a gratuitous ARP for each of an interface's IPv4 addresses. The
+   * interface's `arp_notify` sysctl must be enabled.
+   *
+   * The method sets the MAC address to its current value, which triggers the announcements. This is
+   * faster than sending the frames directly, because closing a packet socket takes milliseconds.
    */
   announce({ index, mac }: NetlinkLink): void {
     this.setMac(index, mac);

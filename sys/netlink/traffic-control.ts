@@ -86,8 +86,8 @@ export function attachFilter(device: number, direction: TcDirection, program: Lo
 
 /**
  * Installs a placeholder tc filter that makes later `attachFilter` calls on this interface and
- * direction fail with `EINVAL`. The placeholder has the same priority as those filters but a
- * different EtherType, and the kernel allows only one EtherType per priority.
+ * direction fail with `EINVAL`. This works because the kernel rejects a filter whose priority is
+ * already in use for a different EtherType.
  * @param fd The descriptor of any loaded eBPF program.
  */
 export function blockTcFilters(device: number, direction: TcDirection, fd: number): void {

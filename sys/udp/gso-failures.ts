@@ -21,7 +21,9 @@ interface Refusals {
 }
 
 export class GsoFailureTracker {
-  /** Recent GSO failures by destination. BOUNDED by MAX_DESTINATIONS. */
+  /**
+   * Recent UDP GSO failures, keyed by destination address. Holds at most MAX_DESTINATIONS entries.
+   */
   readonly #destinations = new Map<Ip, Refusals>();
 
   /** Whether any destination has a recorded failure. This is false on most hosts. */

@@ -40,8 +40,8 @@ const CONTROL = 32;
 const PIECES = 96;
 const METADATA_BYTES = PIECES + 16 * MAX_SEGMENTS;
 /**
- * How many of the most recently queued messages are searched for one with the same destination, so
- * that a new datagram can be appended to it.
+ * Number of recently queued messages to search when looking for a message to the same destination.
+ * If there is a match, the new datagram is appended to that message.
  */
 const LOOK_BACK = 16;
 const MAX_MESSAGE_BYTES = 65507;
@@ -82,10 +82,7 @@ export class SendBatch {
   readonly #bytes: Int32Array;
   #count = 0;
   #isGsoEnabled: boolean;
-  /**
-   * The connections for which UDP GSO is disabled, identified by the `tag` argument of `add`.
-   * BOUNDED by the number of connections.
-   */
+  /** The connections for which UDP GSO is disabled, identified by the `tag` argument of `add`. */
   readonly #gsoDisabledTags = new Set<number>();
   readonly #gsoFailures = new GsoFailureTracker();
   readonly #nowMs: () => number;
@@ -205,7 +202,7 @@ export class SendBatch {
     this.#setPiece(slot, address, bytes);
   }
 
-  /** Makes a single buffer fragment the entire content of a message. */
+  /** Replaces the payload of a queued message with a single contiguous buffer. */
   #setPiece(slot: number, address: number, bytes: number): void {
     this.#pieces[slot] = 1;
     this.#address[slot * MAX_SEGMENTS] = address;

@@ -22,7 +22,7 @@ export const Bpf = {
   returnConstant: 0x06,
 } as const;
 
-/** `struct sock_filter`: code u16, jump if true u8, jump if false u8, operand u32. */
+/** One classic BPF instruction, with the fields of `struct sock_filter`. */
 export type ClassicBpfInstruction = readonly [
   code: number,
   jumpTrue: number,
@@ -49,10 +49,11 @@ export function attachSocketFilter(
     program.bytes[at + 3] = jumpFalse;
     program.setInt(at + 4, operand);
   }
-  // struct sock_fprog { u16 len; padding; struct sock_filter *filter }
+  // Build a `struct sock_fprog`, which holds the instruction count and a pointer to the
+  // instructions.
   const argument = new Memory(16);
   argument.setShort(0, instructions.length);
   argument.setWord(8, program.address);
   const result = libc.setsockopt(fd, SOL_SOCKET, option, argument.address, argument.bytes.length);
-  checkSyscall(result, 'setsockopt', `attach socket filter (option ${option})`);
+  checkSyscall(result, 'setsockopt', `failed to attach a BPF filter with socket option ${option}`);
 }

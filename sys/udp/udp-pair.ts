@@ -52,9 +52,9 @@ const IPV6_FRAGMENT_BYTES = 1280;
  */
 const SEND_BUFFER_BYTES = 4 << 20;
 /**
- * The requested size of the UDP receive buffer. The buffer is large because the in-flight data of
- * all tunnelled TCP connections queues here whenever the Weave router is the bottleneck. Hosts with
- * less than 4 GiB of RAM use a smaller buffer.
+ * The requested size of the UDP receive buffer. When the Weave router is the bottleneck, this
+ * buffer has to hold the in-flight data of all tunnelled TCP connections. Hosts with less than 4
+ * GiB of RAM use a smaller buffer.
  */
 const RECEIVE_BUFFER_BYTES = Math.max(4 << 20, Math.min(16 << 20, Math.floor(totalmem() / 256)));
 /**
@@ -121,9 +121,9 @@ export class UdpSocketPair {
       setIntOption(df, SOL_SOCKET, SO_REUSEPORT, 1);
       bind(df, bound);
       attachSocketFilter(plain, TO_PLAIN);
-      // Enable UDP GRO if available (Linux 5.0 and later). Only one socket receives traffic, but
-      // both need the option. When deciding whether to coalesce datagrams, the kernel checks the
-      // option on either socket, chosen by hash.
+      // Enable UDP GRO if available (Linux 5.0 and later). Set the option on both sockets, even
+      // though only one receives traffic, because the kernel may check either socket when it
+      // decides whether to coalesce datagrams.
       if (options.gro !== false) for (const fd of fds) trySetIntOption(fd, IPPROTO_UDP, UDP_GRO, 1);
       return new UdpSocketPair(family, plain, df, bound.port);
     } catch (error) {
@@ -170,7 +170,11 @@ function bind(fd: number, to: SocketAddress): void {
   const where = formatEndpoint(to);
   const error = sysError('bind', `UDP ${where}`);
   if (error.errno !== Errno.EADDRINUSE) throw error;
-  throw new WeaveError('udp-port-in-use', `UDP ${where}: address already in use`, { cause: error });
+  throw new WeaveError(
+    'udp-port-in-use',
+    `failed to listen on UDP ${where}: address already in use`,
+    { cause: error },
+  );
 }
 
 function localAddress(fd: number): SocketAddress {

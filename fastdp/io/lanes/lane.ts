@@ -28,8 +28,8 @@ interface LaneLink {
    */
   isUpRemotely: boolean;
   /**
-   * Whether path MTU discovery has finished. Until it has, the link assumes a low MTU, and using it
-   * would make workloads reduce their packet size unnecessarily.
+   * Whether path MTU discovery has finished. The link is not used before then, because its
+   * provisional MTU could make workloads reduce their packet size unnecessarily.
    */
   hasMtu: boolean;
 }
@@ -45,13 +45,13 @@ export class Lane implements OverlayTransport {
   readonly #number: number;
   readonly #plane: SleeveOverlay;
   readonly #steering: TapQueueSteering;
-  /** Links by connection ID, oldest first. BOUNDED by the number of connections. */
+  /** The state of this thread's link for each connection, keyed by connection ID, oldest first. */
   readonly #links = new Map<number, LaneLink>();
   /** Peers that are reachable without a relay. */
   #direct: ReadonlyMap<PeerName, PeerName> = new Map();
   /** Peers whose flows the eBPF program currently steers to this thread. */
   #steered: ReadonlySet<PeerName> = new Set();
-  /** The reason the lane stopped, or null while it is running. */
+  /** The reason this data plane thread stopped, or null while it is running. */
   #stopReason: string | null = null;
 
   /**

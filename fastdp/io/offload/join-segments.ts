@@ -208,9 +208,8 @@ export class SegmentCoalescer {
   }
 
   /**
-   * Adds a segment to the segments that are waiting to be coalesced. Returns false if it is not the
-   * next segment of the same flow. There is no need to check the header format again, because the
-   * headers must match those of the first segment.
+   * Appends a segment to the pending GSO frame. Returns false if the segment does not directly
+   * follow the previous segment of the same flow.
    */
   #append(at: number, frameBytes: number, mayBePartial: boolean): boolean {
     const payload = frameBytes - this.#headerBytes;

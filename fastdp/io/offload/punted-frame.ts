@@ -1,13 +1,16 @@
 /**
- * Parses frames that the kernel fast path punts to user space. Each is prefixed with a header that
- * holds its VNI (see ../../kernel/map-layout.ts).
+ * Parses frames that the kernel fast path passes ("punts") to user space. Each frame is prefixed
+ * with a header that contains its VXLAN network identifier (VNI). See ../../kernel/map-layout.ts.
  */
 import { PUNT_HEADER_BYTES } from '../../kernel/map-layout.js';
 import { VNET_HEADER_BYTES, VnetHeaderOffset } from './vnet-header.js';
 
 const VNI_AT = 10;
 
-/** Receives a punted frame. The VNI encodes the source and destination peers. */
+/**
+ * A callback for frames that the eBPF program passes to user space. The VXLAN network identifier
+ * (`vni`) encodes the source and destination peers.
+ */
 export type PuntedFrameSink = (
   vni: number,
   buffer: Uint8Array,
@@ -23,8 +26,8 @@ export type PuntedFrameSink = (
 export function stripPuntHeader(buffer: Uint8Array, view: DataView, bytes: number): number {
   const at = VNET_HEADER_BYTES;
   if (bytes < at + PUNT_HEADER_BYTES) return -1;
-  // Only punted frames have an all-zero destination, because the eBPF program drops such frames
-  // from workloads.
+  // The punt header starts with an all-zero destination MAC address. A workload cannot forge that
+  // header, because the eBPF program drops its frames if they have this address.
   if (view.getUint32(at) !== 0 || view.getUint16(at + 4) !== 0) return -1;
   const vni = view.getUint32(at + VNI_AT, true);
   buffer.copyWithin(at, at + PUNT_HEADER_BYTES, bytes);

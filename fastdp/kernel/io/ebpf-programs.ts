@@ -121,9 +121,9 @@ export function buildEgressProgram(maps: FastPathMapFds, tapIfindex: number): Ui
   code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
   count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.sent);
   code.label('pass').set(0, Verdict.pass).exit();
-  // Redirect the frame to user space through the TAP device. Drop it if its destination MAC address
-  // is all zeros, because user space would mistake those zeros for the header that marks frames
-  // received over VXLAN.
+  // Redirect the frame to user space through the TAP device, unless its destination MAC address is
+  // all zeros. User space relies on an all-zero address to recognise frames received over VXLAN, so
+  // a workload must not be able to send such a frame.
   code
     .label('router')
     .load(8, 1, 10, Stack.source)
@@ -434,7 +434,8 @@ export function buildInjectProgram(vxlanIfindex: number): Uint8Array {
 }
 
 /**
- * Emits a map lookup for a key on the stack. Leaves the value pointer in R0, or jumps to `absent`.
+ * Emits an eBPF map lookup for a key on the stack. If the key is found, register R0 points to its
+ * value. Otherwise the code jumps to the label given in `absent`.
  */
 function lookUp(code: BpfAssembler, map: number, key: number, absent: string): void {
   code.loadMap(1, map).stackAddress(2, key).call(Helper.lookup).jumpIf(0, '==', 0, absent);

@@ -175,9 +175,9 @@ export class KernelDevice {
           // still detach the program.
           attachFilter(device, direction, program);
         } else if (attachProgram(device, direction, program)) {
-          // The program was attached with TCX. After a downgrade, a Weave Net version without TCX
-          // support would reuse the device without noticing the program. Blocking tc filters forces
-          // such a version to recreate the device.
+          // The program was attached with TCX, which older Weave Net versions cannot see. Block tc
+          // filters on the device, so that after a downgrade the older version has to recreate the
+          // device instead of reusing it.
           blockTcFilters(device, direction, program.fd);
         }
       } finally {
@@ -215,14 +215,14 @@ export class KernelDevice {
     if (!this.#attachPoints.every(isAttached)) {
       this.#tapIndex = 0;
       this.bindTap();
-      return 'its eBPF programs were detached';
+      return 'the eBPF programs of the kernel fast path were detached';
     }
     const netlink = new RouteNetlink();
     try {
       const { mtu } = netlink.link(this.#options.name);
       if (mtu === VXLAN_MTU) return null;
       netlink.setMtu(this.index, VXLAN_MTU);
-      return `its MTU was changed to ${mtu}`;
+      return `the MTU of the VXLAN device was changed to ${mtu}`;
     } finally {
       netlink.close();
     }

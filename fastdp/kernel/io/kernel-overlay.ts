@@ -43,9 +43,9 @@ export interface KernelOverlayOptions {
   readonly deviceName: string;
   readonly tapName: string;
   /**
-   * Whether to keep using the VXLAN routes that the previous router process left in the kernel,
-   * until new routes replace them. This must be false if any connection needs encryption. The old
-   * routes do not record their peer, so they could send that peer's traffic unencrypted.
+   * Whether to keep using the VXLAN routes that the previous router process left in the kernel.
+   * This must be false if any connection needs encryption, because an old route could send that
+   * connection's traffic in plaintext.
    */
   readonly mayInherit: boolean;
 }
@@ -61,9 +61,8 @@ export class KernelOverlay implements OverlayTransport {
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
   /**
-   * This host's short (12-bit) peer ID before the router restarted. The kernel still uses that ID
-   * in the VXLAN routes that the previous process left behind. It is null if there were no such
-   * routes.
+   * The 12-bit short peer ID that this host used before the router restarted. It is read from the
+   * VXLAN routes that the previous process left in the kernel, and is null if there are none.
    */
   readonly inheritedShortId: number | null;
   readonly #options: KernelOverlayOptions;
@@ -73,12 +72,12 @@ export class KernelOverlay implements OverlayTransport {
   readonly #paths: KernelPathManager;
   readonly #log: Logger;
   /**
-   * For each neighbour, the values of the kernel's traffic counters when the neighbour got its
-   * current short ID. `status` subtracts these values from the current counters. BOUNDED by the
-   * number of peers.
+   * Baseline values of the kernel's traffic counters for each neighbour. The counters are indexed
+   * by short peer ID, and IDs can be reused, so `status` reports only the increase since the
+   * baseline.
    */
   readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTrafficCounters }>();
-  /** Each neighbour's frame count at the last activity check. BOUNDED by the number of peers. */
+  /** Each neighbour's total frame count when this host last checked for activity. */
   #framesSeen = new Map<PeerName, number>();
   readonly #activityTimer = setInterval(
     () => this.#reportActive(),

@@ -5,8 +5,8 @@ import type { KernelMacMap } from '../kernel-macs.js';
 import { ADDRESSES_MAP_LAYOUT } from '../map-layout.js';
 
 /**
- * Map capacity, equal to that of the data plane's MAC table. Frames for addresses that do not fit
- * go through the router.
+ * Capacity of the eBPF map, equal to that of the data plane's MAC table. If the map is full, frames
+ * for any additional addresses are forwarded in user space.
  */
 const MAX_ADDRESSES = 65_536;
 export const MAC_ADDRESS_MAP_SPEC = {
@@ -16,7 +16,7 @@ export const MAC_ADDRESS_MAP_SPEC = {
   maxEntries: MAX_ADDRESSES,
 } as const;
 
-/** Wraps the MAC address map. Any error other than a full map is unexpected and is thrown. */
+/** Reads and writes the eBPF map of MAC addresses. Methods throw on any error except a full map. */
 export class KernelAddressTable implements KernelMacMap {
   readonly #map: BpfMap;
 

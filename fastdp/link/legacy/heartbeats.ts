@@ -57,7 +57,9 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
   #probeAtMs: number | null = null;
   #framesSent = 0;
   #received = 0;
-  /** Pending actions. BOUNDED, because the caller drains them after every input. */
+  /**
+   * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
+   */
   readonly #actions: ReachabilityAction[] = [];
 
   constructor(options: ReachabilityOptions) {

@@ -97,7 +97,7 @@ test('a host that joins multicast groups faster than it may announce them subscr
   host.run(100);
   assert.match(host.published.at(-1) ?? '', /239\.1\.0\.59$/);
   assert.deepEqual(host.table.status().everything, [
-    { host: OTHER, reason: 'it has just started or is running Weave Net 2' },
+    { host: OTHER, reason: 'the host has just started or is running Weave Net 2' },
   ]);
 });
 

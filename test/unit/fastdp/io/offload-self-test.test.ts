@@ -109,21 +109,21 @@ test('the offload self-test disables only the TAP offloads that the device handl
 test('a self-test failure reports which packet was lost, truncated or corrupted', () => {
   const sent = makeTestSegments(false, TCP);
   assert.equal(findPacketMismatch(sent, copies(sent)), null);
-  assert.equal(findPacketMismatch(sent, sent.slice(1)), '19 of 20 arrived');
+  assert.equal(findPacketMismatch(sent, sent.slice(1)), '19 of 20 test packets arrived');
   assert.match(
     String(findPacketMismatch(sent, flipped(sent))),
-    /^packet 19 was corrupted at byte \d+$/,
+    /^test packet 19 was corrupted at byte \d+$/,
   );
   assert.match(
     String(findPacketMismatch(sent, swapped(sent))),
-    /^packet 0 arrived with 387 of 1255 bytes$/,
+    /^test packet 0 arrived with 387 bytes instead of 1255$/,
   );
   const offloads = new Offloads();
   verifyTapOffloads(offloads, { toPlain: copies, toCutting: copies });
   const [checksum] = offloads.status().filter(({ name }) => name === 'tap-checksum');
   assert.match(
     checksum?.reason ?? '',
-    /^self-test failed over IPv4: packet 0 was corrupted at byte 4/,
+    /^self-test failed over IPv4: test packet 0 was corrupted at byte 4/,
   );
   const open = new PartialChecksum();
   for (const isIpv6 of [false, true]) {

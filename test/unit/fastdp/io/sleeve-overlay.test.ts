@@ -239,7 +239,7 @@ test('if the sleeve transport fails to start, it reports the cause and releases 
   const portOwner = withNetns(netns.path, () => UdpSocketPair.open({ port: 6783 }));
   await assert.rejects(SleeveOverlay.start(options, deps), {
     code: 'udp-port-in-use',
-    message: 'UDP 0.0.0.0:6783: address already in use',
+    message: 'failed to listen on UDP 0.0.0.0:6783: address already in use',
   });
   portOwner.close();
   const nowhere = { ...options, netnsPath: '/run/netns/no-such-name' };

@@ -472,12 +472,12 @@ test('repair() reattaches detached eBPF programs and restores the device MTU', (
     ['vethwe-tap', 'in', 'weave_inject'],
   ] as const) {
     withNetns(a.host.path, () => detachProgram(libc.ifNameToIndex(device), direction, name));
-    assert.equal(repair(), 'its eBPF programs were detached', device);
+    assert.equal(repair(), 'the eBPF programs of the kernel fast path were detached', device);
     assert.equal(pings(a, 2), 3, device);
   }
   a.host.ip('link', 'set', 'vethwe-vxlan', 'mtu', '600');
   assert.equal(pings(a, 2, '-s', '1348'), 0);
-  assert.equal(repair(), 'its MTU was changed to 600');
+  assert.equal(repair(), 'the MTU of the VXLAN device was changed to 600');
   assert.equal(pings(a, 2, '-s', '1348'), 3);
   assert.equal(repair(), null);
 });
