@@ -46,8 +46,8 @@ export interface CniServiceDeps {
 }
 
 /**
- * Access to the parts of the router that don't exist yet when the CNI service is constructed. The
- * router passes this object to `CniService.start`.
+ * The router functions that the CNI service calls. They are passed to `CniService.start` rather
+ * than to the constructor, because the service is constructed before the rest of the router.
  */
 export interface CniRouterControl extends Pick<AttachControl, 'expose'> {
   /** Returns false while the router is starting or being reset. */
@@ -56,8 +56,8 @@ export interface CniRouterControl extends Pick<AttachControl, 'expose'> {
 
 export class CniService {
   readonly #network: PodNetwork;
-  readonly #verbs: CniCommandHandler;
-  readonly #leftovers: CniSpoolReplayer;
+  readonly #commands: CniCommandHandler;
+  readonly #spoolReplayer: CniSpoolReplayer;
   readonly #workloadStore: WorkloadStoreSectionAccessor<CniState>;
   /**
    * The ID of the host's current boot, used to detect reboots. It combines the kernel's boot ID
@@ -66,7 +66,10 @@ export class CniService {
    */
   readonly #boot: string;
   readonly #env: Env;
-  /** Ignored configuration fields that have already been logged. BOUNDED by MAX_LOGGED_FIELDS. */
+  /**
+   * Ignored configuration fields that have already been logged. Holds at most MAX_LOGGED_FIELDS
+   * entries.
+   */
   readonly #loggedFields = new Set<string>();
   #control: CniRouterControl | null = null;
 
@@ -79,7 +82,7 @@ export class CniService {
     const { env } = deps;
     this.#env = env;
     this.#network = new PodNetwork(options, { ...hostDeps, connector });
-    this.#verbs = new CniCommandHandler({
+    this.#commands = new CniCommandHandler({
       network: this.#network,
       addresses: ipam,
       ipv6Mapping: hostDeps.ipv6Mapping,
@@ -100,10 +103,10 @@ export class CniService {
     const directory = join(dirname(options.dbPrefix), 'cni');
     this.#workloadStore = workloadStore.section(cniStoreSection);
     this.#boot = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
-    this.#leftovers = new CniSpoolReplayer(directory, {
+    this.#spoolReplayer = new CniSpoolReplayer(directory, {
       env,
       perform: async (request) =>
-        'result' in (await this.#verbs.run(request, new AbortController().signal)),
+        'result' in (await this.#commands.run(request, new AbortController().signal)),
     });
   }
 
@@ -114,7 +117,7 @@ export class CniService {
    */
   async start(control: CniRouterControl): Promise<void> {
     this.#control = control;
-    await this.#leftovers.start();
+    await this.#spoolReplayer.start();
     await this.#releaseAfterReboot();
   }
 
@@ -126,7 +129,7 @@ export class CniService {
     const { boot } = this.#workloadStore.loaded;
     if (boot === this.#boot) return;
     try {
-      if (boot !== '') await this.#verbs.forgetLost();
+      if (boot !== '') await this.#commands.forgetLost();
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
       this.#env.log.warn('failed to release pod addresses from the previous boot', fields);
@@ -142,16 +145,16 @@ export class CniService {
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
     // First replay the requests that the plugin saved to disk while the router was down. Otherwise,
     // an old DEL request could undo a newer ADD request for the same pod interface.
-    await this.#leftovers.drain();
-    if (request.command === 'ADD') this.#leftovers.prepare();
-    return await this.#verbs.run(request, signal);
+    await this.#spoolReplayer.drain();
+    if (request.command === 'ADD') this.#spoolReplayer.prepare();
+    return await this.#commands.run(request, signal);
   }
 
   connectedPods(): readonly ConnectedPod[] {
     return this.#network.connectedPods().map((one) => {
       if (one.ips.length > 0) return one;
       const ident = formatCniAttachmentId(one.network, one.containerId, one.interface);
-      return { ...one, ips: this.#verbs.addressesOf(ident) };
+      return { ...one, ips: this.#commands.addressesOf(ident) };
     });
   }
 
@@ -164,7 +167,7 @@ export class CniService {
    * interface no longer exists on the host.
    */
   lost(): readonly string[] {
-    return this.#verbs.lost();
+    return this.#commands.lost();
   }
 
   /**
@@ -172,15 +175,15 @@ export class CniService {
    * another workload. The pod has no network until the container runtime recreates it.
    */
   async discard(ident: string): Promise<void> {
-    await this.#verbs.discard(ident);
+    await this.#commands.discard(ident);
   }
 
   counters(): Readonly<Record<string, number>> {
-    return this.#verbs.counters;
+    return this.#commands.counters;
   }
 
   async stop(): Promise<void> {
-    await this.#leftovers.stop();
+    await this.#spoolReplayer.stop();
   }
 
   /**

@@ -120,7 +120,8 @@ const IPAM_FIELDS: ReadonlySet<string> = new Set([
   'cni.dev/valid-attachments',
 ]);
 /**
- * Fields from the CNI specification that are meant for the runtime and are silently ignored here.
+ * Configuration fields that the CNI specification defines for the container runtime. The plugin
+ * ignores them without logging a warning.
  */
 const RUNTIME_FIELDS = [
   'type',

@@ -90,8 +90,8 @@ export async function addRoutes(
   config: CniConfig,
   gatewayFor: (address: Cidr) => Promise<Ip>,
 ): Promise<CniAttachmentResult> {
-  // Default routes are added only if no routes were specified. Check the CNI result as well as the
-  // configuration, because a third-party IPAM plugin can return routes of its own.
+  // Default routes are added only if neither the configuration nor a third-party IPAM plugin has
+  // specified any routes.
   const isDefault = config.ipam.routes === undefined && result.routes.length === 0;
   const hasGateway = result.ips.some(({ gateway }) => gateway !== null);
   const ips: CniResultAddress[] = [];

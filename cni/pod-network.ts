@@ -45,9 +45,8 @@ export interface AttachedPod {
 /**
  * A pod interface that is attached to the bridge.
  *
- * The `mac`, `ips` and `pod` fields come from the data that is kept for the bridge port's firewall
- * rules. They are empty if the port has no such rules, for example because the kernel rejected
- * them.
+ * The `mac`, `ips` and `pod` fields are recorded when the firewall rules for the pod's bridge port
+ * are installed. These fields are empty if the rules were never installed.
  */
 export interface ConnectedPod {
   /** The name of the interface inside the pod. */

@@ -90,8 +90,7 @@ export class CniSpoolReplayer {
       }
       health.set(key, null);
     } catch (error) {
-      const text = 'failed to replay spooled CNI requests (will retry)';
-      health.set(key, `${text}: ${errorText(error)}`);
+      health.set(key, `failed to replay spooled CNI requests (will retry): ${errorText(error)}`);
     }
   }
 }

@@ -50,9 +50,8 @@ import type { PodNetwork } from './pod-network.js';
 import { addressesFromPrevResult, type CniAttachmentResult, formatCniResult } from './result.js';
 
 /**
- * The key under which tasks that assign a gateway address to the bridge are queued, so that they
- * run one at a time. All other keys in that queue are CNI attachment IDs, which never equal this
- * string.
+ * The queue key for tasks that assign a gateway address to the bridge. Tasks with the same key run
+ * one at a time. This key cannot collide with the other keys, which are CNI attachment IDs.
  */
 const EXPOSE_KEY = 'expose';
 
@@ -88,8 +87,8 @@ export interface CniCommandHandlerDeps {
   readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
   readonly ready: () => boolean;
   /**
-   * Called after a pod has been attached to the bridge. `given` contains the pod's addresses, and
-   * the pod's routes that use this host as their gateway.
+   * Called after a pod has been attached to the bridge. The last argument lists the pod's
+   * addresses, and those of its routes whose gateway is this host.
    */
   readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
   /** Called for each configuration field that is ignored. */
@@ -105,8 +104,8 @@ interface Attachment {
 export class CniCommandHandler {
   readonly #deps: CniCommandHandlerDeps;
   /**
-   * Ensures that CNI commands for the same pod interface run one at a time. Tasks that assign a
-   * gateway address to the bridge also use this queue. BOUNDED by the number of API connections.
+   * Runs the CNI commands for each pod interface one at a time. The queue's length is limited by
+   * the number of API connections.
    */
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
@@ -124,7 +123,7 @@ export class CniCommandHandler {
       const ident = formatCniAttachmentId(config.name, containerId, ifName);
       const attachment = { request, config, ident };
       if (command === 'STATUS') return { result: this.#status() };
-      if (command === 'GC') return { result: await this.#collect(config) };
+      if (command === 'GC') return { result: await this.#garbageCollect(config) };
       return await this.#queue.run(ident, async () => ({
         result: await this.#perform(attachment, signal),
       }));
@@ -167,7 +166,7 @@ export class CniCommandHandler {
       parseRequestedAddressing(config, request),
       signal,
     );
-    return formatCniResult(config.cniVersion, this.#offer(config, cidrs));
+    return formatCniResult(config.cniVersion, this.#buildResult(config, cidrs));
   }
 
   /**
@@ -181,20 +180,20 @@ export class CniCommandHandler {
     { addresses: wanted }: RequestedPodAddressing,
     signal: AbortSignal,
   ): Promise<{ readonly cidrs: readonly Cidr[]; readonly fresh: boolean }> {
-    const { runner } = this.#builtIn();
+    const { runner } = this.#requireAllocator();
     const subnet = getConfiguredSubnet(config);
     const holder = { ident, watched: false };
     if (wanted.length === 0) {
       const { cidr, fresh } = await runner.allocate({ ...holder, subnet }, { signal });
       return { cidrs: [cidr], fresh };
     }
-    const { cidrs, ipv4: cidr } = this.#locate(wanted, subnet);
+    const { cidrs, ipv4: cidr } = this.#validateStaticAddresses(wanted, subnet);
     const other = runner.lookup(ident, null).find(({ address }) => address !== cidr.address);
     if (other !== undefined) {
       throw new CniError(
         CniErrorCode.failed,
-        `cannot assign ${cidr.address}: this attachment already has the address ${formatCidr(other)}`,
-        'delete the attachment first',
+        `cannot assign ${cidr.address}: this pod interface already has the address ${formatCidr(other)}`,
+        'run CNI DEL for the interface before requesting a different address',
       );
     }
     const request = { ...holder, cidr, optimistic: false };
@@ -202,13 +201,13 @@ export class CniCommandHandler {
   }
 
   /**
-   * Validates the static addresses that were requested for a pod. Returns `cidrs`, which are the
-   * same addresses with prefix lengths filled in, and `ipv4`, which is the address to claim from
-   * the allocator.
+   * Validates the static addresses that were requested for a pod. In the result, `cidrs` lists
+   * those addresses with their prefix lengths, and `ipv4` is the IPv4 address to claim from the
+   * allocator.
    */
-  #locate(wanted: readonly RequestedPodAddress[], subnet: Cidr | null) {
+  #validateStaticAddresses(wanted: readonly RequestedPodAddress[], subnet: Cidr | null) {
     const { ipv6Mapping } = this.#deps;
-    const { defaultSubnet, universe } = this.#builtIn();
+    const { defaultSubnet, universe } = this.#requireAllocator();
     const network = ipv6Mapping.requireIpv4Cidr(subnet ?? defaultSubnet);
     const range = subnet === null ? universe : network;
     const cidrs = wanted.map(({ ip, prefixLength }) => ({
@@ -221,7 +220,7 @@ export class CniCommandHandler {
       throw new CniError(
         CniErrorCode.invalidConfig,
         `${ipv4.address} is not in ${formatCidr(range)}, the range of this network`,
-        'request a free address in that range, or omit the address to have one allocated',
+        "request a free address in the network's range, or omit the address to have one allocated",
       );
     }
     if (ipv4 !== undefined && others.every(({ address }) => address === ipv4.address)) {
@@ -251,7 +250,7 @@ export class CniCommandHandler {
       const offer =
         granted === null
           ? buildCniResultFromDelegatedIpam(request, config)
-          : this.#offer(config, granted.cidrs);
+          : this.#buildResult(config, granted.cidrs);
       const hostAddresses = new Set<Ip>();
       const given = await addRoutes(offer, config, async (cidr) => {
         const gateway = await this.#gateway(cidr, config, signal);
@@ -286,7 +285,7 @@ export class CniCommandHandler {
     }
   }
 
-  #offer(config: CniConfig, granted: readonly Cidr[]): CniAttachmentResult {
+  #buildResult(config: CniConfig, granted: readonly Cidr[]): CniAttachmentResult {
     const { ipv6Mapping, families } = this.#deps;
     return buildCniResultFromAllocator(config, granted, ipv6Mapping, families());
   }
@@ -341,12 +340,14 @@ export class CniCommandHandler {
       !usesThirdPartyIpam &&
       (addresses?.runner.lookup(ident, getConfiguredSubnet(config)) ?? []).length === 0
     ) {
-      throw checkFailed('the address is not allocated on this host');
+      throw checkFailed("the pod's IP address is not allocated on this host");
     }
     if (request.plugin === 'weave-ipam') return;
     const present = network.addresses(ident, request.netns, request.ifName);
     if (present === null)
-      throw checkFailed(`${request.ifName} is missing or not connected to the bridge`);
+      throw checkFailed(
+        `pod interface ${request.ifName} is missing or not connected to the bridge`,
+      );
     if (config.prevResult === undefined) {
       throw new CniError(
         CniErrorCode.invalidConfig,
@@ -355,14 +356,15 @@ export class CniCommandHandler {
     }
     const wanted = addressesFromPrevResult(config.prevResult, request.ifName);
     const lost = wanted.find((address) => !present.includes(address));
-    if (lost !== undefined) throw checkFailed(`${request.ifName} has lost its address ${lost}`);
+    if (lost !== undefined)
+      throw checkFailed(`pod interface ${request.ifName} has lost its address ${lost}`);
   }
 
   /**
    * Handles the CNI GC command. Removes all attachments that the runtime no longer lists as valid,
    * such as those left behind by a runtime crash.
    */
-  async #collect(config: CniConfig): Promise<null> {
+  async #garbageCollect(config: CniConfig): Promise<null> {
     const valid = config['cni.dev/valid-attachments'];
     if (valid === undefined) {
       const text = 'cni.dev/valid-attachments: GC requires the list of valid attachments';
@@ -396,8 +398,8 @@ export class CniCommandHandler {
     const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
     const removals = [...dead].map((ident) =>
       this.#queue.run(ident, async () => {
-        // Check whether the interface exists inside the queued task, not before it. A concurrent
-        // ADD command may create the interface while this task is waiting.
+        // Check for the interface only once this task is running, because a concurrent ADD command
+        // may have created the interface while the task was queued.
         const isKept = keepsConnected && network.missing([ident]).length === 0;
         if (!isKept) await this.#removeAttachment(ident);
       }),
@@ -450,7 +452,7 @@ export class CniCommandHandler {
     return null;
   }
 
-  #builtIn(): PodAddressAllocator {
+  #requireAllocator(): PodAddressAllocator {
     const { addresses } = this.#deps;
     if (addresses !== null) return addresses;
     throw new CniError(

@@ -65,8 +65,8 @@ export class ApiProxy {
     void this.#create(request, response);
   });
   /**
-   * The open client connections. BOUNDED only by the number of clients. A limit would not add
-   * security, because any client of the Docker API already has the equivalent of root access.
+   * The open client connections. Their number is not limited. A limit would not add security,
+   * because any client of the Docker API already has the equivalent of root access.
    */
   readonly #clients = new Set<Socket>();
 

@@ -18,8 +18,8 @@ const PING_TIMEOUT_MS = 1000;
 const CHANGE_TIMEOUT_MS = 60_000;
 /**
  * Minimum time to wait for Docker to answer a container inspect request. Docker blocks these
- * requests while it is starting the container. If there is no answer in time, the container is
- * therefore assumed to be starting.
+ * requests while it is starting a container, so a timeout is taken to mean that the container is
+ * starting.
  */
 const MIN_INSPECT_MS = 150;
 const INSPECT_FACTOR = 5;
@@ -97,8 +97,8 @@ export interface DockerContainerConfig {
 export class DockerEngineClient {
   readonly #sockets: readonly string[];
   /**
-   * The type of engine behind each socket path: true for Docker, or false for Podman. A socket has
-   * no entry until its engine has responded. BOUNDED by the number of sockets.
+   * Maps each socket path to true if it belongs to Docker, or to false if it belongs to Podman. A
+   * path is added when its engine first responds.
    */
   readonly #isDocker = new Map<string, boolean>();
 

@@ -56,8 +56,8 @@ export interface DockerServiceDeps {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /**
-   * The already open socket of the "weave" network driver, or null if this service should open it.
-   * The socket is opened in advance when the router runs as a Docker managed plugin.
+   * The socket of the "weave" network driver, if the caller has already opened it. This is the case
+   * when the router runs as a Docker managed plugin. If null, this service opens the socket.
    */
   readonly opened: PluginSocket | null;
   /** The address allocator, or null if IPAM is disabled. */
@@ -79,7 +79,7 @@ export class DockerService implements WorkloadListener {
   readonly #ipam: IpamDriver;
   readonly #network: NetworkDriver;
   readonly #networks: DockerNetworkManager;
-  readonly #joined: ContainerNetworkConfigurator;
+  readonly #configurator: ContainerNetworkConfigurator;
   readonly #legacyContainers: LegacyContainerScanner;
   readonly #reconnections: ContainerReconnector;
   readonly #queue = new SerialQueue();
@@ -126,7 +126,7 @@ export class DockerService implements WorkloadListener {
       { engines, onChange, env },
     );
     workloadStore.keep('networks', () => this.#networks.list());
-    this.#joined = new ContainerNetworkConfigurator({
+    this.#configurator = new ContainerNetworkConfigurator({
       engines,
       leases: this.#leases,
       links: this.#links,
@@ -174,7 +174,7 @@ export class DockerService implements WorkloadListener {
     const stops = [
       scheduler.every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
         if (this.#networks.takeDeletion()) await this.#prepareNetworks();
-        await this.#joined.setUpPending();
+        await this.#configurator.setUpPending();
       }),
       scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
         this.#reconnections.retry(),
@@ -183,8 +183,8 @@ export class DockerService implements WorkloadListener {
     this.#stopChecks = () => {
       for (const stop of stops) stop();
     };
-    // Notify subscribers again that the containers have been listed, because the first notification
-    // may have been sent before this service subscribed. Don't await the result, because Docker may
+    // The workload registry may have listed the containers before this service subscribed to it, so
+    // ask the registry to repeat that notification. Don't await the result, because Docker may
     // itself be blocked waiting for this plugin.
     void workloads.handleListed();
   }
@@ -224,13 +224,13 @@ export class DockerService implements WorkloadListener {
     for (const socket of await this.#engines.responsiveSockets()) {
       if ((await this.#engines.resolveContainerId(socket, container.id)) === null) continue;
       const aliases = (await this.#engines.aliases(container.id)).get(network) ?? [];
-      // This callback frees the old address between the disconnect and the reconnect. Without it,
-      // the container would get the same address back.
+      // Free the old address while the container is disconnected. Otherwise, the container would
+      // get the same address when it reconnects.
       const release = (): Promise<void> => this.#ipam.drop(address);
       const plan = { engine: socket, container, network, aliases };
       await this.#reconnections.start(plan, release);
       const lease = this.#leases.list().findLast((one) => one.endpoint?.network === network);
-      await this.#joined.setUpPending();
+      await this.#configurator.setUpPending();
       return lease === undefined ? null : formatCidr(lease.cidr);
     }
     return null;
@@ -252,7 +252,7 @@ export class DockerService implements WorkloadListener {
       void this.handleContainersListed().catch((error) => this.#logFailure(error));
     };
     if (kind === 'started') {
-      void this.#joined.setUpPending().catch((error) => this.#logFailure(error));
+      void this.#configurator.setUpPending().catch((error) => this.#logFailure(error));
       // A container that was created through the Weave Net 2 proxy waits at startup until it is
       // attached to the overlay. Rescan the containers so that such a container gets attached.
       if (this.#deps.workloads.registry.isDetached(id)) listAgain();
@@ -260,9 +260,9 @@ export class DockerService implements WorkloadListener {
       void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
       if (this.#legacyContainers.hasRouter) listAgain();
     } else if (kind === 'renamed') {
-      void this.#joined.setUpPending(id).catch((error) => this.#logFailure(error));
+      void this.#configurator.setUpPending(id).catch((error) => this.#logFailure(error));
       if (formerName === undefined) return;
-      void this.#joined.rename(id, formerName).catch((error) => this.#logFailure(error));
+      void this.#configurator.rename(id, formerName).catch((error) => this.#logFailure(error));
     }
   }
 
@@ -291,9 +291,9 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Frees the addresses that a third-party IPAM driver chose for containers whose interface no
-   * longer exists. Interfaces disappear when the host reboots, and Docker doesn't always notify the
-   * plugin.
+   * Frees leaked addresses that were chosen by a third-party IPAM driver. An address has leaked if
+   * its container's interface no longer exists. This happens after a reboot, because Docker doesn't
+   * always notify the plugin.
    */
   async #dropOrphanedLeases(): Promise<void> {
     for (const { cidr, endpoint, isForeign } of this.#leases.list()) {
@@ -408,8 +408,9 @@ export class DockerService implements WorkloadListener {
 }
 
 /**
- * Filters the address leases that were loaded from disk, and keeps only the leases whose address is
- * still allocated to Docker. The address of any other lease may now belong to a different workload.
+ * Filters the address leases that were loaded from disk. A lease is kept only if IPAM still shows
+ * its address as allocated to Docker, because the address may otherwise belong to another workload
+ * by now.
  */
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored

@@ -42,7 +42,7 @@ export interface DockerNetworkManagerDeps {
 export class DockerNetworkManager implements NetworkSettingsStore {
   readonly #options: DockerNetworkManagerOptions;
   readonly #deps: DockerNetworkManagerDeps;
-  /** Settings by network ID. BOUNDED by the number of networks in the engines. */
+  /** Settings by network ID. The size is limited by the number of networks in the engines. */
   readonly #networks: Map<string, NetworkSettings>;
   /**
    * The time at which Docker last deleted one of the plugin's networks. Null if there has been no
@@ -131,9 +131,9 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     }
     const subnets = present.IPAM.Config?.map(({ Subnet }) => Subnet) ?? [];
     if (present.Driver === LOCAL_SCOPE_DRIVER_NAME && subnets.includes(subnet)) return;
-    const has = `driver ${present.Driver} and subnet ${subnets.join(' ')}`;
+
     throw new Error(
-      `a network with that name already exists with ${has}; remove it with "docker network rm weave", and the router will recreate it`,
+      `a Docker network named "weave" already exists with driver ${present.Driver} and subnet ${subnets.join(' ')}; remove it with "docker network rm weave", and the router will recreate it`,
     );
   }
 

@@ -79,7 +79,8 @@ const MAX_INSPECTED = 64;
 export class IpamDriver {
   readonly #deps: IpamDriverDeps;
   /**
-   * Serialises requests for the same address. BOUNDED by the number of connections to the plugin.
+   * Serialises requests for the same address. The size is limited by the number of connections to
+   * the plugin.
    */
   readonly #queue = new SerialQueue();
 
@@ -159,8 +160,8 @@ export class IpamDriver {
     const reserved = this.#deps.leases
       .list()
       .filter((lease) => lease.isReleased && lease.container?.id === container);
-    // Start dropping all the leases at the same time. If they were dropped one by one, Docker could
-    // reuse a later address while an earlier change was still being saved.
+    // Drop all the leases concurrently. If they were dropped one at a time, Docker could reuse one
+    // of the remaining addresses while this function waited for a disk write.
     await Promise.all(reserved.map(({ cidr }) => this.drop(cidr.address)));
   }
 
@@ -171,9 +172,9 @@ export class IpamDriver {
   }
 
   /**
-   * Registers an address that a third-party IPAM driver chose, by claiming it from the router's
-   * allocator. The claim detects conflicts, which are possible because such a driver doesn't know
-   * about other hosts.
+   * Claims an address from the router's allocator after a third-party IPAM driver has assigned it
+   * to a container. Such a driver doesn't know about other hosts, so the claim is needed to detect
+   * conflicts.
    * @throws {RequestError} If the address is in use.
    */
   async useForeign(cidr: Cidr): Promise<void> {

@@ -1,6 +1,7 @@
 /**
- * Finishes setting up containers that have joined one of the plugin's networks. It does what the
- * engine does not: tuning the interface, sending a gratuitous ARP and registering DNS names.
+ * Finishes setting up containers that have joined one of the plugin's networks. This covers the
+ * steps that Docker does not perform: setting interface sysctls, sending a gratuitous ARP and
+ * registering DNS names.
  */
 import { isContainerId } from '../core/containers.js';
 import { parseHostName } from '../core/domain-name.js';
@@ -30,7 +31,10 @@ export interface ContainerNetworkConfiguratorDeps {
 
 export class ContainerNetworkConfigurator {
   readonly #deps: ContainerNetworkConfiguratorDeps;
-  /** The IDs of endpoints whose container has been set up. BOUNDED by the number of endpoints. */
+  /**
+   * The IDs of endpoints whose container has been set up. The size is limited by the number of
+   * endpoints.
+   */
   #configured = new Set<string>();
   /** Serialises updates, so that a stale container name cannot overwrite a newer one. */
   readonly #queue = new SerialQueue();
@@ -110,10 +114,9 @@ export class ContainerNetworkConfigurator {
   }
 
   /**
-   * Returns the addresses to register in DNS for a container's interface. The candidates are the
-   * `given` addresses and the IPv6 addresses derived from them. A candidate is included only if the
-   * interface really has it, because a container that started before IPv6 was enabled has no IPv6
-   * address.
+   * Returns the addresses to register in DNS for a container's interface. These are the given IPv4
+   * addresses and their derived IPv6 addresses, excluding any that are not configured on the
+   * interface. For example, a container that started before IPv6 was enabled has no IPv6 address.
    */
   #configuredCidrs({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
     return this.#deps.ipv6Mapping.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));

@@ -61,7 +61,10 @@ export interface DockerLease {
 }
 
 export class DockerLeases {
-  /** Leases by address, least recently changed first. BOUNDED by the size of the address range. */
+  /**
+   * Leases by address, least recently changed first. Holds at most one lease per address in the
+   * range.
+   */
   readonly #leases = new Map<Ip, DockerLease>();
   readonly #clock: Clock;
   readonly #onChange: () => void;

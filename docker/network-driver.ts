@@ -139,7 +139,8 @@ export class NetworkDriver {
   ): Promise<{ readonly MacAddress?: string; readonly AddressIPv6?: string }> {
     const { leases, ipam, links, networks, ipv6Mapping } = this.#deps;
     if (wanted === null) {
-      const text = 'Interface is missing: the network needs an IPAM driver, such as weavemesh';
+      const text =
+        'Interface is missing from the request: the network needs an IPAM driver, such as weavemesh';
       throw new RequestError('interface-missing', text);
     }
     const cidr = wanted.Address === '' ? null : parseCidr(wanted.Address);

@@ -77,8 +77,8 @@ export function planContainerCreate(
   name: string,
   rules: ContainerRewriteOptions,
 ): ContainerCreatePlan | null {
-  const mode = text(object(body['HostConfig'])['NetworkMode']);
-  const addressArgs = parseWeaveCidrVariable(texts(body['Env']), mode, rules.isDefault);
+  const mode = asString(asObject(body['HostConfig'])['NetworkMode']);
+  const addressArgs = parseWeaveCidrVariable(asStringList(body['Env']), mode, rules.isDefault);
   if (addressArgs === null) return null;
   const { connections, later } = planConnections(addressArgs, mode, rules.defaultSubnet);
   return { body: withNames(body, name, rules), connections, later };
@@ -133,15 +133,15 @@ function withNames(body: JsonObject, name: string, rules: ContainerRewriteOption
   const { dns } = rules;
   if (dns === null) return body;
   const { label, match, replacement } = dns.naming;
-  const labelled = label === null ? '' : text(object(body['Labels'])[label]);
+  const labelled = label === null ? '' : asString(asObject(body['Labels'])[label]);
   const base = labelled === '' ? name : labelled;
   const derived = replaceAllGo(base, match, replacement);
   const isShort = derived.length + 1 + dns.domain.length <= MAX_HOST_NAME;
-  const isNamed = text(body['Hostname']) === '' && derived !== '' && isShort;
+  const isNamed = asString(body['Hostname']) === '' && derived !== '' && isShort;
   return {
     ...body,
     ...(isNamed ? { Hostname: derived, Domainname: dns.domain } : {}),
-    HostConfig: withDns(object(body['HostConfig']), derived !== '', rules),
+    HostConfig: withDns(asObject(body['HostConfig']), derived !== '', rules),
   };
 }
 
@@ -151,9 +151,9 @@ function withNames(body: JsonObject, name: string, rules: ContainerRewriteOption
  * address for that name with `--add-host`.
  */
 export function getContainerFqdn(body: JsonObject, id: string): string | null {
-  const host = text(body['Hostname']) || id.slice(0, 12);
-  const name = [host, text(body['Domainname'])].filter((part) => part !== '').join('.');
-  const given = texts(object(body['HostConfig'])['ExtraHosts']);
+  const host = asString(body['Hostname']) || id.slice(0, 12);
+  const name = [host, asString(body['Domainname'])].filter((part) => part !== '').join('.');
+  const given = asStringList(asObject(body['HostConfig'])['ExtraHosts']);
   const isGiven = [name, host].some((candidate) =>
     given.some((line) => /^[^:=]*/.exec(line)?.[0] === candidate),
   );
@@ -170,16 +170,16 @@ function withDns(
   { dns }: ContainerRewriteOptions,
 ): JsonObject {
   if (dns === null) return hostConfig;
-  const search = texts(hostConfig['DnsSearch']);
+  const search = asStringList(hostConfig['DnsSearch']);
   return {
     ...hostConfig,
-    Dns: [...texts(hostConfig['Dns']), dns.address],
+    Dns: [...asStringList(hostConfig['Dns']), dns.address],
     DnsSearch: search.length > 0 ? search : [hasName ? '.' : dns.domain],
   };
 }
 
-const text = (value: unknown): string => (typeof value === 'string' ? value : '');
-const object = (value: unknown): JsonObject =>
+const asString = (value: unknown): string => (typeof value === 'string' ? value : '');
+const asObject = (value: unknown): JsonObject =>
   typeof value === 'object' && value !== null && !Array.isArray(value) ? (value as JsonObject) : {};
-const texts = (value: unknown): readonly string[] =>
+const asStringList = (value: unknown): readonly string[] =>
   Array.isArray(value) ? value.filter((item) => typeof item === 'string') : [];

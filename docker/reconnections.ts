@@ -32,10 +32,13 @@ export interface ContainerReconnectorDeps {
 export class ContainerReconnector {
   /**
    * Maps each pending reconnection to its last error message, or to null if no attempt has failed
-   * yet. BOUNDED by the number of local containers.
+   * yet. The size is limited by the number of local containers.
    */
   readonly #waiting = new Map<PendingContainerReconnect, string | null>();
-  /** Reconnections that `start` is still working on. BOUNDED by the number of local containers. */
+  /**
+   * Reconnections that `start` is still working on. The size is limited by the number of local
+   * containers.
+   */
   readonly #inProgress = new Set<PendingContainerReconnect>();
   readonly #deps: ContainerReconnectorDeps;
 
@@ -116,7 +119,7 @@ export class ContainerReconnector {
       'Docker reconnections',
       failed.map(
         ([{ container }, lastError]) =>
-          `failed to reconnect container ${container.name} to its Docker network with a new address; retrying: ${lastError}`,
+          `failed to reconnect container ${container.name} to its Docker network with a new address: ${lastError}; retrying`,
       ),
     );
   }

@@ -72,9 +72,8 @@ import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './t
 export class Allocator implements IpamStateMachine {
   readonly name = IPAM_CHANNEL;
   /**
-   * Lets neighbours compare hashes of their IPAM state, so that the state is only sent if it
-   * differs. The interface allows the state to be split into parts. IPAM uses a single part,
-   * because the IPAM ring is always merged as a whole.
+   * Provides a hash of the IPAM state. Neighbours compare hashes, and only exchange the state if
+   * the hashes differ. There is only one hash, because the IPAM ring is always sent as a whole.
    */
   readonly parts: DigestComparableState = {
     digests: () => new Map([[0, this.#ringGossip.digestState()]]),
@@ -102,8 +101,8 @@ export class Allocator implements IpamStateMachine {
   #nowMs = 0;
   #leaving = false;
   /**
-   * Whether a peer's message or a released address may have unblocked pending requests since they
-   * were last retried.
+   * Whether pending requests should be retried, because a peer's message has arrived or an address
+   * has been released since the last attempt.
    */
   #hasUpdates = false;
   /** The address conflict that was last logged, or null if there is none. */
@@ -244,7 +243,7 @@ export class Allocator implements IpamStateMachine {
     this.#allocationState.adopt(ident ?? ANONYMOUS_OWNER_ID, cidr, watched);
     this.#outbox.save();
     this.#requests.claimStranded(nowMs);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
   }
 
   prime(nowMs: number): IpamRequestId {
@@ -310,7 +309,12 @@ export class Allocator implements IpamStateMachine {
         'address is in use by a device that Weave Net did not assign it to',
         fields,
       );
-    } else this.#outbox.log('debug', 'too many unmanaged addresses; ignoring ARP reply', fields);
+    } else
+      this.#outbox.log(
+        'debug',
+        'ignoring ARP reply: too many addresses are already recorded as used by unknown devices',
+        fields,
+      );
     return isCredible;
   }
 
@@ -321,12 +325,12 @@ export class Allocator implements IpamStateMachine {
   forgetUnmanaged(address: Ipv4, nowMs: number): void {
     this.#unmanaged.forget(address);
     this.#requests.retry(nowMs);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
   }
 
   cancelRequestsFor(ident: string, nowMs: number): void {
     this.#requests.cancelRequestsFor(ident);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
   }
 
   workloadGone(ident: string, nowMs: number): void {
@@ -358,27 +362,27 @@ export class Allocator implements IpamStateMachine {
     const { stallHoldMs, startHoldMs } = this.#tuning;
     this.#gate.requireConfirmation(nowMs, isCertain ? stallHoldMs : startHoldMs);
     this.#handshakes.renew(nowMs);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
   }
 
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
     this.#nowMs = nowMs;
     this.#ringGossip.handleGossip(payload, sender, nowMs);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
     return null;
   }
 
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
     this.#nowMs = nowMs;
     this.#ringGossip.handleBroadcast(payload, source, nowMs);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
     return this.#gossipData;
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#ringGossip.handleUnicast(payload, source, nowMs);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
   }
 
   completeState(): GossipData {
@@ -403,7 +407,7 @@ export class Allocator implements IpamStateMachine {
     this.#departures.handleTick(nowMs);
     this.#handshakes.handleTick(nowMs);
     this.#reportConflict();
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
   }
 
   nextTimeout(): TimerDeadline | null {
@@ -476,7 +480,7 @@ export class Allocator implements IpamStateMachine {
     else if (this.#requests.isFull) {
       this.#complete(id, 'ipam-too-many-requests', `${what} rejected: too many pending requests`);
     } else run(id);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
     return id;
   }
 
@@ -594,8 +598,8 @@ export class Allocator implements IpamStateMachine {
   }
 
   /**
-   * Gives other peers ownership of addresses that they are already using but that this peer owns.
-   * An address is skipped if it is also allocated on this host.
+   * Transfers ownership of addresses from this peer to the peers whose workloads are already using
+   * them. Addresses that are also allocated on this host are not transferred.
    */
   #transferUsedAddresses(): void {
     const given = [...this.#handshakes.shared.strays()].flatMap(({ peer, ranges }) =>
@@ -616,9 +620,9 @@ export class Allocator implements IpamStateMachine {
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
       word: () => ({
-        // While this peer is leaving the network, it reports ring ID 0, which means that it has no
-        // IPAM ring. Other peers then avoid the addresses that are still in use here, but do not
-        // transfer those addresses back to this peer.
+        // While this peer is leaving the network, it reports ring ID 0 ("no IPAM ring"). This stops
+        // other peers from transferring addresses back to it. They still avoid allocating the
+        // addresses that are in use on this host.
         ring: this.#leaving ? 0n : ring.id,
         universe: ring.range,
         // Exclude ranges that are disputed with a legacy peer, because this peer does not allocate
@@ -628,7 +632,7 @@ export class Allocator implements IpamStateMachine {
             ? subtractRanges(ring.localRanges(), conflicts.ranges)
             : ring.localRanges(),
         strays: owned.strays(),
-        readiness: this.#readiness(),
+        readiness: this.#ringReplacementScore(),
       }),
       used: () => [...space.usedRanges(), ...owned.strays()],
       ownerOf: (address) => ring.ownerOf(address),
@@ -659,7 +663,7 @@ export class Allocator implements IpamStateMachine {
    * ring. The score is used when two hosts with independently created rings connect. A higher score
    * means more willing. See choose-ring.ts.
    */
-  #readiness(): number {
+  #ringReplacementScore(): number {
     const { ring, owned } = this.#allocationState;
     const owners = ring.owners();
     if (owners.size !== 1 || !owners.has(this.#options.localPeer)) return 0;
@@ -688,10 +692,10 @@ export class Allocator implements IpamStateMachine {
     this.#outbox.save();
     this.#handshakes.notifyDuplicateOwners(nowMs);
     this.#requests.retry(nowMs);
-    this.#finish(nowMs);
+    this.#finishInput(nowMs);
   }
 
-  #finish(nowMs: number): void {
+  #finishInput(nowMs: number): void {
     this.#updateGate(nowMs);
     if (!this.#leaving && this.#allocationState.reportFree(nowMs)) this.#outbox.save();
   }

@@ -40,8 +40,8 @@ export interface AddressConflictCheckInputs {
   readonly isAgreed: boolean;
   readonly isConfirmed: boolean;
   /**
-   * Number of addresses that this host uses but other peers own. Only addresses that the owner may
-   * still agree to transfer are counted.
+   * Number of addresses in use on this host that are waiting for their owning peer to transfer
+   * them. Addresses that the owner has already refused to transfer are not counted.
    */
   readonly undecided: number;
 }

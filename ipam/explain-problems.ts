@@ -56,13 +56,11 @@ function explainVote(_inputs: IpamStatusInputs, { vote }: IpamStatus): IpamFindi
     ];
   }
   const missing = vote.quorum - vote.knownNodes;
-  const cause =
+  const text =
     missing > 0
-      ? `only ${vote.knownNodes} of the ${vote.quorum} peers required for a quorum have been seen`
-      : 'not enough peers have voted yet';
-  return [
-    finding(`the allocation range has not been divided among peers yet: ${cause}`, 'no-owners'),
-  ];
+      ? `the allocation range has not been divided among peers yet: only ${vote.knownNodes} of the ${vote.quorum} peers required for a quorum have been seen`
+      : 'the allocation range has not been divided among peers yet: not enough peers have voted yet';
+  return [finding(text, 'no-owners')];
 }
 
 function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatus): IpamFinding[] {
@@ -119,12 +117,12 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
     // problem.
     return status.pauseReason === 'isolated' ? [] : [explainIsolation(inputs, absent)];
   }
-  return absent.flatMap(({ peer, nickname, addresses, free, unreachableMs }) => {
+  return absent.flatMap(({ peer, addresses, free, unreachableMs }) => {
     const doubt = checkPeerRemovalAdvisable(peer, view, nowMs);
     if (doubt?.kind === 'recent') return [];
     const share = ((100 * addresses) / status.universeAddresses).toFixed(1);
     const name = formatPeerName(peer);
-    const text = `${name}(${escapeUnprintable(nickname)}) owns ${addresses} addresses (${share} % of the range, ${free} free when last seen) and has been unreachable for ${formatDuration(unreachableMs)}`;
+    const text = `${escapeUnprintable(peers.describe(peer))} owns ${addresses} addresses (${share} % of the range, ${free} free when last seen) and has been unreachable for ${formatDuration(unreachableMs)}`;
     if (doubt?.kind !== 'minority') return finding(text, 'owner-gone', name);
     const here = `this host can reach only ${doubt.reached} of ${doubt.owners} range owners`;
     return finding(`${text}; ${here}`, 'cut-off');
@@ -138,8 +136,10 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
 function explainIsolation({ peers }: IpamStatusInputs, absent: IpamStatus['owners']): IpamFinding {
   const names = absent.slice(0, 8).map(({ peer }) => escapeUnprintable(peers.describe(peer)));
   const all = absent.length > names.length ? `${names.join(', ')}, …` : names.join(', ');
-  const text = `this host cannot reach any other range owner (${all})`;
-  return finding(`${text}. Addresses already in use are not affected`, 'cut-off');
+  return finding(
+    `this host cannot reach any other range owner (${all}). Addresses already in use are not affected`,
+    'cut-off',
+  );
 }
 
 function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
@@ -190,14 +190,14 @@ function explainClaims(
 ): IpamFinding[] {
   return status.pendingClaims.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr }) => {
     const owner = allocationState.ring.ownerOf(cidr.address);
-    const cause = allocationState.ring.isEmpty
-      ? 'the allocation range has not been divided among peers yet'
+    const [address, workload] = [formatIpv4Cidr(cidr), escapeUnprintable(ident)];
+    const ownerName = escapeUnprintable(peers.describe(owner));
+    const text = allocationState.ring.isEmpty
+      ? `the claim of ${address} for ${workload} is pending: the allocation range has not been divided among peers yet`
       : peers.isReachable(owner)
-        ? `its owner ${escapeUnprintable(peers.describe(owner))} has not replied yet`
-        : `its owner ${escapeUnprintable(peers.describe(owner))} is unreachable`;
-    return finding(
-      `the claim of ${formatIpv4Cidr(cidr)} for ${escapeUnprintable(ident)} is pending: ${cause}`,
-    );
+        ? `the claim of ${address} for ${workload} is pending: its owner ${ownerName} has not replied yet`
+        : `the claim of ${address} for ${workload} is pending: its owner ${ownerName} is unreachable`;
+    return finding(text);
   });
 }
 
@@ -235,11 +235,10 @@ function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): IpamF
         `address ${address} of ${escapeUnprintable(ident)} is unconfirmed until the allocation range is divided among peers`,
       );
     }
-    const state = peers.isReachable(owner)
-      ? 'a transfer has been requested'
-      : 'that peer is unreachable';
     return finding(
-      `address ${address} of ${escapeUnprintable(ident)} is in a range owned by ${who}; ${state}`,
+      peers.isReachable(owner)
+        ? `address ${address} of ${escapeUnprintable(ident)} is in a range owned by ${who}; a transfer has been requested`
+        : `address ${address} of ${escapeUnprintable(ident)} is in a range owned by ${who}; that peer is unreachable`,
     );
   });
 }
@@ -247,20 +246,25 @@ function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): IpamF
 function explainDuplicates({ peers }: IpamStatusInputs, { duplicates }: IpamStatus): IpamFinding[] {
   const findings = duplicates.slice(0, MAX_PER_CATEGORY).map((one) => {
     const [address, who] = [formatIpv4(one.cidr.address), peers.describe(one.peer)];
-    const users = `here by ${escapeUnprintable(one.ident)}, and ${formatDuplicateOwner(one, who)}`;
-    return finding(`${address} is in use twice: ${users}`, 'used-twice');
+    return finding(
+      `${address} is in use twice: here by ${escapeUnprintable(one.ident)}, and ${formatDuplicateOwner(one, who)}`,
+      'used-twice',
+    );
   });
   const more = duplicates.length - findings.length;
   return more > 0 ? [...findings, finding(`${more} more addresses are in use twice`)] : findings;
 }
 
-function explainUnmanaged({ unmanaged: strangers }: IpamStatus): IpamFinding[] {
-  const findings = strangers.slice(0, MAX_PER_CATEGORY).map(({ address, mac }) => {
+function explainUnmanaged({ unmanaged: devices }: IpamStatus): IpamFinding[] {
+  const findings = devices.slice(0, MAX_PER_CATEGORY).map(({ address, mac }) => {
     const text = formatIpv4(address);
-    const why = `the device with MAC ${formatMac(mac)} is using it, although Weave Net did not assign it`;
-    return finding(`${text} is excluded from allocation: ${why}`, 'stranger', text);
+    return finding(
+      `${text} is excluded from allocation: the device with MAC ${formatMac(mac)} is using it, although Weave Net did not assign it`,
+      'stranger',
+      text,
+    );
   });
-  const more = strangers.length - findings.length;
+  const more = devices.length - findings.length;
   return more > 0
     ? [...findings, finding(`${more} more addresses are in use by unmanaged devices`)]
     : findings;

@@ -164,8 +164,8 @@ export interface ClaimRequest {
   readonly watched: boolean;
   /**
    * Whether to report success immediately if the peer that owns the address is unknown or
-   * unreachable. The allocator keeps requesting the address. If the owner later refuses, the
-   * conflict is reported by `explain` and in the metrics.
+   * unreachable. The allocator then keeps asking that peer for the address in the background. If
+   * the peer refuses, the conflict appears in `weave ipam check` and in the metrics.
    */
   readonly optimistic: boolean;
   /**
@@ -304,8 +304,8 @@ export interface IpamSnapshot {
     readonly anycast?: readonly number[] | undefined;
   }[];
   /**
-   * This peer's Paxos promises from the vote on how to divide the allocation range, encoded as hex.
-   * Null if this peer has not voted yet, or if the range has already been divided.
+   * This peer's Paxos state for the initial division of the allocation range among peers, encoded
+   * as hex. Null if this peer has not voted yet, or if the range has already been divided.
    */
   readonly vote: string | null;
   /**
@@ -356,8 +356,9 @@ export interface ExistingAllocation {
 }
 
 /**
- * The result of restoring a snapshot. For outcomes other than `restored` and `empty`, the caller
- * must move the stored file aside instead of overwriting it.
+ * The result of loading the saved allocator state. Any result other than `restored` or `empty`
+ * means that the state is unusable, and the caller must rename the state file so that it is not
+ * overwritten.
  */
 export type SnapshotRestoreOutcome =
   | 'restored'

@@ -44,9 +44,9 @@ export class AllocationPauseTracker {
   readonly #localPeer: PeerName;
   #reason: AllocationPauseReason | null = null;
   /**
-   * After a restart or a stall, allocation pauses until another peer confirms that this peer still
-   * owns its address ranges. This is the deadline for that confirmation, or null if no confirmation
-   * is needed.
+   * The deadline for another peer to confirm that this peer still owns its address ranges, or null
+   * if no confirmation is needed. Confirmation is needed after a restart or a stall, and allocation
+   * is paused in the meantime.
    */
   #confirmDeadlineMs: number | null = null;
   #lastMajorityMs = 0;

@@ -16,7 +16,7 @@ import type {
 export class IpamActionQueue {
   /**
    * The queued actions. The caller drains the queue after every call to the allocator, so the queue
-   * is BOUNDED by the number of actions that one call produces.
+   * only holds the actions that one call produces.
    */
   #actions: IpamAction[] = [];
   #next = 0;

@@ -230,9 +230,9 @@ export class RingGossip {
 
   #handleState(state: IpamGossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
     const { peers, allocationState, election, handshakes, signatures, count } = this.#deps;
-    // A peer with a host key runs version 3, so a message from it in the Weave Net 2 format must be
-    // forged. This check does not apply to broadcasts. A Weave Net 2 peer that relays a broadcast
-    // replaces the payload with its own state.
+    // Reject a message in the Weave Net 2 format if its sender has a host key. Only version 3 peers
+    // have host keys, so the message must be forged. Broadcasts are exempt, because a Weave Net 2
+    // peer that relays a broadcast replaces the payload with its own state.
     if (state.v3 === null && delivery !== 'broadcast' && signatures.hasKey(sender)) {
       count('ipam-messages-forged');
       return;
@@ -370,7 +370,7 @@ export class RingGossip {
     const { peers, allocationState } = this.#deps;
     const { ring } = allocationState;
     const names = (list: readonly PeerName[]): string =>
-      list.map((peer) => peers.describe(peer)).join(' ');
+      list.map((peer) => peers.describeInFull(peer)).join(' ');
     switch (error.code) {
       case 'ipam-seeds-differ':
         return (

@@ -187,9 +187,9 @@ const listDuplicates = (inputs: IpamStatusInputs): DuplicateAddressStatus[] =>
   listShared(inputs).filter((one) => !isMigration(one, inputs));
 
 /**
- * Returns whether an address appears on two hosts only because a VM has migrated between them. This
- * is assumed if the address belongs to a VM here, and the other host reports the same VM. It is
- * also assumed if the other host is a v3 peer that has not named its workload yet.
+ * Returns whether a duplicate address is only the result of a VM migrating between two hosts. This
+ * is assumed if the address belongs to a VM on this host, and the other host either reports the
+ * same VM or is a v3 peer that has not yet said which workload has the address.
  */
 const isMigration = (
   { ident, peer, peerIdent }: DuplicateAddressStatus,

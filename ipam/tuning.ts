@@ -37,8 +37,8 @@ export interface IpamTuning {
    */
   readonly restingAddresses: number;
   /**
-   * When another peer asks for one specific address, it is given a block of addresses around it.
-   * This is the maximum number of addresses in that block.
+   * Maximum size of the address block that is transferred to a peer that requests one specific
+   * address. The block consists of that address and its free neighbours.
    */
   readonly claimBlockSize: number;
   /**

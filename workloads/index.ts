@@ -89,8 +89,8 @@ export interface WorkloadsDeps {
   /** The sections of `workloads.json` that belong to other features. */
   readonly sections: readonly WorkloadStoreSectionSpec[];
   /**
-   * The router's shutdown sequence, to which each component adds its stop function when it starts.
-   * This lets the router stop the components of all features in the reverse of their start order.
+   * The router's shutdown sequence. Each component adds its stop function when it starts, so that
+   * components are stopped in reverse start order.
    */
   readonly shutdown: Pick<ShutdownCoordinator, 'add'>;
 }
@@ -119,8 +119,8 @@ interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
 
 export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
   /**
-   * Starts the periodic checks of the workloads' gateways, of bridge loops, and of IPAM and DNS
-   * health.
+   * Starts three periodic checks: of the workloads' gateways, for bridge loops, and for IPAM and
+   * DNS warnings.
    */
   watch(loops: BridgeLoopListener): void;
   /**
@@ -130,7 +130,10 @@ export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
    *   `resolveAllocationRange`.
    */
   serve(previousRange: Cidr | null): Promise<void>;
-  /** Starts the DHCP server and the renumbering of workloads whose addresses conflict. */
+  /**
+   * Starts the DHCP server, and starts giving new addresses to workloads whose addresses conflict
+   * with other hosts.
+   */
   finishStart(features: LaterFeatures): void;
   /**
    * Stops automatically assigning an overlay address to this host. This is the first step of `weave
@@ -179,7 +182,7 @@ export async function startWorkloads(
   const hostAddress = createHostAddress(config, deps, parts);
   let dhcp: DhcpService | null = null;
   /** Updates the IPAM and DNS warnings, and returns the current IPAM and DNS status. */
-  const review = () => {
+  const refreshStatus = () => {
     const status = { dns: names?.report() ?? null, ipam: ipam?.report() ?? null };
     if (status.dns !== null) updateDnsWarnings(env.health, status.dns);
     if (status.ipam !== null) updateIpamWarnings(env.health, status.ipam);
@@ -191,7 +194,7 @@ export async function startWorkloads(
     metrics: [...ipamMetrics, ...dnsMetrics],
     report: () =>
       buildWorkloadsReport({
-        ...review(),
+        ...refreshStatus(),
         dhcp: dhcp?.state ?? null,
         hosts: names?.hosts ?? [],
         ownAddress: describeHostAddress(host.exposures(), hostAddress),
@@ -201,7 +204,7 @@ export async function startWorkloads(
       watchForBridgeLoops(config.bridge, { env, host, facts: loops });
       // Update the warnings periodically, so that they are logged even if no client requests a
       // status report.
-      env.scheduler.every(30_000, 'IPAM and DNS health check', () => void review());
+      env.scheduler.every(30_000, 'IPAM and DNS health check', () => void refreshStatus());
     },
     serve: async (previousRange) => {
       await attachments.removeOutdatedExposures(previousRange);

@@ -59,7 +59,12 @@ const attachRequest = z.strictObject({
           own: z.boolean(),
           others: z
             .array(
-              z.string().regex(/^[\da-f.:]+\t[\w.-]{1,254}$/i, 'expected a line of /etc/hosts'),
+              z
+                .string()
+                .regex(
+                  /^[\da-f.:]+\t[\w.-]{1,254}$/i,
+                  'expected an /etc/hosts entry (an address, a tab and a name)',
+                ),
             )
             .max(MAX_NAMES_PER_REQUEST),
         })

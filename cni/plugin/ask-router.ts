@@ -34,16 +34,16 @@ export async function sendCniRequestToRouter(
   } catch (error) {
     if (!(error instanceof RouterUnreachableError)) throw error;
     if (error.reason === 'refused') return null;
-    const isLate = error.reason === 'timeout';
+    const isTimeout = error.reason === 'timeout';
     throw new CniError(
       CniErrorCode.io,
-      isLate
+      isTimeout
         ? 'timed out waiting for the Weave router'
         : 'permission denied on the Weave router socket',
-      isLate ? 'run "weave ipam check" to see pending requests' : error.endpoints.join(),
+      isTimeout ? 'run "weave ipam check" to see pending requests' : error.endpoints.join(),
     );
   }
   if (answer.status === 200) return JSON.parse(answer.body) as CniReply;
-  const text = `the router refused the request: ${answer.body.trim()} (status ${answer.status})`;
+  const text = `the Weave router refused the request: ${answer.body.trim()} (status ${answer.status})`;
   throw new CniError(CniErrorCode.io, text);
 }

@@ -27,7 +27,7 @@ export function runDelegatedPlugin(
       stdout += chunk;
     });
     child.once('error', (error) => {
-      reject(new CniError(CniErrorCode.io, `cannot run the plugin ${type}: ${error.message}`));
+      reject(new CniError(CniErrorCode.io, `cannot run the CNI plugin ${type}: ${error.message}`));
     });
     child.once('close', (code) => {
       if (code === 0) resolve(stdout);

@@ -156,8 +156,8 @@ async function perform(
 ): Promise<object | null> {
   const { command, config, containerId, ifName, plugin } = request;
   const type = (config['ipam'] as { readonly type?: unknown } | undefined)?.type;
-  const foreign = plugin === 'weave-net' && isThirdPartyIpam(type) ? type : null;
-  if (foreign === null || command === 'DEL') {
+  const delegatedIpam = plugin === 'weave-net' && isThirdPartyIpam(type) ? type : null;
+  if (delegatedIpam === null || command === 'DEL') {
     const reply = await ask(request);
     if (reply === null && command === 'DEL') {
       await spool(formatCniAttachmentId(String(config['name']), containerId, ifName), request);
@@ -165,17 +165,17 @@ async function perform(
     const result = reply === null && command === 'DEL' ? null : unwrap(reply, command);
     // Let the third-party IPAM plugin release the address only after the router has handled the
     // request. A released address may be given to another pod immediately.
-    if (foreign !== null) await delegate(foreign, command, stdin);
+    if (delegatedIpam !== null) await delegate(delegatedIpam, command, stdin);
     return result;
   }
-  const ipamText = await delegate(foreign, command, stdin);
+  const ipamText = await delegate(delegatedIpam, command, stdin);
   const ipamResult: unknown = command === 'ADD' ? parseInput(ipamText, command) : undefined;
   try {
     return unwrap(await ask({ ...request, ipamResult }), command);
   } catch (error) {
     // If ADD failed, tell the third-party IPAM plugin to release the address that it just
     // allocated. Otherwise the address would leak.
-    if (command === 'ADD') await delegate(foreign, 'DEL', stdin).catch(() => {});
+    if (command === 'ADD') await delegate(delegatedIpam, 'DEL', stdin).catch(() => {});
     throw error;
   }
 }
@@ -191,7 +191,7 @@ function unwrap(reply: CniReply | null, command: CniCommand): object | null {
     throw new CniError(
       code,
       text,
-      'the router may still be starting; if this persists, check its log',
+      'the Weave router may still be starting; if this persists, check its log',
     );
   }
   if ('result' in reply) return reply.result;

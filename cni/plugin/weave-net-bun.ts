@@ -41,8 +41,8 @@ const router: RouterApiTransport = {
       const response = await fetch(`http://localhost${path}`, options);
       return { status: response.status, body: await response.text() };
     } catch (error) {
-      const isLate = (error as Error).name === 'TimeoutError';
-      const reason = isLate ? 'timeout' : classifyRequestFailure(errorCode(error));
+      const isTimeout = (error as Error).name === 'TimeoutError';
+      const reason = isTimeout ? 'timeout' : classifyRequestFailure(errorCode(error));
       if (reason === null) throw error;
       throw new RouterUnreachableError(reason, [socketPath]);
     }

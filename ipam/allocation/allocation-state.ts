@@ -55,9 +55,9 @@ export interface AllocationStateDeps {
    */
   readonly isHeldBy: (peer: PeerName, address: number) => boolean;
   /**
-   * Returns whether to accept `peer` as the owner of the address, although the local IPAM ring
-   * lists `silent` as the owner. This is true if `peer` claims the address and `silent` has never
-   * responded.
+   * Decides between two peers that both appear to own an address. `silent` is the owner according
+   * to the local IPAM ring, and `peer` is the challenger. Returns true if `peer` claims the address
+   * and `silent` has never responded.
    */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
   readonly support: (nowMs: number) => OwnershipVoteResult;
@@ -88,13 +88,13 @@ export class AllocationState {
   readonly #deps: AllocationStateDeps;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
   /**
-   * Whether the IPAM ring merge in progress has found that another peer claims one of this peer's
-   * address ranges.
+   * Set while merging a received IPAM ring, if that ring assigns one of this peer's address ranges
+   * to another peer.
    */
   #isDisputed = false;
   /**
-   * Whether the IPAM ring merge in progress has found an ownership conflict that cannot be decided
-   * yet. The other range owners must first vote on who owns the range.
+   * Set while merging a received IPAM ring, if the two rings disagree about who owns a range and
+   * the other peers have not voted on the owner yet.
    */
   #isUndecided = false;
 
@@ -142,8 +142,9 @@ export class AllocationState {
   }
 
   /**
-   * Gives `peer` ownership of addresses that it is already using but that this peer owns. An
-   * address is skipped if it is also allocated on this host. Returns whether the IPAM ring changed.
+   * Transfers ownership of addresses from this peer to `peer`, whose workloads are already using
+   * them. Addresses that are also allocated on this host are not transferred. Returns whether the
+   * IPAM ring changed.
    */
   transferUsed(peer: PeerName, ranges: readonly AddressRange[]): boolean {
     let isChanged = false;
@@ -168,7 +169,7 @@ export class AllocationState {
    * leaving peer may still use addresses in them. The message that lists those addresses may have
    * been lost.
    */
-  #inherits(entries: readonly RingEntry[]): boolean {
+  #inheritsFromLeavingPeer(entries: readonly RingEntry[]): boolean {
     const before = new Map(this.ring.entries.map((entry) => [entry.token, entry]));
     const { localPeer } = this.#options;
     return entries.some(({ token, peer, version }) => {
@@ -235,10 +236,11 @@ export class AllocationState {
     });
     this.conflicts.settle(received.peer, nowMs);
     if (this.#isUndecided) this.#deps.askOwners(nowMs);
-    // `raised` means that the sender had a newer version of an IPAM ring entry that this peer owns.
-    // Either this peer loaded stale state from disk, or the received entry is forged.
+    // If `raised` is set, the sender had a newer version of one of this peer's own IPAM ring
+    // entries. That should not happen, so either this peer loaded stale state from disk or the
+    // entry is forged.
     const isStale = raised && support !== 'most';
-    const isDisputed = this.#isDisputed || isStale || this.#inherits(entries);
+    const isDisputed = this.#isDisputed || isStale || this.#inheritsFromLeavingPeer(entries);
     if (!changed && !raised) return { isChanged: isCorrected, isDisputed };
     if (entries.length > MAX_RING_ENTRIES) {
       this.#deps.count('ipam-ring-full');
@@ -258,8 +260,8 @@ export class AllocationState {
     if (isDue) this.#reportedAtMs = nowMs;
     return this.ring.reportFree(
       (range) => this.space.countFree(range),
-      // Counting free addresses is expensive, so it is normally done only periodically. Count early
-      // only if the range has just become full, or has just stopped being full.
+      // Counting free addresses is expensive, so it is normally done only periodically. Recount
+      // immediately only when a range runs out of free addresses, or has free addresses again.
       (before, ranges) => isDue || before > 0 !== ranges.some((r) => this.space.hasFree(r)),
     );
   }

@@ -39,9 +39,8 @@ const MAX_REQUESTS = 20_000;
  */
 const MAX_CLAIM_TRIES = 6;
 /**
- * An address that is in use on this host may be in a range that another peer owns. The allocator
- * asks that peer to transfer the address. This constant limits the number of such requests in each
- * periodic allocator tick.
+ * Maximum number of address transfer requests to send per allocator tick. A transfer is requested
+ * when a local workload uses an address in a range that another peer owns.
  */
 const MAX_STRANDED_REQUESTS_PER_TICK = 64;
 
@@ -81,9 +80,11 @@ export interface PendingAddressRequestsDeps {
 export class PendingAddressRequests {
   readonly #deps: PendingAddressRequestsDeps;
   /**
-   * The pending requests, in arrival order. `primes` wait for the allocation range to be divided
-   * among peers, `claims` wait for a specific address, and `allocates` wait for any free address.
-   * Their total size is BOUNDED by MAX_REQUESTS.
+   * The pending requests, in arrival order. The three collections together hold at most
+   * MAX_REQUESTS entries:
+   * - `primes`: requests that wait for the allocation range to be divided among peers.
+   * - `claims`: requests for a specific address.
+   * - `allocates`: requests for any free address.
    */
   readonly primes = new Set<IpamRequestId>();
   readonly claims = new Map<IpamRequestId, PendingClaimRequest>();
@@ -360,10 +361,12 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Checks whether the requested address is already allocated on this host. If so, grants the
-   * request when it comes from the same workload, and otherwise fails it. An address outside the
-   * allocation range is released instead if its workload has exited. Returns whether the request
-   * was completed.
+   * Handles a claim for an address that is already allocated on this host. The claim succeeds if it
+   * comes from the workload that has the address, and fails otherwise. Returns true if the claim
+   * was completed in either way.
+   *
+   * As an exception, an address outside the allocation range is released if its workload has
+   * exited, so that the claim can proceed.
    */
   #tryHeld(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
     const { allocationState } = this.#deps;

@@ -15,9 +15,9 @@ const FIRST_REPEAT_MS = 500;
 interface Search {
   readonly range: AddressRange;
   /**
-   * The request for addresses that is awaiting a reply: the peer that was asked, the time at which
-   * it was asked, and the delay before resending. `peer` is null if no peer with free addresses was
-   * reachable.
+   * The outstanding request for free addresses, or null if there is none. `peer` is the peer that
+   * was asked, or null if no suitable peer was reachable. `atMs` is the time of the request, and
+   * `pauseMs` is the delay before it is resent.
    */
   asked: {
     readonly peer: PeerName | null;
@@ -37,8 +37,8 @@ export interface FreeSpaceDonorCandidates {
 
 export class FreeSpaceRequestTracker {
   /**
-   * The searches for free addresses that are in progress, keyed by subnet in CIDR notation. BOUNDED
-   * by the number of subnets with pending requests.
+   * The searches for free addresses that are in progress, keyed by subnet in CIDR notation. The
+   * size is limited by the number of subnets with pending requests.
    */
   readonly #searches = new Map<string, Search>();
 

@@ -20,8 +20,8 @@ export class PersistedStateGossipChannel implements GossipChannel {
 
   /**
    * Creates a wrapper around the allocator's gossip channel.
-   * @param run Calls the given function, which passes a message to the allocator. It then performs
-   *   the disk writes and other actions that the allocator requests.
+   * @param run Wraps every call into the allocator. It makes the call, and then performs the disk
+   *   writes and other actions that the allocator has queued.
    */
   constructor(channel: GossipChannel, run: <T>(input: () => T) => T | undefined) {
     this.#channel = channel;

@@ -134,30 +134,34 @@ export class IpamRunner {
   readonly #ipv6Mapping: Ipv6Mapping;
   /**
    * The ARP probes in progress that check whether a newly allocated address is already in use.
-   * BOUNDED by the allocator's request limit.
+   * Their number is capped by the allocator's limit on pending requests.
    */
   readonly #probing = new Map<Ip, Promise<boolean>>();
-  /** Completion callbacks of pending requests. BOUNDED by the allocator's request limit. */
+  /**
+   * Completion callbacks of pending requests. Their number is capped by the allocator's limit on
+   * pending requests.
+   */
   readonly #waiting = new Map<IpamRequestId, (answer: Answer) => void>();
   /**
-   * Callbacks waiting for all current changes to reach the disk. BOUNDED by the number of API calls
-   * in progress.
+   * Callbacks waiting for all current changes to reach the disk. The size is limited by the number
+   * of API calls in progress.
    */
   #flushed: (() => void)[] = [];
   /**
    * Allocator actions, such as replies and messages, that must wait until the pending disk write
-   * has finished. BOUNDED by the number of requests and messages that arrive during the write.
+   * has finished. The size is limited by the number of requests and messages that arrive during the
+   * write.
    */
   #held: HeldAction[] = [];
   /**
-   * Whether the conflict check has found local addresses that must be replaced, but `onArrived` has
-   * not been called yet. That call waits for the pending disk write to finish.
+   * Whether a call to `onArrived` is waiting for a disk write to finish, and will report local
+   * addresses that must be replaced.
    */
   #isArrivalPending = false;
   #unsaved: IpamChange | null = null;
   /**
-   * Callbacks that reject pending address requests if the disk fails. BOUNDED by the allocator's
-   * request limit.
+   * Callbacks that reject pending address requests if the disk fails. Their number is capped by the
+   * allocator's limit on pending requests.
    */
   readonly #rejectors = new Set<(error: RequestError) => void>();
   #sender: GossipSender | null = null;
@@ -165,8 +169,8 @@ export class IpamRunner {
   #saving: Promise<void> | null = null;
   #stopped = false;
   /**
-   * The clock readings from the last time that the allocator handled a request, message or timer.
-   * They are compared with new readings to detect that the process has stalled.
+   * The clock readings taken when the allocator last ran. They are compared with new readings to
+   * detect that the process has stalled.
    */
   #clocks: ClockReadings;
   #stallCount = 0;
@@ -244,7 +248,8 @@ export class IpamRunner {
   }
 
   /**
-   * Records that another device answered a probe for an address that has already been allocated.
+   * Records an address conflict: another device has answered an ARP probe for an address that is
+   * allocated to a local workload.
    */
   recordUnmanaged({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
     if (this.holderOf(address) === null || this.#probing.has(address)) return;
@@ -671,9 +676,7 @@ export class IpamRunner {
         log[action.level](action.text, action.fields);
         return;
       case 'persist':
-        throw new Error(
-          'unexpected persist action among the actions that are waiting for a disk write',
-        );
+        throw new Error('internal error: an IPAM persist action was queued behind a disk write');
     }
   }
 
@@ -713,11 +716,11 @@ export interface GrantedAddress {
   readonly fresh: boolean;
 }
 
-export const formatIpamStoreError = (fault: string): string =>
-  `cannot save address data (${fault}), so allocation is paused; ${suggestSaveFix(fault)}`;
-const formatRejection = (fault: string): string =>
-  `cannot allocate an address because saving it to disk failed (${fault}); ${suggestSaveFix(fault)}`;
-const suggestSaveFix = (fault: string): string =>
-  /ENOSPC|EDQUOT/.test(fault)
+export const formatIpamStoreError = (errorMessage: string): string =>
+  `cannot save address data (${errorMessage}), so allocation is paused; ${suggestSaveFix(errorMessage)}`;
+const formatRejection = (errorMessage: string): string =>
+  `cannot allocate an address because saving it to disk failed (${errorMessage}); ${suggestSaveFix(errorMessage)}`;
+const suggestSaveFix = (errorMessage: string): string =>
+  /ENOSPC|EDQUOT/.test(errorMessage)
     ? 'free disk space'
     : 'repair the disk, or choose another --db-prefix';

@@ -172,8 +172,8 @@ export interface V3GossipFields {
   readonly reclaimAfterMs: number | null;
   readonly ballot: TakeoverMessage | null;
   /**
-   * A signed list of the address ranges that `ring.peer` owns. That peer is the author of the IPAM
-   * ring in the same message. Null if the message contains no such list.
+   * A signed list of the address ranges owned by the peer that wrote this message's IPAM ring
+   * (`ring.peer`). Null if the message contains no such list.
    */
   readonly claim: SignedRangeClaim | null;
 }
@@ -204,8 +204,9 @@ export interface AddressWithOwnerId {
  */
 export interface RangeHandshakeMessage {
   /**
-   * A random, non-zero number that the receiver echoes in `confirms` to confirm the sender's
-   * address ranges. The sender picks a new number whenever its ranges must be confirmed again.
+   * A random, non-zero challenge. To confirm that the sender owns its address ranges, the receiver
+   * echoes this value in the `confirms` field of its reply. The sender picks a new value whenever
+   * it needs a new confirmation.
    */
   readonly epoch: bigint;
   /**
@@ -251,8 +252,8 @@ export interface RangeHandshakeMessage {
    */
   readonly transfer: AddressRange | null;
   /**
-   * Acknowledges a transfer by echoing the last address range that the sender of this message was
-   * given by the receiver. Null if there is nothing to acknowledge.
+   * Acknowledges a range transfer. It contains the last address range that the other peer
+   * transferred to the sender of this message, or null if there is nothing to acknowledge.
    */
   readonly accepted: AddressRange | null;
 }
@@ -387,7 +388,7 @@ export function decodeRing(bytes: Uint8Array): RingState & { readonly peer: Peer
   if (count > MAX_RING_ENTRIES) {
     throw new DecodeError(
       'ipam-state-too-large',
-      `too many ring entries: ${count} exceeds the limit of ${MAX_RING_ENTRIES}`,
+      `too many IPAM ring entries: ${count} exceeds the limit of ${MAX_RING_ENTRIES}`,
     );
   }
   return fromRing(value);

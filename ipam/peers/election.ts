@@ -52,10 +52,10 @@ export class RangeDivisionConsensus {
   /** The local Paxos node, or null if this peer is in observer mode and does not vote. */
   #consensus: PaxosNode | null = null;
   #awaiting = false;
-  /** Peers known to take part in the vote. BOUNDED by MAX_PAXOS_VOTERS. */
+  /** Peers known to take part in the vote. Holds at most MAX_PAXOS_VOTERS entries. */
   readonly #electors = new Set<PeerName>();
   /** The largest number of eligible voters seen so far. */
-  #electorate = 0;
+  #voterCount = 0;
   #over = false;
   #repeat = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
 
@@ -112,9 +112,9 @@ export class RangeDivisionConsensus {
    * The local promises and votes, hex-encoded for storage, or null if there is nothing to store.
    */
   get votes(): string | null {
-    const own = this.#consensus?.ownEntry ?? null;
-    if (this.#over || own === null) return null;
-    return Buffer.from(encodePaxosVotes([own])).toString('hex');
+    const localEntry = this.#consensus?.ownEntry ?? null;
+    if (this.#over || localEntry === null) return null;
+    return Buffer.from(encodePaxosVotes([localEntry])).toString('hex');
   }
 
   /** Starts the vote, unless it is already running or has finished. */
@@ -189,9 +189,9 @@ export class RangeDivisionConsensus {
     const { init } = this.#options;
     const given = init.mode === 'consensus' ? (init.peers ?? 0) : 0;
     const expected = given > 0 ? given : 1 + this.#deps.targetCount();
-    const electorate = Math.max(this.#electorate, expected, this.#electors.size);
-    if (electorate === this.#electorate) return;
-    this.#electorate = electorate;
+    const electorate = Math.max(this.#voterCount, expected, this.#electors.size);
+    if (electorate === this.#voterCount) return;
+    this.#voterCount = electorate;
     const quorum = Math.floor(electorate / 2) + 1;
     this.#consensus.setQuorum(quorum);
     if (given === 0) this.#deps.onGuess(quorum);

@@ -27,35 +27,39 @@ export interface IpamPeerTableOptions {
 export class IpamPeerTable {
   readonly #options: IpamPeerTableOptions;
   readonly #mesh: IpamMeshView;
-  /** Nicknames of the peers in the topology or the IPAM ring. BOUNDED by MAX_PEERS. */
+  /** Nicknames of the peers in the topology or the IPAM ring. Holds at most MAX_PEERS entries. */
   readonly #nicknames = new Map<PeerName, string>();
-  /** The peers that are known to run version 3 rather than Weave Net 2. BOUNDED by MAX_PEERS. */
+  /**
+   * The peers that are known to run version 3 rather than Weave Net 2. Holds at most MAX_PEERS
+   * entries.
+   */
   readonly #v3Peers = new Set<PeerName>();
   /**
    * The last known UID of each peer. A change of UID shows that the peer's router has restarted.
-   * BOUNDED by MAX_PEERS.
+   * Holds at most MAX_PEERS entries.
    */
   readonly #uids = new Map<PeerName, bigint>();
   /**
    * Peers that have restarted and have not sent an IPAM message since. Such a peer must not be sent
    * v3 messages, because it may have been downgraded. Weave Net 2 hangs permanently when it
-   * receives an unknown message type. BOUNDED by the size of #uids.
+   * receives an unknown message type.
    */
   readonly #restarted = new Set<PeerName>();
   /**
-   * Time at which each absent range owner left the topology. BOUNDED by the owners in the IPAM
-   * ring.
+   * Time at which each absent range owner left the topology. Holds at most one entry per owner in
+   * the IPAM ring.
    */
   readonly #goneSinceMs = new Map<PeerName, number>();
   /**
-   * Time at which each peer was first seen to own a range. BOUNDED by the owners in the IPAM ring.
+   * Time at which each peer was first seen to own a range. Holds at most one entry per owner in the
+   * IPAM ring.
    */
   readonly #ownerSinceMs = new Map<PeerName, number>();
   /**
-   * Peers that stopped owning address ranges while some other range owner was unreachable. They
-   * still count as voters when peers decide whether to take over that owner's ranges. Without this
-   * rule, each takeover would shrink the quorum, and one side of a partition could remove one peer
-   * after another. BOUNDED by MAX_PEERS.
+   * Peers that used to own address ranges, and stopped while some other range owner was
+   * unreachable. These peers still count as voters on taking over the unreachable owner's ranges.
+   * Otherwise, each takeover would shrink the quorum, and a minority partition could remove the
+   * other peers one by one. Holds at most MAX_PEERS entries.
    */
   readonly #formerOwners = new Map<PeerName, { sinceMs: number; untilMs: number }>();
   /** The peers that were in the mesh topology when `refresh` was last called. */
@@ -129,10 +133,10 @@ export class IpamPeerTable {
    * Returns the peers that may vote on taking over an unreachable peer's address ranges. `lostAtMs`
    * is the time at which that peer became unreachable.
    *
-   * A peer may vote if it had owned ranges for at least COMMON_KNOWLEDGE_MS at that time. Both
-   * sides of a partition therefore compute the same voters, and at most one side has a majority.
-   * Peers that own ranges in the first IPAM ring seen since the router started are exempt from the
-   * minimum time.
+   * A voter must have owned address ranges for at least COMMON_KNOWLEDGE_MS before `lostAtMs`. This
+   * delay ensures that both sides of a network partition agree on the list of voters, so only one
+   * side can have a majority. The delay does not apply to the owners in the first IPAM ring that
+   * this router saw after starting.
    */
   electorate(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) =>
@@ -156,8 +160,18 @@ export class IpamPeerTable {
     return this.#nicknames.get(peer) ?? '';
   }
 
-  /** Formats a peer as `82:00:00:00:00:01(host1)`, omitting the nickname if it is unknown. */
+  /**
+   * Returns the name by which messages refer to a peer. This is its nickname, unless the nickname
+   * is unknown or another peer has the same one. In those cases, the peer name is shown too.
+   */
   describe(peer: PeerName): string {
+    const nickname = this.nicknameOf(peer);
+    const isUnique = nickname !== '' && this.byNickname(nickname).length === 1;
+    return isUnique ? nickname : this.describeInFull(peer);
+  }
+
+  /** Formats a peer as `82:00:00:00:00:01(host1)`, omitting the nickname if it is unknown. */
+  describeInFull(peer: PeerName): string {
     const nickname = this.#nicknames.get(peer);
     return formatPeerName(peer) + (nickname === undefined ? '' : `(${nickname})`);
   }

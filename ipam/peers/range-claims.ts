@@ -19,9 +19,9 @@ import { MIN_UNREACHABLE_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
  */
 export const FIRST_MESSAGE_TIMEOUT_MS = 5_000;
 /**
- * Normally, only reachable peers count as voters in a dispute over an address range. For this long
- * after any peer connects, unreachable range owners count too. This is because more peers are
- * likely to reconnect soon when a partition ends.
+ * How long to wait for more peers to reconnect after one peer has connected, because peers tend to
+ * reconnect together when a network partition ends. During this period, unreachable peers still
+ * count towards the quorum in votes on who owns an address range.
  */
 const GATHERING_MS = 500;
 /**
@@ -91,9 +91,8 @@ interface ReportedState {
   /** Number of ranges and addresses stored for this peer, counted towards MAX_STORED_RANGES. */
   told: number;
   /**
-   * Whether this neighbour takes the other side in an ownership dispute. It is true if two peers
-   * claim the same addresses, and the neighbour's IPAM ring names a different owner than the local
-   * ring does. Null if the two rings have not been compared yet.
+   * Whether this neighbour's IPAM ring disagrees with the local ring about the owner of a disputed
+   * address range. Null if the two rings have not been compared yet.
    */
   objects: boolean | null;
 }
@@ -106,8 +105,8 @@ interface HandshakeProgress {
    */
   epoch: bigint;
   /**
-   * Sequence number of the first message that asked the peer for the confirmation that is currently
-   * needed. Null if no such message has been sent yet.
+   * The sequence number of the first handshake message that asked the remote peer to confirm the
+   * local peer's current address ranges. Null if no such message has been sent yet.
    */
   asked: bigint | null;
   /**
@@ -185,11 +184,13 @@ export class PeerRangeClaims {
   readonly #localPeer: PeerName;
   readonly #deps: PeerRangeClaimsDeps;
   /**
-   * The handshake state of each peer. BOUNDED by the peers in the topology, plus up to MAX_PEERS
-   * other peers that sent a message recently.
+   * The handshake state of each peer. Holds one entry per peer in the topology, plus up to
+   * MAX_PEERS other peers that sent a message recently.
    */
   readonly #all = new Map<PeerName, PeerHandshakeState>();
-  /** Total number of ranges and addresses stored for all peers. BOUNDED by MAX_STORED_RANGES. */
+  /**
+   * Total number of ranges and addresses stored for all peers. It never exceeds MAX_STORED_RANGES.
+   */
   #storedCount = 0;
   /** The peers in the topology at the last update. */
   #known: ReadonlySet<PeerName> = new Set();
@@ -198,10 +199,13 @@ export class PeerRangeClaims {
   /**
    * The address ranges that each recently disconnected member last claimed to own. `owns` is null
    * if the member never announced its ranges. It is then assumed to own the ranges that the local
-   * IPAM ring lists for it. BOUNDED by MAX_PEERS.
+   * IPAM ring lists for it. Holds at most MAX_PEERS entries.
    */
   readonly #lastClaims = new Map<PeerName, { owns: RangeSet | null; atMs: number }>();
-  /** The IDs of the IPAM rings that Weave Net 2 peers are known to use. BOUNDED by MAX_RINGS. */
+  /**
+   * The IDs of the IPAM rings that Weave Net 2 peers are known to use. Holds at most MAX_RINGS
+   * entries.
+   */
   readonly #legacyRings = new Set<bigint>();
   #localClaim: RangeClaim = { uid: 0n, version: 0n, ring: 0n, owns: [] };
   /**
@@ -211,9 +215,9 @@ export class PeerRangeClaims {
    */
   #sequence = 0n;
   /**
-   * The sequence number of the last handshake message that was sent before this peer most recently
-   * gained addresses. Replies to that message, or to earlier messages, do not confirm ownership of
-   * the new addresses.
+   * The value of the handshake sequence counter when this peer last gained addresses. A
+   * confirmation only covers the new addresses if it replies to a message with a higher sequence
+   * number.
    */
   #grownAt = 0n;
   /**
@@ -366,8 +370,8 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Stores what a peer's handshake message says about the addresses that it uses or wants, its
-   * allocation range and its `readiness` score.
+   * Stores the following fields of a peer's handshake message: the addresses that the peer uses or
+   * wants, its allocation range, and its willingness to switch to another IPAM ring.
    */
   learnUse(peerState: PeerHandshakeState, message: RangeHandshakeMessage): void {
     peerState.readiness = message.readiness;
@@ -421,8 +425,8 @@ export class PeerRangeClaims {
    * 0 otherwise. By agreeing, the local peer promises not to allocate from those ranges.
    */
   confirms(peer: PeerName, peerState: PeerHandshakeState): bigint {
-    const isTrue = this.isConsistent(peerState) && this.agrees(peer, peerState);
-    return isTrue && this.#deps.mayConfirm(peer) ? peerState.epoch : 0n;
+    const isClaimValid = this.isConsistent(peerState) && this.agrees(peer, peerState);
+    return isClaimValid && this.#deps.mayConfirm(peer) ? peerState.epoch : 0n;
   }
 
   /**
@@ -454,10 +458,10 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether to accept `peer` as the owner of the address, although the local IPAM ring
-   * lists `silent` as the owner. This is true if `peer` claims the address and `silent` has sent
-   * nothing within FIRST_MESSAGE_TIMEOUT_MS. Without this rule, a fake owner that never responds
-   * would keep its ranges forever.
+   * Decides between two peers that both appear to own an address. `silent` is the owner according
+   * to the local IPAM ring, and `peer` is the challenger. Returns true if `peer` claims the address
+   * and `silent` has sent nothing within FIRST_MESSAGE_TIMEOUT_MS. Without this rule, a fake owner
+   * that never responds would keep its ranges forever.
    */
   outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
     const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];
@@ -564,10 +568,11 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether this peer is certain to keep its IPAM ring. That is the case if no connected
-   * peer has a different ring. It is also the case if `preferredRing` selects the local ring and at
-   * least one other peer uses it. The second peer is required because hosts with different rings
-   * may each briefly prefer their own.
+   * Returns whether this peer is certain to keep its IPAM ring, rather than switch to another
+   * peer's ring. This is true in two cases:
+   * - No connected peer has a different ring.
+   * - `preferredRing` selects the local ring, and at least one other peer already uses it. The
+   *   other peer is required because two hosts may each briefly prefer their own ring.
    */
   isRingAgreed(nowMs: number): boolean {
     const local = this.#deps.word();

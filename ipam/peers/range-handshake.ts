@@ -44,13 +44,14 @@ const CONFIRM_TIMEOUT_MS = 60_000;
  * How long to keep the handshake state of a peer that has sent a message but is not in the topology
  * yet.
  */
-const EARLY_MS = 5_000;
+const UNKNOWN_PEER_GRACE_MS = 5_000;
 /**
- * A message from a peer that is not in the topology pauses allocation for up to EARLY_MS. Such
- * messages can only cause another pause after none has arrived for this long. This prevents an
- * attacker from blocking allocation with fake peer names.
+ * A handshake message from an unknown peer (one that is not in the topology) pauses allocation for
+ * up to UNKNOWN_PEER_GRACE_MS. This constant is the quiet period that must pass before unknown
+ * peers can cause another pause. It prevents an attacker from blocking allocation with fake peer
+ * names.
  */
-const EARLY_PAUSE_MS = 60_000;
+const UNKNOWN_PEER_QUIET_MS = 60_000;
 const FIRST_PAUSE_MS = 50;
 const MAX_PAUSE_MS = 2_000;
 /**
@@ -104,15 +105,15 @@ export class RangeHandshakeManager {
   readonly shared: RemoteAddressUsageTracker;
   /**
    * The peers that have not yet confirmed this peer's address ranges. Allocation is paused until
-   * the set is empty. BOUNDED by the number of peers in `claims`.
+   * the set is empty. The size is limited by the number of peers in `claims`.
    */
   readonly #awaited = new Set<PeerName>();
   /**
-   * Tracks handshake messages from peers that are not in the topology, to limit how long they can
-   * pause allocation. `sinceMs` is the time at which the current series of such messages began.
-   * `lastMs` is the time of the latest message.
+   * The times of the first (`sinceMs`) and latest (`lastMs`) message in the current burst of
+   * handshake messages from peers that are not in the topology. They are used to limit how long
+   * such peers can pause allocation.
    */
-  #early = { sinceMs: Number.NEGATIVE_INFINITY, lastMs: Number.NEGATIVE_INFINITY };
+  #unknownPeerBurst = { sinceMs: Number.NEGATIVE_INFINITY, lastMs: Number.NEGATIVE_INFINITY };
   #epoch: bigint;
   /**
    * Rate limiter for `renew`, which asks all peers to reconfirm this peer's address ranges. `atMs`
@@ -154,7 +155,7 @@ export class RangeHandshakeManager {
     const before = claims.known;
     claims.updateTopology(known, nowMs);
     for (const [peer, { heardMs }] of claims.all) {
-      if (known.has(peer) || nowMs - heardMs < EARLY_MS) continue;
+      if (known.has(peer) || nowMs - heardMs < UNKNOWN_PEER_GRACE_MS) continue;
       claims.forget(peer);
       this.#awaited.delete(peer);
     }
@@ -236,9 +237,10 @@ export class RangeHandshakeManager {
     // Ignore an acknowledgement of a sequence number that this peer never sent. Such an
     // acknowledgement refers to a message from before a restart.
     const answers = message.answers <= peerState.sent ? message.answers : 0n;
-    // Ignore a message whose sequence number is lower than one already received from this peer.
-    // Make an exception if the message acknowledges a newer local message than any before it. In
-    // that case the message is recent, and the higher sequence number may have been forged.
+    // Ignore a stale message, whose sequence number is lower than one already received from this
+    // peer. However, accept the message if it acknowledges a more recent local message than the
+    // peer has acknowledged so far. That proves that it is new, so the higher sequence number may
+    // have been forged.
     if (message.number < peerState.received && answers <= peerState.answered) {
       this.#sendIfChanged(from, peerState, nowMs);
       return true;
@@ -275,10 +277,9 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * A peer's gossip includes a list of the address ranges that it owns. Returns whether that list
-   * is newer than the stored list and should be processed. A list that refers to a different IPAM
-   * ring is ignored. Choosing between rings needs the `readiness` score, which only handshake
-   * messages carry.
+   * Returns whether a peer's announcement of its address ranges, received through gossip, is newer
+   * than the stored announcement. Returns false if the announcement refers to a different IPAM
+   * ring, because only handshake messages carry enough information to choose between rings.
    */
   isNewClaim(from: PeerName, claim: RangeClaim): boolean {
     const { claims } = this;
@@ -419,10 +420,7 @@ export class RangeHandshakeManager {
     return asked;
   }
 
-  /**
-   * If the connected peers should all switch to an IPAM ring that this peer does not have, requests
-   * that ring from a peer that has it.
-   */
+  /** Requests another peer's IPAM ring if that ring has been chosen to replace the local ring. */
   #askForRing(nowMs: number): void {
     const { ring } = this.#deps.word();
     if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS) return;
@@ -437,9 +435,8 @@ export class RangeHandshakeManager {
 
   /**
    * Returns whether an address range may be given to the peer now. The peer must use the same IPAM
-   * ring, and must have acknowledged the previous transfer. If it is not ready, its request is
-   * stored and a handshake message is sent. `takeRequests` returns the stored request once the peer
-   * is ready.
+   * ring, and must have acknowledged the previous transfer. Otherwise, this method stores the
+   * peer's request for `takeRequests` to return later, and sends the peer a handshake message.
    */
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isOn) return true;
@@ -535,10 +532,10 @@ export class RangeHandshakeManager {
   #await(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): void {
     if (this.#hasTimedOut(peer, peerState, nowMs)) return;
     if (!this.claims.known.has(peer)) {
-      const { sinceMs, lastMs } = this.#early;
-      const isFirst = nowMs - lastMs >= EARLY_PAUSE_MS;
-      this.#early = { sinceMs: isFirst ? nowMs : sinceMs, lastMs: nowMs };
-      if (nowMs - this.#early.sinceMs >= EARLY_MS) return;
+      const { sinceMs, lastMs } = this.#unknownPeerBurst;
+      const isFirst = nowMs - lastMs >= UNKNOWN_PEER_QUIET_MS;
+      this.#unknownPeerBurst = { sinceMs: isFirst ? nowMs : sinceMs, lastMs: nowMs };
+      if (nowMs - this.#unknownPeerBurst.sinceMs >= UNKNOWN_PEER_GRACE_MS) return;
     }
     this.#awaited.add(peer);
   }

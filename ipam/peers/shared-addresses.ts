@@ -42,8 +42,8 @@ export class RemoteAddressUsageTracker {
   #blocked: { readonly revision: number; readonly ranges: readonly AddressRange[] } | null = null;
   /**
    * The addresses for which this host is currently asking its peers whether they use them. Only
-   * addresses outside the allocation range need this check. BOUNDED by the number of pending
-   * requests.
+   * addresses outside the allocation range need this check. The size is limited by the number of
+   * pending requests.
    */
   readonly #inquiries = new Map<Ipv4, { atMs: number; asked: ReadonlyMap<PeerName, bigint> }>();
 

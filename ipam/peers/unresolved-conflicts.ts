@@ -34,12 +34,12 @@ export interface RejectedRing {
 export class UnresolvedRingConflicts {
   /**
    * The address ranges whose ownership is disputed, keyed by first address and by the peer that
-   * claims them. BOUNDED by MAX_CONFLICTS.
+   * claims them. Holds at most MAX_CONFLICTS entries.
    */
   readonly #conflicts = new Map<string, Conflict>();
   /**
-   * The reason why each peer's IPAM ring could not be merged with the local ring. BOUNDED by
-   * MAX_REFUSALS.
+   * The reason why each peer's IPAM ring could not be merged with the local ring. Holds at most
+   * MAX_REFUSALS entries.
    */
   readonly #refusals = new Map<PeerName, RejectedRing & { lastMs: number }>();
 

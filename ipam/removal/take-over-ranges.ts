@@ -8,7 +8,7 @@
  *
  * An automatic takeover (`--ipalloc-reclaim-after`) also requires a majority of all range owners.
  */
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { IpamRequestId } from '../interfaces.js';
 import type { TakeoverMessage } from '../peers/codec.js';
@@ -17,12 +17,12 @@ import { type AddressRange, rangesOverlap } from '../space/range.js';
 
 /**
  * How long a peer waits for votes after it has proposed to take over a dead peer's address ranges.
- * Each vote is valid for PROMISE_MS. This timeout is shorter, so that no vote expires while others
- * are awaited.
+ * This must be shorter than PROMISE_MS, so that the first votes are still valid when the last vote
+ * arrives.
  */
 const ANSWER_MS = 10_000;
 const PROMISE_MS = 30_000;
-/** The time that the result of an address range takeover is assumed to need to reach all peers. */
+/** How long the result of an address range takeover is assumed to take to reach all peers. */
 const SPREAD_MS = 60_000;
 const RETRY_MS = 60_000;
 /**
@@ -68,16 +68,16 @@ export interface RangeTakeoverDeps {
 export class RangeTakeover {
   readonly #localPeer: PeerName;
   readonly #deps: RangeTakeoverDeps;
-  /** Takeovers in progress, keyed by target. BOUNDED by the number of range owners. */
+  /** Takeovers in progress, keyed by target. The size is limited by the number of range owners. */
   readonly #attempts = new Map<PeerName, Attempt>();
   /**
    * The takeovers by other peers that this peer has agreed to, keyed by the peer being removed.
-   * BOUNDED by MAX_PROMISES.
+   * Holds at most MAX_PROMISES entries.
    */
   readonly #promises = new Map<PeerName, Promised>();
   /**
-   * The earliest time of the next automatic takeover attempt, keyed by the peer being removed.
-   * BOUNDED by the number of range owners.
+   * The earliest time of the next automatic takeover attempt, keyed by the peer being removed. The
+   * size is limited by the number of range owners.
    */
   readonly #retryAtMs = new Map<PeerName, number>();
 
@@ -137,7 +137,12 @@ export class RangeTakeover {
       if (nowMs < attempt.untilMs) continue;
       const silent = [...attempt.waitingFor].map((peer) => this.#deps.peers.describe(peer));
       if (attempt.force) this.#pass(target, attempt);
-      else this.#fail(target, `no reply from ${silent.slice(0, 8).join(', ')}`, nowMs);
+      else
+        this.#fail(
+          target,
+          `no reply to the takeover request from ${silent.slice(0, 8).join(', ')}`,
+          nowMs,
+        );
     }
     for (const [target, { atMs }] of this.#promises) {
       if (nowMs - atMs > SPREAD_MS) this.#promises.delete(target);
@@ -264,7 +269,7 @@ export class RangeTakeover {
     this.#attempts.delete(target);
     const { peers, onAgreed, onRefused } = this.#deps;
     if (peers.known.has(target)) {
-      onRefused(target, attempt.request, `${formatPeerName(target)} has just reconnected`);
+      onRefused(target, attempt.request, 'the peer to be removed has just reconnected');
     } else onAgreed(target, attempt.request);
   }
 

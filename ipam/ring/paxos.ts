@@ -72,8 +72,8 @@ export class PaxosNode {
   /** The quorum size, or 0 if this node has not made a proposal. */
   #quorum = 0;
   /**
-   * The latest promise and accepted proposal of each node, keyed by name and UID. BOUNDED by
-   * MAX_PAXOS_VOTERS.
+   * The latest promise and accepted proposal of each node, keyed by name and UID. Holds at most
+   * MAX_PAXOS_VOTERS entries.
    */
   readonly #nodes = new Map<string, PaxosNodeEntry>();
 

@@ -63,8 +63,8 @@ export interface RingMergeResult {
   /** Whether the received IPAM ring changed the local ring. */
   readonly changed: boolean;
   /**
-   * Whether the received IPAM ring had a higher version of an entry that both rings assign to this
-   * peer. In that case, the merge kept the local entry and raised its version further.
+   * Whether the merge raised the version of one of this peer's own IPAM ring entries. This happens
+   * when the received ring has a newer version of that entry, which the local entry must supersede.
    */
   readonly raised: boolean;
 }
@@ -123,8 +123,8 @@ class Merge {
   readonly #policy: RingMergePolicy;
   readonly #result: RingEntry[] = [];
   /**
-   * The local entry whose range contains the address that the merge has reached. Null if the last
-   * entry added to the result came from the received IPAM ring.
+   * The local IPAM ring entry that covers the address currently being merged. Null if that address
+   * is covered by an entry taken from the received ring.
    */
   #cover: RingEntry | null;
   #changed = false;

@@ -127,8 +127,8 @@ export class Ring {
   readonly range: AddressRange;
   readonly #localPeer: PeerName;
   /**
-   * The IPAM ring's entries, sorted by the first address of their range. BOUNDED by
-   * MAX_RING_ENTRIES.
+   * The IPAM ring's entries, sorted by the first address of their range. Holds at most
+   * MAX_RING_ENTRIES entries.
    */
   #entries: RingEntry[] = [];
   /**
@@ -215,7 +215,7 @@ export class Ring {
   grant({ start, end }: AddressRange, peer: PeerName): void {
     assert(
       start < end && start >= this.range.start && end <= this.range.end,
-      'the granted range must be inside the ring',
+      'the granted address range must be inside the allocation range',
     );
     const at = indexBefore(this.#entries, start);
     const before = this.#entries[at] as RingEntry;

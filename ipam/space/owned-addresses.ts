@@ -23,24 +23,23 @@ interface Allocation {
 
 export class AllocationTable {
   /**
-   * The allocations, keyed by workload ID. BOUNDED by the number of addresses requested on this
-   * host.
+   * The allocations, keyed by workload ID. The size is limited by the number of addresses requested
+   * on this host.
    */
   readonly #allocations = new Map<string, Allocation>();
   /** Maps each allocated address to the ID of the workload that has it. */
   readonly #ownerByAddress = new Map<Ipv4, string>();
-  /** Allocated addresses that are in another peer's range. BOUNDED by #ownerByAddress. */
+  /** Allocated addresses that are in another peer's range. */
   readonly #stranded = new Map<Ipv4, { duplicate: boolean; askedAtMs: number }>();
-  /** Allocated addresses outside the allocation range. BOUNDED by #ownerByAddress. */
+  /** Allocated addresses outside the allocation range. */
   readonly #outside = new Set<Ipv4>();
-  /** Anycast addresses, which are not reported to peers. BOUNDED by #ownerByAddress. */
+  /** Anycast addresses, which are not reported to peers. */
   readonly #anycast = new Set<Ipv4>();
   /** Cached union of #stranded and #outside, or null if either has changed. */
   #strays: readonly AddressRange[] | null = null;
   readonly #universe: AddressRange;
   /**
    * The IDs of the workloads whose allocations have changed since the last call to `takeChanged`.
-   * BOUNDED by the size of #allocations.
    */
   readonly #changed = new Set<string>();
 

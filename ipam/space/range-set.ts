@@ -11,8 +11,8 @@ export class RangeSet {
   }
 
   /**
-   * The ranges in ascending order. BOUNDED by the number of allocated addresses, since at least one
-   * address separates any two ranges.
+   * The ranges in ascending order. The size is limited by the number of allocated addresses, since
+   * at least one address separates any two ranges.
    */
   #ranges: AddressRange[] = [];
   #size = 0;

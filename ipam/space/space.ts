@@ -18,7 +18,7 @@ export class LocalAddressSpace {
   readonly #owned = new RangeSet();
   readonly #free = new RangeSet();
   readonly #maxResting: number;
-  /** Recently freed addresses, oldest first. BOUNDED by `maxResting`. */
+  /** Recently freed addresses, oldest first. Holds at most `maxResting` entries. */
   readonly #resting = new Set<number>();
 
   /**

@@ -21,7 +21,8 @@ export interface UnmanagedAddress {
 
 export class UnmanagedAddresses {
   /**
-   * The MAC address and expiry time for each unmanaged address. BOUNDED by MAX_UNMANAGED_ADDRESSES.
+   * The MAC address and expiry time for each unmanaged address. Holds at most
+   * MAX_UNMANAGED_ADDRESSES entries.
    */
   readonly #entries = new Map<Ipv4, { readonly mac: Mac; readonly untilMs: number }>();
   #ranges: readonly AddressRange[] = [];

@@ -38,9 +38,9 @@ const VALID_MS = 2_000;
 const PING_WAIT_MS = 1_000;
 const PING_SPIN_MS = 3;
 /**
- * The minimum and maximum number of free addresses to check with ARP probes before they are
- * requested. The number starts at the minimum, because each probe is a broadcast. It grows during
- * bursts of allocations.
+ * The minimum and maximum number of free addresses to check with ARP probes in advance, before any
+ * workload requests them. Each probe is a broadcast, so the number starts at the minimum and only
+ * grows during bursts of allocations.
  */
 const MIN_AHEAD = 4;
 const MAX_AHEAD = 128;
@@ -70,13 +70,15 @@ export class ArpAddressProber {
   /** Yields to the event loop. */
   readonly #yield: () => Promise<void>;
   #socket: ProbeSocket | null = null;
-  /** The time at which each address was last probed, oldest first. BOUNDED by MAX_PROBED. */
+  /**
+   * The time at which each address was last probed, oldest first. Holds at most MAX_PROBED entries.
+   */
   readonly #probedMs = new Map<Ip, number>();
   /** The MAC addresses that replied for each probed address. */
   readonly #replies = new Map<Ip, Set<Mac>>();
   /**
-   * The addresses for which a caller is awaiting a reply. BOUNDED by the number of concurrent
-   * calls.
+   * The addresses for which a caller is awaiting a reply. The size is limited by the number of
+   * concurrent calls.
    */
   readonly #awaited = new Set<Ip>();
   #ahead = MIN_AHEAD;

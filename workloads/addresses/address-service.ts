@@ -53,7 +53,10 @@ export interface AddressServiceOptions {
   readonly localPeer: PeerName;
   readonly nickname: string;
   readonly dbPrefix: string;
-  /** Whether external traffic to local workloads keeps its source address. */
+  /**
+   * Whether connections from outside the overlay to local workloads keep their original source IP
+   * address, instead of being masqueraded.
+   */
   readonly keepSources: boolean;
 }
 
@@ -91,7 +94,10 @@ export class AddressService implements IpamControl {
   #stranded: readonly StrandedAddressStatus[] = [];
   #renumbering: WorkloadRenumberer | null = null;
   #isRenumbering = false;
-  /** Whether external traffic to local workloads keeps its source address. */
+  /**
+   * Whether connections from outside the overlay to local workloads keep their original source IP
+   * address, instead of being masqueraded.
+   */
   readonly keepsSources: boolean;
 
   constructor(options: AddressServiceOptions, deps: AddressServiceDeps) {
@@ -252,9 +258,9 @@ export class AddressService implements IpamControl {
   }
 
   /**
-   * Releases addresses that another host also claims and that are no longer configured on this
-   * host. This happens when the router claims a floating address at startup, such as a VRRP
-   * address, and the address later moves.
+   * Releases duplicate addresses that are no longer configured on this host. This handles floating
+   * addresses, such as VRRP addresses, which the router may have claimed at startup and which have
+   * since moved to another host.
    */
   async #releaseMoved(): Promise<void> {
     const { duplicates } = this.runner.status();

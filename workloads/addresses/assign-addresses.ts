@@ -62,7 +62,8 @@ type ObtainOptions = IpamRequestOptions & { readonly anycast?: boolean };
 export class AddressAssigner {
   readonly #deps: AddressAssignerDeps;
   /**
-   * Serialises attach and detach operations per workload. BOUNDED by the number of API connections.
+   * Serialises attach and detach operations per workload. The size is limited by the number of API
+   * connections.
    */
   readonly #queue = new SerialQueue();
 
@@ -219,7 +220,7 @@ export class AddressAssigner {
       ({ address }) => ipam !== null && ipam.runner.holderOf(address) !== ident,
     );
     if (lost === undefined) return;
-    const text = `${formatCidr(lost)} was released by a concurrent request; try again`;
+    const text = `address ${formatCidr(lost)} was released by a concurrent request; try again`;
     throw new RequestError('address-released', text, 409);
   }
 

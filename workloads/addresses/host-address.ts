@@ -21,8 +21,8 @@ import type { ExposeOptions } from '../attach-control.js';
 const MAX_HOST_FRACTION = 1 / 16;
 const WARNING_KEY = 'host address';
 /**
- * Slows down polling while the host does not need an address. In that state, the check runs on only
- * one in this many timer ticks, which is once every five seconds.
+ * While this host does not need an overlay address, the periodic check is skipped on all but one in
+ * every IDLE_CHECK_RATIO timer ticks. It then runs once every five seconds.
  */
 const IDLE_CHECK_RATIO = 10;
 

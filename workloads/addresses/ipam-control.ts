@@ -8,7 +8,10 @@ import type { IpamRunner } from '../../ipam/io/runner.js';
  */
 export interface IpamControl {
   readonly defaultSubnet: Cidr;
-  /** Whether external traffic to local workloads keeps its source address. */
+  /**
+   * Whether connections from outside the overlay to local workloads keep their original source IP
+   * address, instead of being masqueraded.
+   */
   readonly keepsSources: boolean;
   readonly runner: Pick<
     IpamRunner,

@@ -120,7 +120,7 @@ export class IpamFileStore implements IpamStore {
     this.#removePrevious();
     const fields = { reason, file: this.#file.path, kept: this.#file.moveAside(reason) };
     if (reason === 'damaged') {
-      const text = 'stored IPAM range ownership is inconsistent; starting with empty state';
+      const text = 'stored IPAM range ownership is inconsistent; starting with empty IPAM state';
       this.#log.error(text, { code: 'state-damaged', ...fields });
       return;
     }

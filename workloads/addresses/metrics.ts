@@ -74,7 +74,7 @@ export const ipamMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   ),
   gauge(
     'weave_ipam_ring_entries',
-    'Number of ranges in the IPAM ring.',
+    'Number of entries in the IPAM ring, which records the owner of each IP range.',
     ({ WeaveNet: extras }) => extras?.Ipam?.RingEntries,
   ),
   counter('weave_ipam_events_total', 'Address allocator events, by type.', ({ WeaveNet: extras }) =>

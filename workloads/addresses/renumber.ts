@@ -29,9 +29,8 @@ import type { WorkloadRegistry } from '../registry/workload-registry.js';
  */
 const LIMIT_MS = 30_000;
 /**
- * A shorter timeout for allocating replacement addresses, used after the first allocation has timed
- * out. Overlay traffic is blocked during renumbering, so the router must not wait 30 s for every
- * workload.
+ * The timeout for allocating further replacement addresses after one allocation has timed out. It
+ * is short because overlay traffic is blocked until all workloads have been renumbered.
  */
 const NEXT_LIMIT_MS = 1_000;
 /** How long `weave status` reports that a workload was renumbered. */
@@ -78,7 +77,7 @@ export interface WorkloadRenumbererDeps {
 
 export class WorkloadRenumberer {
   readonly #deps: WorkloadRenumbererDeps;
-  /** The most recent renumberings. BOUNDED by MAX_SHOWN. */
+  /** The most recent renumberings. Holds at most MAX_SHOWN entries. */
   #done: RenumberedWorkload[] = [];
   #limitMs = LIMIT_MS;
 

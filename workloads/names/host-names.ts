@@ -21,8 +21,8 @@ export interface HostDnsNameRegistrarDeps {
   /** Returns this host's overlay addresses, at most one per address family. */
   readonly addresses: () => readonly string[];
   /**
-   * Returns whether this router has received the DNS names of the other hosts, or expects no other
-   * hosts. Until then, it cannot tell whether its own name is already taken.
+   * Returns whether this router has received the other hosts' DNS names, or has no other hosts to
+   * wait for. Until then, the router cannot tell whether its own DNS name is already taken.
    */
   readonly isSynced: () => boolean;
   readonly log: Logger;
@@ -102,8 +102,9 @@ export class HostDnsNameRegistrar {
     const label = toDnsLabel(nickname());
     if (label === null) return null;
     const end = formatPeerName(localPeer).replaceAll(':', '').slice(-4);
-    // Only reuse the name from before the restart if it had a suffix. The plain name must be
-    // checked again, because another host may have taken it in the meantime.
+    // If this host's DNS name had a uniqueness suffix before the restart, keep that name. A name
+    // without a suffix must be checked again, because another host may have taken it in the
+    // meantime.
     const former = this.#previousName === `${label}.${names.domain}` ? null : this.#previousName;
     return chooseUniqueDnsName(names, {
       label,
@@ -137,13 +138,13 @@ export interface UniqueNameRequest {
  */
 export function chooseUniqueDnsName(
   names: DnsNameRegistry,
-  { label, present, suffix: end, isOther, hasPriority: isAhead }: UniqueNameRequest,
+  { label, present, suffix: end, isOther, hasPriority }: UniqueNameRequest,
 ): string {
   const plain = `${label}.${names.domain}`;
   const unique = `${label}-${end}.${names.domain}`;
   if (present === unique) return unique;
   const others = [...names.table.lookUp(canonicalizeDomainName(plain))].filter(isOther);
-  return others.some((entry) => present !== plain || isAhead(entry)) ? unique : plain;
+  return others.some((entry) => present !== plain || hasPriority(entry)) ? unique : plain;
 }
 
 /**

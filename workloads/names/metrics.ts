@@ -49,7 +49,7 @@ export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   ),
   gauge(
     'weave_dns_tombstones',
-    'Tombstones for deleted DNS entries.',
+    'Number of deleted DNS entries that are still kept as tombstones.',
     ({ WeaveNet: extras }) => extras?.Dns?.Tombstones,
   ),
   [

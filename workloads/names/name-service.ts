@@ -102,8 +102,8 @@ export class NameService implements DnsNameControl {
   readonly #workloads: WorkloadDnsNameRegistrar;
   readonly #hosts: HostDnsNameRegistrar | null;
   readonly #hostsFile: HostsFile | null;
-  #endTable: () => void = () => {};
-  #endHosts: () => void = () => {};
+  #stopTableTimer: () => void = () => {};
+  #stopHostsTimer: () => void = () => {};
   readonly #startedMs: number;
   #networks: readonly Cidr[] = [];
 
@@ -155,7 +155,7 @@ export class NameService implements DnsNameControl {
     const others = {
       nickname: () => mesh.topology.self.nickname,
       addresses: () => this.#ownAddresses(),
-      isSynced: () => this.#knowsOthers(),
+      isSynced: () => this.#hasPeerNames(),
     };
     this.#hosts = namesHost
       ? new HostDnsNameRegistrar(localPeer, { names: this.#names, log, ...others })
@@ -214,7 +214,7 @@ export class NameService implements DnsNameControl {
     workloads.use({ names });
     registerDnsReplication(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
-    this.#endTable = scheduler.every(500, 'DNS table maintenance', () => {
+    this.#stopTableTimer = scheduler.every(500, 'DNS table maintenance', () => {
       const nowMs = clock.nowMs();
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
     });
@@ -222,7 +222,9 @@ export class NameService implements DnsNameControl {
     // entries that the router added before it restarted.
     if (this.#hosts === null) this.forgetHosts();
     else {
-      this.#endHosts = scheduler.every(500, 'host name registration', () => this.#checkHosts());
+      this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>
+        this.#checkHosts(),
+      );
     }
     workloads.subscribe({
       handlePortsChanged: () => this.#learnNetworks(),
@@ -240,7 +242,7 @@ export class NameService implements DnsNameControl {
    * not restart, because those hosts then become unreachable.
    */
   forgetHosts(): void {
-    this.#endHosts();
+    this.#stopHostsTimer();
     this.#hostsFile?.write([]);
   }
 
@@ -258,7 +260,7 @@ export class NameService implements DnsNameControl {
     return this.#withDerivedIpv6(chosen === undefined ? [] : [chosen]).map(stripPrefixLength);
   }
 
-  #knowsOthers(): boolean {
+  #hasPeerNames(): boolean {
     const { mesh, targetCount } = this.#deps;
     const { clock } = this.#deps.env;
     if (targetCount() === 0 || mesh.topology.peers.size > 1) return true;
@@ -282,8 +284,8 @@ export class NameService implements DnsNameControl {
   }
 
   async stop(): Promise<void> {
-    this.#endHosts();
-    this.#endTable();
+    this.#stopHostsTimer();
+    this.#stopTableTimer();
     await this.#server.close();
     // Remove the redirect, so that another DNS server can use port 53.
     await this.#redirectClients([]);
@@ -311,9 +313,9 @@ export class NameService implements DnsNameControl {
   address(): string {
     const address = this.servedAddress();
     if (address !== null) return address;
-    const text = 'the DNS server is not listening on any address that workloads can reach';
-    const hint = "run 'weave expose' to give this host an overlay address";
-    throw new RequestError('dns-not-served', `${text}; ${hint}`, 503);
+    const text =
+      "the DNS server is not listening on any address that workloads can reach; run 'weave expose' to give this host an overlay address";
+    throw new RequestError('dns-not-served', text, 503);
   }
 
   /**
@@ -353,8 +355,8 @@ export class NameService implements DnsNameControl {
    */
   addressAndPort(): string {
     const { port, clientPort } = this.#options.config.listen;
-    // If port 53 is only a NAT redirect to the server, return the server's real port on 127.0.0.1.
-    // That address works even if a firewall blocks port 53 or another DNS server uses it.
+    // If port 53 is redirected to the DNS server by NAT, return the server's real port on 127.0.0.1
+    // instead. That address works even if a firewall blocks port 53 or another DNS server uses it.
     return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${port}`;
   }
 
@@ -383,8 +385,8 @@ export class NameService implements DnsNameControl {
       );
     const shown = hostname.replace(/\.$/, '');
     if (!this.#names.isLocal(hostname)) {
-      const text = `${shown} is outside this network's DNS domain, ${this.domain}`;
-      throw new RequestError('name-foreign', `${text}; nothing was added`);
+      const text = `${shown} is outside this network's DNS domain, ${this.domain}; nothing was added`;
+      throw new RequestError('name-foreign', text);
     }
     this.#names.register(hostname, id, record);
     const exposed = this.#deps.host
@@ -398,7 +400,7 @@ export class NameService implements DnsNameControl {
       this.#names.remove({ containerId: id });
       throw new RequestError(
         'container-ended',
-        `${containerId} is not running; nothing was added`,
+        `container ${containerId} is not running; nothing was added`,
         409,
       );
     }

@@ -23,11 +23,12 @@ export function updateDnsWarnings(
   );
   health.set('resolvers', [
     ...loops.map(
-      (server) => `the resolver ${server} forwards queries back to this DNS server; ignoring it`,
+      (server) =>
+        `the upstream DNS resolver ${server} forwards queries back to this DNS server; ignoring it`,
     ),
     ...silent.map(
       (server) =>
-        `the resolver ${server} is not responding; lookups of external names will be slow or fail`,
+        `the upstream DNS resolver ${server} is not responding; lookups of external names will be slow or fail`,
     ),
   ]);
   const skewS = clockSkewS ?? 0;

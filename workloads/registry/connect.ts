@@ -113,7 +113,7 @@ export class WorkloadConnector {
   readonly #deps: WorkloadConnectorDeps;
   /**
    * A queue that starts at most one attach per event loop iteration, so that a burst of attaches
-   * does not block the router. BOUNDED by the number of calls in progress.
+   * does not block the router. The size is limited by the number of calls in progress.
    */
   readonly #attachQueue = new SerialQueue();
 
@@ -153,7 +153,10 @@ export class WorkloadConnector {
       return { port, link: { ...link, addresses }, routedElsewhere };
     } catch (error) {
       await this.#removeFrom({ ...plan, port }, present, missing).catch((second: unknown) => {
-        log.debug('rollback step failed', { port: port.name, error: errorText(second) });
+        log.debug('failed to roll back an unsuccessful workload attach', {
+          port: port.name,
+          error: errorText(second),
+        });
       });
       throw error;
     }
@@ -415,9 +418,9 @@ const portNameFor = (alias: string, netns: NetnsHandle): string =>
   isPodAlias(alias) ? derivePodVethName(alias) : deriveWorkloadVethName(netns.inode);
 
 /**
- * Returns whether a bridge port belongs to the attachment that `alias` identifies. A pod's alias
- * matches only the port whose name is derived from that alias. Any other alias matches every port
- * that does not belong to a pod.
+ * Returns whether a bridge port belongs to the workload that has the given interface alias. For a
+ * pod, the port's name must be derived from the alias. For any other workload, every port that does
+ * not belong to a pod matches.
  */
 const ownsPort = (alias: string, port: LinkState): boolean =>
   isPodAlias(alias) ? port.name === derivePodVethName(alias) : !isPodAlias(port.alias);

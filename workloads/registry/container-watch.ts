@@ -81,8 +81,8 @@ export class ContainerEngineWatcher {
 
 class Engine {
   /**
-   * Whether each container is running, by full ID. Null while disconnected from the engine. BOUNDED
-   * by the number of containers on this host.
+   * Whether each container is running, by full ID. Null while disconnected from the engine. The
+   * size is limited by the number of containers on this host.
    */
   isRunning: Map<string, boolean> | null = null;
   readonly socketPath: string;
@@ -95,8 +95,8 @@ class Engine {
    */
   #run = 0;
   /**
-   * Events received while the container list was being read. BOUNDED by the 5 s timeout of that
-   * request.
+   * Events received while the container list was being read. They accumulate for at most 5 s, which
+   * is the timeout of that request.
    */
   #early: ContainerEvent[] = [];
   #delayMs = FIRST_DELAY_MS;

@@ -146,7 +146,7 @@ export function sendContainerEngineRequest(
       response.on('data', (chunk: string) => {
         body += chunk;
         if (body.length > MAX_RESPONSE_BYTES)
-          call.destroy(new Error('response exceeds the size limit'));
+          call.destroy(new Error('container engine response exceeds the size limit'));
       });
       response.on('error', (error) => reject(failed(error.message)));
       response.on('end', () => resolve({ status: response.statusCode ?? 0, body }));

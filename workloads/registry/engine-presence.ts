@@ -16,8 +16,9 @@ const SYSTEMCTL_TIMEOUT_MS = 2_000;
 /** The PID of dockerd when it was last found. */
 let lastPid = '';
 /**
- * The most recently allocated PID at the time when a scan of /proc last failed to find dockerd. If
- * that PID is still the most recent one, no process has started since, and the scan can be skipped.
+ * The kernel's most recently allocated PID, as of the last scan of /proc that did not find dockerd.
+ * If the kernel has allocated no PID since, dockerd cannot have started and the scan can be
+ * skipped.
  */
 let newestWithout = '';
 

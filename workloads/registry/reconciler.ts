@@ -68,13 +68,13 @@ export class WorkloadReconciler {
   readonly #queue = new SerialQueue();
   /**
    * The configuration that was last applied to each workload, serialised as JSON and keyed by
-   * workload ID. BOUNDED by the number of workloads.
+   * workload ID. The size is limited by the number of workloads.
    */
   #done = new Map<string, string>();
 
   /**
-   * The workloads that could not be configured during the last reconciliation. BOUNDED by the
-   * number of workloads.
+   * The workloads that could not be configured during the last reconciliation. The size is limited
+   * by the number of workloads.
    */
   #failed: ReadonlySet<string> = new Set();
 

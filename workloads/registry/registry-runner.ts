@@ -91,11 +91,11 @@ export class WorkloadRegistryRunner {
   readonly #containers: ContainerEngineWatcher;
   #endChecks: () => void = () => {};
   #executors: Partial<RegistryActionHandlers> = {};
-  /** The registered listeners. BOUNDED by the number of services in the router. */
+  /** The registered listeners. The size is limited by the number of services in the router. */
   readonly #listeners: WorkloadListener[] = [];
   /**
-   * The reattachments in progress, by container ID. BOUNDED by the number of containers that start
-   * at the same time.
+   * The reattachments in progress, by container ID. The size is limited by the number of containers
+   * that start at the same time.
    */
   readonly #attaching = new Map<string, Promise<void>>();
   #ports: string;

@@ -124,10 +124,9 @@ export class WorkloadInterfaceManager {
       const addresses = ipv6Mapping.withoutDerived(found.link.addresses);
       const absent = wanted.find((cidr) => !hasCidr(addresses, cidr));
       if (absent !== undefined) {
-        const text = `${formatCidr(absent)} is not attached to "${target}"`;
         throw new RequestError(
           'address-not-attached',
-          `cannot assign requested address: ${text}`,
+          `cannot assign requested address: ${formatCidr(absent)} is not attached to "${target}"`,
           409,
         );
       }

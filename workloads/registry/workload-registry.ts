@@ -121,9 +121,9 @@ interface Entry {
   /** The time at which the workload exited. */
   endedAtMs: number;
   /**
-   * The time until which checks of whether the workload is running are suspended. A container's
-   * bridge port remains for a few seconds after the container exits, which would make it appear to
-   * be running.
+   * The time before which this workload is not checked for liveness. The delay is needed because a
+   * container's bridge port remains for a few seconds after the container exits, which makes the
+   * container appear to be running.
    */
   portCountsAtMs: number;
   /** Whether the workload appeared to have exited at the last check. */
@@ -170,7 +170,7 @@ const ADDRESS_TAKEN_ERRORS = new Set([
 
 export class WorkloadRegistry {
   readonly #view: WorkloadRegistryView;
-  /** The entries by workload ID. BOUNDED by the number of workloads on this host. */
+  /** The entries by workload ID. The size is limited by the number of workloads on this host. */
   readonly #entries = new Map<string, Entry>();
   #actions: WorkloadRegistryAction[] = [];
 
@@ -505,8 +505,9 @@ export class WorkloadRegistry {
     // The bridge port is gone, so the workload only counts as running if its container engine says
     // that it is.
     if (!isContainerId(id) || this.#containerState(id) !== 'running') return false;
-    // The container is running without its bridge port, so forget the port's name. If the name were
-    // kept, the missing port would be taken as an exit whenever the engine is unreachable.
+    // The container is running but its bridge port is gone, so forget the port's name. Otherwise,
+    // if the container engine later became unreachable, the missing port would be mistaken for an
+    // exit.
     entry.port = null;
     return true;
   }

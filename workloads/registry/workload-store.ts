@@ -79,8 +79,8 @@ export interface WorkloadStoreSectionAccessor<State>
   /** The content of the section when the router started. */
   readonly loaded: ReadonlyParts<State>;
   /**
-   * Registers the callback `current` for the top-level key `part` of `workloads.json`. The store
-   * calls it to get the key's value whenever it writes the file.
+   * Registers a callback that supplies the value of one top-level key of `workloads.json`. The
+   * store calls it whenever it writes the file.
    */
   keep<Part extends keyof State>(part: Part, current: () => Readonly<State[Part]>): void;
 }
@@ -139,8 +139,8 @@ export class WorkloadStore {
   }
 
   /**
-   * Registers the callback `current` for the top-level key `part` of `workloads.json`. The store
-   * calls it to get the key's value whenever it writes the file.
+   * Registers a callback that supplies the value of one top-level key of `workloads.json`. The
+   * store calls it whenever it writes the file.
    */
   keep<Part extends keyof StoredWorkloads>(part: Part, current: () => StoredWorkloads[Part]): void {
     this.#providers.set(part, current);
@@ -154,7 +154,7 @@ export class WorkloadStore {
     section: WorkloadStoreSectionSpec<State>,
   ): WorkloadStoreSectionAccessor<State> {
     if (!this.#sections.includes(section)) {
-      throw new Error('the section was not registered with the workload store');
+      throw new Error('this section of workloads.json was not registered with the workload store');
     }
     return {
       // The cast is safe, because the file was validated against this section's schema when it was

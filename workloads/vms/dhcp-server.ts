@@ -44,7 +44,9 @@ const MAX_WAITING = 1000;
 
 export class DhcpServer {
   readonly #view: DhcpLeaseView;
-  /** The pending requests by client MAC address, oldest first. BOUNDED by MAX_WAITING. */
+  /**
+   * The pending requests by client MAC address, oldest first. Holds at most MAX_WAITING entries.
+   */
   readonly #waiting = new Map<Mac, { readonly message: DhcpMessage; readonly atMs: number }>();
   readonly #actions: DhcpAction[] = [];
 

@@ -77,9 +77,9 @@ export class DhcpService {
   #socket: DhcpSocket | null = null;
   #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '', reach: 0 };
   /**
-   * The time at which the wait for other DHCP servers ends. No new addresses are allocated before
-   * then. The time is extended when more hosts become reachable, because one of them may lead to a
-   * DHCP server.
+   * The time until which the DHCP server waits for other DHCP servers to answer its probe. No new
+   * addresses are allocated before then. The wait is extended when more hosts connect, because
+   * another DHCP server may be attached to one of them.
    */
   #certainMs = Number.POSITIVE_INFINITY;
   /**
@@ -170,9 +170,9 @@ export class DhcpService {
   }
 
   /**
-   * Returns whether the search for other DHCP servers has covered every reachable host. If more
-   * hosts have become reachable, this starts a new search. New addresses are only allocated once
-   * the result is true.
+   * Returns whether the probe for other DHCP servers has finished on all reachable hosts, so that
+   * new addresses may be allocated. Sends a new probe if more hosts have connected since the last
+   * one.
    */
   #isCertain(nowMs: number): boolean {
     const { reach, isPending } = this.#reach();

@@ -52,7 +52,10 @@ export interface ExternalBridgePort {
 export type VmAction =
   /** Reserve an address that the VM is using but that has not been allocated on this host. */
   | { readonly type: 'hold'; readonly id: string; readonly address: Ip }
-  /** Report that the NIC is using an address allocated to another local workload. */
+  /**
+   * Report an address conflict: this NIC is using an address that is allocated to another local
+   * workload.
+   */
   | { readonly type: 'contest'; readonly address: Ip; readonly mac: Mac }
   /**
    * Reports that a VM's address was not reserved because a limit was reached. Either the bridge
@@ -86,7 +89,7 @@ export const macFromVmId = (id: string): Mac => parseMac(id.slice(VM_OWNER_ID_PR
 export const isVmId = (id: string): boolean => id.startsWith(VM_OWNER_ID_PREFIX);
 
 export class VmRegistry {
-  /** The VMs by ID. BOUNDED by MAX_VMS. */
+  /** The VMs by ID. Holds at most MAX_VMS entries. */
   readonly #entries = new Map<string, Entry>();
   readonly #range: Cidr;
   readonly #allocations: VmAllocationView;

@@ -117,7 +117,7 @@ export class VmService {
     const found = this.list().find((one) => one.target === target || one.mac === target);
     if (found === undefined) return null;
     if (found.isOff !== true) {
-      const text = `${target} is still using its address; shut it down or detach its NIC from the bridge first`;
+      const text = `VM ${target} is still using its address; shut it down or detach its NIC from the bridge first`;
       throw new RequestError('machine-on', text, 409);
     }
     this.#perform(this.#registry.release(vmIdForMac(parseMac(found.mac))));

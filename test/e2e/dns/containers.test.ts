@@ -97,7 +97,10 @@ e2e(
     await becomes('two.weave.local', []);
     // dns-add refuses a container that is not running.
     const added = await host.weave('dns-add', '10.40.0.2', 'two', '-h', 'two.weave.local');
-    assert.deepEqual([added.code, added.stderr], [1, 'two is not running; nothing was added\n']);
+    assert.deepEqual(
+      [added.code, added.stderr],
+      [1, 'container two is not running; nothing was added\n'],
+    );
     assert.deepEqual(await ask('two.weave.local'), []);
     // Weave Net 2 smoke test 255: records of running containers are restored after a router
     // restart.

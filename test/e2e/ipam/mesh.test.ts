@@ -61,7 +61,7 @@ e2e(
 
     const alive = await h1.weave('rmpeer', h3.name);
     assert.equal(alive.code, 1, `a living peer keeps its range: ${alive.stdout}`);
-    assert.match(alive.stderr, new RegExp(h3.name));
+    assert.match(alive.stderr, new RegExp(`${h3.nickname} is alive`));
     await h3.stopRouter('SIGKILL');
     await waitFor('unreachable owner', 60_000, async () =>
       (await getRangeShares(h1)).some(({ peer, unreachable }) => peer === h3.name && unreachable),

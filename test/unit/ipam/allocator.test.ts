@@ -267,7 +267,7 @@ test('claiming a static address outside the allocation range fails if another ho
     status: 'failed',
     code: 'ipam-address-in-use',
     text:
-      'address 10.9.9.9/24 already in use at 00:00:00:00:00:01(host1) by c1; ' +
+      'address 10.9.9.9/24 already in use at host1 by c1; ' +
       'detach it there first, or set the anycast option on both workloads to share it',
   });
   // After the first host releases the address, the second host can claim it.
@@ -318,7 +318,7 @@ test('a static address claimed on both sides of a partition is reported as a dup
   );
   assert.match(
     rig.get(1).allocator.status(rig.nowMs).summary,
-    /^addresses conflict with .*host2\): 10\.9\.9\.9 in use twice/,
+    /^addresses conflict with host2: 10\.9\.9\.9 in use twice/,
   );
   rig.free(2, 'c2', '10.9.9.9');
   rig.pass(20 * SECOND);

@@ -103,7 +103,7 @@ test('an IPAM ring for a different allocation range is rejected without closing 
   assert.equal(allocator.onGossip(other as Uint8Array, wide.get(2).name, 6), null);
   assert.equal(allocator.counters['ipam-rings-refused'], 1);
   assert.match(ipamCheckLines(allocator, 6).join(), /Incompatible IP allocation ranges/);
-  assert.match(allocator.status(6).summary, /^addresses conflict with .*02\(host2\)/);
+  assert.match(allocator.status(6).summary, /^addresses conflict with host2: /);
   assert.deepEqual(left.ringOf(1), ['10.0.0.0 1']);
 });
 

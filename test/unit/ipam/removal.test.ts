@@ -40,7 +40,7 @@ test('on an isolated host, weave rmpeer requires --force and advises checking th
     rig.pass(5 * SECOND);
     assert.match(
       adviceFor(rig, 1),
-      /cannot reach any other range owner .*02\(host2\).*ip -br link/,
+      /cannot reach any other range owner \(.*\bhost2\b.*ip -br link/,
     );
     assert.doesNotMatch(adviceFor(rig, 1), /rmpeer/);
     assert.match(

@@ -238,7 +238,7 @@ test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnin
     clockSkewS: 1800,
   });
   assert.match(file ?? '', /^\/etc\/resolv\.conf lists no usable upstream resolver/);
-  assert.match(resolver ?? '', /^the resolver 192\.0\.2\.53 is not responding/);
+  assert.match(resolver ?? '', /^the upstream DNS resolver 192\.0\.2\.53 is not responding/);
   assert.match(skew ?? '', /^this host's clock is 30 minutes behind a peer's/);
   assert.match(domain ?? '', /^host 7a:00:00:00:00:02 uses a --dns-domain other than.* b\.corp\./);
   assert.deepEqual(rest, []);
