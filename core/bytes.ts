@@ -44,8 +44,8 @@ export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 /**
- * The threshold for `compactBytes`. A byte array is copied if the unused part of its underlying
- * buffer is larger than the array's own length plus this constant.
+ * The threshold for `compactBytes`, which copies a small view out of a large buffer. It makes a
+ * copy if the rest of the buffer is larger than the view by more than this many bytes.
  */
 const MAX_WASTED_BYTES = 4096;
 
@@ -133,7 +133,7 @@ export class ByteReader {
     if (count < 0 || count > this.#bytes.length - at) {
       throw new DecodeError(
         'truncated',
-        `expected ${count} bytes at offset ${at}, but only ${this.#bytes.length - at} remain`,
+        `truncated input: expected ${count} bytes at offset ${at}, but only ${this.#bytes.length - at} remain`,
       );
     }
     this.#offset = at + count;

@@ -37,16 +37,19 @@ export function parseHostName(text: string): string {
   if (name.length > MAX_NAME_CHARS) {
     throw new DecodeError(
       'name-invalid',
-      `${shown} is not a valid name: it is longer than ${MAX_NAME_CHARS} characters`,
+      `${shown} is not a valid name: DNS names are limited to ${MAX_NAME_CHARS} characters`,
     );
   }
   for (const label of name.split('.')) {
     if (label === '')
-      throw new DecodeError('name-invalid', `${shown} is not a valid name: it has an empty label`);
+      throw new DecodeError(
+        'name-invalid',
+        `${shown} is not a valid name: a DNS name must not contain an empty label`,
+      );
     if (label.length > MAX_LABEL_CHARS) {
       throw new DecodeError(
         'name-invalid',
-        `${shown} is not a valid name: a label is longer than ${MAX_LABEL_CHARS} characters`,
+        `${shown} is not a valid name: DNS labels are limited to ${MAX_LABEL_CHARS} characters`,
       );
     }
     if (!LABEL.test(label)) {

@@ -64,7 +64,8 @@ class ReportWriter {
   readonly #indent: number;
   readonly #colon: string;
   /**
-   * Buffered JSON fragments. BOUNDED by MAX_FRAGMENTS, plus the few fragments that one value adds.
+   * JSON fragments that have not been joined yet. They are joined whenever their number reaches
+   * MAX_FRAGMENTS.
    */
   readonly #fragments: string[] = [];
   #text = '';

@@ -10,7 +10,9 @@ import { RateLimitedLog } from './rate-limited-log.js';
 export class HealthTracker {
   readonly #clock: Clock;
   readonly #log: RateLimitedLog;
-  /** Current warnings by key. BOUNDED by the number of keys, which are constants. */
+  /**
+   * The current warnings, keyed by subject. The map stays small, because all keys are constants.
+   */
   readonly #warnings = new Map<string, readonly string[]>();
 
   constructor({ clock, log }: { readonly clock: Clock; readonly log: Logger }) {

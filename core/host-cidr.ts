@@ -51,7 +51,9 @@ export function toUnicastIp(text: string): Ip | null {
  */
 export function describeReservedOverlap(network: Cidr): string | null {
   const [part, what] = RESERVED.find(([reserved]) => cidrsOverlap(reserved, network)) ?? [];
-  return part === undefined ? null : `${what} is in ${formatCidr(part)}`;
+  return part === undefined
+    ? null
+    : `the network contains ${what}, because it overlaps ${formatCidr(part)}`;
 }
 
 /**
@@ -77,7 +79,11 @@ export function parseHostCidr(text: string): Cidr {
 export function assertAssignableAddress(cidr: Cidr): void {
   const reserved = RESERVED.find(([network]) => cidrContains(network, cidr.address));
   if (reserved !== undefined) throw unusable(cidr, reserved[1]);
-  if (cidr.prefixLength === 0) throw unusable(cidr, 'missing a network (its prefix length is 0)');
+  if (cidr.prefixLength === 0)
+    throw new RequestError(
+      'address-unusable',
+      `${formatCidr(cidr)} cannot be assigned to an interface because its prefix length is 0`,
+    );
   if (!isIpv6(cidr.address) && cidr.prefixLength < 31) {
     const hostBits = 2 ** (32 - cidr.prefixLength);
     const host = toIpv4(cidr.address) % hostBits;

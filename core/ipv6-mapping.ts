@@ -88,11 +88,12 @@ export class Ipv6Mapping {
   requireIpv4Cidr(cidr: Cidr): Cidr {
     const ipv4 = this.toIpv4Cidr(cidr);
     if (ipv4 !== null) return ipv4;
-    const why =
+    throw new RequestError(
+      'ipv6-outside',
       this.range === null
-        ? 'IPv6 is disabled for workloads, because this host has no IPv6 support or --ipalloc-range or --ipalloc-range6 is empty'
-        : `the IPv6 addresses of workloads are in ${formatCidr(this.range)}`;
-    throw new RequestError('ipv6-outside', `${formatCidr(cidr)} can't be used: ${why}`);
+        ? `${formatCidr(cidr)} can't be used because IPv6 is disabled for workloads: this host has no IPv6 support, or --ipalloc-range or --ipalloc-range6 is empty`
+        : `${formatCidr(cidr)} can't be used because it is outside the IPv6 range for workloads, ${formatCidr(this.range)}`,
+    );
   }
 
   /**

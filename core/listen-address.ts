@@ -14,7 +14,7 @@ export function describeBindError(code: string): string {
   const causes: Readonly<Record<string, string>> = {
     EADDRINUSE: 'another program uses this address',
     EADDRNOTAVAIL: 'this host has no such address',
-    EACCES: 'not permitted',
+    EACCES: 'permission denied',
   };
   return causes[code] ?? code;
 }

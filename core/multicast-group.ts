@@ -38,9 +38,8 @@ export type MulticastSnoopingEvent =
 export interface MulticastMembershipReport {
   readonly group: MulticastGroup;
   /**
-   * Whether the report indicates that the sender may have left the group. This is not certain,
-   * because a host sends the same kind of report when it unsubscribes from just one of the group's
-   * sources.
+   * Whether the report suggests that the sender has left the multicast group. The sender may still
+   * be a member, because the same kind of report is used to unsubscribe from a single source.
    */
   readonly isLeaving: boolean;
 }

@@ -29,7 +29,10 @@ export function peerNameFromNumber(value: number): PeerName {
  */
 export function peerNameFromBytes(bytes: Uint8Array): PeerName {
   if (bytes.length !== 6) {
-    throw new DecodeError('peer-name-invalid', `peer name has ${bytes.length} bytes, expected 6`);
+    throw new DecodeError(
+      'peer-name-invalid',
+      `invalid peer name: expected 6 bytes, got ${bytes.length}`,
+    );
   }
   let value = 0;
   for (const byte of bytes) value = value * 256 + byte;

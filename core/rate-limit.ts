@@ -6,11 +6,11 @@ export interface TokenBucketOptions {
 }
 
 /**
- * The bucket level that counts as one whole token. It is slightly below 1 to tolerate
- * floating-point rounding. Otherwise, the bucket could hold 0.999… tokens at the time returned by
- * `nextTokenMs`, and `tryTake` would fail.
+ * The token count at which the bucket is considered to hold one full token. The value is slightly
+ * below 1 to allow for floating-point rounding errors. Without this tolerance, `tryTake` could fail
+ * at the time that `nextTokenMs` promised a token.
  */
-const WHOLE_TOKEN = 1 - 1e-9;
+const FULL_TOKEN_THRESHOLD = 1 - 1e-9;
 
 export class TokenBucket {
   readonly #options: TokenBucketOptions;
@@ -29,7 +29,7 @@ export class TokenBucket {
    */
   tryTake(nowMs: number, count = 1): boolean {
     this.#refill(nowMs);
-    if (this.#tokens < count * WHOLE_TOKEN) return false;
+    if (this.#tokens < count * FULL_TOKEN_THRESHOLD) return false;
     this.#tokens -= count;
     return true;
   }
@@ -42,7 +42,7 @@ export class TokenBucket {
   /** Returns the time at which a token will be available, or `nowMs` if one is available now. */
   nextTokenMs(nowMs: number): number {
     this.#refill(nowMs);
-    return this.#tokens >= WHOLE_TOKEN
+    return this.#tokens >= FULL_TOKEN_THRESHOLD
       ? nowMs
       : nowMs + (1 - this.#tokens) * this.#options.refillMs;
   }

@@ -20,7 +20,7 @@ interface Kind {
 
 export class RateLimitedLog {
   readonly #log: Logger;
-  /** Rate limit state by message kind. BOUNDED by MAX_KINDS. */
+  /** Rate limit state by message kind. The map holds at most MAX_KINDS entries. */
   readonly #kinds = new Map<string, Kind>();
 
   constructor(deps: { readonly log: Logger }) {

@@ -4,7 +4,8 @@
  */
 export class SerialQueue {
   /**
-   * The most recently queued task for each key. BOUNDED by the number of running and waiting tasks.
+   * The most recently queued task for each key. The size of the map is limited by the number of
+   * running and waiting tasks.
    */
   readonly #last = new Map<string, Promise<unknown>>();
 

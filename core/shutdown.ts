@@ -9,7 +9,10 @@ interface Component {
 
 export class ShutdownCoordinator {
   readonly #log: Logger;
-  /** Components in start order. BOUNDED by the number of components in the program. */
+  /**
+   * Components in start order. The size of the list is limited by the number of components in the
+   * program.
+   */
   readonly #components: Component[] = [];
   #stopping: Promise<void> | null = null;
 

@@ -39,30 +39,31 @@ const ZONED = /^\[?fe[89ab][0-9a-f]:[^%]*%/i;
  * @throws {RequestError} `target-invalid`, with a message that describes the expected format.
  */
 export function parseTargetAddress(text: string): ParsedTarget {
-  const fail = (what: string): RequestError =>
-    new RequestError(
-      'target-invalid',
-      `invalid peer name "${text.slice(0, MAX_TARGET_TEXT)}"${what}`,
-    );
+  const fail = (message: string): RequestError => new RequestError('target-invalid', message);
+  const shown = text.slice(0, MAX_TARGET_TEXT);
   const alone = text.includes(':') ? toIp(text) : null;
   const match = alone === null && text.length <= MAX_TARGET_TEXT ? TARGET.exec(text) : null;
   const [, bracketed, plain, port = null] = match ?? [];
   const host = (bracketed ?? plain ?? '').trim();
   const ip = alone ?? toIp(host);
   if (ZONED.test(text) || (ip !== null && isIpv6(ip) && isLinkLocal({ address: ip }))) {
-    throw fail(': link-local addresses are not supported; use another address of that host');
+    throw fail(
+      `invalid peer address "${shown}": link-local addresses are not supported; use another address of the peer`,
+    );
   }
   const [, before, after] = (alone !== null && WITH_PORT.exec(text)) || [];
   if (before !== undefined)
-    throw fail(`: write [${before}]:${after}, or [${text}] for that address`);
+    throw fail(
+      `ambiguous peer address "${shown}": use [${before}]:${after} if ${after} is a port, or [${text}] if it is part of the IPv6 address`,
+    );
   const outOfRange = port !== null && /^\d+$/.test(port) && Number(port) > 65535;
   if (ip !== null && (toUnicastIp(ip) === null || UNSPECIFIED.includes(ip))) {
-    throw fail(': this is not a valid unicast address');
+    throw fail(`invalid peer address "${shown}": it is not a unicast address`);
   }
   // Brackets are allowed only around IPv6 addresses.
   const isValid =
     bracketed === undefined ? ip !== null || isName(host) : host.includes(':') && ip !== null;
-  if (!isValid || outOfRange) throw fail(', should be host[:port]');
+  if (!isValid || outOfRange) throw fail(`invalid peer name "${shown}", should be host[:port]`);
   // As in Weave Net 2, treat port 0 as if no port had been specified.
   const realPort = port !== null && /^0+$/.test(port) ? null : port;
   if (ip === null || !isIpv6(ip)) return { text, host: ip ?? host, ip, port: realPort };
@@ -116,7 +117,7 @@ export function getTargetPortOrDefault({ text, port }: ParsedTarget, fallback: n
   if (port === null || /^\d+$/.test(port)) return Number(port ?? fallback);
   throw new RequestError(
     'target-invalid',
-    `invalid peer name "${text}": give the port as a number`,
+    `invalid peer address "${text}": the port must be a number`,
   );
 }
 

@@ -37,8 +37,8 @@ export interface DnsQueryCount {
 
 export class DnsCounters {
   /**
-   * Query counts by type and response code. BOUNDED by the size of COUNTED_TYPES times the 24
-   * response codes.
+   * Query counts, keyed by query type and response code. The map stays small, because rare query
+   * types share one key and there are only 24 response codes.
    */
   readonly #queries = new Map<string, DnsQueryCount>();
   readonly #drops: Record<DnsDropReason, number> = {

@@ -38,7 +38,7 @@ export class DnsNameReplicator {
   readonly #store: RecordPubSub;
   /**
    * The local DNS names, grouped by the signed record in which they are published. Each map is
-   * keyed by `computeNameEntryKey`. BOUNDED by the size of the name table.
+   * keyed by `computeNameEntryKey`. The size of the map is limited by the size of the name table.
    */
   readonly #records: Map<string, DnsNameEntry>[] = [];
   /**
@@ -131,7 +131,7 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
     if (count > MAX_NAMES_PER_RECORD || isTooLong || version > MAX_NAME_ENTRY_VERSION) {
       throw new DecodeError(
         'names-invalid',
-        "a peer's DNS name record exceeds the count, length or version limit",
+        'a signed DNS record from a peer has too many names, an overlong name or container ID, or a version number that is too high',
       );
     }
     const record = parseForeign(type, data);

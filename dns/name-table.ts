@@ -23,8 +23,9 @@ export const MAX_DNS_ENTRIES_PER_PEER = 10_000;
 /** Maximum total number of entries from remote peers. A full table uses about 100 MB of memory. */
 export const MAX_REMOTE_DNS_ENTRIES = 200_000;
 /**
- * Maximum number of parent domains to index. Once the limit is reached, a name with a new parent
- * domain is only accepted if it has at most ALWAYS_ALLOWED_LABELS labels.
+ * Maximum number of parent domains to index. For example, `web.weave.local.` has the parent domains
+ * `weave.local.` and `local.`. Once the limit is reached, a name with a new parent domain is
+ * accepted only if it has at most ALWAYS_ALLOWED_LABELS labels.
  */
 const MAX_DOMAINS = 200_000;
 const ALWAYS_ALLOWED_LABELS = 4;
@@ -56,11 +57,12 @@ export class DnsNameTable {
   /** Called synchronously for every changed entry, possibly in the middle of a larger update. */
   onChange: () => void = () => {};
   /**
-   * All entries, keyed first by the peer that registered them and then by `computeNameEntryKey`.
-   * BOUNDED by MAX_DNS_ENTRIES_PER_PEER and MAX_REMOTE_DNS_ENTRIES.
+   * All DNS entries, keyed first by the peer that registered them and then by
+   * `computeNameEntryKey`. The table holds at most MAX_DNS_ENTRIES_PER_PEER entries for each peer,
+   * and at most MAX_REMOTE_DNS_ENTRIES for all remote peers together.
    */
   readonly #byOrigin = new Map<PeerName, Entries>();
-  /** Live entries by canonical name. This and the next two indexes are BOUNDED by #byOrigin. */
+  /** An index of the entries that have not been deleted, keyed by lower-case DNS name. */
   readonly #byName = new Map<string, Entries>();
   /** Live A and AAAA entries, keyed by reverse lookup name. */
   readonly #byReverse = new Map<string, Entries>();
@@ -68,13 +70,13 @@ export class DnsNameTable {
   readonly #byContainer = new Map<string, Entries>();
   readonly localPeer: PeerName | null;
   /**
-   * Number of live names under each parent domain. BOUNDED by MAX_DOMAINS, except that short names
-   * may each add a few more parent domains (see ALWAYS_ALLOWED_LABELS).
+   * The number of registered names under each parent domain. MAX_DOMAINS limits the size of the
+   * map, although short names may exceed that limit (see ALWAYS_ALLOWED_LABELS).
    */
   readonly #below = new Map<string, number>();
   /**
-   * For each peer, the value of `revision` when that peer's entries last changed. BOUNDED by the
-   * size of #byOrigin.
+   * Records when each peer's DNS entries last changed, as a value of the table's `revision`
+   * counter. Only peers that have entries in the table are included.
    */
   readonly #revisions = new Map<PeerName, number>();
   /**
@@ -189,8 +191,9 @@ export class DnsNameTable {
   }
 
   /**
-   * Drops tombstones that are so old that no peer can still have the live entry. Also drops
-   * tombstones that are dated far in the future because a clock was wrong.
+   * Removes expired tombstones, which are the markers for deleted DNS names. A tombstone expires
+   * once every peer has had time to learn of the deletion. Tombstones with a timestamp far in the
+   * future are also removed, because they come from a peer with a wrong clock.
    */
   expire(nowS: number): void {
     for (const entries of this.#byOrigin.values()) {

@@ -39,8 +39,8 @@ export const PENDING_ENTRY_LIFETIME_MS = 30_000;
 export const MAX_PENDING_DNS_ENTRIES = 10_000;
 
 /**
- * How long a clock skew warning stays active after DNS entries were rejected. Neighbours resend
- * rejected entries more often than this, so the warning stays active for as long as the skew lasts.
+ * How long the clock skew warning stays active after DNS entries were rejected. Neighbours resend
+ * rejected entries within this time, which renews the warning until the clocks are corrected.
  */
 const SKEW_KNOWN_MS = 150_000;
 
@@ -101,13 +101,14 @@ export class DnsNameRegistry {
   readonly #options: DnsNameRegistryOptions;
   readonly #deps: DnsNameRegistryDeps;
   /**
-   * DNS entries that are set aside until the peer that registered them appears in the topology.
-   * BOUNDED by MAX_PENDING_DNS_ENTRIES across all peers.
+   * DNS entries that are set aside until the peer that registered them appears in the topology. At
+   * most MAX_PENDING_DNS_ENTRIES entries are kept for all peers together.
    */
   readonly #pending = new Map<PeerName, PendingEntries>();
   #pendingCount = 0;
   /**
-   * Time at which each departed peer's entries will be dropped. BOUNDED by the peers in the table.
+   * Maps each peer that has left the topology to the time at which its DNS entries will be removed.
+   * Only peers that have entries in the name table are included.
    */
   readonly #leaving = new Map<PeerName, number>();
   /** The clock skew that last caused gossip to be rejected, and the time of that rejection. */
@@ -301,9 +302,9 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Returns when `handleTimeout` must next be called. That is after CHECK_INTERVAL_MS if any
-   * entries are waiting for their peer to appear or to time out. Otherwise, it is the next time
-   * that old tombstones are due to be purged.
+   * Returns the time at which `handleTimeout` must next be called. Frequent calls are needed only
+   * while some entries belong to a peer that is missing from the topology. Otherwise, the next call
+   * is due when old deletion markers (tombstones) must be purged.
    */
   nextTimeout(): TimerDeadline {
     if (this.#pending.size > 0 || this.#leaving.size > 0) {
@@ -373,9 +374,10 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Returns a new entry for the same name with the case of one letter flipped. This is needed when
-   * an entry has reached MAX_NAME_ENTRY_VERSION and can no longer be updated. The changed spelling
-   * counts as a separate entry, which starts again at version 0.
+   * Returns a copy of a DNS entry with the case of one letter in its name flipped, and with version
+   * 0. This works around an entry that has reached MAX_NAME_ENTRY_VERSION and can no longer be
+   * updated. The name table treats the new spelling as a separate entry, but DNS lookups ignore
+   * case.
    */
   #respell(entry: DnsNameEntry): DnsNameEntry {
     const { hostname } = entry;

@@ -26,7 +26,7 @@ interface Source {
 
 export class DnsQueryLimiter {
   readonly #isServed: (address: string) => boolean;
-  /** Rate limiter state by client address. BOUNDED by MAX_SOURCES. */
+  /** Rate limiter state by client address. The map holds at most MAX_SOURCES entries. */
   readonly #sources = new Map<string, Source>();
 
   /**

@@ -76,7 +76,7 @@ export function parseDnsRecordData(type: string, text: string): DnsRecordData {
     default:
       throw new DecodeError(
         'record-type-invalid',
-        `record type "${type.slice(0, 20)}": expected ${DNS_RECORD_TYPES.join(', ')}`,
+        `unsupported DNS record type "${type.slice(0, 20)}": expected one of ${DNS_RECORD_TYPES.join(', ')}`,
       );
   }
 }
@@ -91,7 +91,7 @@ export function parseSrv(text: string): SrvData {
   if (match === null || Math.max(priority, weight, port) > 0xffff) {
     throw new DecodeError(
       'record-data-invalid',
-      `SRV data "${truncateForErrorMessage(text)}": expected PRIORITY WEIGHT PORT TARGET, with numbers up to 65535`,
+      `invalid SRV record data "${truncateForErrorMessage(text)}": expected PRIORITY WEIGHT PORT TARGET, where each number is at most 65535`,
     );
   }
   return { priority, weight, port, target: parseHostName(match[4] as string) };

@@ -20,9 +20,9 @@ const PROBE_INTERVAL_MS = 30_000;
  */
 const SILENT_FAILURES = 3;
 /**
- * The domain that is queried to detect forwarding loops. No names exist under it. A special-use
- * domain such as `invalid` would not work, because resolvers answer it themselves. They forward
- * `example.com` normally (RFC 6761).
+ * The domain that is queried to detect forwarding loops. It is under `example.com`, because
+ * resolvers forward queries for that domain normally (RFC 6761). A special-use domain such as
+ * `invalid` would not work, because resolvers answer those queries without forwarding them.
  */
 const PROBE_DOMAIN = 'weave-loop-probe.example.com.';
 
@@ -54,7 +54,10 @@ export interface UpstreamResolversDeps {
 
 export class UpstreamResolvers {
   readonly #deps: UpstreamResolversDeps;
-  /** The state of each upstream resolver. BOUNDED by the number of servers in resolv.conf. */
+  /**
+   * The state of each upstream resolver. The size of the list is limited by the number of servers
+   * in resolv.conf.
+   */
   #servers: Server[] = [];
 
   constructor(deps: UpstreamResolversDeps) {

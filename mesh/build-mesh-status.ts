@@ -110,7 +110,8 @@ function peerStatuses({ table }: Topology): PeerStatus[] {
 }
 
 /**
- * Lists admitted sessions, then dial targets without a session, then refused inbound connections.
+ * Returns the status of all connections. Connected peers come first, followed by addresses that are
+ * being dialled, and then by recently refused inbound connections.
  */
 function connectionStatuses(source: MeshStatusSources): ConnectionStatus[] {
   const { sessions, dialer, nowMs } = source;
@@ -199,8 +200,8 @@ function expectedAbsenceReason(
   if (state === 'here' || state === 'missing') return null;
   const text =
     state === 'stopped'
-      ? `its router was stopped ${formatDuration(peerStates.silentMs(peer))} ago`
-      : 'it left the network';
+      ? `the peer's router was stopped ${formatDuration(peerStates.silentMs(peer))} ago`
+      : 'the peer has left the network';
   return { code: `peer-${state}`, text };
 }
 

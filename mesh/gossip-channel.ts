@@ -15,16 +15,20 @@ export interface GossipData {
    * requested only when the connection is ready, so large data can be encoded incrementally.
    */
   encode(): Iterable<Uint8Array>;
-  /** Encodes a compact form for neighbours that support digests and can request missing state. */
+  /**
+   * Encodes the data in a more compact format. This format is used only for neighbours that support
+   * digest comparison, because they can request any state that they are missing.
+   */
   encodeShort?(): Iterable<Uint8Array>;
   /**
-   * Whether this is a large update that neighbours probably have most of already. Such data is not
-   * sent to neighbours that support digests. The two routers compare digests instead.
+   * Whether this is a large update, most of which the neighbours probably have already. If a
+   * neighbour supports digest comparison, the two routers compare hashes of their state instead of
+   * sending such an update.
    */
   readonly isBulk?: boolean;
   /**
-   * Returns the part of this data that was not received from the given neighbour, or null if all of
-   * it was.
+   * Returns the data that should be forwarded to the given neighbour, leaving out anything that was
+   * received from that neighbour. Returns null if nothing remains.
    */
   newTo?(neighbour: PeerName): GossipData | null;
   /** Merges this data with other data from the same channel. May modify and return `this`. */
@@ -81,8 +85,9 @@ export interface GossipChannel {
    */
   readonly parts?: DigestComparableState | undefined;
   /**
-   * Whether the channel initiates digest comparisons with new neighbours itself, instead of leaving
-   * that to the gossip layer.
+   * Whether the channel decides for itself when to compare state hashes (digests) with a new
+   * neighbour. By default, the gossip layer starts the comparison as soon as the neighbour
+   * connects.
    */
   readonly startsOwnComparison?: boolean;
 }
@@ -117,9 +122,9 @@ export interface TopologyGossipSender extends GossipSender {
    */
   neighbour(peer: PeerName, data: GossipData): void;
   /**
-   * Sends data to random neighbours, with a limit for bulk data (see `GossipData.isBulk`).
-   * Neighbours that support digests are not sent bulk data. Instead, this router compares digests
-   * with at most `count` of them, which avoids duplicate transfers.
+   * Sends data to random neighbours. A large update (see `GossipData.isBulk`) is not sent to
+   * neighbours that support digest comparison. Instead, this router compares digests with at most
+   * `count` of those neighbours, which avoids transferring data that they already have.
    */
   spreadLimited(data: GossipData, count: number): void;
   /**

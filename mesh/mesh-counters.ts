@@ -7,7 +7,7 @@
 const MAX_NAMES = 256;
 
 export class MeshCounters {
-  /** Event counts by name. BOUNDED by MAX_NAMES. */
+  /** Event counts by name. The map holds at most MAX_NAMES entries. */
   readonly #counts = new Map<string, number>();
 
   add(name: string): void {

@@ -62,8 +62,8 @@ export interface MeshOptions {
 export interface MeshDeps {
   readonly random: Random;
   /**
-   * The host keys to use instead of those in `MeshOptions.members`. Simulations set this to have
-   * host keys in a network without a password.
+   * Overrides the host keys in `MeshOptions.members`. Simulations use this to give hosts keys even
+   * though the simulated network has no password.
    */
   readonly keys?: MemberKeyring;
   readonly isSigned?: SignatureVerifier;

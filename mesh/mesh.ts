@@ -57,8 +57,8 @@ import { Topology } from './topology/topology.js';
 import { TopologyVersionLimits } from './topology/version-limits.js';
 
 /**
- * When a peer name passes to a new host key, this router waits this long before it resynchronises
- * with its neighbours. The delay gives all hosts time to accept the new key.
+ * How long to wait before resynchronising with neighbours after a peer name has been reassigned to
+ * a host with a different key. The delay gives all hosts time to accept the new key.
  */
 const RELEASE_DELAY_MS = 1_000;
 
@@ -109,13 +109,16 @@ export class Mesh {
   readonly #peerGoneListeners: ((name: PeerName) => void)[] = [];
   readonly #peersChangedListeners: (() => void)[] = [];
   /**
-   * Actions that are waiting to be returned by `pollAction`. BOUNDED by the actions that a single
-   * event produces, because the caller polls after every event.
+   * Actions that are waiting to be returned by `pollAction`. The queue stays short, because the
+   * caller drains it after every event.
    */
   #actions: MeshAction[] = [];
   #nextAction = 0;
   #gossipAtMs: number | null = null;
-  /** The value of `NetworkMembership.releasedNames` when a resynchronisation was last scheduled. */
+  /**
+   * The number of peer names that had been reassigned to new host keys when the last
+   * resynchronisation was scheduled. It is used to detect further reassignments.
+   */
   #releasedNames = 0;
   #stopping = false;
   /**
@@ -162,7 +165,8 @@ export class Mesh {
       keyOf: (name) => options.members?.keyOf(name) ?? null,
       isNew: () => options.members?.isNew ?? true,
       uid: () => table.self.uid,
-      // Only count established sessions, because an admitted neighbour may still refuse this host.
+      // Count only connections that have carried data. A neighbour that has just completed the
+      // handshake may still refuse this host.
       isAlone: () => [...this.#sessions.table.admitted()].every(({ established }) => !established),
       hasOnlyLegacyNeighbours: () =>
         this.#sessions.table.legacySessions().length === this.#sessions.table.admittedCount,
@@ -498,9 +502,9 @@ export class Mesh {
   }
 
   /**
-   * Removes addresses from the list of configured peers, but leaves existing connections open. If a
-   * removed peer is not currently in the mesh, other hosts also stop dialling it, unless it is in
-   * their own configuration.
+   * Removes addresses from the list of configured peers, but leaves existing connections open. If
+   * such a peer is currently offline, other hosts also stop dialling it. Hosts that have the peer
+   * in their own configuration keep dialling it.
    */
   forget(texts: readonly string[], nowMs: number): void {
     this.#nowMs = nowMs;
@@ -628,8 +632,9 @@ export class Mesh {
   }
 
   /**
-   * Schedules an early state synchronisation if a peer name has passed to a new host key. Data
-   * signed with the new key has been rejected until now, so it must be fetched again.
+   * Schedules an early state synchronisation if a peer name has been reassigned to a host with a
+   * different key. Until now, this router has rejected data signed with the new key, so that data
+   * must be fetched again.
    */
   #compareAfterRelease(): void {
     const count = this.#options.members?.releasedNames ?? 0;

@@ -19,7 +19,7 @@ import type { PeerTable } from './topology/peer-table.js';
 
 const UNUSED = createLocalCloseReason(
   'unused',
-  'no workload is using this connection, and the peer is reachable through other peers',
+  'the connection was closed because no workload uses it and the peer is reachable through other peers',
 );
 
 export interface NeighbourManagerDeps {

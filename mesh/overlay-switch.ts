@@ -23,9 +23,8 @@ import {
 } from './overlay.js';
 
 /**
- * The transport control message types that can be sent to a peer that announced no transports. Such
- * a peer understands only the three sleeve messages, and expects their type as the control message
- * tag.
+ * The types of transport control message that can be sent to a peer whose handshake lists no
+ * transports. Such a peer supports only the sleeve transport and its three control messages.
  */
 const OLD_STYLE_TAGS: ReadonlySet<number> = new Set([1, 2, 3]);
 
@@ -59,8 +58,8 @@ export type TransportSelectorAction =
       readonly reason: string;
     }
   /**
-   * Every transport of the connection has installed the new session key for this epoch, and can
-   * decrypt with it.
+   * All transports of the connection have installed the new session key and can decrypt with it.
+   * `epoch` is the key's sequence number.
    */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /** The neighbour has reported the source address from which it receives this host's datagrams. */
@@ -151,11 +150,14 @@ export function findSharedTransports(
 
 export class TransportSelector {
   readonly #overlays: readonly OverlayTransport[];
-  /** Overlay transport state by connection ID. BOUNDED by the number of admitted connections. */
+  /**
+   * Overlay transport state by connection ID. The size of the map is limited by the number of
+   * admitted connections.
+   */
   readonly #connections = new Map<number, ConnectionOverlays>();
   /**
-   * Actions that are waiting to be returned by `pollAction`. BOUNDED by the events that one call to
-   * a transport produces, because the caller polls after every event.
+   * Actions that are waiting to be returned by `pollAction`. The queue stays short, because the
+   * caller drains it after every event.
    */
   readonly #actions: TransportSelectorAction[] = [];
   readonly #onPending: () => void;
@@ -424,7 +426,7 @@ export class TransportSelector {
     const best = this.#overlays[0] as OverlayTransport;
     if (inUse.overlay === best) return null;
     const candidate = candidates.find(({ overlay }) => overlay === best);
-    if (candidate === undefined) return 'the peer does not support it';
+    if (candidate === undefined) return 'the peer does not support this transport';
     return candidate.fault || 'no heartbeat received yet';
   }
 
@@ -507,14 +509,14 @@ function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string
   });
   const suffix = problems.length === 0 ? '' : ` (${problems.join('; ')})`;
   if (inUse.state !== 'established') {
-    return `${name} is preferred; no transport has been confirmed yet${suffix}.`;
+    return `${name} is the preferred transport, but no transport is working yet${suffix}.`;
   }
   const better = connection.candidates
     .slice(0, connection.candidates.indexOf(inUse))
     .filter(({ state }) => state === 'prepared')
     .map(({ overlay }) => overlay.name);
   if (better.length > 0) {
-    return `${name} works; ${better.join(', ')} is preferred but not confirmed yet${suffix}.`;
+    return `${name} is in use because the preferred transport, ${better.join(', ')}, is not working yet${suffix}.`;
   }
   if (connection.oldStyle) return `${name} works; the peer announces no other transport${suffix}.`;
   if (connection.candidates.length === 1)

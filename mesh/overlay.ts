@@ -177,7 +177,10 @@ export type OverlayEvent =
    * Asks the mesh to call `setBranches`, so that multicast traffic from this source can be relayed.
    */
   | { readonly type: 'branches-wanted'; readonly source: PeerName }
-  /** An encrypted frame that this router is relaying exceeds the next hop's MTU. */
+  /**
+   * Reports that this router could not relay an end-to-end encrypted frame, because the frame
+   * exceeds the MTU of the next hop.
+   */
   | {
       readonly type: 'pair-too-big';
       readonly source: PeerName;
@@ -196,8 +199,8 @@ export interface OverlayTransport {
    */
   readonly isPartial?: boolean;
   /**
-   * Whether this transport is a lane: an additional data plane thread that carries a share of
-   * another transport's flows.
+   * Whether this transport is a lane. A lane is an additional data plane thread that takes over
+   * some of the flows from the main transport, to spread the load over several CPUs.
    */
   readonly isLane?: boolean;
   /**

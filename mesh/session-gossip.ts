@@ -20,8 +20,9 @@ import type { SessionManager } from './sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 
 /**
- * Gossip channels on which an invalid message closes the session. Routers never pass on these
- * channels' messages without validating them, so the neighbour itself must be at fault.
+ * The gossip channels on which an invalid message closes the session. Routers validate every
+ * message on these channels before relaying it, so an invalid message must be the fault of the
+ * neighbour that sent it.
  */
 const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGEST_CHANNEL_NAME]);
 
@@ -70,7 +71,8 @@ export class SessionGossipAdapter {
     const { connId } = session;
     try {
       const message = decodeGossip(tag, payload);
-      // Plain gossip always comes from the neighbour itself, so ignore the source that it claims.
+      // Ignore the source field of a plain gossip message, which could be forged. Unlike broadcasts
+      // and unicasts, such messages always originate at the neighbour that sent them.
       const source = (message.kind === 'gossip' && session.introduction?.name) || message.source;
       this.#deps.gossip.handleMessage(connId, { ...message, source }, nowMs);
     } catch (error) {
@@ -110,7 +112,8 @@ export class SessionGossipAdapter {
       channel: truncateForErrorMessage(message.channel),
       error: errorText(error),
     };
-    const text = 'dropped invalid gossip from a neighbour, which may only have relayed it';
+    const text =
+      'dropped an invalid gossip message; the neighbour that sent it may have relayed it from another peer';
     log.warn(text, text, fields, nowMs);
   }
 

@@ -43,8 +43,8 @@ export class SessionTransportManager {
   readonly #deps: SessionTransportManagerDeps;
   /**
    * Connections that are ready for data traffic but are being delayed by the `dataHold` callback.
-   * Maps each connection ID to the name of its working transport. BOUNDED by the number of
-   * sessions.
+   * Maps each connection ID to the name of its working transport. The size of the map is limited by
+   * the number of sessions.
    */
   readonly #withheld = new Map<number, string>();
 

@@ -115,7 +115,10 @@ export class SessionManager {
   readonly #gate = new AcceptRateLimiter();
   readonly #refusals = new RefusedConnectionLog();
   readonly admission: AdmissionControl;
-  /** The last close reason for each peer, oldest first. BOUNDED by MAX_REMEMBERED_ENDS. */
+  /**
+   * The last close reason for each peer, oldest first. The map holds at most MAX_REMEMBERED_ENDS
+   * entries.
+   */
   readonly #lastEnds = new Map<PeerName, { readonly code: string; readonly text: string }>();
   #terminationCount = 0;
   #stopping = false;
@@ -253,8 +256,8 @@ export class SessionManager {
   /** Marks the session as not carrying data in both directions. The session stays open. */
   handleHeld(session: AdmittedSession, reason: string, nowMs: number): void {
     session.established = false;
-    // If data has flowed on this session before, report a different message. The given `reason`
-    // suggests that a firewall blocks the UDP ports, which would then be misleading.
+    // The default `reason` suggests that a firewall blocks the UDP ports. That is unlikely if this
+    // session has carried data before, so report a different error in that case.
     session.lastFault =
       session.establishedMs === null
         ? { code: 'no-datagrams', text: reason }

@@ -36,7 +36,10 @@ export function deriveSessionKey(
   try {
     shared = sodium.crypto_box_beforenm(remotePublicKey, localKeys.privateKey);
   } catch {
-    throw new DecodeError('public-key-invalid', 'public key has the wrong length or is weak');
+    throw new DecodeError(
+      'public-key-invalid',
+      "the peer's public key has the wrong length or is cryptographically weak",
+    );
   }
   const input = concatBytes(shared, password);
   const key = new Uint8Array(createHash('sha256').update(input).digest());
@@ -54,7 +57,10 @@ export function scalarMult(scalar: Uint8Array, point: Uint8Array): Uint8Array {
   try {
     return sodium.crypto_scalarmult(scalar, point);
   } catch {
-    throw new DecodeError('public-key-invalid', 'public key has the wrong length or is weak');
+    throw new DecodeError(
+      'public-key-invalid',
+      "the peer's public key has the wrong length or is cryptographically weak",
+    );
   }
 }
 

@@ -24,7 +24,7 @@ import {
 
 export interface NoisePattern {
   readonly name: string;
-  /** Whether both sides know each other's static keys in advance. */
+  /** Whether both sides know each other's static public keys before the handshake starts. */
   readonly knowsKeys: boolean;
   /**
    * The steps of each handshake message, written as space-separated Noise tokens. The tokens `e`
@@ -49,9 +49,9 @@ export const KK_PATTERN: NoisePattern = {
 /** Labels for key derivation. Keys with different labels are independent. */
 export const KeyPurpose = {
   /**
-   * The following two labels are used to derive the PSK for a Noise handshake. The label `door`
-   * applies when hosts authenticate with the network's pre-shared key. The label `join` applies
-   * when a new host authenticates with a join token.
+   * Labels for deriving the pre-shared key of a Noise handshake. The first label is used when hosts
+   * authenticate with the network password. The second is used when a new host authenticates with a
+   * join token.
    */
   door: 'weave-net 3 door',
   join: 'weave-net 3 join',
@@ -145,7 +145,10 @@ export class NoiseHandshake {
   readonly #pattern: NoisePattern;
   readonly #options: NoiseOptions;
   #state: State;
-  /** Parts of the message being written, or null while a message is being read. */
+  /**
+   * The fields of the outgoing handshake message so far. It is null while an incoming message is
+   * being read.
+   */
   #written: Uint8Array[] | null = null;
   /** The unread remainder of the incoming message. */
   #unread: Uint8Array = EMPTY;
@@ -315,7 +318,8 @@ export class NoiseHandshake {
     if (bytes < 0 || this.#unread.length < bytes) {
       throw new DecodeError('handshake-short', 'handshake message is too short');
     }
-    // Copy explicitly, because `slice` returns a view if the message is a Buffer.
+    // Copy the bytes with the Uint8Array constructor. Calling `slice` would not make a copy if the
+    // message is a Node.js Buffer.
     const taken = new Uint8Array(this.#unread.subarray(0, bytes));
     this.#unread = this.#unread.subarray(bytes);
     return taken;

@@ -28,8 +28,8 @@ type Read = (reader: GobReader) => unknown;
 export class GobMessageDecoder {
   readonly #types = new WireTypeRegistry();
   /**
-   * A cache of the functions that decode a given wire type into a given schema, keyed by schema and
-   * then by wire type ID. BOUNDED by the number of schemas times the number of types in the stream.
+   * A cache of decoding functions, keyed first by schema and then by gob type ID. It holds at most
+   * one function for each combination of a schema and a type in the stream.
    */
   readonly #readers = new Map<SchemaNode, Map<number, Read>>();
 
@@ -106,7 +106,7 @@ export class GobMessageDecoder {
     if (fields.length > 0 && fields.every((field) => field.read === null)) {
       throw new DecodeError(
         'gob-type-mismatch',
-        `gob struct has no fields in common with ${node.name}`,
+        `gob type mismatch: the received struct has no fields in common with ${node.name}`,
       );
     }
     return (reader) => {
@@ -246,6 +246,6 @@ function mismatch(wanted: string, id: number, found: string | undefined): Decode
     ? new DecodeError('gob-type-undefined', `gob type ID ${id} is not defined`)
     : new DecodeError(
         'gob-type-mismatch',
-        `expected a gob ${wanted}, but type ID ${id} is ${found}`,
+        `gob type mismatch: expected ${wanted}, but type ID ${id} has kind ${found}`,
       );
 }

@@ -38,7 +38,10 @@ const prologues = new WeakMap<SchemaNode, Prologue>();
  * throws a RangeError.
  */
 export class GobEncoder {
-  /** Type IDs assigned so far. BOUNDED by the number of schemas in the program. */
+  /**
+   * Type IDs assigned so far. The size of the map is limited by the number of schemas in the
+   * program.
+   */
   #ids = new Map<SchemaNode, number>();
   #defined = new Set<SchemaNode>();
   #nextId = FIRST_USER_TYPE_ID;
@@ -240,7 +243,9 @@ function writeValue(body: ByteWriter, node: SchemaNode, value: unknown): void {
 function writeInteger(body: ByteWriter, node: IntegerNode, value: number | bigint): void {
   const big = BigInt(value);
   if (big < node.min || big > node.max) {
-    throw new RangeError(`${value} is outside the range ${node.min} to ${node.max}`);
+    throw new RangeError(
+      `cannot encode ${value} as a gob integer: it is outside the range ${node.min} to ${node.max}`,
+    );
   }
   if (node.kind === 'int') writeInt(body, big);
   else if (typeof value === 'number') writeUint(body, value);

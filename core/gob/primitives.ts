@@ -147,7 +147,7 @@ export class GobReader {
     if (length > this.remaining) {
       throw new DecodeError(
         'truncated',
-        `gob length is ${length} bytes, but only ${this.remaining} remain`,
+        `truncated gob message: expected a value of ${length} bytes, but only ${this.remaining} remain`,
       );
     }
     const start = this.#at;
@@ -172,7 +172,7 @@ export class GobReader {
     if (isTooLong || this.#elements > Math.min(limit, plausible)) {
       throw new DecodeError(
         'gob-count',
-        `gob element count ${count} is too large (${this.remaining} bytes remain)`,
+        `gob list or map has too many elements: ${count} declared, with ${this.remaining} bytes left in the message`,
       );
     }
     return count;

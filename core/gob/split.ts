@@ -11,7 +11,10 @@ interface Message {
   /** The encoded message, including its length prefix. */
   readonly bytes: Uint8Array;
   readonly content: Uint8Array;
-  /** The message's type ID. A value of 0 or less marks a type definition. */
+  /**
+   * The gob type ID of the message. It is positive if the message contains a value. Otherwise, the
+   * message contains a type definition.
+   */
   readonly typeId: number;
 }
 

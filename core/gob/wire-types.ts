@@ -60,11 +60,11 @@ export function readStruct(
 }
 
 export class WireTypeRegistry {
-  /** Type definitions by ID. BOUNDED by MAX_TYPES. */
+  /** Type definitions by ID. The map holds at most MAX_TYPES entries. */
   readonly #types = new Map<number, WireType>();
   /**
    * The IDs of types that have passed `requireDefined`. This cache avoids checking a large type
-   * again for every field that uses it. BOUNDED by MAX_TYPES.
+   * again for every field that uses it. The set holds at most MAX_TYPES entries.
    */
   readonly #complete = new Set<number>();
 
@@ -82,11 +82,14 @@ export class WireTypeRegistry {
       throw new DecodeError('gob-definition', `gob type ID ${id} is already defined`);
     }
     if (this.#types.size >= MAX_TYPES) {
-      throw new DecodeError('gob-definition', `more than ${MAX_TYPES} types in one stream`);
+      throw new DecodeError('gob-definition', `gob stream defines more than ${MAX_TYPES} types`);
     }
     const type = readWireType(reader);
     if (reader.remaining > 0) {
-      throw new DecodeError('gob-definition', 'extra bytes after a type definition');
+      throw new DecodeError(
+        'gob-definition',
+        'unexpected trailing bytes after a gob type definition',
+      );
     }
     this.#types.set(id, type);
   }
@@ -179,7 +182,7 @@ function readWireType(reader: GobReader): WireType {
   if (type === undefined || found.length > 1) {
     throw new DecodeError(
       'gob-definition',
-      `gob type definition has ${found.length} kinds, expected 1`,
+      `invalid gob type definition: it must describe exactly one type, but describes ${found.length}`,
     );
   }
   return type;

@@ -8,10 +8,9 @@ import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health.js';
 
 /**
- * Minimum delay before a change is written. The actual delay is SAVE_DELAY_FACTOR times the
- * duration of the previous write, but at least this minimum and at most MAX_SAVE_DELAY_MS.
- * Scheduled writes therefore take at most about 10% of the time, unless they are so slow (over 111
- * ms) that the delay reaches its maximum.
+ * Minimum delay before a change is written to disk. The actual delay is the duration of the
+ * previous write times SAVE_DELAY_FACTOR, limited to between this minimum and MAX_SAVE_DELAY_MS. As
+ * a result, writing normally takes at most 10% of the time.
  */
 const MIN_SAVE_DELAY_MS = 5;
 const SAVE_DELAY_FACTOR = 9;
@@ -42,7 +41,8 @@ export class DebouncedSaver {
   #writing: Promise<void> | null = null;
   #fault: string | null = null;
   /**
-   * Callers waiting for the next write to finish. BOUNDED by the number of concurrent API requests.
+   * Callers waiting for the next write to finish. The size of the list is limited by the number of
+   * concurrent API requests.
    */
   readonly #waiting: ((fault: string | null) => void)[] = [];
   #lastSaveMs = 0;

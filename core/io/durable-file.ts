@@ -132,7 +132,8 @@ export class DurableFile<T> {
     // Verify the checksum against the text as it appears in the file. Serialising the parsed value
     // again could give different text, because JavaScript reorders numeric keys.
     const state = text.slice(text.indexOf(STATE_KEY) + STATE_KEY.length, text.lastIndexOf('}'));
-    if (checksum(state) !== file.sha256) throw new Error('checksum mismatch');
+    if (checksum(state) !== file.sha256)
+      throw new Error('the checksum in the state file does not match its contents');
     return this.#options.content.parse(file.state);
   }
 

@@ -102,8 +102,8 @@ export async function listen(
 function limitConnections(server: Server): (socket: Duplex) => IncomingMessage | null {
   type Exchange = { readonly request: IncomingMessage; readonly response: ServerResponse };
   /**
-   * Open connections and their latest requests, least recently used first. BOUNDED by
-   * MAX_CONNECTIONS.
+   * Open connections and their latest requests, least recently used first. The map holds at most
+   * MAX_CONNECTIONS entries.
    */
   const open = new Map<Duplex, Exchange | null>();
   const isAnswering = (exchange: Exchange | null): boolean =>
@@ -144,7 +144,7 @@ export async function bindServer(server: NetServer, address: ListenAddress): Pro
   } catch (error) {
     if (error instanceof WeaveError) throw error;
     const cause = describeBindError(errorCode(error));
-    throw new WeaveError('listen-failed', `can't listen on ${addressText(address)}: ${cause}`);
+    throw new WeaveError('listen-failed', `failed to listen on ${addressText(address)}: ${cause}`);
   }
   // Ignore accept errors so that they do not crash the process. The client will retry.
   server.on('error', () => undefined);

@@ -44,9 +44,9 @@ export function listManagedResolvConfs(root: string): string[] {
 }
 
 /**
- * Returns the prefix to put before a path in /etc in order to write to it. The router's systemd
- * unit mounts /etc read-only, so the prefix is /proc/1/root, which is the file system as PID 1 sees
- * it. The prefix is empty if that directory is not accessible.
+ * Returns a path prefix through which the host's /etc can be written. The router's systemd unit
+ * mounts /etc read-only, so writes go through /proc/1/root, the root directory of PID 1. Returns an
+ * empty string if that directory is not accessible.
  */
 export const findWritableHostRoot = (): string =>
   existsSync('/proc/1/root/etc') ? '/proc/1/root' : '';

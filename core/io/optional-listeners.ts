@@ -46,8 +46,8 @@ export async function openOptionalListener(
       end();
       health.set(what, null);
     } catch (error) {
-      const remedy = `stop the conflicting program, or change --${option}`;
-      health.set(what, `failed to start the ${what}: ${errorText(error)}; ${remedy}`);
+      const warning = `failed to start the ${what}: ${errorText(error)}; stop the conflicting program, or change --${option}`;
+      health.set(what, warning);
     }
   };
   end = scheduler.every(RETRY_MS, what, attempt);

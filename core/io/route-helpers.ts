@@ -124,15 +124,22 @@ export function rejectUnknownParameters(request: HttpRequest, known: readonly st
   const given = [...form, ...request.query.keys()];
   const unknown = given.find((name) => !known.includes(name));
   if (unknown === undefined) return;
-  const expected = known.length === 0 ? 'this request takes none' : `expected ${known.join(', ')}`;
-  throw new RequestError('unknown-parameter', `unknown parameter "${unknown}": ${expected}`);
+  throw new RequestError(
+    'unknown-parameter',
+    known.length === 0
+      ? `unknown parameter "${unknown}": this request takes no parameters`
+      : `unknown parameter "${unknown}": expected ${known.join(', ')}`,
+  );
 }
 
 export function parseBooleanParameter(request: HttpRequest, name: string): boolean {
   const value = getParameterValues(request, name)[0] ?? 'false';
   if (/^(1|t|true)$/i.test(value)) return true;
   if (/^(0|f|false|)$/i.test(value)) return false;
-  throw new RequestError('bad-switch', `${name}: expected true or false`);
+  throw new RequestError(
+    'bad-switch',
+    `invalid value for parameter ${name}: expected true or false`,
+  );
 }
 
 export function parseJsonRequestBody<T extends z.ZodType>(

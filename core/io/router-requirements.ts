@@ -6,7 +6,7 @@ import { closeSync, openSync, readFileSync } from 'node:fs';
 
 /** The bit number of CAP_NET_ADMIN in a Linux capability set. Source: capabilities(7). */
 const CAP_NET_ADMIN = 12n;
-const CONTAINER_ADVICE = "start it with '--cap-add NET_ADMIN --device /dev/net/tun'";
+const CONTAINER_OPTIONS = '--cap-add NET_ADMIN --device /dev/net/tun';
 
 function hasNetAdmin(): boolean {
   const [, set] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8')) ?? [];
@@ -21,16 +21,15 @@ function hasNetAdmin(): boolean {
  */
 export function findUnmetRouterRequirement(): string | null {
   if (!hasNetAdmin()) {
-    const fix =
-      process.getuid?.() === 0 ? `in a container, ${CONTAINER_ADVICE}` : 'run weaver as root';
-    return `the router cannot create its bridge without CAP_NET_ADMIN; ${fix}`;
+    return process.getuid?.() === 0
+      ? `the router cannot create its bridge without CAP_NET_ADMIN; if it runs in a container, start the container with '${CONTAINER_OPTIONS}'`
+      : 'the router cannot create its bridge without CAP_NET_ADMIN; run weaver as root';
   }
   try {
     closeSync(openSync('/dev/net/tun', 'r+'));
     return null;
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
-    const state = code === 'ENOENT' ? 'is missing' : `cannot be opened (${code})`;
-    return `/dev/net/tun ${state}, and the router needs it; run 'modprobe tun', or in a container, ${CONTAINER_ADVICE}`;
+    return `failed to open /dev/net/tun, which the router requires: ${code}; run 'modprobe tun', or if the router runs in a container, start the container with '${CONTAINER_OPTIONS}'`;
   }
 }

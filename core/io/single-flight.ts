@@ -9,10 +9,11 @@ import { setTimeout as delay } from 'node:timers/promises';
 const MAX_PAUSE_MS = 100;
 
 /**
- * Wraps an expensive function so that concurrent callers share one execution. A caller never gets a
- * result that was started before its call: callers that arrive while `work` is running all share
- * the next execution. After each execution, the wrapper pauses for the same duration (up to
- * MAX_PAUSE_MS), so that a flood of calls leaves time for other work.
+ * Wraps an expensive function so that concurrent callers share one execution. Callers that arrive
+ * while `work` is running wait for the next execution, so they never receive a stale result.
+ *
+ * After each execution, the wrapper pauses for as long as the execution took, up to MAX_PAUSE_MS.
+ * The pause leaves CPU time for other work during a flood of calls.
  */
 export function singleFlight<T>(work: () => Promise<T>): () => Promise<T> {
   let running: Promise<unknown> = Promise.resolve();

@@ -55,8 +55,8 @@ export class DnsForwarder {
   readonly #options: DnsForwarderOptions;
   readonly #deps: DnsForwarderDeps;
   /**
-   * Maps the abort controller of each pending query to the address of the client that sent it.
-   * BOUNDED by MAX_PENDING.
+   * Maps the abort controller of each pending query to the address of the client that sent it. The
+   * map holds at most MAX_PENDING entries.
    */
   readonly #pending = new Map<AbortController, string>();
   #closed = false;

@@ -28,8 +28,9 @@ export interface DnsListenOptions {
   readonly host: string | null;
   readonly port: number;
   /**
-   * The port to which clients send their queries. If it differs from `port`, nftables redirects the
-   * queries to `port`. In that case, the server listens only on bridge addresses and on loopback.
+   * The port to which clients send their DNS queries. If it differs from the listening port
+   * (`port`), an nftables rule redirects the queries. The server then listens only on bridge and
+   * loopback addresses.
    */
   readonly clientPort?: number;
   /** The overlay bridge's name, followed by any Docker bridges that have non-standard names. */
@@ -51,7 +52,7 @@ const WILDCARDS: readonly (string | null)[] = [null, '0.0.0.0', '::'];
 export class DnsListeners {
   readonly #options: DnsListenOptions;
   readonly #deps: DnsListenersDeps;
-  /** Open listeners, keyed by address. BOUNDED by MAX_ADDRESSES. */
+  /** Open listeners, keyed by address. The map holds at most MAX_ADDRESSES entries. */
   readonly #open = new Map<string, readonly DnsSocketListener[]>();
   /** The error code for each address that could not be bound. */
   #failed = new Map<string, string>();

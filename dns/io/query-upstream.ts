@@ -89,8 +89,8 @@ function overTcp(
   length.writeUInt16BE(query.length);
   socket.once('connect', () => socket.write(Buffer.concat([length, query])));
   let received: Buffer = Buffer.alloc(0);
-  // The receive buffer is BOUNDED by the 16-bit length prefix, because the connection is closed
-  // after one message.
+  // Collect the response. The buffer cannot grow much beyond 64 KiB, because the length prefix has
+  // 16 bits and the connection is closed after one message.
   socket.on('data', (chunk: Buffer) => {
     received = Buffer.concat([received, chunk]);
     const wanted = received.length < 2 ? null : 2 + received.readUInt16BE(0);

@@ -55,7 +55,10 @@ export class ResolvConfWatcher {
       const seen = `${mtimeMs} ${ino} ${size}`;
       if (seen === this.#seen) return;
       const text = readRegularFileOrNull(this.#path, MAX_FILE_BYTES);
-      if (text === null) throw new Error(`not a file, or larger than ${MAX_FILE_BYTES} bytes`);
+      if (text === null)
+        throw new Error(
+          `${this.#path} is not a regular file or is larger than ${MAX_FILE_BYTES} bytes`,
+        );
       const servers = parseNameServers(text);
       this.#seen = seen;
       this.#lastError = '';

@@ -32,7 +32,7 @@ export async function listenForDnsOverTcp(
   handle: DnsTcpQueryHandler,
   isServed: (client: string) => boolean,
 ): Promise<DnsSocketListener> {
-  /** Number of open connections per client. BOUNDED by MAX_CONNECTIONS. */
+  /** Number of open connections per client. The map holds at most MAX_CONNECTIONS entries. */
   const perClient = new Map<string, number>();
   const server = createServer((socket) => {
     const client = socket.remoteAddress ?? '';
@@ -71,7 +71,10 @@ export async function listenForDnsOverTcp(
   };
 }
 
-/** Returns a live set of the server's open sockets. BOUNDED by MAX_CONNECTIONS. */
+/**
+ * Returns a set of the server's open sockets, which is updated as connections open and close. The
+ * set holds at most MAX_CONNECTIONS sockets.
+ */
 function trackSockets(server: Server): ReadonlySet<Socket> {
   const sockets = new Set<Socket>();
   server.on('connection', (socket) => {
@@ -113,7 +116,7 @@ function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void
       handle(message, client, reply);
     }
     // Stop reading from the socket while too many queries are pending, or while the client is not
-    // reading its responses. The receive buffer is BOUNDED by this backpressure.
+    // reading its responses. This backpressure limits the size of the receive buffer.
     if (outstanding >= MAX_OUTSTANDING || socket.writableNeedDrain) socket.pause();
     else socket.resume();
   };

@@ -45,8 +45,8 @@ const PART_BYTES = 32 * 1024;
 const MAX_UPDATE_ENTRIES = 32;
 
 /**
- * A pending gossip update. BOUNDED by the size of the name table, because merging keeps one version
- * of each entry.
+ * A set of DNS entries that is waiting to be gossiped to a neighbour. It cannot grow larger than
+ * the name table, because only the newest version of each entry is kept.
  */
 export class DnsGossipUpdate implements GossipData {
   readonly #entries: Map<string, DnsNameEntry>;
@@ -121,15 +121,15 @@ export interface DnsGossipChannelDeps {
 class NameChannel implements GossipChannel {
   readonly name = nameserverGossipCodec.channel;
   /**
-   * Lets neighbours compare one hash per host, so that only the DNS entries of hosts whose hashes
-   * differ are sent. Hosts that publish their names as signed records are left out, because the
-   * record store replicates those names.
+   * Provides a hash of each host's DNS entries. Neighbours compare these hashes and exchange only
+   * the entries that differ. Hosts that publish their names as signed records are left out, because
+   * the record store replicates those names.
    */
   readonly parts: DigestComparableState;
   readonly #deps: DnsGossipChannelDeps;
   /**
-   * A cached hash of the DNS entries that each peer has registered. BOUNDED by the number of peers
-   * that have entries in the name table.
+   * A cached hash of the DNS entries that each peer has registered. The size of the map is limited
+   * by the number of peers that have entries in the name table.
    */
   readonly #digests = new Map<PeerName, { readonly revision: number; readonly digest: bigint }>();
 

@@ -55,9 +55,9 @@ const STEPS = ['compare', 'ask', 'want', 'whole', 'others'] as const;
 type Step = (typeof STEPS)[number];
 
 /**
- * The desired number of state parts in each hash bucket. When a bucket's checksum differs between
- * two peers, all digests in that bucket are sent. The number of buckets therefore grows with the
- * state, to keep each bucket small.
+ * The target number of digests in each bucket. Peers first compare one checksum per bucket, and
+ * then exchange all the digests in the buckets that differ. To keep that exchange small, the number
+ * of buckets grows with the size of the state.
  */
 const PARTS_PER_BUCKET = 16;
 const MAX_BUCKETS = 1024;
@@ -85,7 +85,7 @@ interface Message {
    * the requested state parts.
    */
   readonly chosen: ReadonlySet<number>;
-  /** Names of the channels that have already been compared. */
+  /** The names of the gossip channels whose state has already been compared with this neighbour. */
   readonly done?: readonly string[];
 }
 
@@ -95,8 +95,8 @@ interface Message {
  */
 class PendingDigests implements GossipData {
   /**
-   * The queued messages, keyed by message type and channel name. BOUNDED by the rate limit on
-   * digest replies in gossip.ts.
+   * The queued messages, keyed by message type and channel name. The size of the map is limited by
+   * the rate limit on digest replies in gossip.ts.
    */
   readonly #messages: ReadonlyMap<string, Message>;
 
@@ -130,7 +130,10 @@ class PendingDigests implements GossipData {
   }
 }
 
-/** The response to a digest message. `state` is sent before `reply`. */
+/**
+ * The response to a digest message. `state` is the data that the neighbour is missing, and is sent
+ * first. `reply` is the next message in the digest comparison.
+ */
 export interface DigestResponse {
   readonly channel: string;
   readonly state: GossipData | null;
@@ -149,8 +152,8 @@ export const createDigestCompareMessage = (channel: PartialGossipChannel, count 
   toGossipData({ step: 'compare', channel, count, chosen: new Set() });
 
 /**
- * Creates an `others` message, which asks the neighbour to compare every channel not listed in
- * `done`.
+ * Creates a message that asks the neighbour to start a digest comparison for the remaining gossip
+ * channels. `done` lists the channels that have already been compared.
  */
 export const createCompareRemainingChannelsMessage = (done: readonly string[]): GossipData =>
   toGossipData({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
@@ -178,7 +181,7 @@ export function respondToDigests(
   const reader = new ByteReader(payload);
   const responses: DigestResponse[] = [];
   do {
-    if (responses.length >= MAX_BATCHED_COMPARES) throw invalid('too many steps in one message');
+    if (responses.length >= MAX_BATCHED_COMPARES) throw invalid('too many requests in one message');
     responses.push(respondToStep(reader, channels));
   } while (reader.remaining > 0);
   return responses;
@@ -189,7 +192,7 @@ function respondToStep(
   channels: ReadonlyMap<string, PartialGossipChannel>,
 ): DigestResponse {
   const step = STEPS[reader.u8()];
-  if (step === undefined) throw invalid('unknown step');
+  if (step === undefined) throw invalid('unknown message type');
   const name = fromUtf8(reader.bytes(reader.u8()));
   const channel = channels.get(name);
   const nothing = { channel: name, state: null, reply: null };
@@ -213,8 +216,8 @@ function respondToStep(
   const chosen = new Set<number>();
   if (channel?.parts === undefined) {
     reader.bytes(step === 'compare' ? 8 * count : reader.remaining);
-    // This router has no digests for the channel, so request the complete state. It may have to
-    // relay that state to peers that use the channel and have no other path.
+    // This router cannot compare digests for the channel, so request the channel's complete state.
+    // Even if this router does not use the state, it may be the only relay to peers that do.
     return { ...nothing, reply: toGossipData({ step: 'whole', channel: name, count, chosen }) };
   }
   const localDigests = channel.parts.digests();
@@ -236,8 +239,8 @@ function respondToStep(
   const wanted = new Set<number>();
   for (const [key, digest] of remoteDigests) {
     if (localDigests.get(key) !== digest) wanted.add(key);
-    // If only the neighbour has this part, the part may have been deleted here. Ask the channel for
-    // it too, so that the neighbour learns of the deletion.
+    // The neighbour has a piece of state that this router lacks, possibly because it was deleted
+    // here. Send this router's version too, so that the neighbour learns of any deletion.
     if (!localDigests.has(key)) lacking.add(key);
   }
   const state = lacking.size === 0 ? null : channel.parts.stateOf(lacking);
@@ -298,8 +301,9 @@ function encodeMessage(message: Message): Uint8Array {
 }
 
 /**
- * Returns the XOR of the digests in each bucket. Each digest is hashed with its key first.
- * Otherwise two identical parts would cancel out, and swapped parts would go unnoticed.
+ * Returns one checksum per bucket, which is the XOR of the digests in that bucket. Each digest is
+ * first hashed together with its key. Without that step, two equal digests would cancel each other
+ * out.
  */
 function bucketSums(digests: ReadonlyMap<number, bigint>, count: number): BigUint64Array {
   const sums = new BigUint64Array(count);

@@ -46,8 +46,8 @@ interface Encoding {
 interface ChannelSlots {
   gossip: GossipData | null;
   /**
-   * Pending broadcasts by source. BOUNDED by the number of peers, because broadcasts from unknown
-   * sources have no route.
+   * Pending broadcasts, keyed by the peer that originated them. There is at most one entry per
+   * known peer, because broadcasts from unknown peers are not relayed.
    */
   readonly broadcasts: Map<PeerName, GossipData>;
 }
@@ -56,11 +56,14 @@ export class GossipSendQueue {
   readonly #localPeer: PeerName;
   readonly #isShort: boolean;
   /**
-   * Pending data by channel name. BOUNDED by the number of registered channels plus
-   * MAX_RELAY_ONLY_CHANNELS.
+   * Pending data by channel name. The size of the map is limited by the number of registered
+   * channels plus MAX_RELAY_ONLY_CHANNELS.
    */
   readonly #channels = new Map<string, ChannelSlots>();
-  /** Queued unicasts, oldest first. BOUNDED by MAX_QUEUED_UNICASTS and MAX_UNICAST_BYTES. */
+  /**
+   * Queued unicast messages, oldest first. The queue holds at most MAX_QUEUED_UNICASTS messages and
+   * MAX_UNICAST_BYTES bytes.
+   */
   readonly #unicasts: GossipMessage[] = [];
   #unicastBytes = 0;
   #unicastsInARow = 0;

@@ -84,23 +84,29 @@ export interface GossipDeps {
 export class Gossip {
   readonly #localPeer: PeerName;
   readonly #deps: GossipDeps;
-  /** Registered channels by name. BOUNDED by the number of components that use gossip. */
+  /**
+   * Registered channels by name. The size of the map is limited by the number of components that
+   * use gossip.
+   */
   readonly #channels = new Map<string, PartialGossipChannel>();
   /**
-   * Channels that this router relays but does not implement, keyed by name. BOUNDED by
-   * MAX_RELAY_ONLY_CHANNELS.
+   * Channels that this router relays but does not implement, keyed by name. The map holds at most
+   * MAX_RELAY_ONLY_CHANNELS entries.
    */
   readonly #surrogates = new Map<string, RelayOnlyGossipChannel>();
-  /** Outgoing queues by connection ID. BOUNDED by the number of admitted connections. */
+  /**
+   * Outgoing queues by connection ID. The size of the map is limited by the number of admitted
+   * connections.
+   */
   readonly #slots = new Map<number, GossipSendQueue>();
   /**
    * Rate limiters for digest replies, keyed by connection ID. Only connections that support digests
-   * have an entry. BOUNDED by the number of admitted connections.
+   * have an entry. The size of the map is limited by the number of admitted connections.
    */
   readonly #comparing = new Map<number, TokenBucket>();
   /**
-   * IDs of the connections that have gossip waiting to be sent. BOUNDED by the number of admitted
-   * connections.
+   * IDs of the connections that have gossip waiting to be sent. The size of the set is limited by
+   * the number of admitted connections.
    */
   readonly #pending = new Set<number>();
   readonly #large = new LargeMessageQueue();
@@ -176,8 +182,9 @@ export class Gossip {
   }
 
   /**
-   * Synchronises the state of every channel over a new connection. If both ends support digests,
-   * only the initiator starts the comparison, because one comparison updates both ends.
+   * Synchronises the state of every gossip channel with a newly connected neighbour. If both
+   * routers support digest comparison, only the router that dialled starts it, because a single
+   * comparison updates both sides.
    * @param needsFullState Whether the neighbour was previously unreachable or has restarted.
    */
   syncNewConnection(connId: number, isInitiator: boolean, needsFullState: boolean): void {
@@ -266,8 +273,8 @@ export class Gossip {
       return;
     }
     if (channel === DIGEST_CHANNEL_NAME) {
-      // Only accept digest messages directly from a neighbour. A relayed digest would be mistaken
-      // for a digest of the relay's state.
+      // Ignore digest messages that were relayed by another peer. Their digests would be mistaken
+      // for those of the neighbour that relayed them.
       if (message.kind === 'gossip') this.#handleDigests(connId, payload, nowMs);
     } else if (message.kind === 'unicast') {
       this.#handleUnicast(connId, channel, source, message.destination, payload, nowMs);
@@ -378,9 +385,10 @@ export class Gossip {
   }
 
   /**
-   * Queues data for random neighbours, and for all neighbours that have few connections.
-   * @param maxCompared The maximum number of digest comparisons to start. For bulk data, a
-   *   comparison replaces sending the data to a neighbour that supports digests.
+   * Queues data for random neighbours, and for all neighbours that have few connections. For a
+   * large update, this router compares digests with the neighbour instead, if the neighbour
+   * supports that.
+   * @param maxCompared The maximum number of digest comparisons to start.
    */
   #spreadGossip(
     name: string,

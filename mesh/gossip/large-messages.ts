@@ -24,7 +24,9 @@ interface Waiting {
 }
 
 export class LargeMessageQueue {
-  /** Queued messages by connection, in round-robin order. BOUNDED by MAX_LARGE_BYTES. */
+  /**
+   * Queued messages by connection, in round-robin order. At most MAX_LARGE_BYTES bytes are stored.
+   */
   readonly #waiting = new Map<number, Waiting[]>();
 
   get isEmpty(): boolean {

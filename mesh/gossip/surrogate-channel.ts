@@ -28,8 +28,9 @@ export const MAX_SURROGATE_PENDING_BYTES = 16 * 1024 * 1024;
 export const MAX_PENDING_RELAY_PAYLOADS = 256;
 
 /**
- * Gossip payloads that this router relays without parsing. They cannot be combined, so they are
- * kept as a list. BOUNDED by MAX_SURROGATE_PENDING_BYTES and MAX_PENDING_RELAY_PAYLOADS.
+ * Gossip payloads that this router relays without parsing. They cannot be merged, so they are kept
+ * as a list. The list holds at most MAX_PENDING_RELAY_PAYLOADS payloads and
+ * MAX_SURROGATE_PENDING_BYTES bytes.
  */
 export class OpaqueGossipData implements GossipData {
   readonly #payloads: Uint8Array[];
@@ -74,8 +75,8 @@ export class RelayOnlyGossipChannel implements PartialGossipChannel {
   /** The time at which the last message for this channel arrived. */
   usedMs = 0;
   /**
-   * The time at which each payload hash was first seen, oldest first. BOUNDED by
-   * MAX_SEEN_PAYLOAD_HASHES.
+   * The time at which each payload hash was first seen, oldest first. The map holds at most
+   * MAX_SEEN_PAYLOAD_HASHES entries.
    */
   readonly #remembered = new Map<string, number>();
 

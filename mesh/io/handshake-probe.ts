@@ -83,9 +83,9 @@ export function probeHandshake(
       socket.destroySoon();
       resolve(answer);
     };
-    // With `--max-protocol-version 2`, each end may wait for the other to prove the password until
-    // the probe times out. So if a protocol version was agreed, count the timeout as success: the
-    // router responded and did not refuse the probe.
+    // Treat a timeout as success if a protocol version was agreed, because the router responded and
+    // did not refuse the probe. Such a timeout can occur with `--max-protocol-version 2`, where
+    // each end may wait for the other to prove the password first.
     const giveUp = (): void => end({ type: handshake.version === null ? 'silent' : 'accepted' });
     const timer = setTimeout(giveUp, LIMIT_MS);
     socket.once('connect', () => {

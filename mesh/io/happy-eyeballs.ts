@@ -39,7 +39,10 @@ export interface HappyEyeballsOptions {
 
 export class HappyEyeballs {
   readonly #options: HappyEyeballsOptions;
-  /** Attempts in progress and their timers. BOUNDED by the number of addresses. */
+  /**
+   * Attempts in progress and their timers. The size of the map is limited by the number of
+   * addresses.
+   */
   readonly #attempts = new Map<Socket, NodeJS.Timeout>();
   #next = 0;
   #headStart: NodeJS.Timeout | undefined;

@@ -32,11 +32,14 @@ export class LanDiscoverySockets {
   /** The IPv4 receiving socket, shared by all interfaces. */
   #receiver: Socket | null = null;
   /**
-   * IPv6 receiving sockets by interface, because link-local groups are scoped to one interface.
-   * BOUNDED by the number of interfaces.
+   * IPv6 receiving sockets by interface, because link-local groups are scoped to one interface. The
+   * size of the map is limited by the number of interfaces.
    */
   readonly #receivers6 = new Map<string, Socket>();
-  /** Sending sockets by local address. BOUNDED by the number of local addresses. */
+  /**
+   * Sending sockets by local address. The size of the map is limited by the number of local
+   * addresses.
+   */
   readonly #senders = new Map<Ip, Socket>();
 
   constructor(deps: LanDiscoverySocketsDeps) {
@@ -52,7 +55,7 @@ export class LanDiscoverySockets {
     await new Promise<void>((resolve, reject) => {
       receiver.once('error', (error) => {
         receiver.close();
-        const text = `cannot listen on UDP port ${LAN_PORT}: ${errorText(error)}`;
+        const text = `failed to listen on UDP port ${LAN_PORT} for LAN discovery: ${errorText(error)}`;
         reject(new WeaveError('lan-listen-failed', text));
       });
       receiver.bind(LAN_PORT, GROUP, resolve);

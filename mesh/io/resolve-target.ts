@@ -62,7 +62,7 @@ async function lookUp(host: string): Promise<readonly string[]> {
     );
     if (outside.length > 0) return outside;
     throw new Error(
-      "the name only resolves to an overlay address; use the host's underlay address instead",
+      "the peer's host name resolves only to an overlay address; use the peer's underlay address instead",
     );
   }
   const bySystem = lookup(host, { all: true }).then((all) => all.map(({ address }) => address));

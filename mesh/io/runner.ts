@@ -59,15 +59,18 @@ export class MeshRunner {
   readonly #deps: MeshRunnerDeps;
   #joinProtocol: JoinProtocol | null = null;
   /**
-   * Remote addresses of inbound connections that have sent nothing yet. BOUNDED by the number of
-   * sockets.
+   * Remote addresses of inbound connections that have sent nothing yet. The size of the map is
+   * limited by the number of sockets.
    */
   readonly #silent = new Map<number, string>();
-  /** Join clients by connection ID. BOUNDED by the join protocol's own connection limit. */
+  /**
+   * Join clients by connection ID. The size of the map is limited by the join protocol's own
+   * connection limit.
+   */
   readonly #joinClients = new Map<number, JoinClientHandler>();
   /**
-   * Functions that return other components' counters for the mesh status. BOUNDED by the number of
-   * components that call `addCounters`.
+   * Functions that return other components' counters for the mesh status. The size of the list is
+   * limited by the number of components that call `addCounters`.
    */
   readonly #moreCounters: (() => Readonly<Record<string, number>>)[] = [];
   #timer: NodeJS.Timeout | null = null;
@@ -243,8 +246,8 @@ export class MeshRunner {
       close: () => tcp.close(connId, true),
     });
     this.#joinClients.set(connId, client);
-    // The mesh discards its session for this connection, but `#perform` keeps the socket open for
-    // the join protocol.
+    // Tell the mesh to discard its session for this connection. The socket stays open for the join
+    // protocol, because `#perform` ignores requests to close join clients.
     this.#run(() => mesh.handleJoinClient(connId, clock.nowMs()));
     return client;
   }

@@ -32,8 +32,8 @@ export const WRITE_STALL_TIMEOUT_MS = 60_000;
  */
 const MAX_RETRANSMISSIONS = 2;
 /**
- * The final liveness check declares a connection dead if the peer has acknowledged no data for this
- * long, regardless of the number of retransmissions.
+ * In the last of a series of liveness checks, a connection is declared dead if the peer has not
+ * acknowledged any TCP data for this long.
  */
 const SILENT_MS = 5_000;
 /** How long a clean close may take before the socket is destroyed. */
@@ -58,7 +58,10 @@ export class TcpSession {
   readonly #socket: Socket;
   readonly #options: TcpSessionOptions;
   readonly #events: TcpSessionEvents;
-  /** Data that has not been passed to the socket yet. BOUNDED by MAX_WRITE_QUEUE_BYTES. */
+  /**
+   * Data that has not been passed to the socket yet. At most MAX_WRITE_QUEUE_BYTES bytes are
+   * stored.
+   */
   readonly #queue: Uint8Array[] = [];
   #queuedBytes = 0;
   #socketFull = false;

@@ -88,11 +88,11 @@ export class TcpTransport {
   readonly #servers: Server[] = [];
   #handlers: TcpHandlers | null = null;
   #nextConnId = 1;
-  /** Open connections by ID. BOUNDED by the mesh's connection limits. */
+  /** Open connections by ID. The size of the map is limited by the mesh's connection limits. */
   readonly #sessions = new Map<number, TcpSession>();
   /** Each connection's remote address and the last known source address for reaching it. */
   readonly #routes = new Map<number, { readonly remoteIp: Ip; localIp: Ip }>();
-  /** Pending outbound connections. BOUNDED by the dialer's targets, one attempt each. */
+  /** Pending outbound connections. There is at most one attempt for each dial target. */
   readonly #dialling = new Set<HappyEyeballs>();
 
   constructor(options: TcpOptions, deps: TcpDeps) {

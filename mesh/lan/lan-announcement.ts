@@ -59,7 +59,7 @@ export function decodeLanAnnouncement(bytes: Uint8Array, key: Uint8Array): LanAn
   const malformed = (what: string): WeaveError => new WeaveError('announcement-malformed', what);
   if (bytes.length !== LAN_ANNOUNCEMENT_BYTES) {
     throw malformed(
-      `announcement is ${bytes.length} bytes long, expected ${LAN_ANNOUNCEMENT_BYTES}`,
+      `the LAN discovery announcement is ${bytes.length} bytes long, expected ${LAN_ANNOUNCEMENT_BYTES}`,
     );
   }
   const reader = new ByteReader(bytes);
@@ -79,7 +79,7 @@ export function decodeLanAnnouncement(bytes: Uint8Array, key: Uint8Array): LanAn
       'the sender of the LAN discovery announcement has a different network password',
     );
   }
-  if (port === 0) throw malformed('port 0');
+  if (port === 0) throw malformed('the LAN discovery announcement specifies the invalid port 0');
   return { name, port, atMs };
 }
 

@@ -63,7 +63,10 @@ interface Neighbour {
   lastMs: number;
   /** Local time at which the latest announcement was received. */
   heardMs: number;
-  /** Source addresses of the announcements, usually one per family. BOUNDED by MAX_IPS. */
+  /**
+   * Source addresses of the announcements, usually one per family. The list holds at most MAX_IPS
+   * entries.
+   */
   ips: readonly Ip[];
   /**
    * The string that identifies this neighbour in the dialer's list of targets. It is null if the
@@ -78,7 +81,7 @@ export const isLanDiscoveredTarget = (text: string): boolean => text.startsWith(
 export class MulticastDiscovery {
   readonly #options: MulticastDiscoveryOptions;
   readonly #deps: MulticastDiscoveryDeps;
-  /** Discovered routers by peer name. BOUNDED by MAX_NEIGHBOURS. */
+  /** Discovered routers by peer name. The map holds at most MAX_NEIGHBOURS entries. */
   readonly #neighbours = new Map<PeerName, Neighbour>();
   #actions: MulticastDiscoveryAction[] = [];
   #announced = 0;
@@ -168,8 +171,8 @@ export class MulticastDiscovery {
     if (neighbour.text !== null && neighbour.text !== text) this.#forget(neighbour);
     if (text === null || (neighbour.text === text && !isAdditionalAddress)) return;
     neighbour.text = text;
-    // Omit the port if it equals this router's own port. For a target without a port, the dialer
-    // does not dial if that host has already connected to this router.
+    // Omit the port if the discovered router uses the same port as this one. The dialer then treats
+    // an inbound connection from that host as sufficient, and does not open a second connection.
     const isLocalPort = port === this.#options.port;
     this.#actions.push({ type: 'connect', item: { text, ips, port: isLocalPort ? null : port } });
   }

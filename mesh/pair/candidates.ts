@@ -71,8 +71,8 @@ export function listLocalNatCandidates(
   const add = (endpoint: Endpoint, isObserved: boolean): void => {
     const text = formatEndpoint(endpoint);
     const ports = [...found.values()].filter(({ ip }) => ip === endpoint.ip).length;
-    // Limit the ports per address. A NAT may use a different port for each neighbour, but the peer
-    // tries at most MAX_PORTS.
+    // Limit the number of ports for each IP address. A NAT may assign a different port for each
+    // neighbour, but the remote peer probes only MAX_PORTS of them.
     if (found.has(text) || ports >= MAX_PORTS || found.size >= MAX_CANDIDATES) return;
     found.set(text, { ...endpoint, isObserved });
   };

@@ -50,8 +50,8 @@ const GO_MS = 1_500;
 /** Timeout for a hole punching attempt. Nearly all successful attempts complete within a second. */
 const TRY_MS = 3_000;
 /**
- * Delay before the first retry. By then, conntrack entries for datagrams that arrived too early
- * have expired.
+ * Delay before a failed hole punching attempt is first retried. The delay lets NAT devices expire
+ * the conntrack entries that the failed attempt created.
  */
 const RETRY_MS = 35_000;
 /**
@@ -175,9 +175,12 @@ export class HolePunchManager implements PartialGossipChannel {
   sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #self: PeerName;
   readonly #deps: HolePunchManagerDeps;
-  /** The hole punching state for each peer, least recently used first. BOUNDED by MAX_PAIRS. */
+  /**
+   * The hole punching state for each peer, least recently used first. The map holds at most
+   * MAX_PAIRS entries.
+   */
   readonly #pairs = new Map<PeerName, Pair>();
-  /** Links by connection ID. BOUNDED by MAX_PAIRS. */
+  /** Links by connection ID. The map holds at most MAX_PAIRS entries. */
   readonly #links = new Map<number, Link>();
   readonly #attempts = new TokenBucket(ALL_ATTEMPTS, 0);
   readonly #addressChanges = new TokenBucket(ADDRESS_CHANGE_RATE, 0);
@@ -281,7 +284,7 @@ export class HolePunchManager implements PartialGossipChannel {
     const epoch = reader.u8();
     const link = this.#pairs.get(source)?.link ?? null;
     if (kind > KIND.end)
-      throw new DecodeError('direct-message', `unknown direct link message type ${kind}`);
+      throw new DecodeError('direct-message', `unknown NAT traversal message type ${kind}`);
     if (link?.epoch !== epoch) return;
     if (kind === KIND.go) {
       if (link.state === 'waiting') this.#begin(link, nowMs);
@@ -454,8 +457,8 @@ export class HolePunchManager implements PartialGossipChannel {
   /** Handles the peer closing the link. */
   #handleEnd(link: Link, nowMs: number): void {
     this.#fail(link, nowMs);
-    // The peer closed a working link deliberately, so cancel the retry that `#fail` scheduled. The
-    // peer will start a new key exchange if it wants another link.
+    // The peer closed a working link deliberately, so cancel the retry that `#fail` has just
+    // scheduled. If the peer needs the link again, it will start a new key exchange.
     const pair = this.#pairs.get(link.peer);
     if (link.state === 'open' && pair !== undefined) pair.requestAtMs = null;
   }
@@ -519,8 +522,9 @@ function deriveSecrets(key: Uint8Array) {
 }
 
 /**
- * Converts the epoch of an end-to-end key to the key number that the data transport uses. Epochs
- * start at a random value and wrap at 256, whereas the link's first key is number 1.
+ * Converts the sequence number (epoch) of an end-to-end key to the numbering that the data
+ * transport uses. End-to-end epochs start at a random value and wrap at 256. The transport numbers
+ * the keys of each link from 1.
  */
 const keyNumber = (link: Link, epoch: number): number => 1 + ((epoch - link.epoch) & 0xff);
 

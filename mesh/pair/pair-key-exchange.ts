@@ -133,7 +133,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
   readonly #hasAegis: boolean;
   readonly #deps: EndToEndKeyExchangeDeps;
   readonly #checks = new TokenBucket(HANDSHAKE_RATE, 0);
-  /** Exchange state by peer, least recently used first. BOUNDED by MAX_PEERS. */
+  /** Exchange state by peer, least recently used first. The map holds at most MAX_PEERS entries. */
   readonly #exchanges = new Map<PeerName, Exchange>();
 
   constructor(
@@ -224,8 +224,8 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
   }
 
   /**
-   * Creates a key request. Returns null if the peer's public key is invalid. That is possible
-   * because any member can register a key for another host.
+   * Creates a request for an end-to-end key. Returns null if the peer's registered public key is
+   * invalid, which can happen if a malicious member registered that key.
    */
   #createRequest(peer: PeerName, peerKey: Uint8Array, nowMs: number): KeyRequest | null {
     const noise = this.#begin(true, peer, peerKey);
@@ -259,8 +259,9 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
       return;
     }
     if (this.#self < peer && isPending(exchange.request, nowMs)) {
-      // Both hosts sent a request, and the local request takes precedence. Retransmit it in case it
-      // was lost, so that the peer abandons its request.
+      // Both hosts sent a key request at the same time, and this host's request wins because its
+      // peer name is lower. Resend the request in case it was lost, so that the peer abandons its
+      // own.
       this.sender.unicast(peer, exchange.request.message);
       return;
     }
@@ -337,8 +338,8 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
       request: null,
       answered: null,
       answers: new TokenBucket(RESPONSE_RATE, nowMs),
-      // Start at a random epoch, because the peer may still have keys from before this router
-      // restarted.
+      // Start with a random key sequence number (epoch). This avoids reusing the numbers of keys
+      // that the peer may still have from before this router restarted.
       epoch: this.#deps.random.bytes(1)[0] as number,
     };
     this.#exchanges.set(peer, exchange);

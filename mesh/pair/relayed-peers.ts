@@ -42,8 +42,8 @@ export class RelayedPeerManager {
   /** The forwarding tables from the topology, before direct links are added. */
   #forwarding: ForwardingTables | null = null;
   /**
-   * Peers that have left the topology but still have a direct link. BOUNDED by the number of direct
-   * links.
+   * Peers that have left the topology but still have a direct link. The size of the set is limited
+   * by the number of direct links.
    */
   readonly #lingering = new Set<PeerName>();
 

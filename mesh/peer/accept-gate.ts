@@ -51,7 +51,7 @@ export interface InboundConnection {
 
 interface Waiting {
   readonly caller: InboundConnection;
-  /** Bytes received while queued. BOUNDED by MAX_QUEUED_CONNECTION_BUFFER_BYTES. */
+  /** Bytes received while queued. At most MAX_QUEUED_CONNECTION_BUFFER_BYTES bytes are stored. */
   early: Uint8Array;
 }
 
@@ -60,14 +60,14 @@ export class AcceptRateLimiter {
     { capacity: ACCEPT_RATE_LIMIT_BURST, refillMs: ACCEPT_INTERVAL_MS },
     0,
   );
-  /** Queued connections in arrival order. BOUNDED by MAX_QUEUED_CONNECTIONS. */
+  /** Queued connections in arrival order. The list holds at most MAX_QUEUED_CONNECTIONS entries. */
   readonly #waiting: Waiting[] = [];
-  /** Source hosts, least recently served first. BOUNDED by MAX_SERVED. */
+  /** Source hosts, least recently served first. The set holds at most MAX_SERVED entries. */
   readonly #served = new Set<string>();
   #useRoundRobin = false;
   /**
-   * The time at which each host was last refunded a rate limit token, oldest first. BOUNDED by
-   * MAX_REFUNDED.
+   * The time at which each host was last refunded a rate limit token, oldest first. The map holds
+   * at most MAX_REFUNDED entries.
    */
   readonly #refunded = new Map<string, number>();
 
@@ -76,9 +76,11 @@ export class AcceptRateLimiter {
   }
 
   /**
-   * Queues an inbound connection. Returns null if the queue had room. Otherwise, returns a
-   * connection that the caller must reject: the oldest one from the source with the most queued
-   * connections. A flood from one source therefore displaces only that source's connections.
+   * Queues an inbound connection. Returns null if the queue had room. Otherwise, evicts a
+   * connection and returns it, so that the caller can reject it.
+   *
+   * The evicted connection is the oldest one from the host that has the most queued connections. A
+   * host that floods the router therefore displaces only its own connections.
    */
   add(caller: InboundConnection): InboundConnection | null {
     this.#waiting.push({ caller, early: new Uint8Array(0) });
@@ -117,9 +119,11 @@ export class AcceptRateLimiter {
   }
 
   /**
-   * Dequeues the next connection and its buffered bytes, or returns null if none may start yet.
-   * Selection alternates between round-robin by host and arrival order, so that neither one busy
-   * host nor many new hosts can starve a connection.
+   * Removes the next connection from the queue, and returns it with the bytes that it has sent so
+   * far. Returns null if the queue is empty or the rate limit has been reached.
+   *
+   * For fairness, calls alternate between two strategies: round-robin by source host, and arrival
+   * order. Neither one busy host nor a large number of new hosts can then starve a connection.
    */
   take(nowMs: number): { readonly caller: InboundConnection; readonly early: Uint8Array } | null {
     if (this.#waiting.length === 0 || !this.#bucket.tryTake(nowMs)) return null;

@@ -22,7 +22,7 @@ export interface AdmissionRequest {
   readonly uid: bigint;
   readonly connectionUid: bigint;
   /**
-   * The peer's priority if two hosts have the same peer name, which is based on its uptime (see
+   * The peer's priority in a peer name collision. The priority is based on uptime (see
    * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
    */
   readonly seniorityMs: number | null;
@@ -152,7 +152,7 @@ export function createDuplicateConnectionReason(peer: {
 }): CloseReason {
   return createLocalCloseReason(
     'duplicate-connection',
-    `more than one connection to ${describe(peer)}; keeping the one with the lower ID`,
+    `duplicate connection to ${describe(peer)}; keeping the connection with the lower ID`,
   );
 }
 
@@ -188,12 +188,17 @@ export function createNameCollisionReason(
   peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'seniorityMs'>,
   otherHost: string,
 ): CloseReason {
-  const problem =
-    `${truncateForErrorMessage(peer.nickname)} (${peer.remoteAddr}) has the same peer name as ${otherHost}, ` +
-    formatPeerName(peer.name);
+  const host = `${truncateForErrorMessage(peer.nickname)} (${peer.remoteAddr})`;
+  const name = formatPeerName(peer.name);
   return peer.seniorityMs === null
-    ? createLocalCloseReason('name-collision', `${problem}; start it with another --name`)
-    : createLocalCloseReason('name-taken', `${problem}; one of the two will take another name`);
+    ? createLocalCloseReason(
+        'name-collision',
+        `host ${host} has the same peer name (${name}) as ${otherHost}; restart ${host} with another --name`,
+      )
+    : createLocalCloseReason(
+        'name-taken',
+        `host ${host} has the same peer name (${name}) as ${otherHost}; one of the two hosts will choose a new name automatically`,
+      );
 }
 
 /**
@@ -203,7 +208,7 @@ export function createNameCollisionReason(
 function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
   const ip = parseEndpointIp(request.remoteAddr);
   if (request.seniorityMs !== null || ip === null || !isIpv6(ip)) return null;
-  const text = `${describe(request)} runs Weave Net 2, which requires an IPv4 underlay`;
+  const text = `peer ${truncateForErrorMessage(request.nickname)} runs Weave Net 2, which requires an IPv4 underlay`;
   return createLocalCloseReason(CLOSE_CODE_LEGACY_PEER_OVER_IPV6, text);
 }
 

@@ -35,8 +35,8 @@ interface Index {
 export class ConfiguredPeers {
   readonly #ownPort: number;
   /**
-   * Configured peers, keyed by the string that the user entered. BOUNDED by the user's
-   * configuration.
+   * Configured peers, keyed by the string that the user entered. The size of the map is limited by
+   * the user's configuration.
    */
   readonly #items = new Map<string, ResolvedTarget>();
   /**

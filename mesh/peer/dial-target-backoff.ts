@@ -37,13 +37,13 @@ export class DialTarget {
   /** The most recently dialled address. */
   lastAddress: string;
   /**
-   * Addresses at which something answered that was not a usable Weave router. They are skipped as
-   * long as the target has other addresses to try. BOUNDED by the target's number of addresses.
+   * The addresses at which a connection succeeded but did not reach a usable Weave router. They are
+   * skipped as long as the target has other addresses to try.
    */
   readonly useless = new Set<string>();
   /**
-   * The time at which the next connection attempt is due. Once an attempt has started, this keeps
-   * the time at which that attempt was due.
+   * The time at which the next connection attempt is due. The value is not cleared when the attempt
+   * starts, so it also shows roughly when the current session was dialled.
    */
   tryAtMs: number;
   intervalMs = INITIAL_DIAL_BACKOFF_MS;

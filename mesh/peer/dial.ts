@@ -45,10 +45,10 @@ import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
  */
 const MANY_DIRECT_PEERS = 50;
 /**
- * In a network of up to this many peers, a newly discovered peer is dialled immediately. In a
- * larger network, only peers that exchange traffic with local workloads are dialled immediately.
- * Other selected peers wait CHOSEN_WAIT_MS, and the rest wait REST_WAIT_MS. The delays give the
- * topology time to converge.
+ * In a network of up to this many peers, every newly discovered peer is dialled immediately. In a
+ * larger network, dialling is delayed to give the topology time to converge, unless local workloads
+ * are exchanging traffic with the peer. The delay is CHOSEN_WAIT_MS for peers that this router
+ * needs as neighbours, and REST_WAIT_MS for all other peers.
  */
 const FEW_PEERS = 10;
 const CHOSEN_WAIT_MS = 2_000;
@@ -175,13 +175,13 @@ export class Dialer {
   readonly #directPeers: ConfiguredPeers;
   readonly #known = new KnownNeighbours();
   /**
-   * Dial targets by address. BOUNDED by the number of configured peers, plus
-   * MAX_DISCOVERED_TARGETS, plus any obsolete targets that still have a session.
+   * Dial targets, keyed by address. The map holds the configured peers, at most
+   * MAX_DISCOVERED_TARGETS discovered addresses, and any former targets that are still connected.
    */
   readonly #targets = new Map<string, DialTarget>();
   /**
-   * Dial actions that are waiting to be returned by `pollAction`. BOUNDED by the number of targets,
-   * because each target has at most one attempt in progress.
+   * Dial actions that are waiting to be returned by `pollAction`. The queue holds at most one
+   * action for each dial target.
    */
   readonly #actions: DialAction[] = [];
   #wakeAtMs: number | null = null;
@@ -195,13 +195,16 @@ export class Dialer {
    * found in the last topology scan.
    */
   #discovered: ReadonlyMap<string, PeerName> = new Map();
-  /** Whether the connection limit had been reached at the last scan. */
+  /**
+   * Whether this router was at its connection limit when it last scanned the topology for peers to
+   * dial.
+   */
   #isFull = false;
   /** The earliest time at which the topology may be scanned again. */
   #earliestScanMs = Number.NEGATIVE_INFINITY;
   /** The time at which the next topology scan is due, or Infinity if nothing has changed. */
   #scanAtMs = Number.POSITIVE_INFINITY;
-  /** The number of peers at the last scan. */
+  /** The number of peers in the topology when it was last scanned for peers to dial. */
   #peerCount = 0;
   readonly #counters = {
     'dial-attempts': 0,
@@ -382,7 +385,8 @@ export class Dialer {
       const isNeeded =
         target.peer === null ||
         (!connectedPeers.has(target.peer) && (chosen.all || chosen.peers.has(target.peer)));
-      // Assume that the target is still wanted. The next scan corrects this if necessary.
+      // Assume for now that this address should be redialled. If the connection is no longer
+      // needed, the next topology scan removes the address.
       if (isNeeded) this.#wanted.set(key, 0);
     }
     this.refresh(nowMs);

@@ -63,10 +63,9 @@ export const PEER_NAME_QUERY_TIMEOUT_MS = 2_000;
  */
 const GONE_MEMORY_MS = 10_000;
 /**
- * After deciding to keep its peer name in a conflict with another host, this host repeats that
- * decision for this long. The decision must be stable, because the other host may already have
- * acted on it. Recomputing it could give a different result, since a host's priority jumps when it
- * gets its first neighbour.
+ * How long this host sticks to a decision to keep its peer name in a name collision. The decision
+ * must not change, because the other host may already have acted on it. A new comparison could give
+ * a different result, because a host's priority rises when it gets its first neighbour.
  */
 const VERDICT_MS = 5_000;
 const MAX_REMEMBERED = 256;
@@ -107,8 +106,9 @@ const SILENT_MS = 5_000;
  */
 const ALONE_MS = 5_000;
 /**
- * A peer name conflict is considered over when no topology entry from the other host has arrived
- * for this long. The period is long because the two hosts may take turns at being connected.
+ * A peer name collision is considered resolved when no topology entry from the other host has
+ * arrived for this long. The period is long because the two hosts may keep displacing each other's
+ * connections.
  */
 const QUIET_MS = 120_000;
 
@@ -117,8 +117,8 @@ export interface PeerNameClaim {
   readonly name: PeerName;
   readonly uid: bigint;
   /**
-   * The router's priority if two hosts have the same peer name, which is based on its uptime. It is
-   * null if the router runs Weave Net 2.
+   * The router's priority in a peer name collision. The priority is based on uptime. It is null if
+   * the router runs Weave Net 2.
    */
   readonly seniorityMs: number | null;
 }
@@ -131,7 +131,8 @@ export interface PeerNameOwner {
 }
 
 /**
- * Message kinds. `question` asks who has the name, and the owner replies with `kept` or `released`.
+ * The types of message that resolve a peer name collision. A `question` asks the current owner
+ * whether it still uses the name. The owner replies with `kept` or `released`.
  */
 const KINDS = ['question', 'kept', 'released'] as const;
 
@@ -205,9 +206,11 @@ export const parseNamePriorityFeature = (feature: string | undefined): number | 
  * give up the name.
  */
 function yieldsTo(own: PeerNameClaim, other: PeerNameClaim): boolean {
-  const ours = own.seniorityMs ?? LEGACY_SENIORITY_MS;
-  const theirs = other.seniorityMs ?? LEGACY_SENIORITY_MS;
-  return Math.abs(ours - theirs) > TIE_MS ? ours < theirs : own.uid > other.uid;
+  const localPriorityMs = own.seniorityMs ?? LEGACY_SENIORITY_MS;
+  const remotePriorityMs = other.seniorityMs ?? LEGACY_SENIORITY_MS;
+  return Math.abs(localPriorityMs - remotePriorityMs) > TIE_MS
+    ? localPriorityMs < remotePriorityMs
+    : own.uid > other.uid;
 }
 
 export interface PeerNameConflictResolverOptions {
@@ -249,18 +252,19 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   /** Deduplicates relayed messages, so that queries do not loop. */
   readonly #relay = new RelayOnlyGossipChannel(NAMES_CHANNEL);
   /**
-   * The unanswered queries to the current owners of peer names. Maps the UID of each waiting host
-   * to the time at which its query times out. BOUNDED by the number of sessions awaiting admission.
+   * Unanswered queries about duplicate peer names. Maps the UID of each connecting host to the time
+   * at which the query about that host times out. There is at most one entry for each session that
+   * is waiting to be admitted.
    */
   readonly #pendingQueries = new Map<bigint, number>();
   /**
    * Router processes that are known to have exited. Maps each UID to the time at which the exit was
-   * noticed, oldest first. BOUNDED by MAX_REMEMBERED.
+   * noticed, oldest first. The map holds at most MAX_REMEMBERED entries.
    */
   readonly #gone = new Map<bigint, number>();
   /**
    * Recent peer name conflicts that this host has won. Maps the UID of the competing host to the
-   * time of the decision. BOUNDED by MAX_REMEMBERED.
+   * time of the decision. The map holds at most MAX_REMEMBERED entries.
    */
   readonly #keptAgainst = new Map<bigint, number>();
   readonly #claims = new TokenBucket(CLAIM_RATE, 0);
@@ -268,9 +272,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   #isMember = false;
   #askedMs = Number.NEGATIVE_INFINITY;
   /**
-   * The time at which this host, having no connections, was first refused because a host with a
-   * different key owns its peer name. It is null if that has not happened, or if this host has
-   * connected since.
+   * The time at which a neighbour first refused this host because a host with a different key owns
+   * its peer name. It is set only while this host has no connections, and is null otherwise.
    */
   #refusedMs: number | null = null;
   /**
@@ -323,8 +326,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Asks the current owner of a name whether a newcomer may use it. Returns false if the owner is
-   * unreachable.
+   * Asks the current owner of a peer name whether a connecting host with the same name may take it
+   * over. Returns false if the owner is unreachable.
    */
   queryOwner(newcomer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'>, nowMs: number): boolean {
     const { uid } = newcomer;
@@ -340,7 +343,10 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     return true;
   }
 
-  /** Removes and returns the UIDs of the newcomers whose query has timed out. */
+  /**
+   * Returns the UIDs of the connecting hosts for which the current owner of their peer name has not
+   * replied in time. The queries for those hosts are discarded.
+   */
   takeUnanswered(nowMs: number): bigint[] {
     const due = [...this.#pendingQueries]
       .filter(([, untilMs]) => nowMs >= untilMs)
@@ -349,7 +355,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     return due;
   }
 
-  /** Cancels the query for a newcomer that has disconnected. */
+  /** Cancels the peer name query for a connecting host that has disconnected. */
   forget(uid: bigint): void {
     this.#pendingQueries.delete(uid);
   }
@@ -403,8 +409,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
     const name = formatPeerName(this.#options.name);
     return [
-      `another host has the same peer name as this one, ${name}, so both lose connections; if it ` +
-        'runs Weave Net 2, restart it with another --name',
+      `another host has the same peer name as this host (${name}), so both hosts lose connections; if the other host runs Weave Net 2, restart it with another --name`,
     ];
   }
 
@@ -441,9 +446,9 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Handles a unicast about a duplicate peer name. It is either a query from a router to which
-   * another host has connected under this router's name, or the reply to such a query that this
-   * router sent.
+   * Handles a unicast message about a duplicate peer name. There are two cases. A query means that
+   * a host with this router's name has connected to the sender. A reply answers a query that this
+   * router sent about one of its connecting peers.
    */
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = decodePeerNameMessage(payload);
@@ -459,8 +464,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     const own = this.own(nowMs);
     const isSame = message.uid === own.uid;
     if (!isSame && !this.#claims.tryTake(nowMs)) return;
-    // If the network has a password, never give up the name here, because this host is already
-    // connected and the other host is not.
+    // In a network with a password, always keep the name. This host is already part of the network,
+    // whereas the other host has not been admitted yet.
     const hasKey = this.#deps.hostKey !== null;
     const isLost = !isSame && !hasKey && !this.#keeps(own, message, nowMs);
     const kind = isSame || isLost ? 'released' : 'kept';
@@ -516,8 +521,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Whether this host has a host key and an established connection. If so, it never gives up its
-   * name to a clone outside the network.
+   * Whether this host has a host key and at least one working connection. Such a host never gives
+   * up its peer name to a clone of itself that is trying to join the network.
    */
   get #isSettled(): boolean {
     return this.#deps.hostKey !== null && !this.#deps.isAlone();

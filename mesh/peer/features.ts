@@ -82,7 +82,7 @@ export interface ParsedHandshakeFeatures {
    */
   readonly connections: ReadonlySet<string> | null;
   /**
-   * The peer's priority if two hosts have the same peer name, which is based on its uptime (see
+   * The peer's priority in a peer name collision. The priority is based on uptime (see
    * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
    */
   readonly seniorityMs: number | null;
@@ -263,7 +263,10 @@ function parseName(text: string): PeerName {
   }
   if (name !== UNKNOWN_PEER) return name;
   // The all-zero name is reserved for addresses and routes that have no owner.
-  throw new ProtocolError('feature-name', `the peer name ${text} is reserved for unknown peers`);
+  throw new ProtocolError(
+    'feature-name',
+    `invalid peer name ${text} in the handshake: the all-zero name is reserved`,
+  );
 }
 
 /** Parses an unsigned decimal integer. Leading zeros are allowed. */
@@ -274,7 +277,7 @@ function parseUint(key: string, text: string, max: bigint): bigint {
   if (value === null || value > max) {
     throw new ProtocolError(
       'feature-number',
-      `feature ${key}: "${truncateForErrorMessage(text)}" is not a number from 0 to ${max}`,
+      `invalid handshake field ${key}: "${truncateForErrorMessage(text)}" is not a number from 0 to ${max}`,
     );
   }
   return value;
@@ -285,6 +288,6 @@ function parseBool(key: string, text: string): boolean {
   if (FALSE_TEXTS.includes(text)) return false;
   throw new ProtocolError(
     'feature-bool',
-    `feature ${key}: "${truncateForErrorMessage(text)}" is not true or false`,
+    `invalid handshake field ${key}: expected true or false, got "${truncateForErrorMessage(text)}"`,
   );
 }

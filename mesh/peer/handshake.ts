@@ -50,7 +50,7 @@ export class Handshake {
   readonly #deps: KeyExchangeDeps;
   readonly #range: ProtocolVersionRange;
   readonly #connectionId: bigint;
-  /** Pending writes. BOUNDED because a handshake has at most four writes. */
+  /** Bytes that are waiting to be written to the socket. A handshake makes at most four writes. */
   readonly #writes: Uint8Array[] = [];
   #version: ProtocolVersion | null = null;
   #exchange: KeyExchange | null = null;

@@ -51,7 +51,9 @@ export class InputBuffer {
    */
   take(count: number): Uint8Array {
     if (count > this.length)
-      throw new RangeError(`requested ${count} bytes, but only ${this.length} are buffered`);
+      throw new RangeError(
+        `cannot read ${count} bytes from the input buffer, which holds only ${this.length}`,
+      );
     const taken = this.#bytes.subarray(this.#start, this.#start + count);
     this.#start += count;
     return taken;
@@ -68,8 +70,8 @@ export class InputBuffer {
     const held = this.peek(this.length);
     const needed = held.length + count;
     const oversized = this.#bytes.length > KEEP_BYTES && needed * 2 <= KEEP_BYTES;
-    // Only compact in place if that leaves half of the buffer free. Otherwise small appends to a
-    // nearly full buffer would copy it repeatedly.
+    // Move the data to the start of the existing buffer only if that leaves half of the buffer
+    // free. If the buffer were nearly full, every small append would move the data again.
     if (!oversized && needed * 2 <= this.#bytes.length) {
       this.#bytes.copyWithin(0, this.#start, this.#end);
     } else {

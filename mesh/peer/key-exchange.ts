@@ -24,8 +24,8 @@ export interface HandshakeOptions
   readonly minVersion: ProtocolVersion;
   readonly maxVersion: ProtocolVersion;
   /**
-   * Returns additional handshake features that must be up to date. It is called just before the
-   * feature map is sent, which is after the peer has started its side of the session.
+   * Returns additional handshake features whose values must be current. The function is called as
+   * late as possible, just before this router sends its feature map.
    */
   readonly latestFeatures?: () => Readonly<Record<string, string>>;
   /** Whether this is only a probe that checks if a session would be accepted. */
@@ -93,14 +93,14 @@ export const MAX_FEATURE_MAP_BYTES = 64 * 1024;
  * Checks that either both ends or neither end has a password.
  * @throws {ProtocolError} With code `password-only-ours` or `password-only-theirs`.
  */
-export function assertEncryptionMatches(weEncrypt: boolean, theyEncrypt: boolean): void {
-  if (weEncrypt && !theyEncrypt) {
+export function assertEncryptionMatches(isLocalEncrypted: boolean, isPeerEncrypted: boolean): void {
+  if (isLocalEncrypted && !isPeerEncrypted) {
     throw new ProtocolError(
       'password-only-ours',
       'password specified, but peer requested an unencrypted connection (it has no password)',
     );
   }
-  if (!weEncrypt && theyEncrypt) {
+  if (!isLocalEncrypted && isPeerEncrypted) {
     throw new ProtocolError(
       'password-only-theirs',
       'no password specified, but peer requested an encrypted connection (it has a password)',

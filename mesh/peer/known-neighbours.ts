@@ -36,7 +36,7 @@ interface Neighbour {
 }
 
 export class KnownNeighbours {
-  /** Neighbours by name, oldest first. BOUNDED by MAX_NEIGHBOURS. */
+  /** Neighbours by name, oldest first. The map holds at most MAX_NEIGHBOURS entries. */
   readonly #all = new Map<PeerName, Neighbour>();
   /**
    * The time at which the next absent neighbour is due to be forgotten, or Infinity if none is.

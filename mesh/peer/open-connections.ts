@@ -30,11 +30,12 @@ export const parseOpenConnectionsFeature = (
 ): ReadonlySet<string> | null => (feature === undefined ? null : new Set(feature.split(' ')));
 
 /**
- * Checks whether a peer that has opened a second connection has lost its first one. That is the
- * case if the peer's handshake does not list the first connection as open.
+ * Checks whether a peer that has opened a second connection has lost its first connection. The
+ * peer's handshake lists its open connections, so the first connection is lost if it is not in that
+ * list.
  * @param existing The first connection. Its `establishedMs` is null if it never carried data.
- * @param acceptedMs The time at which the second connection was accepted. The peer built its list
- *   after that time, so the list includes every live connection that was established earlier.
+ * @param acceptedMs The time at which the second connection was accepted. The peer's list is
+ *   reliable only for connections that were established before this time.
  */
 export function hasInitiatorLostConnection(
   existing: { readonly connectionUid: bigint; readonly establishedMs: number | null },

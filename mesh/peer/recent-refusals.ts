@@ -16,8 +16,8 @@ export interface RefusedConnection {
 
 export class RefusedConnectionLog {
   /**
-   * The latest refusal for each source IPv4 address or IPv6 /64 prefix, oldest first. BOUNDED by
-   * MAX_REMEMBERED_REFUSALS.
+   * The latest refusal for each source IPv4 address or IPv6 /64 prefix, oldest first. The map holds
+   * at most MAX_REMEMBERED_REFUSALS entries.
    */
   readonly #bySource = new Map<string, RefusedConnection & { readonly atMs: number }>();
 

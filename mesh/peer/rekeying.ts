@@ -61,7 +61,10 @@ export interface SessionRekeyerDeps {
 export class SessionRekeyer {
   readonly #options: SessionRekeyerOptions;
   readonly #deps: SessionRekeyerDeps;
-  /** The rekey state. Only the initiator uses `asked`, and only the responder uses `answered`. */
+  /**
+   * The current step of the rekey. The initiator is in state `asked` after it has sent its request.
+   * The responder is in state `answered` after it has sent its response.
+   */
   #state: 'idle' | 'asked' | 'preparing' | 'answered' = 'idle';
   /**
    * The sequence number (epoch) of the newest keys that both ends have. The initial handshake
@@ -108,7 +111,8 @@ export class SessionRekeyer {
     const message = payload.subarray(5);
     if (readEpoch(payload) !== this.#epoch + 1) throw rekeyError('malformed');
     if (step === Step.ask && !initiator && this.#state === 'idle') {
-      if (nowMs < this.#dueAtMs) throw rekeyError('too early');
+      if (nowMs < this.#dueAtMs)
+        throw rekeyError('the peer requested a rekey too soon after the previous one');
       this.#dueAtMs = nowMs + MIN_INTERVAL_MS;
       const noise = this.#begin();
       noise.read(message);

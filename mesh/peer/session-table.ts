@@ -70,11 +70,11 @@ export function isAdmitted(session: Session): session is AdmittedSession {
 
 export class SessionTable {
   /**
-   * All sessions, oldest first. BOUNDED by the connection limit, MAX_INBOUND_HANDSHAKES and the
-   * number of dial targets.
+   * All sessions, keyed by connection ID, oldest first. There are at most as many as the connection
+   * limit, plus MAX_INBOUND_HANDSHAKES, plus one for each dial target.
    */
   readonly #byId = new Map<number, Session>();
-  /** Admitted sessions by peer name. BOUNDED by the total number of sessions. */
+  /** The sessions that have been admitted, keyed by peer name. */
   readonly #byPeer = new Map<PeerName, AdmittedSession>();
   #deadline: TimerDeadline | null = null;
   #deadlineStale = false;

@@ -50,8 +50,8 @@ interface HostStateRecord {
 interface Dismissed {
   readonly what: PeerDepartureKind;
   /**
-   * The version of the host's state announcement at the time when the host was forgotten or
-   * removed, or 0 if there was none. If the version has changed since then, the host has come back.
+   * The version of the host's last state announcement before it was forgotten or removed, or 0 if
+   * it had made none. An announcement with a different version means that the host has come back.
    */
   readonly version: number;
 }
@@ -71,13 +71,13 @@ export interface PeerStateTrackerDeps {
 export class PeerStateTracker {
   readonly #deps: PeerStateTrackerDeps;
   /**
-   * The latest state (running, stopped or left) that each peer has announced. BOUNDED by the number
-   * of hosts in the record store.
+   * The latest state (running, stopped or left) that each peer has announced. The size of the map
+   * is limited by the number of hosts in the record store.
    */
   readonly #hosts = new Map<PeerName, HostStateRecord>();
   /**
-   * The hosts that each peer has reported as forgotten or removed, keyed by the reporting peer.
-   * BOUNDED by the number of hosts in the record store.
+   * The hosts that each peer has reported as forgotten or removed, keyed by the reporting peer. The
+   * size of the map is limited by the number of hosts in the record store.
    */
   readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
 

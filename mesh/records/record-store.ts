@@ -92,8 +92,8 @@ export interface RecordStoreDeps {
   readonly isPresent: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
-   * Returns the wall-clock time. Record versions start at this value, so that they usually exceed
-   * the versions from before a restart.
+   * Returns the wall-clock time in milliseconds. The router uses it as the version of its first
+   * record, so that new records normally supersede those from before a restart.
    */
   readonly wallMs: () => number;
   readonly count: (event: string) => void;
@@ -113,7 +113,7 @@ interface Origin {
    * keys.
    */
   key: Uint8Array | null;
-  /** Record slots, keyed by record type and number. BOUNDED by MAX_ORIGIN_BYTES. */
+  /** Record slots, keyed by record type and number. At most MAX_ORIGIN_BYTES bytes are stored. */
   readonly slots: Map<number, Slot>;
   digest: bigint;
   bytes: number;
@@ -142,23 +142,24 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #deps: RecordStoreDeps;
-  /** Subscribers by record type. BOUNDED by the number of record types. */
+  /** Subscribers by record type. The size of the map is limited by the number of record types. */
   readonly #subscribers = new Map<number, RecordSubscriber<unknown>>();
   /**
-   * The stored records, grouped by the host that published them. BOUNDED by the number of peers and
-   * members.
+   * The stored records, grouped by the host that published them. The size of the map is limited by
+   * the number of peers and members.
    */
   readonly #origins = new Map<PeerName, Origin>();
   #bytes = 0;
   /** The version of the most recently published local record. */
   #version: number;
   /**
-   * Records awaiting verification, oldest first. Several versions of a record may be queued,
-   * because some could be forged. BOUNDED by MAX_WAITING_BYTES.
+   * Received records whose signatures have not been verified yet, oldest first. Several versions of
+   * a record may be queued, because some could be forged. The queue holds at most MAX_WAITING_BYTES
+   * bytes.
    */
   readonly #waiting = new Map<string, Waiting>();
   #waitingBytes = 0;
-  /** Signature check rate limiters, by neighbour. BOUNDED by MAX_NEIGHBOURS. */
+  /** Signature check rate limiters, by neighbour. The map holds at most MAX_NEIGHBOURS entries. */
   readonly #checks = new Map<PeerName, TokenBucket>();
   #reviewAtMs: number | null = null;
   #repeatAtMs: number | null = null;
@@ -262,9 +263,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       changed.set(`${record.origin} ${record.recordType}`, record);
       if (record.origin === this.#deps.self) {
         // A peer has sent back a record that this router published before it restarted. Supersede
-        // it by publishing the current content with a higher version. If there is no current
-        // content, a persistent record keeps its old content, and any other record is published
-        // empty to withdraw it.
+        // that record by publishing a higher version. The new version has the current content, if
+        // there is any. Otherwise, a persistent record keeps its old content, and any other record
+        // is deleted by publishing it empty.
         this.#version = Math.max(this.#version, record.version);
         const old =
           record.recordType < FIRST_PERSISTENT_RECORD_TYPE ? new Uint8Array(0) : record.content;
@@ -498,7 +499,7 @@ const sizeOf = ({ content }: SignedRecord): number => RECORD_OVERHEAD_BYTES + co
  * latest versions.
  */
 class RecordUpdate implements GossipData {
-  /** The records to send. BOUNDED by the size of the store. */
+  /** The records to send. The size of the set is limited by the size of the store. */
   readonly #slots: ReadonlySet<Slot>;
   /** Whether neighbours should compare digests instead of receiving the records. */
   readonly isBulk: boolean;

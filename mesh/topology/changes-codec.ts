@@ -43,8 +43,8 @@ export interface CompleteTopologyEntry {
 }
 
 /**
- * The changes to one peer's topology entry. Applying them to version `since` or later of the entry
- * produces version `version`.
+ * The changes to one peer's topology entry. The delta can be applied to any version of the entry
+ * from `since` onwards. The `version` field is the entry's version after the changes.
  */
 export interface TopologyEntryDelta extends Pick<PeerEntry, 'name' | 'version'> {
   readonly kind: 'changes';
@@ -70,8 +70,8 @@ export type ReceivedTopologyEntryHeader = (
   | Pick<TopologyEntryDelta, 'kind' | 'name' | 'version' | 'uidMark'>
 ) & {
   /**
-   * Whether the peer that the entry describes sent this update to this router ahead of its other
-   * neighbours. Those neighbours receive the update within a second.
+   * Whether this is an advance copy of the update. A peer sends such a copy to a newly connected
+   * neighbour, up to a second before it announces the update to all its neighbours.
    */
   readonly isEarly: boolean;
 };
@@ -239,8 +239,8 @@ export function decodeCompactTopology(
 class ChangesReader {
   readonly #bytes: ByteReader;
   /**
-   * The peer names read so far, to which later parts of the payload refer by index. This list and
-   * `#hosts` are BOUNDED by the payload size.
+   * The peer names read so far. Later parts of the payload refer to these names by index. The size
+   * of the payload limits the length of this list and of `#hosts`.
    */
   readonly #names: PeerName[] = [];
   readonly #hosts: (Host | undefined)[] = [];
@@ -375,8 +375,8 @@ interface Address {
 }
 
 /**
- * Caches for address conversion, because the same addresses are encoded and decoded repeatedly.
- * BOUNDED by MAX_TEXTS; a cache is cleared when it is full.
+ * Caches that convert addresses between their string and binary forms, because the same addresses
+ * occur repeatedly. Each cache is cleared when it reaches MAX_TEXTS entries.
  */
 const addressByText = new Map<string, Address>();
 const textByPacked = new Map<number, string>();

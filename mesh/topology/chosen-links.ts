@@ -38,9 +38,9 @@ export const LINK_IDLE_TIMEOUT_MS = 5 * 60_000;
 /** How long a connection is kept once neither end needs it. */
 export const UNSELECTED_LINK_GRACE_MS = 60_000;
 /**
- * A shorter alternative to UNSELECTED_LINK_GRACE_MS, which applies just after a neighbour has
- * closed an unneeded connection. Other unneeded connections are then closed at the same time, so
- * that one topology update announces them all.
+ * How long a connection must have been unneeded before it is closed early. Connections are closed
+ * early when a neighbour has just closed another unneeded connection, so that a single topology
+ * update announces all the closures. Otherwise, UNSELECTED_LINK_GRACE_MS applies.
  */
 const FOLLOWING_MS = 45_000;
 /** How long a router may have too few links before it dials every peer. */
@@ -70,8 +70,9 @@ type Peers = ReadonlyMap<PeerName, PeerEntry>;
 
 export interface LinkSelection {
   /**
-   * The peers next to this router when all peers are arranged in rings by hashes of their names.
-   * These connections keep the mesh connected, so they are made even at the connection limit.
+   * This router's neighbours in the hash rings. A hash ring arranges all peers in a circle, ordered
+   * by a hash of their names. Connections to ring neighbours keep the mesh connected, so they are
+   * opened even at the connection limit.
    */
   readonly ring: ReadonlySet<PeerName>;
   readonly peers: ReadonlySet<PeerName>;
@@ -103,13 +104,13 @@ export class LinkSelector {
   /** The minimum number of links that every peer should keep. */
   readonly #minLinks: number;
   /**
-   * The time at which workload traffic was last exchanged with each peer. BOUNDED by the number of
-   * known peers.
+   * The time at which workload traffic was last exchanged with each peer. The size of the map is
+   * limited by the number of known peers.
    */
   readonly #traffic = new Map<PeerName, number>();
   /**
    * The neighbours whose connections are no longer needed, each with the time at which that was
-   * first noticed. BOUNDED by the number of connections.
+   * first noticed. The size of the map is limited by the number of connections.
    */
   #unchosen = new Map<PeerName, number>();
   #fewLinksSinceMs: number | null = null;
@@ -214,12 +215,12 @@ export class LinkSelector {
     const rings = new HashRings(peers.keys(), this.#rings);
     const hasEnoughLinks = (peer: PeerName): boolean =>
       this.#hasEnoughRingLinks(peer, peers, rings);
-    // Close nothing if this router wants a connection to every peer and is within its limit. Also
-    // close nothing if it has too few connections to its hash ring neighbours.
+    // Keep all connections if this router wants a full mesh and is within its connection limit.
+    // Also keep them all if this router has too few connections to its hash ring neighbours.
     if ((chosen.all && !isOver) || !hasEnoughLinks(this.#self)) return [];
-    // Keep the connections that the other end needs for its hash rings. That peer may use more
-    // rings than this router does, so check all rings unless this router is over its connection
-    // limit.
+    // Keep the connections to peers that count this router as a hash ring neighbour. Those peers
+    // may use more rings than this router does, so check every possible ring. If this router is
+    // over its connection limit, check only the rings that it uses itself.
     const others = isOver ? chosen.ring : findHashRingNeighbours(this.#self, peers.keys());
     for (const neighbour of links.keys()) {
       const isWanted =

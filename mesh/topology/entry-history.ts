@@ -18,9 +18,9 @@ import type { DecodedPeer } from './topology-codec.js';
  */
 const MAX_LINKS = 64;
 /**
- * A delta repeats recent changes, in case a neighbour has missed an update. It includes all changes
- * since the last announcement that is at least this old, but goes back at most MAX_ROUNDS
- * announcements.
+ * The time within which neighbours are assumed to have received a topology announcement. Each delta
+ * repeats the changes from more recent announcements, in case a neighbour has missed them. A delta
+ * covers at most MAX_ROUNDS announcements.
  */
 const HEARD_MS = 10_000;
 const MAX_ROUNDS = 3;
@@ -46,9 +46,9 @@ interface CachedUpdate extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
 }
 
 export class TopologyEntryHistory {
-  /** Recent announcements, oldest first. BOUNDED by MAX_ROUNDS. */
+  /** Recent announcements, oldest first. The list holds at most MAX_ROUNDS entries. */
   readonly #rounds: Round[] = [];
-  /** Recent link changes, oldest first. BOUNDED by MAX_LINKS. */
+  /** Recent link changes, oldest first. Together, they refer to at most MAX_LINKS links. */
   readonly #changes: Change[] = [];
   #linkCount = 0;
   /**

@@ -57,7 +57,10 @@ export interface LinkGraphs extends Graphs {
 interface CachedPeer {
   readonly name: PeerName;
   readonly number: number;
-  /** The sequence number of the last full read of the topology that included this peer. */
+  /**
+   * The sequence number of the last full topology scan in which this peer was present. It is used
+   * to detect peers that have joined or left.
+   */
   reading: number;
   connections: PeerRoutingInput['connections'] | null;
   /**
@@ -74,8 +77,8 @@ const MAX_GONE = 1_000;
 
 export class LinkGraphBuilder {
   /**
-   * The cached links of each peer, by peer name. BOUNDED by twice the number of peers, plus
-   * MAX_GONE, plus the names that the last read added.
+   * The cached links of each peer, keyed by peer name. The cache is rebuilt when its size exceeds
+   * twice the number of peers plus MAX_GONE.
    */
   #known = new Map<PeerName, CachedPeer>();
   /**

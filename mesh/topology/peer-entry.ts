@@ -33,8 +33,8 @@ export interface PeerEntry {
    */
   readonly shortId: number | null;
   /**
-   * The peer's links by remote peer. BOUNDED by MAX_PEERS, and by MAX_TOTAL_LINKS across all
-   * entries.
+   * The peer's links, keyed by the peer at the other end. One entry has at most MAX_PEERS links,
+   * and all entries together have at most MAX_TOTAL_LINKS.
    */
   readonly connections: ReadonlyMap<PeerName, PeerLink>;
 }

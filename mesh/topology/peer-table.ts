@@ -85,8 +85,8 @@ export interface TopologyUpdateResult extends TopologyChangeEffects {
    */
   readonly shared: ReadonlySet<PeerName>;
   /**
-   * The peers that sent their update to this router first, and will shortly announce it to all
-   * their neighbours.
+   * The peers whose entries in this update are advance copies. Each of these peers will announce
+   * the same entry to all its neighbours shortly.
    */
   readonly early: ReadonlySet<PeerName>;
   /**
@@ -143,38 +143,41 @@ export class PeerTable {
   readonly #random: Random;
   readonly #members: PeerTableDeps['members'];
   /**
-   * Entries by peer name. BOUNDED by MAX_PEERS; an update that would exceed the limit is rejected
-   * entirely.
+   * Topology entries, keyed by peer name. The table holds at most MAX_PEERS entries. An update that
+   * would exceed this limit is rejected entirely.
    */
   readonly #peers = new Map<PeerName, MutableEntry>();
   #linkCount = 0;
   /**
-   * Peers whose links have changed since the last `takeChangedLinks`. BOUNDED by the number of
-   * known peers.
+   * Peers whose links have changed since the last `takeChangedLinks`. The size of the set is
+   * limited by the number of known peers.
    */
   #changedLinks: Set<PeerName> | null = null;
   #revision = 0;
   /**
    * The cached digest of each peer's entry. The digest omits the entry's links, because any change
-   * to them also changes the version. BOUNDED by MAX_PEERS.
+   * to them also changes the version. The map holds at most MAX_PEERS entries.
    */
   readonly #digests = new Map<PeerName, bigint>();
-  /** Entries whose cached digest must be recomputed. BOUNDED by MAX_PEERS. */
+  /** Entries whose cached digest must be recomputed. The set holds at most MAX_PEERS entries. */
   readonly #staleDigests = new Set<MutableEntry>();
-  /** Whether links have been removed or entries added since the last garbage collection. */
+  /**
+   * Whether the table may contain unreachable peers, because links have been removed or peers have
+   * been added since the last garbage collection.
+   */
   #mayHaveGarbage = false;
   /**
-   * The peers whose entries were added since unreachable peers were last removed. BOUNDED by
-   * MAX_PEERS.
+   * The peers whose entries were added since unreachable peers were last removed. The set holds at
+   * most MAX_PEERS entries.
    */
   readonly #recentlyAdded = new Set<PeerName>();
   /**
-   * Newly received entries that were removed as unreachable, because no known link led to their
-   * peer yet. They are restored if such a link arrives soon.
+   * Topology entries that arrived before any link to their peer was known, and were therefore
+   * removed as unreachable. They are restored if such a link arrives soon. At most MAX_PREMATURE
+   * entries are kept.
    *
    * This is needed for Weave Net 2 neighbours. They may relay a peer's entry up to a second before
-   * they announce their link to that peer, and cannot be asked to resend the entry. BOUNDED by
-   * MAX_PREMATURE.
+   * they announce their link to that peer, and cannot be asked to resend the entry.
    */
   readonly #premature = new Map<PeerName, DecodedPeer>();
   readonly #counters = {
@@ -752,9 +755,9 @@ function isPlaceholder(entry: PeerEntry): boolean {
 }
 
 /**
- * Returns true if a received entry adds nothing to the stored one. A delta with the same version
- * but a different UID does not count as stale. The higher UID wins such a tie, and a delta contains
- * only part of the UID, so the complete entry must be fetched.
+ * Returns true if a received topology entry is no newer than the stored entry. A delta with the
+ * same version but a different UID is not considered stale. In that case the higher UID wins, and
+ * the complete entry must be fetched because a delta contains only part of the UID.
  */
 function isStale(head: ReceivedTopologyEntryHeader, known: PeerEntry): boolean {
   if (head.kind === 'complete') return !isNewer(head, known);

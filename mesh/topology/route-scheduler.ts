@@ -179,8 +179,8 @@ export class RouteScheduler {
 
   #gapMs(): number {
     const estimateMs = Math.floor(this.#routes.cost / COST_PER_PAUSE_MS);
-    // For cheap calculations, the measured duration mostly reflects unrelated load, so use the
-    // estimate.
+    // If the calculation is cheap, use its estimated duration. The measured duration of such a
+    // short calculation mostly reflects other load on the host.
     if (estimateMs < MIN_RECALCULATION_GAP_MS) return estimateMs;
     return Math.max(estimateMs, Math.ceil(this.#tookMs * PAUSE_PER_WORK));
   }

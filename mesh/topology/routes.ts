@@ -19,8 +19,8 @@ export type { PeerRoutingInput, TopologyView } from './link-graph.js';
 const UNREACHED = -1;
 
 /**
- * Computing broadcast routes takes one graph search per neighbour. This many searches run together,
- * each using one bit of a 32-bit integer.
+ * The number of neighbours whose broadcast routes are computed in a single pass over the graph.
+ * Each neighbour is represented by one bit of a 32-bit integer.
  */
 const NEIGHBOURS_AT_ONCE = 31;
 
@@ -67,8 +67,8 @@ export class Routes {
    */
   readonly cost: number;
   /**
-   * Cached broadcast hops by source. BOUNDED by the number of known peers, because unknown sources
-   * are not cached.
+   * Cached broadcast hops by source. The size of the map is limited by the number of known peers,
+   * because unknown sources are not cached.
    */
   readonly #broadcastAll = new Map<PeerName, readonly PeerName[]>();
   #weighted: { readonly names: readonly PeerName[]; readonly weights: Int32Array } | null = null;

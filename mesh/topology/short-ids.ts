@@ -21,7 +21,7 @@ interface Claimants {
   owner: PeerName | null;
   /**
    * Other peers that announce the same short ID but may not use it, because the lowest peer name
-   * wins. BOUNDED by MAX_PEERS.
+   * wins. The set holds at most MAX_PEERS entries.
    */
   readonly secondaries: Set<PeerName>;
 }
@@ -31,7 +31,7 @@ function isUsableShortId(shortId: number | null): shortId is number {
 }
 
 export class ShortIdRegistry {
-  /** The peers that announce each ID. BOUNDED by SHORT_ID_COUNT. */
+  /** The peers that announce each ID. The map holds at most SHORT_ID_COUNT entries. */
   readonly #claimants = new Map<number, Claimants>();
   /** The cached result of `owners`, or null if it must be recomputed. */
   #owners: ReadonlyMap<PeerName, number> | null = null;

@@ -30,9 +30,9 @@ const MAX_CHANGES_BYTES = 384 * 1024;
  */
 const BYTES_PER_NAME = 40;
 /**
- * Limits on the number of changed peers and new peers in a topology update. A larger update is not
- * sent to neighbours that support digests, because they probably receive the same entries from
- * other peers. Digests are compared instead.
+ * Thresholds above which a topology update counts as large: one for changed peers and one for new
+ * peers. Neighbours probably receive most of a large update from other peers too. If a neighbour
+ * supports digest comparison, this router therefore compares digests instead of sending the update.
  */
 const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
@@ -41,16 +41,20 @@ const MAX_NEW_PEERS = 8;
 export type NeighboursByTopologyEntry = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
 
 /**
- * A pending topology update, stored as a set of peer names. BOUNDED by the number of known peers.
+ * A topology update that is waiting to be sent. It stores only the names of the affected peers, so
+ * its size is limited by the number of known peers.
  */
 class TopologyUpdate implements GossipData {
-  /** Whether this update goes to one neighbour ahead of the announcement to all neighbours. */
+  /**
+   * Whether this is an advance copy of the update, which is sent to one neighbour before the update
+   * is announced to all neighbours.
+   */
   isEarly = false;
   readonly #topology: PeerTable;
   readonly #names: ReadonlySet<PeerName>;
   /**
-   * The same set as `#names` if it is safe to modify, or null if it may be shared with other
-   * objects. Merges add to this set in place to avoid copying.
+   * A writable reference to `#names`, which lets `merge` add names without copying the set. It is
+   * null if the set may be shared with other objects and must not be modified.
    */
   #mutableNames: Set<PeerName> | null = null;
   #encoded: readonly Uint8Array[] = [];

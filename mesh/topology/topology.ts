@@ -59,9 +59,9 @@ const OUTBOUND_SYNC_DELAY_MS = 100;
  */
 const INBOUND_SYNC_DELAY_MS = 500;
 /**
- * When a link comes up, a neighbour sends its updated entry to this router before it tells its
- * other neighbours. This router waits this long before relaying such an entry, because the
- * neighbour normally announces it itself in that time.
+ * How long to wait before relaying an advance copy of a neighbour's topology entry. A neighbour
+ * sends such a copy when its link to this router comes up. Relaying it is usually unnecessary,
+ * because the neighbour announces the entry to its other neighbours within this time.
  */
 const EARLY_MS = TOPOLOGY_ANNOUNCEMENT_DELAY_MS + 2 * RELAY_DELAY_MS;
 const COLLECTION_DELAY_MS = 1_000;
@@ -126,37 +126,41 @@ export class Topology {
   #sender: TopologyGossipSender | null = null;
   /**
    * The peers whose topology entries must be sent to neighbours. Each value lists the neighbours
-   * that already have the current version. BOUNDED by the number of peers times the number of
-   * neighbours.
+   * that already have the current version. The size of the map is limited by the number of peers
+   * times the number of neighbours.
    */
   #changed = new Map<PeerName, Set<PeerName>>();
   #updateAtMs: number | null = null;
   /** The time at which the local entry is next announced, or null if it is unchanged. */
   #localAnnouncementAtMs: number | null = null;
   /**
-   * Whether the next topology update has already been scheduled for relaying other peers' entries.
+   * Whether a topology update has already been scheduled to relay the entries received from other
+   * peers.
    */
   #isRelaying = false;
   #settleAtMs: number | null = null;
   /**
-   * The time at which to compare topology digests with each new neighbour. BOUNDED by the number of
-   * local links.
+   * The time at which to compare topology digests with each new neighbour. The size of the map is
+   * limited by the number of local links.
    */
   readonly #pendingComparisons = new Map<PeerName, number>();
   /**
    * Peers whose latest entry has not been relayed yet, because they sent it to this router first
-   * and will soon announce it themselves (see EARLY_MS). BOUNDED by the number of known peers.
+   * and will soon announce it themselves (see EARLY_MS). The size of the set is limited by the
+   * number of known peers.
    */
   readonly #early = new Set<PeerName>();
   #earlyAtMs: number | null = null;
   /**
    * Peers whose complete topology entry must be requested, because a delta could not be applied.
-   * Each value is the neighbour to ask. BOUNDED by the number of known peers.
+   * Each value is the neighbour to ask. The size of the map is limited by the number of known
+   * peers.
    */
   readonly #missing = new Map<PeerName, PeerName>();
   /**
    * Peers that are known only from other peers' links. Their entries are requested if they do not
-   * arrive soon. Each value is the neighbour to ask. BOUNDED by the number of known peers.
+   * arrive soon. Each value is the neighbour to ask. The size of the map is limited by the number
+   * of known peers.
    */
   readonly #linked = new Map<PeerName, PeerName>();
   #fetchAtMs: number | null = null;
@@ -265,8 +269,9 @@ export class Topology {
   }
 
   /**
-   * Announces this router's topology entry again with a higher version. This overwrites any entry
-   * that a host may have forged for this router before it was removed from the network.
+   * Announces this router's topology entry again with a higher version. Call this after a host has
+   * been removed from the network, to overwrite any entry that the removed host may have forged for
+   * this router.
    */
   repeatSelf(nowMs: number): void {
     this.table.repeat();
@@ -417,7 +422,10 @@ export class Topology {
     return false;
   }
 
-  /** Requests incomplete entries from the neighbours that mentioned them. */
+  /**
+   * Requests the complete topology entries of peers for which only partial information has arrived.
+   * Each request goes to the neighbour that sent the partial information.
+   */
   #fetchMissing(): void {
     this.#fetchAtMs = null;
     for (const [name, from] of this.#linked) {

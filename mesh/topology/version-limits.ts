@@ -20,9 +20,9 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
  */
 const HEADROOM = 2n ** 32n;
 /**
- * If this host receives a forged copy of its own topology entry, it publishes a higher version, but
- * only for forged versions up to this value. Versions above the host's published limit can arrive
- * because Weave Net 2 peers relay entries without checking them.
+ * The highest forged version of its own topology entry that this host will override by publishing a
+ * higher version. Forged versions above the host's signed limit can reach it because Weave Net 2
+ * peers relay entries without checking them.
  */
 const MAX_SUPERSEDED_VERSION = 2n ** 63n;
 const MAX_VERSION = 2n ** 64n - 1n;
@@ -41,8 +41,8 @@ export interface TopologyVersionLimitsDeps {
 export class TopologyVersionLimits {
   readonly #deps: TopologyVersionLimitsDeps;
   /**
-   * The highest topology entry version that each host currently allows. BOUNDED by the number of
-   * hosts in the record store.
+   * The highest topology entry version that each host currently allows. The size of the map is
+   * limited by the number of hosts in the record store.
    */
   readonly #limits = new Map<PeerName, bigint>();
 

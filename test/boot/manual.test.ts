@@ -76,7 +76,7 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
       'weaver --check-config --ipalloc-range 224.0.0.0/8',
       /a multicast address/,
     );
-    await expectOutput(p1, 'weaver --check-config 2001:db8::1:6783', /write \[2001:db8::1\]:6783/);
+    await expectOutput(p1, 'weaver --check-config 2001:db8::1:6783', /use \[2001:db8::1\]:6783/);
   },
   'host and workload names resolve without the domain suffix': async (p1) => {
     await pings(p1, 'p2', '');

@@ -110,7 +110,7 @@ e2e(
     const inside = await addressOf(h2, 'host1');
     await h2.weaveOk('connect', '--replace', 'host1');
     for (const peer of [inside, 'host1.weave.local']) {
-      assert.match((await h2.weave('connect', peer)).stderr, /use the host's underlay address/);
+      assert.match((await h2.weave('connect', peer)).stderr, /use the peer's underlay address/);
     }
     assert.match(
       (await h2.weave('doctor', 'host1')).stdout,

@@ -31,7 +31,10 @@ e2e(
       await waitFor('the end of the connection', 10_000, async () =>
         (await host.connections()).some(({ State }) => State === 'stopped'),
       );
-      assert.match(await host.weaveOk('status', 'connections'), /its router was stopped \d+ s ago/);
+      assert.match(
+        await host.weaveOk('status', 'connections'),
+        /the peer's router was stopped \d+ s ago/,
+      );
       // Retry, because a route to the host through another peer may briefly remain.
       const findings = await waitFor('the finding', 10_000, async () => {
         const text = await doctorOn(host);

@@ -137,7 +137,10 @@ e2e('hosts with and without fastdp interoperate in one network', [], async (lab)
   }
   await waitFullMesh(hosts);
   await waitOverlays(h1, h2, 'fastdp');
-  assert.match(await statusLine(h1, h3), /sleeve .*\(no fastdp: the peer does not support it\)$/);
+  assert.match(
+    await statusLine(h1, h3),
+    /sleeve .*\(no fastdp: the peer does not support this transport\)$/,
+  );
   assert.match(await statusLine(h4, h3), /sleeve .*\(no fastdp: disabled by --no-fastdp\)$/);
   const workloads = await attachWorkloadPerHost(hosts);
   const pairs = workloads.flatMap((from) =>

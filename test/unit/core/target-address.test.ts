@@ -57,7 +57,7 @@ test('the error for an invalid peer address shows the expected format', () => {
 test('ambiguous and link-local IPv6 peer addresses are rejected with an explanation', () => {
   assert.throws(
     () => parseTargetAddress('2001:db8::1:6783'),
-    /: write \[2001:db8::1\]:6783, or \[2001:db8::1:6783\] for that address$/,
+    /: use \[2001:db8::1\]:6783 if 6783 is a port, or \[2001:db8::1:6783\] if it is part of the IPv6 address$/,
   );
   assert.equal(parseTargetAddress('[2001:db8::1:6783]').ip, '2001:db8::1:6783');
   for (const text of ['fe80::1', '[fe80::1]:6783', 'fe80::1%eth0', '[fe80::1%eth0]:1']) {

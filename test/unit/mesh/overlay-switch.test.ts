@@ -164,7 +164,10 @@ test('a connection starts on the first transport that works, and switches to a p
   sleeve.onEvent({ type: 'established', connId: 7 });
   assert.equal(used(), 'sleeve');
   assert.deepEqual(overlaySwitch.choice(7)?.attributes, { mtu: 1410 });
-  assert.match(overlaySwitch.choice(7)?.reason ?? '', /fastdp is preferred but not confirmed/);
+  assert.match(
+    overlaySwitch.choice(7)?.reason ?? '',
+    /the preferred transport, fastdp, is not working yet/,
+  );
   fastdp.onEvent({ type: 'established', connId: 7 });
   assert.equal(used(), 'fastdp');
   assert.deepEqual(poll(), [
@@ -231,7 +234,7 @@ test('the connection status explains why the preferred transport is not in use',
     return overlaySwitch.choice(7)?.fault;
   };
   assert.equal(fault(['sleeve'], ['fastdp', 'sleeve']), null);
-  assert.equal(fault(['fastdp', 'sleeve'], ['sleeve']), 'the peer does not support it');
+  assert.equal(fault(['fastdp', 'sleeve'], ['sleeve']), 'the peer does not support this transport');
   assert.equal(fault(['fastdp', 'sleeve'], ['fastdp', 'sleeve']), 'no heartbeat received yet');
 });
 

@@ -183,7 +183,10 @@ test('an invalid request gets a 400 response that names the field', async () => 
   const ip = await send({ method: 'POST', url: '/expose/10.2.1.300/24' });
   assert.deepEqual([ip.status, ip.body], [400, 'invalid CIDR address: 10.2.1.300/24\n']);
   const bad = await send({ method: 'POST', url: '/expose/10.2.1.3/24?skipNAT=maybe' });
-  assert.deepEqual([bad.status, bad.body], [400, 'skipNAT: expected true or false\n']);
+  assert.deepEqual(
+    [bad.status, bad.body],
+    [400, 'invalid value for parameter skipNAT: expected true or false\n'],
+  );
   const huge = await send({ method: 'POST', url: '/connect', payload: 'x'.repeat(300_000) });
   assert.equal(huge.status, 413);
   assert.deepEqual(counters.rejections(), { 'bad-request': 11, 'too-large': 1 });

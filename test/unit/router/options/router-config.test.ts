@@ -367,10 +367,11 @@ test('validates peer addresses from the command line and the config file before 
     refused([], file('peers: [host2 host3]')),
     /^peers in .*yaml: .*"host2 host3", should be host\[:port\]/,
   );
-  for (const text of ['192.0.2.300', '192.0.2.1/24', 'http://host2', 'fe80::1', 'host2:99999']) {
+  for (const text of ['192.0.2.300', '192.0.2.1/24', 'http://host2', 'host2:99999']) {
     assert.match(refused([text]), /^peers: invalid peer name "/, text);
   }
-  assert.match(refused(['2001:db8::1:6783']), /: write \[2001:db8::1\]:6783, or/);
+  assert.match(refused(['fe80::1']), /^peers: invalid peer address "fe80::1": link-local/);
+  assert.match(refused(['2001:db8::1:6783']), /: use \[2001:db8::1\]:6783 if 6783 is a port, or/);
 });
 
 test('exits with 125 for an unknown option and with 0 for --help and --version', () => {

@@ -97,7 +97,7 @@ test('the DNS API registers CNAME records and rejects unsupported record types',
   const bad = await send({ method: 'PUT', path: '/name/c1', form: { ...form, type: 'MX' } });
   assert.deepEqual(
     [bad.status, bad.body],
-    [400, 'record type "MX": expected A, AAAA, CNAME, SRV\n'],
+    [400, 'unsupported DNS record type "MX": expected one of A, AAAA, CNAME, SRV\n'],
   );
   const accept = { accept: 'application/json' };
   const list = await send({ method: 'GET', path: '/name', headers: accept });
