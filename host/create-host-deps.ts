@@ -45,9 +45,11 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
   const mtu = options.mtu ?? ip.link(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
   const canUseIpv6 = disableIpv6 === '0' && mtu >= IPV6_MIN_MTU;
   if (ipv6Range !== null && !canUseIpv6) {
-    const why =
-      disableIpv6 === '0' ? `the MTU is below ${IPV6_MIN_MTU}` : 'IPv6 is disabled or unsupported';
-    env.log.info(`not assigning IPv6 addresses to workloads on this host: ${why}`);
+    env.log.info(
+      disableIpv6 === '0'
+        ? `not assigning IPv6 addresses to workloads on this host: the MTU is below ${IPV6_MIN_MTU}`
+        : 'not assigning IPv6 addresses to workloads on this host: IPv6 is disabled or unsupported',
+    );
   }
   return {
     ip,

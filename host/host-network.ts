@@ -26,7 +26,7 @@ import { listRemovableHostResources, removeLeftoverResources } from './leftovers
 import { KernelTableMonitor } from './linux/full-kernel-tables.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
-import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from './linux/link-state.js';
+import type { Attachment, LinkState } from './linux/link-state.js';
 import {
   ExposedAddressManager,
   type ExposedAddressRecord,
@@ -160,8 +160,8 @@ export class HostNetwork {
 
   /**
    * Creates the bridge, or adopts the existing bridge and its addresses. Call this before the data
-   * plane opens the TAP device. Otherwise this method would conclude from the open device that
-   * another router is running.
+   * plane opens the TAP device, because an open TAP device is taken as a sign that another router
+   * is running.
    * @returns Whether the previous router process left its firewall rules in place. If it did,
    *   forwarding can resume before `setUpRules` has finished.
    * @throws {WeaveError} `router-running`, `bridge-type-differs`, `bridge-name-taken`,
@@ -410,9 +410,5 @@ function totalRepairs(counters: HostRepairCounters): number {
 function checkMtu(mtu: number | null): void {
   if (mtu === null) return;
   if (Number.isInteger(mtu) && mtu >= MIN_BRIDGE_MTU && mtu <= 65535) return;
-  throw new ConfigError(
-    '--mtu',
-    `expected an MTU of ${MIN_BRIDGE_MTU} to ${MAX_BRIDGE_MTU}, got ${mtu} ` +
-      `(up to 65535 is accepted and lowered to ${MAX_BRIDGE_MTU})`,
-  );
+  throw new ConfigError('--mtu', `expected an MTU between ${MIN_BRIDGE_MTU} and 65535, got ${mtu}`);
 }

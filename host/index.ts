@@ -124,9 +124,9 @@ function networkOptions(
       expectNpc,
       allowsRouters: config.allowsIpv6Routers,
     },
-    // Pass bridged packets through netfilter if network policies are enabled or Weave Net is the
-    // primary pod network. kube-proxy needs this to translate replies between pods on the same
-    // node.
+    // Pass bridged packets through netfilter if network policies are enabled, or if Weave Net is
+    // the primary pod network. In the second case, kube-proxy must be able to apply NAT to Service
+    // replies between pods on the same node.
     filtersBridge: expectNpc || config.kubernetes?.isSecond === false,
     trustedSubnets: config.trustedSubnets,
     exposureStore: {

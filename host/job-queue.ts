@@ -7,7 +7,9 @@ import { RequestError } from '../core/errors.js';
 export class JobQueue {
   readonly #limit: number;
   #tail: Promise<unknown> = Promise.resolve();
-  /** The number of pending jobs. BOUNDED by `#limit`, beyond which jobs are rejected. */
+  /**
+   * The number of jobs that are queued or running. New jobs are rejected once it reaches `#limit`.
+   */
   #waiting = 0;
 
   constructor(limit: number) {

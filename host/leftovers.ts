@@ -302,7 +302,7 @@ export async function removeLeftoverResources(
 
 async function remove(leftover: RemovableHostResource): Promise<void> {
   if (found(leftover).length === 0) return;
-  let reason = 'another program recreated them';
+  let reason = 'another program recreated the resources after they were removed';
   try {
     await leftover.remove();
   } catch (error) {

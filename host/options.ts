@@ -48,7 +48,7 @@ export const ipv6RouterOptions = {
 export const portSecurityOptions = {
   'port-security': valueOption(
     oneOf(['pods', 'off']),
-    'pods: restrict Kubernetes pods to their own source addresses; off: allow any address',
+    'source address filtering for Kubernetes pods: "pods" restricts each pod to its own addresses, "off" allows any address',
     'pods',
     'WEAVE_PORT_SECURITY',
   ),

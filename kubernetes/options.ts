@@ -168,7 +168,7 @@ export function buildKubernetesConfig(
   });
   check('SECOND_NETWORK', '0 or 1', isOptional(/^([01]|true|false)$/i));
   return {
-    nodeName: check('HOSTNAME', 'the name of the node', (text) => /^.{1,253}$/.test(text)),
+    nodeName: check('HOSTNAME', "this node's Kubernetes name", (text) => /^.{1,253}$/.test(text)),
     exposeCidr: cidr || null,
     hairpin: !/^(0|false)$/i.test(
       check('HAIRPIN_MODE', 'true or false', isOptional(/^([01]|true|false)$/i)),

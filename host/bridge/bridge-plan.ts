@@ -96,12 +96,12 @@ export const planBridgeOptionRepairs = ({
 
 /**
  * Returns the change that sets the bridge's MAC address to the peer name, or an empty list if no
- * change is needed. A bridge without an explicit MAC address borrows the address of one of its
- * ports, so its address can change whenever a port is added or removed.
+ * change is needed. The address must be set explicitly. Otherwise the kernel copies it from one of
+ * the bridge's ports, and it can change whenever a port is added or removed.
  *
- * Setting the MAC address flushes the host's neighbour entries, even if the value stays the same.
- * After a router restart, that flush would delay traffic by a second. The change is therefore
- * skipped if the bridge already has the right address and cannot have borrowed it from a port.
+ * Setting the MAC address flushes the host's ARP cache, even if the value stays the same. After a
+ * router restart, that would delay traffic by a second. The change is therefore skipped if the
+ * bridge already has the right address and none of its ports has that address.
  * @param links The host's links before the bridge was set up.
  */
 export function planBridgeMacChange(
@@ -144,13 +144,10 @@ function rejectSecondRouter(
   const capture = observed.links.find((link) => link.name === LEGACY_PCAP_VETH_NAME);
   const captured = capture !== undefined && observed.isCaptured(capture);
   if (!inUse && !captured) return;
-  const why = inUse
-    ? `device "${tapName}" is open`
-    : `Weave Net 2 is capturing packets on "${LEGACY_PCAP_VETH_NAME}"`;
-  throw new WeaveError(
-    'router-running',
-    `another router is already using the bridge "${bridge}" (${why}); stop it first`,
-  );
+  const message = inUse
+    ? `another router is already using the bridge "${bridge}" (device "${tapName}" is open); stop it first`
+    : `another router is already using the bridge "${bridge}" (Weave Net 2 is capturing packets on "${LEGACY_PCAP_VETH_NAME}"); stop it first`;
+  throw new WeaveError('router-running', message);
 }
 
 /**

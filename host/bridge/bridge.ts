@@ -146,8 +146,8 @@ export class Bridge {
     const changes: NetworkConfigChange[] = [
       { setLink: kernelPort ?? tapName, group: OVERLAY_INTERFACE_GROUP },
     ];
-    // After a restart these settings are usually still in place, so only the differences are
-    // applied.
+    // After a router restart, the device is usually still configured correctly. Change only the
+    // settings that differ.
     if (tap.mtu !== MAX_BRIDGE_MTU) changes.push({ setLink: tapName, mtu: MAX_BRIDGE_MTU });
     if (port !== tap && tap.master !== null) changes.push({ setLink: tapName, master: null });
     if (port?.master !== bridge || !port.up) {

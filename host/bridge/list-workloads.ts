@@ -21,7 +21,7 @@ const MAX_ATTEMPTS = 3;
 const NETNS_BATCH_SIZE = 16;
 
 interface Match {
-  readonly known: DiscoveredNetns;
+  readonly discovered: DiscoveredNetns;
   readonly port: LinkState;
   readonly link: LinkState;
 }
@@ -42,10 +42,13 @@ export class AttachedWorkloadScanner {
    */
   async list(): Promise<Attachment[]> {
     const { netns } = this.#deps;
-    return (await this.#matches()).map(({ known, port, link }) => ({
-      target: port.alias === '' ? known.target : port.alias,
-      ident: known.name ?? netns.containerOf(Number(known.target)) ?? (port.alias || known.target),
-      netnsPath: known.path,
+    return (await this.#matches()).map(({ discovered, port, link }) => ({
+      target: port.alias === '' ? discovered.target : port.alias,
+      ident:
+        discovered.name ??
+        netns.containerOf(Number(discovered.target)) ??
+        (port.alias || discovered.target),
+      netnsPath: discovered.path,
       interfaceName: link.name,
       portName: port.name,
       mac: link.mac,
@@ -56,9 +59,11 @@ export class AttachedWorkloadScanner {
   }
 
   /**
-   * Sets the bridge's current MTU on workload interfaces that still have the bridge's previous MTU.
-   * Also lowers the MTU of 65,535 that Weave Net 2 set on some interfaces, because the TAP device
-   * would silently drop packets of that size.
+   * Updates the MTU of workload interfaces after the bridge's MTU has changed. Only interfaces that
+   * still have the old MTU are updated.
+   *
+   * This also fixes interfaces on which Weave Net 2 set an MTU of 65,535. The TAP device would
+   * silently drop packets of that size.
    * @param previousMtu The bridge's previous MTU, or null if it has not changed.
    */
   async syncMtu(previousMtu: number | null): Promise<void> {
@@ -69,12 +74,12 @@ export class AttachedWorkloadScanner {
       mtu === previousMtu || mtu > MAX_BRIDGE_MTU;
     if (!links.some((link) => link.master === bridge.name && needsUpdate(link))) return;
     const { mtu } = bridge;
-    for (const { known, port, link } of await this.#matches()) {
+    for (const { discovered, port, link } of await this.#matches()) {
       if (!needsUpdate(link) && !needsUpdate(port)) continue;
-      await this.#inside(known, async (handle) => {
+      await this.#inside(discovered, async (handle) => {
         ip.change(handle, [{ setLink: link.name, mtu }]);
         ip.change(netns.host, [{ setLink: port.name, mtu }]);
-        log.info('updated workload MTU to match the bridge', { target: known.target, mtu });
+        log.info('updated workload MTU to match the bridge', { target: discovered.target, mtu });
       });
     }
   }
@@ -85,8 +90,8 @@ export class AttachedWorkloadScanner {
    */
   async removeRules(): Promise<void> {
     const { nft } = this.#deps;
-    for (const { known } of await this.#matches()) {
-      await this.#inside(known, async (handle) => nft.removeChain(handle, NFT_TABLE, null));
+    for (const { discovered } of await this.#matches()) {
+      await this.#inside(discovered, async (handle) => nft.removeChain(handle, NFT_TABLE, null));
     }
   }
 
@@ -117,18 +122,18 @@ export class AttachedWorkloadScanner {
       byNetns.set(port.peerNetnsId, [...(byNetns.get(port.peerNetnsId) ?? []), port]);
     }
     let isComplete = true;
-    for (const [index, known] of netns.list().entries()) {
+    for (const [index, discovered] of netns.list().entries()) {
       if (unknown.size === 0) break;
       // Yield regularly, because scanning hundreds of namespaces would block the event loop.
       if (index % NETNS_BATCH_SIZE === NETNS_BATCH_SIZE - 1) await new Promise(setImmediate);
-      if (known.inode === netns.host.inode) continue;
-      const isReached = await this.#inside(known, async (handle) => {
+      if (discovered.inode === netns.host.inode) continue;
+      const isReached = await this.#inside(discovered, async (handle) => {
         const netnsPorts = byNetns.get(netns.idOf(handle)) ?? [];
         if (netnsPorts.length === 0) return;
         const inside = ip.links(handle);
         for (const port of netnsPorts) {
           const link = inside.find((other) => other.index === port.peerIndex);
-          if (link !== undefined) found.push({ known, port, link });
+          if (link !== undefined) found.push({ discovered, port, link });
           unknown.delete(port);
         }
       });
@@ -143,21 +148,21 @@ export class AttachedWorkloadScanner {
    * @returns False if the path no longer refers to the namespace.
    */
   async #inside(
-    known: DiscoveredNetns,
+    discovered: DiscoveredNetns,
     work: (handle: NetnsHandle) => Promise<void>,
   ): Promise<boolean> {
     const { netns } = this.#deps;
     const { log } = this.#deps.env;
     let handle: NetnsHandle | null = null;
     try {
-      handle = netns.open(known.path);
-      if (handle.inode !== known.inode) return false;
+      handle = netns.open(discovered.path);
+      if (handle.inode !== discovered.inode) return false;
       await work(handle);
       return true;
     } catch (error) {
       if (isResourceExhaustion(error)) throw error;
       log.debug('failed to inspect workload namespace', {
-        target: known.target,
+        target: discovered.target,
         error: errorText(error),
       });
       return handle !== null;

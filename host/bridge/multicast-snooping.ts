@@ -17,9 +17,11 @@ import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 /**
- * How long to wait before re-enabling IGMP snooping. The kernel disables snooping when the bridge's
- * multicast database is full. The wait lets outdated database entries expire, so that they do not
- * hide traffic from members that joined while snooping was off.
+ * How long to wait before re-enabling IGMP snooping after the kernel has disabled it. The kernel
+ * does so when the bridge's multicast database is full.
+ *
+ * The delay lets stale entries expire. A stale entry would block traffic to workloads that joined
+ * the group while snooping was off.
  */
 const PAUSE_MS = 300_000;
 

@@ -8,9 +8,7 @@ import type { NetworkConfigChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 export class PortAliasRestorer {
-  /**
-   * The first alias seen on each port, by interface index. BOUNDED by the number of bridge ports.
-   */
+  /** The original alias of each bridge port, keyed by interface index. */
   #known: ReadonlyMap<number, string> = new Map();
 
   planRepairs(bridge: string, links: readonly LinkState[]): NetworkConfigChange[] {

@@ -83,9 +83,10 @@ export const planNeighbourTableLimitIncrease = (read: (key: string) => string | 
 
 /**
  * Returns the sysctl values that restore the original size limits of the kernel's neighbour table.
- * A limit is only restored if its value is odd. Administrators choose even values, and
- * `planNeighbourTableLimitIncrease` adds an odd amount, so an odd value shows that the router
- * raised the limit.
+ *
+ * The original limits are not saved anywhere. Instead, the router always raises a limit by an odd
+ * number, whereas administrators normally choose even numbers. An odd limit is therefore assumed to
+ * have been raised by the router, and the increase is subtracted from it.
  */
 export const planNeighbourTableLimitRestore = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>

@@ -47,8 +47,8 @@ import {
  */
 export const BRIDGE_LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
 /**
- * How long a bridge port stays marked as part of a forwarding loop. The time spans four loop
- * detection probes, so that the mark survives the loss of a probe.
+ * How long a bridge port stays marked as part of a forwarding loop. The timeout is four times the
+ * probe interval, so that one lost probe does not clear the mark.
  */
 const LOOPED_LIFETIME = `${(4 * BRIDGE_LOOP_PROBE.everyMs) / 1000}s`;
 /** Timeout for learned source MAC addresses, equal to the bridge's default ageing time. */
@@ -137,8 +137,8 @@ const HIDDEN_QUERIES = [
 const HIDE_QUERIES = 'meta pkttype 2 jump queries';
 
 /**
- * An nftables expression that matches packets other than ICMP (protocol 1) and DHCP server replies
- * (source port 67). Only those two kinds need checks beyond the source address.
+ * An nftables expression that matches all packets except ICMP (protocol 1) and DHCP server replies
+ * (source port 67). For the matching packets, it is enough to validate the source address.
  */
 const IS_PLAIN = 'meta l4proto != 1 th sport != 67';
 const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
@@ -159,8 +159,8 @@ const buildChains = (
   limits: BridgePortRateLimits,
   { isForPods, allowsRouters, bridge: { mtu, mac } }: PortSecurityRuleState,
 ): Readonly<Record<string, readonly string[]>> => ({
-  // Count and drop in separate rules. The kernel aborts a rule if the counter set is full, which
-  // would skip the drop.
+  // Count the frame in one rule and drop it in the next. If a single rule did both and the counter
+  // set was full, the kernel would abort the rule and the frame would not be dropped.
   unknown: ['update @unknown { iifname counter }', 'drop'],
   'ipv6-router': [
     // Do not drop frames with a non-zero VLAN ID, because they belong to a separate VLAN and cannot
@@ -216,9 +216,9 @@ const buildChains = (
   ],
   'check-ipv6': [
     'icmpv6 type { nd-router-advert, nd-redirect } goto unknown',
-    // Drop neighbour discovery messages that follow an IPv6 extension header. Receivers are meant
-    // to reject fragmented neighbour discovery. They cannot do so here, because the host
-    // reassembles the fragments first.
+    // Drop neighbour discovery messages that have an IPv6 extension header, such as a fragment
+    // header. A pod would normally reject fragmented neighbour discovery itself. It cannot do so
+    // here, because the host reassembles the fragments before delivering them.
     'ip6 nexthdr != icmpv6 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto unknown',
     `frag nexthdr ${IPV6_EXTENSION_HEADERS} goto unknown`,
     'icmpv6 type nd-neighbor-advert iifname . ether saddr . @th,64,128 != @targets goto unknown',
@@ -230,9 +230,9 @@ const buildChains = (
     'goto unknown',
   ],
   others: [
-    // Record the sender of each ARP packet and DHCP request, before checking whether the port
-    // belongs to the Weave bridge. A VM may send its only request before the router has noticed its
-    // port and added it to the `others` set.
+    // Record the addresses of any NIC that sends an ARP packet or a DHCP request. Do this even if
+    // the port is not in the `others` set yet. A new VM may send its only request before the router
+    // has added the VM's port to that set.
     `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . arp saddr ip }`,
     `udp sport 68 udp dport 67 ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . ip saddr }`,
     'iifname != @others accept',
@@ -263,8 +263,9 @@ const buildChains = (
     `meta iifgroup ${WORKLOAD_INTERFACE_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
     `iifname != "${INTERFACE_PREFIX}*" goto others`,
     `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
-    // Repeat the check for known source MAC addresses, this time without matching on the interface
-    // group. Bridge ports that an earlier router version created have no group.
+    // Accept frames from known source MAC addresses on ports that have no interface group. Such
+    // ports were created by earlier versions of the router, and don't match the fast-path rule
+    // above.
     `meta pkttype other ${FROM_WORKLOAD}`,
     'meta pkttype 1-2 jump group-traffic',
     `${OWN_IPV4} goto own-ipv4`,
@@ -323,9 +324,9 @@ const SETS: Readonly<Record<string, string>> = {
   macs: 'type ifname . ether_addr;',
   ipv4: `type ifname . ether_addr . ipv4_addr; size ${MAX_ADDRESSES};`,
   ipv6: 'type ifname . ether_addr . ipv6_addr;',
-  // `receivers` (IPv4) and `targets` (IPv6) duplicate the pods' addresses with a raw payload type.
-  // nftables requires that type to look up an address inside an ICMP error or a neighbour discovery
-  // message.
+  // The sets `receivers` (IPv4) and `targets` (IPv6) hold a second copy of the pods' addresses,
+  // stored as raw bytes. nftables needs this format to look up an address that is embedded in an
+  // ICMP error or a neighbour discovery message.
   receivers: 'typeof iifname . ether saddr . @th,192,32;',
   targets: 'typeof iifname . ether saddr . @th,64,128;',
   others: 'type ifname;',
@@ -455,9 +456,9 @@ export function diffPortSecurityRules(
   if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
   // A port that has not changed is the same object in both states. Skip those ports, and compare
   // only the rest.
-  const [had, has] = [new Set(before.ports), new Set(after.ports)];
-  const old = keyed({ ...before, ports: before.ports.filter((port) => !has.has(port)) });
-  const fresh = keyed({ ...after, ports: after.ports.filter((port) => !had.has(port)) });
+  const [oldPorts, newPorts] = [new Set(before.ports), new Set(after.ports)];
+  const old = keyed({ ...before, ports: before.ports.filter((port) => !newPorts.has(port)) });
+  const fresh = keyed({ ...after, ports: after.ports.filter((port) => !oldPorts.has(port)) });
   const added = [...fresh].flatMap(([key, element]) => (old.has(key) ? [] : [element]));
   const removed = [...old].flatMap(([key, element]) => (fresh.has(key) ? [] : [element]));
   const hooks =
@@ -465,11 +466,11 @@ export function diffPortSecurityRules(
       ? {}
       : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosed } };
   if (added.length + removed.length === 0 && !('hooks' in hooks)) return null;
-  // Delete each element of the `closed` set before adding it. The set may already hold the element
-  // with a timeout, from a temporary block for flooding. That timeout would unblock the port too
-  // early.
-  const penalties = added.filter(({ set }) => set === 'closed');
-  return { removed: [...removed, ...penalties], added, ...hooks };
+  // Before blocking a port, delete any existing element for it from the `closed` set. The port may
+  // already be blocked temporarily for flooding, and the timeout of that element would unblock it
+  // too early.
+  const blockedPorts = added.filter(({ set }) => set === 'closed');
+  return { removed: [...removed, ...blockedPorts], added, ...hooks };
 }
 
 const keyed = (rules: PortSecurityRuleState): Map<string, SetElement> =>

@@ -35,8 +35,8 @@ export interface NftRuleCompiler<State> {
    */
   renderChange(before: State, after: State): string | NftSetElementUpdate | null;
   /**
-   * Called when the kernel rejects the rules. Returns true if `compile` will now omit the rejected
-   * rules, in which case the transaction is retried immediately.
+   * Called when the kernel rejects the rules, so that the compiler can fall back to simpler ones.
+   * Returns true if it has done so. The transaction is then retried immediately.
    */
   adapt?(error: unknown): boolean;
 }
@@ -63,7 +63,10 @@ export interface NftRuleObserver<State> {
 
 export type NftEnforcerAction =
   | { readonly kind: 'apply'; readonly change: string | NftSetElementUpdate }
-  /** Asks the caller to read the tables' fingerprint and pass it to `handleRead`. */
+  /**
+   * Asks the caller to compute a hash of the nftables tables in the kernel, and to pass it to
+   * `handleRead`.
+   */
   | { readonly kind: 'read' };
 
 /**
@@ -162,7 +165,10 @@ export class NftRuleEnforcer<State> {
     return this.#lastError;
   }
 
-  /** Records whether the tables already existed when the process started. */
+  /**
+   * Tells the enforcer whether its nftables tables already existed in the kernel at startup. If
+   * they did not, the startup rules are scheduled to be applied.
+   */
   handleFound(present: boolean, nowMs: number): void {
     if (this.#phase !== 'starting') return;
     this.#phase = 'waiting';
@@ -234,8 +240,8 @@ export class NftRuleEnforcer<State> {
     const { noticedMs } = this.#takeInFlight() as Reading;
     this.#checkMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
-      // There is nothing to repair if the fingerprint matches. There is also nothing to compare if
-      // this process has not applied any tables yet.
+      // No repair is needed if the hash of the tables is unchanged. Also skip the repair if this
+      // process has not applied any rules yet, because there is nothing to compare the tables with.
       if (this.#kernel === null || fingerprint === this.#fingerprint) return;
       if (this.#fingerprint === null) {
         if (this.#touchedMs === null) this.#fingerprint = fingerprint;
@@ -280,9 +286,9 @@ export class NftRuleEnforcer<State> {
     this.#touchedMs = null;
     const isFromPreviousRun = this.#phase === 'waiting' && this.#kernel === null;
     if (touchedMs !== null && this.#fingerprint === null && !isFromPreviousRun) {
-      // The kernel reported a change, but there is no stored fingerprint to verify the tables
-      // against. Assume that they were modified, and schedule a repair unless a full replacement is
-      // already pending.
+      // Another program has changed nftables, and there is no saved hash to check the tables
+      // against. Assume that the tables were modified, and schedule a repair. The repair is
+      // unnecessary if a full replacement is already pending.
       if (this.#kernel !== null) this.#noteDamage(touchedMs, nowMs);
       return this.pollAction(nowMs);
     }

@@ -102,9 +102,9 @@ async function probe(
   // packet.
   if (entry === null) return { refusal: null, source: null };
   const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
-  // Drop the probe at the end of the firewall if its destination is local or it will not be routed.
-  // Also drop a locally generated UDP probe there, because the remote Weave router would receive it
-  // as an invalid datagram.
+  // In three cases, the probe must be discarded after it has passed the firewall: if its
+  // destination is local, if it will not be routed, or if it is a UDP probe from this host. The
+  // remote Weave router would treat such a UDP probe as an invalid datagram.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
     const passage = await follow(entry, buildFirewallProbePacket(flow, ProbeIpId.stops), deps);
     return toVerdict(passage, false, deps);

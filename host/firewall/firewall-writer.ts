@@ -173,7 +173,10 @@ export class ManagedNftTables<State> {
     return nft.fingerprint(netns.host, this.#tables);
   }
 
-  /** Performs all actions that are due, and sets a timer for the next one. */
+  /**
+   * Performs any pending nftables reads and updates that are due, and sets a timer for the next
+   * one.
+   */
   #drive(): void {
     clearTimeout(this.#timer);
     if (!this.#isRunning) return;

@@ -138,9 +138,12 @@ export const isThirdPartySnatChain = ({ table, hook }: NftChainInfo): boolean =>
   table !== NFT_TABLE && hook?.type === 'nat' && hook.number === POSTROUTING;
 
 /**
- * Returns a reference to the helper chain in which the router keeps its accept rules for another
- * program's chain. The other program's chain only gets a jump to the helper chain. A named chain is
- * used because many tools discard rule comments when they save and restore a ruleset.
+ * Returns a reference to the helper chain that holds the router's accept rules for another
+ * program's chain. The router adds only one rule to the other program's chain, which jumps to the
+ * helper chain.
+ *
+ * The router recognises its rules by the helper chain's name. It cannot use rule comments for this,
+ * because many tools discard them when they save and restore a ruleset.
  */
 export function getAcceptChainRef(
   bridge: string,

@@ -46,12 +46,15 @@ export class ThirdPartyFirewallManager {
   readonly #deps: HostDeps;
   /**
    * The accept rules that were installed for each third-party chain. `text` is the configuration as
-   * JSON, and `fingerprint` is a hash of the resulting rules. BOUNDED by MAX_CHAINS.
+   * JSON, and `fingerprint` is a hash of the resulting rules. Holds at most MAX_CHAINS entries.
    */
   readonly #applied = new Map<string, { readonly text: string; readonly fingerprint: string }>();
   #hasNat = false;
   #legacy: IptablesLegacyFilter | null = null;
-  /** Whether any input chain has been seen to drop by default, or null before the first check. */
+  /**
+   * Whether any firewall input chain has had a default-drop policy since the router started. Null
+   * until the chains have been checked for the first time.
+   */
   #wasInputClosed: boolean | null = null;
 
   constructor(
@@ -132,9 +135,9 @@ export class ThirdPartyFirewallManager {
   }
 
   /**
-   * Whether no firewall on this host has dropped incoming packets by default since the router
-   * started. Only then may VXLAN traffic bypass conntrack, because restrictive firewalls often
-   * accept tracked connections only.
+   * Whether the host's firewalls accept incoming packets by default, and have done so since the
+   * router started. VXLAN traffic may bypass conntrack only if this is true, because default-drop
+   * firewalls often accept only tracked connections.
    */
   get isInputOpen(): boolean {
     return this.#wasInputClosed === false;
@@ -167,11 +170,9 @@ export class ThirdPartyFirewallManager {
     if (table !== 'firewalld') {
       return `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)}); allow traffic on "${bridge}" in the firewall that owns the chain`;
     }
-    const fix =
-      hook === 'prerouting'
-        ? '"weave expose", or set IPv6_rpfilter=no in firewalld.conf'
-        : `"firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload"`;
-    return `firewalld drops workload traffic, and its rules are locked against changes; run ${fix}`;
+    return hook === 'prerouting'
+      ? 'firewalld drops workload traffic, and its rules are locked against changes; run "weave expose", or set IPv6_rpfilter=no in firewalld.conf'
+      : `firewalld drops workload traffic, and its rules are locked against changes; run "firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload"`;
   }
 
   /**
@@ -183,8 +184,9 @@ export class ThirdPartyFirewallManager {
     try {
       return netns.legacyFilter(netns.host);
     } catch (error) {
-      const what = 'failed to read iptables-legacy rules, which may drop workload traffic';
-      warnings.push(`${what}: ${errorText(error)}`);
+      warnings.push(
+        `failed to read iptables-legacy rules, which may drop workload traffic: ${errorText(error)}`,
+      );
       return null;
     }
   }
@@ -219,10 +221,7 @@ export class ThirdPartyFirewallManager {
         : []),
       ...(input.dropsInput && port !== null && !isOpen
         ? [
-            'iptables-legacy drops incoming packets, including DNS queries from workloads, and the router cannot change its rules; run ' +
-              ['udp', 'tcp']
-                .map((l4) => `"${toHost} -i ${bridge} -p ${l4} --dport ${port} -j ACCEPT"`)
-                .join(' and '),
+            `iptables-legacy drops incoming packets, including DNS queries from workloads, and the router cannot change its rules; run "${toHost} -i ${bridge} -p udp --dport ${port} -j ACCEPT" and "${toHost} -i ${bridge} -p tcp --dport ${port} -j ACCEPT"`,
           ]
         : []),
     ];

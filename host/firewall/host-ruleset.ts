@@ -119,8 +119,8 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
-  // Assume that the host uses NAT if it has any Docker networks. On a host that uses NAT, conntrack
-  // is already active, so rules that depend on conntrack add no overhead.
+  // Determine whether other software on this host uses NAT. Docker networks are assumed to do so.
+  // If NAT is in use, conntrack is already active, so the router's conntrack rules add no overhead.
   const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
   const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
   const isTracking =
@@ -202,9 +202,9 @@ const loopbackChain = (
 ];
 
 /**
- * Returns a fast-path rule that accepts VXLAN from the underlay interface before any interface
- * names are compared. This is safe because the underlay is not a workload bridge and interface
- * indexes are not reused.
+ * Returns an nftables rule that accepts VXLAN packets from the underlay interface early, which
+ * skips the slower rules that compare interface names. The rule matches by interface index. It
+ * cannot match workload traffic by mistake, because the kernel does not reuse interface indexes.
  */
 function fastVxlan(
   family: Family,

@@ -202,8 +202,8 @@ export const nftTool: NftTool = {
     const family = Object.entries(FAMILIES).find(([, one]) => one === number)?.[0] ?? `${number}`;
     const place = `${family} ${table} ${chain}`;
     if (handle === null) return { chain: place, rule: null };
-    // List the whole ruleset with `--terse`. Listing a single chain is slower, because `nft` then
-    // fetches all set elements in the chain's table.
+    // List the whole ruleset with `--terse`, which omits set elements. This is faster than listing
+    // a single chain, for which `nft` would fetch all set elements in the table.
     const { stdout } = await run(netns, ['-t', '-a', 'list', 'ruleset']);
     const ruleset = `\n${stdout}`.split(`\ntable ${family} ${table} {`).at(-1) ?? '';
     const rules = ruleset.slice(ruleset.indexOf(`\n\tchain ${chain} {`)).split('\n');

@@ -54,9 +54,9 @@ export class PortSecurity {
   readonly #options: PortSecurityOptions;
   readonly #deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>;
   readonly #rules: ManagedNftTables<PortSecurityRuleState>;
-  /** Pod ports by name. BOUNDED by the number of pods on this host. */
+  /** The bridge ports of the pods on this host, keyed by interface name. */
   readonly #ports = new Map<string, PodBridgePort>();
-  /** The number of consecutive checks in which each port was found blocked. BOUNDED by `#ports`. */
+  /** For each blocked pod port, the number of consecutive checks for which it has been blocked. */
   #closedFor: ReadonlyMap<string, number> = new Map();
   /**
    * The names of the bridge ports that were added since the last `reconcile` call. The next call
@@ -207,8 +207,8 @@ export class PortSecurity {
 
   /**
    * Returns the names of the workload bridge ports that exceed the traffic limits and should be
-   * blocked temporarily. Ports that are waiting for network policies are omitted. Those ports are
-   * already blocked, and must stay blocked after the temporary block would expire.
+   * blocked temporarily. Ports that are already blocked while they wait for network policies are
+   * omitted, because the end of a temporary block would unblock them.
    */
   #findFlooding(present: ReadonlySet<string>): string[] {
     const { netns } = this.#deps;
@@ -318,8 +318,8 @@ export class PortSecurity {
     try {
       return read((set) => nft.listElements(netns.host, BRIDGE_PORT_NFT_TABLE, set));
     } catch (error) {
-      // Running out of file descriptors must not be mistaken for a missing table, or the pods'
-      // rules would be lost.
+      // Rethrow errors such as running out of file descriptors. If they were treated as a missing
+      // table, the router would discard the rules of existing pods.
       if (isResourceExhaustion(error)) throw error;
       return null;
     }
@@ -352,15 +352,17 @@ export class PortSecurity {
     const { health } = this.#deps.env;
     if (this.#state === 'failed') {
       const why = errorText(this.#rules.lastError);
-      const text = `port security is inactive, so pods can spoof addresses: the kernel rejected the nftables rules: ${why}`;
+      const text = `port security is inactive, so pods can spoof their source addresses; the kernel rejected the nftables rules: ${why}`;
       health.set('port security', text);
       return;
     }
     const count = [...this.#closedFor.values()].filter(
       (repairs) => repairs >= CLOSED_WARNING_CHECKS,
     ).length;
-    const pods = count === 1 ? '1 pod on this node has' : `${count} pods on this node have`;
-    const text = `${pods} been isolated for more than a minute, waiting for network policies to be applied; run "weave status npc" for details`;
+    const text =
+      count === 1
+        ? '1 pod on this node has been isolated for more than a minute, waiting for network policies to be applied; run "weave status npc" for details'
+        : `${count} pods on this node have been isolated for more than a minute, waiting for network policies to be applied; run "weave status npc" for details`;
     health.set('port security', count === 0 ? null : text);
   }
 }

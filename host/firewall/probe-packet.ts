@@ -16,8 +16,8 @@ import { completeChecksum, foldChecksum, sumWords } from '../../fastdp/packet/ch
  */
 export const ProbeIpId = { stops: 0xbeef, leaves: 0xbef0 } as const;
 /**
- * The TTL of probe packets. It allows one forwarding hop, and is low enough to distinguish probes
- * from normal traffic.
+ * The TTL of firewall probe packets. A TTL of 2 lets this host forward the probe once. Normal
+ * traffic rarely has such a low TTL, so the value also helps to identify probes.
  */
 const TTL = 2;
 /** Returns whether an IPv4 packet is a probe generated on this host. */

@@ -65,7 +65,7 @@ export function runProgram(run: RunProgramOptions): Promise<ProgramResult> {
       if (failure === null && (stdout.isFull() || stderr.isFull())) {
         failure = new WeaveError(
           'tool-output-too-long',
-          `"${run.program}" exceeded the output size limit`,
+          `the output of "${run.program}" exceeded the size limit`,
         );
       }
       if (failure === null && exitCode === null) {

@@ -10,12 +10,13 @@ export const PORT_TRAFFIC_LIMITS_PER_SECOND = { frames: 1_000_000, bytes: 12_500
 /** The rate limits for each bridge port, in frames per second. */
 export interface BridgePortRateLimits {
   /**
-   * The limit for broadcast, including ARP, and for flooded multicast. The burst size equals the
-   * rate.
+   * The rate limit for broadcast frames (including ARP) and for multicast frames that are flooded
+   * to all ports. The burst size is one second's worth of frames.
    */
   readonly broadcasts: number;
   /**
-   * The limit for IPv4 multicast that is subject to IGMP snooping. The burst size equals the rate.
+   * The rate limit for IPv4 multicast frames that the bridge delivers only to group members (IGMP
+   * snooping). The burst size is one second's worth of frames.
    */
   readonly multicasts: number;
   /**

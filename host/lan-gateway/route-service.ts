@@ -37,8 +37,8 @@ import type { LanGatewayState } from './state.js';
 const MAX_OFFERS = 32;
 const MAX_ROUTES = 256;
 /**
- * The number of periodic checks after which the host's routing table is read again, even if the
- * advertised routes have not changed.
+ * The host's routing table is read again after this many periodic checks, even if no advertised
+ * route has changed.
  */
 const MAX_IDLE_CHECKS = 6;
 /**
@@ -52,8 +52,8 @@ const MIN_PREFIX_BITS = 8;
  */
 const LINK_LOCAL = parseCidr('169.254.0.0/16');
 /**
- * The source prefix with which a routing rule matches connections that this host initiates. Such
- * connections have no source address yet when their route is looked up.
+ * The source address (0.0.0.0) that a routing rule must match in order to apply to new outgoing
+ * connections. The kernel looks up their route before it chooses their source address.
  */
 const NO_SOURCE = parseCidr('0.0.0.0/32');
 
@@ -96,8 +96,8 @@ export class LanRouteService {
   readonly #options: LanRouteServiceOptions;
   readonly #deps: LanRouteServiceDeps;
   /**
-   * The routing information that each host has published, including this host. BOUNDED by the
-   * number of hosts in the mesh.
+   * The LAN routing information that each host has published, keyed by peer name. It includes this
+   * host's own entry.
    */
   readonly #records = new Map<PeerName, RouteRecord>();
   readonly #queue = new SerialQueue();
@@ -318,11 +318,11 @@ function parseNetwork(text: string): Cidr {
   if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');
   if (network.prefixLength < MIN_PREFIX_BITS) {
     throw invalid(
-      `it would override the default route on every host; the shortest prefix allowed is /${MIN_PREFIX_BITS}`,
+      `a network this large would override the default route on every host; use a prefix length of at least /${MIN_PREFIX_BITS}`,
     );
   }
   const reserved = cidrsOverlap(network, LINK_LOCAL)
-    ? 'it contains link-local addresses'
+    ? 'the network contains link-local addresses'
     : describeReservedOverlap(network);
   if (reserved !== null) throw invalid(reserved);
   return network;
@@ -342,6 +342,6 @@ export function decodeRouteRecord(content: Uint8Array): RouteRecord {
       offers: record.offers.map((text) => formatCidr(parseNetwork(text))),
     };
   } catch {
-    throw new DecodeError('routes-invalid', 'malformed route record');
+    throw new DecodeError('routes-invalid', 'received a malformed LAN route advertisement');
   }
 }

@@ -16,9 +16,9 @@ export interface KernelTableUsage {
 }
 
 /**
- * The number of five-second checks for which a warning about a full kernel table stays active (five
- * minutes in total). A busy table fills and drains repeatedly, so a shorter time would make the
- * warning flap.
+ * The number of checks for which a warning about a full kernel table stays active. Checks run every
+ * five seconds, so the warning lasts five minutes. This keeps the warning from flapping when a busy
+ * table fills and drains repeatedly.
  */
 const WARNING_CHECKS = 60;
 const FULL_RATIO = 0.95;
@@ -26,8 +26,7 @@ const FULL_RATIO = 0.95;
 export class KernelTableMonitor {
   #overflows: number | null = null;
   /**
-   * The active warning for each table, and the number of checks until it expires. BOUNDED by the
-   * number of tables.
+   * The active warning for each kernel table, and the number of checks until the warning expires.
    */
   readonly #warnings = new Map<
     'neighbours' | 'connections',

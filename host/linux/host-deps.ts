@@ -121,9 +121,9 @@ export interface IpTool {
    */
   pinMtu(netns: NetnsHandle, bridge: string, mtuBytes: number): void;
   /**
-   * Installs routing rules that send replies to external clients over the default route. Without
-   * the rules, a reply would go to the bridge if the client's address happened to be in the overlay
-   * range. Idempotent.
+   * Installs routing rules for replies to clients outside the overlay whose addresses happen to be
+   * in the overlay range. The rules send those replies over the default route instead of to the
+   * bridge. Idempotent.
    * @param overlayAddress This host's overlay address, or null to remove the rules.
    * @param routesChanged Whether the default route may have changed since the last call.
    * @throws {SysError} If the netlink request fails.

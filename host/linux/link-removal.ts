@@ -22,7 +22,7 @@ const GROUPS_END = 2 ** 31;
 
 export class BatchedLinkRemover {
   readonly #open: () => LinkRemovalNetlink;
-  /** The interface indexes in the next batch. BOUNDED by the number of host interfaces. */
+  /** The indexes of the interfaces that will be deleted in the next batch. */
   #waiting = new Set<number>();
   #next: Promise<void> | null = null;
   #running: Promise<void> = Promise.resolve();

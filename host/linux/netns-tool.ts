@@ -79,7 +79,8 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
         atMs: performance.now(),
         ports: netlink.receiveCounters(),
       })),
-    // Use `thread-self`, because only this thread has entered the namespace.
+    // Read from /proc/thread-self rather than /proc/self, because only the current thread has
+    // entered the network namespace.
     isCaptured: (netns, interfaceIndex) =>
       runInsideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
         .split('\n')
@@ -123,7 +124,8 @@ function tryRead(path: string): string | null {
 }
 
 /**
- * Returns the names of the iptables-legacy tables, or none if the list is missing or unreadable.
+ * Returns the names of the iptables-legacy tables. Returns an empty list if the /proc file that
+ * lists them is missing or unreadable.
  */
 function readLegacyTables(): string[] {
   try {

@@ -16,10 +16,7 @@ const settingOf = (key: string): string => key.slice(key.lastIndexOf('/') + 1);
 
 export function createSysctlTool(procPath: string, health: HealthTracker): SysctlTool {
   const pathOf = (key: string): string => `${procPath}/sys/${key}`;
-  /**
-   * The error code for each setting that could not be written. BOUNDED by the number of settings
-   * that the router uses.
-   */
+  /** Maps the name of each sysctl that could not be written to the error code of the failure. */
   const failures = new Map<string, string>();
 
   /**

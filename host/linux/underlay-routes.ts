@@ -32,8 +32,9 @@ import type { NetnsHandle, UnderlayRoutingPlan } from './host-deps.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
- * The default priority of the first underlay routing rule. The rule is evaluated after typical
- * source-based rules, and before other rules that select the main table.
+ * The default priority of the first routing rule that keeps mesh traffic on the underlay. The value
+ * places the rule after the source-based rules that administrators typically add, and before the
+ * router's other rules.
  */
 const FIRST_PRIORITY = 32_750;
 /**
@@ -81,9 +82,9 @@ export class UnderlayRouteManager {
     const all = netlink.routes(family).filter((route) => route.device !== 0);
     const others = all.filter((route) => !overlay.has(route.device));
     const over = all.filter((route) => overlay.has(route.device));
-    // Copy the routes to the overlay subnets into the underlay table too. The table is selected by
-    // port number, and a connection to a workload may happen to use one of the router's port
-    // numbers.
+    // Also copy the overlay subnet routes into the underlay routing table. That table is used for
+    // all traffic on the router's port numbers, and a connection to a workload may happen to use
+    // one of those ports.
     const toOverlay = over.filter((route) => isOverlaySubnet(route.destination, plan));
     const overlayRules = rulesOver(netlink, family, overlay, plan);
     const isDiverted = over.length > toOverlay.length || overlayRules.length > 0;
@@ -241,8 +242,9 @@ function rulesFor(
   return [
     ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
     ...dialled.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
-    // Also select the underlay table by this host's source addresses. Strict reverse path filtering
-    // looks up routes without port numbers, so the port-based rules do not apply to it.
+    // Also use the underlay routing table for packets from this host's underlay addresses. This is
+    // needed for strict reverse path filtering, which looks up routes without port numbers and so
+    // never matches the port-based rules.
     ...localAddresses.map((source) => ({ ...rule, priority: first + 2, source })),
   ];
 }

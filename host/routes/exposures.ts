@@ -98,11 +98,11 @@ export class ExposedAddressManager {
   readonly #options: ExposedAddressManagerOptions;
   readonly #bridge: Bridge;
   readonly #deps: HostDeps;
-  /** The exposed addresses, keyed by CIDR. BOUNDED by MAX_EXPOSURES. */
+  /** This host's overlay addresses, keyed by CIDR. Holds at most MAX_EXPOSURES entries. */
   readonly #exposures = new Map<string, ExposedHostAddress & { readonly automatic: boolean }>();
   /**
    * The host's overlay addresses that could not be restored on the bridge because of a routing
-   * conflict. Each value describes the conflict. BOUNDED by MAX_EXPOSURES.
+   * conflict. Each value describes the conflict.
    */
   #withheld: ReadonlyMap<string, string> = new Map();
   /**
@@ -169,11 +169,11 @@ export class ExposedAddressManager {
   }
 
   /**
-   * Restores the host's stored overlay addresses on the bridge at startup. Addresses that other
-   * programs added, such as keepalived, are left alone. If no list is stored yet, the bridge's
-   * current addresses become the stored list.
+   * Restores the host's saved overlay addresses on the bridge at startup. Addresses that were added
+   * by other programs, such as keepalived, are left alone. If no addresses have been saved yet, the
+   * bridge's current addresses are saved.
    * @param isLegacyBridge Whether Weave Net 2 last used the bridge. If so, the bridge's current
-   *   addresses replace the stored list.
+   *   addresses replace the saved ones.
    */
   adopt(isLegacyBridge: boolean, check: AddressConflictChecker): void {
     const { log } = this.#deps.env;
@@ -380,7 +380,7 @@ export class ExposedAddressManager {
       (why) => `cannot restore an exposed address on this host: ${why}`,
     );
     health.set('exposed addresses', withheld);
-    const names = `workloads cannot resolve names because the kernel rejected the port 53 redirect (${this.#dnsRedirectError}); set dns-listen-address to an address with port 53`;
+    const names = `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError}); set dns-listen-address to an address with port 53`;
     health.set('DNS redirect', this.#dnsRedirectError === null ? null : names);
   }
 

@@ -43,7 +43,7 @@ export class HostRouteManager {
   readonly #meshPort: number;
   readonly #deps: HostRouteManagerDeps;
   #hasTooManyRoutes = false;
-  /** The remote ports used to dial peers. BOUNDED by MAX_PEER_PORTS. */
+  /** The remote ports on which this router connects to its peers. Holds at most MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
 
   constructor(
@@ -182,7 +182,7 @@ export class HostRouteManager {
         (link) =>
           link.name !== this.#bridge && link.addresses.some((one) => one.address === address),
       );
-    if (local !== undefined) return `this host on "${local.name}"`;
+    if (local !== undefined) return `this host (interface "${local.name}")`;
     return neighbours().includes(address) ? 'another host in the mesh' : null;
   }
 

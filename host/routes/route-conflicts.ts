@@ -45,8 +45,10 @@ export function describeAddressConflicts(cidr: Cidr, otherRoutes: readonly Route
   return otherRoutes
     .filter((route) => !isDefaultRoute(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
-      const how = device === '' ? 'treats as unreachable' : `reaches over "${device}"`;
-      return `${formatCidr(cidr)} is in ${formatRouteDestination(destination)}, which this host ${how}`;
+      const [address, network] = [formatCidr(cidr), formatRouteDestination(destination)];
+      return device === ''
+        ? `address ${address} is in ${network}, which this host treats as unreachable`
+        : `address ${address} is in ${network}, which this host reaches over "${device}"`;
     });
 }
 
@@ -68,18 +70,17 @@ export function findSubnetConflict(
 ): string | null {
   const network = networkOf(cidr);
   const shown = formatCidr(network);
-  const refuse = (why: string): string => {
-    const text = `${formatCidr(cidr)}: ${why}, so this address would break existing connections`;
-    return `${text}. Choose an address in a different subnet`;
-  };
+  const refuse = (why: string): string =>
+    `${formatCidr(cidr)}: ${why}, so this address would break existing connections. Choose an address in a different subnet`;
   const same = otherRoutes.find(({ destination }) => isSame(destination, network));
   if (same !== undefined) return refuse(`this host reaches ${shown} over "${same.device}"`);
   for (const { gateway, device } of otherRoutes.filter(isDefaultRoute)) {
     if (gateway === null || !cidrContains(network, gateway)) continue;
-    // The default gateway is inside the new subnet, which is safe only if a more specific route
-    // keeps the gateway reachable. A /32 route to the gateway is not enough if this host's underlay
-    // address is also in the subnet. The other machines on the underlay would then become
-    // unreachable.
+    // The default gateway is inside the new subnet. This is safe only if a more specific route
+    // keeps the gateway reachable.
+    //
+    // If this host's underlay address is also in the subnet, a /32 route to the gateway is not
+    // enough. The other machines on the underlay would still become unreachable.
     const hasNeighbours = localAddresses.some(({ address }) => cidrContains(network, address));
     const isSafe = otherRoutes.some(
       ({ destination, gateway: next }) =>
@@ -121,7 +122,7 @@ export function findWiderRouteConflict(
   );
   if (wider === undefined) return null;
   const shown = formatCidr(network);
-  return `${shown} is part of this host's route to ${formatRouteDestination(wider.destination)} over "${wider.device}". If ${shown} is unused on that network, run 'weave expose'`;
+  return `${shown} overlaps this host's route to ${formatRouteDestination(wider.destination)} over "${wider.device}". If ${shown} is unused on that network, run 'weave expose'`;
 }
 
 /**
@@ -143,8 +144,10 @@ export function describeRoutesShadowingOverlay(
       )
       .slice(0, MAX_SHOWN)
       .map(({ destination, device }) => {
-        const routing = device === '' ? 'marked as unreachable' : `routed over "${device}"`;
-        return `${formatRouteDestination(destination)} is part of the overlay network ${shown} but is ${routing}, so this host cannot reach workloads in it`;
+        const range = formatRouteDestination(destination);
+        return device === ''
+          ? `${range} is part of the overlay network ${shown} but is marked as unreachable, so this host cannot reach workloads in it`
+          : `${range} is part of the overlay network ${shown} but is routed over "${device}", so this host cannot reach workloads in it`;
       }),
   );
 }
@@ -160,8 +163,8 @@ export function describeIpRulesShadowingOverlay(
   deviceTo: (address: Ip) => string,
 ): string[] {
   return exposed.flatMap((cidr) => {
-    // The test below looks up the route to a nearby IPv4 address in the subnet. Skip subnets
-    // smaller than /29, because they may not contain a suitable address.
+    // The check below looks up the route to another IPv4 address in the same subnet. Skip IPv6
+    // subnets, and skip subnets smaller than /29 because they may have no suitable address.
     if (isIpv6(cidr.address) || cidr.prefixLength > 29) return [];
     const neighbour = formatIpv4(((toIpv4(cidr.address) ^ 2) >>> 0) as Ipv4);
     const device = deviceTo(neighbour);

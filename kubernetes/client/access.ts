@@ -22,7 +22,7 @@ export interface ApiServerConnectionConfig {
   readonly token: () => string | null;
 }
 
-/** The kubelet mounts `token` and `ca.crt` of the pod's service account here. */
+/** The directory in which the kubelet mounts the service account's `token` and `ca.crt` files. */
 const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount';
 
 /**

@@ -28,7 +28,10 @@ export class KubernetesApiError extends WeaveError {
   /** Converts the `Status` object of a watch ERROR event into an error. */
   static of(object: unknown): KubernetesApiError {
     const status = statusSchema.safeParse(object).data;
-    return new KubernetesApiError(status?.code ?? 0, status?.message ?? 'the watch failed');
+    return new KubernetesApiError(
+      status?.code ?? 0,
+      status?.message ?? 'the API server reported an error during a watch request',
+    );
   }
 }
 

@@ -58,8 +58,8 @@ const MAX_RETRY_MS = 30_000;
 const REWATCH_MS = 100;
 /**
  * A watch that stays open for at least this long is considered healthy, and resets the retry
- * backoff. The value is also used as a tolerance: a watch may end this much earlier than its
- * requested timeout without counting as a failure.
+ * backoff. In addition, a watch is not treated as failed if it ends within this time of its
+ * requested timeout.
  */
 const HEALTHY_MS = 10_000;
 /**
@@ -90,8 +90,8 @@ export class Reflector {
   #pages: unknown[] = [];
   #version = '';
   /**
-   * The number of consecutive failed list requests, and the number of consecutive short-lived
-   * watches. These counters determine the retry backoff.
+   * The number of consecutive failed list requests. `#brokenWatches` likewise counts consecutive
+   * watches that ended early. Both counters determine the retry backoff.
    */
   #failedLists = 0;
   #brokenWatches = 0;
@@ -132,7 +132,10 @@ export class Reflector {
   handlePage(page: ListPage, nowMs: number): void {
     for (const item of page.items) this.#pages.push(this.#sink.trim?.(item) ?? item);
     if (this.#pages.length > MAX_OBJECTS) {
-      this.handleFailure(`the list has more than ${MAX_OBJECTS} objects`, nowMs);
+      this.handleFailure(
+        `the API server returned a list of more than ${MAX_OBJECTS} objects`,
+        nowMs,
+      );
       return;
     }
     if (page.continueToken !== '') {

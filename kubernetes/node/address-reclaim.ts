@@ -1,20 +1,22 @@
 /**
- * The state machine that registers this node in the cluster record and reclaims the address ranges
- * of deleted nodes. Exactly one node reclaims the ranges, no matter how many notice the deletion.
+ * The state machine that registers this node in the `weave-net` ConfigMap, and reclaims the IP
+ * address ranges of deleted nodes. Exactly one node reclaims a deleted node's ranges, no matter how
+ * many nodes notice the deletion.
  *
- *   idle ──node deleted, or timer──▶ read ──▶ own entry missing ──▶ add it ──▶ read again
+ *   idle ──node deleted, or timer──▶ read ──▶ this node is not listed ──▶ add it ──▶ read again
  *                                     │
- *                                     └─────▶ an entry's node is missing ──▶ confirm deletion
- *                                               ──▶ write our marker ──▶ router reclaims ranges
+ *                                     └─────▶ a listed node no longer exists ──▶ confirm deletion
+ *                                               ──▶ reserve its ranges ──▶ router reclaims them
  *                                               ──▶ remove the entry ──▶ read again
  *
- * Writes are conditional on the record's resource version, so only one node can set the marker.
- * Other nodes respect the marker as long as its writer is in the record.
+ * A node reserves the ranges by adding an annotation to the ConfigMap. Writes are conditional on
+ * the ConfigMap's resource version, so only one node can succeed. Other nodes respect the
+ * reservation as long as the node that made it is listed in the ConfigMap.
  *
- * The router refuses to reclaim from a peer that is still in the mesh, and the request is retried
- * later. A node that is merely unreachable, or deleted but still running, therefore keeps its
- * ranges. A removed peer is checked again after a few minutes, because it may have been given more
- * ranges.
+ * The router refuses to reclaim the ranges of a peer that is still in the mesh, and the request is
+ * retried later. A node therefore keeps its ranges if it is merely unreachable, or was deleted but
+ * is still running. A removed peer is checked again after a few minutes, because it may have
+ * acquired more ranges.
  * Source: docs/reference/kubernetes.md 7.
  */
 import type { TimerDeadline } from '../../core/clock.js';
@@ -97,8 +99,8 @@ const READ_JITTER_MS = 5_000;
 const RESYNC_MS = 10 * 60_000;
 /**
  * How long to wait after removing a peer before checking whether it still owns any IP address
- * ranges. The check happens during a periodic ConfigMap read, so this delay must not exceed the
- * shortest interval between reads (half of RESYNC_MS).
+ * ranges. The check is made during a periodic read of the `weave-net` ConfigMap, so this delay must
+ * not exceed the shortest interval between reads.
  */
 const RECHECK_DELAY_MS = RESYNC_MS / 2;
 const FIRST_RETRY_MS = 1_000;
@@ -137,12 +139,12 @@ export class AddressRangeReclaimer {
   #removed: string | null = null;
   /**
    * Maps a peer name to the time of the last failed attempt to take over that peer's IP address
-   * ranges. BOUNDED by the number of peers in the `weave-net` ConfigMap.
+   * ranges. Holds at most one entry for each peer in the `weave-net` ConfigMap.
    */
   readonly #refusedMs = new Map<string, number>();
   /**
    * Maps the name of each removed peer to the time at which to check whether it still owns IP
-   * address ranges. BOUNDED by the number of removed peers in the `weave-net` ConfigMap.
+   * address ranges. Holds at most one entry for each removed peer in the `weave-net` ConfigMap.
    */
   readonly #clearAtMs = new Map<string, number>();
   #failures = 0;
@@ -159,8 +161,8 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * The UID of the `weave-net` ConfigMap, as of the last time that its peer list included this
-   * node. Null if this node has not appeared in the peer list yet.
+   * The UID of the `weave-net` ConfigMap in which this node is registered. Null if this node has
+   * not been registered yet.
    */
   get listedIn(): string | null {
     return this.#listedIn;
@@ -286,8 +288,8 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * Called when an action has failed. It schedules a retry, and normally makes `reason` available
-   * through the `problem` property.
+   * Handles the failure of the current action by scheduling a retry. The error message `reason` is
+   * reported through the `problem` property, unless the failed action was `clear`.
    */
   handleFailure(reason: string, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
@@ -297,9 +299,9 @@ export class AddressRangeReclaimer {
       this.#decide(nowMs);
       return;
     }
-    // Note the time of the failure, so that other deleted peers are tried before this one.
-    // Otherwise, a deleted node that is still running would block reclaiming the addresses of all
-    // other deleted nodes.
+    // Record the time of the failure, so that other deleted nodes are processed first on the next
+    // attempt. Otherwise, one deleted node that is still running would prevent all other addresses
+    // from being reclaimed.
     if (action.kind === 'remove') this.#refusedMs.set(action.peer, nowMs);
     const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(this.#failures, 20));
     this.#failures += 1;
@@ -319,7 +321,7 @@ export class AddressRangeReclaimer {
       // The cluster has no Node object with this node's name, so don't add this node to the peer
       // list. Other nodes would treat it as deleted and take over its address ranges.
       this.#idle(
-        `the cluster has no node "${self.node}"; HOSTNAME must be the name of this node`,
+        `the cluster has no node "${self.node}"; set HOSTNAME to this node's Kubernetes name`,
         nowMs,
       );
     } else if (
@@ -327,11 +329,10 @@ export class AddressRangeReclaimer {
       localEntry.node !== self.node &&
       nodes.has(localEntry.node)
     ) {
-      const text = `node "${localEntry.node}" has the same peer name ${self.peer}`;
       if (this.#isReady(localEntry.node)) {
-        this.#nameConflict = `${text}, probably because the disk was cloned; give this node a new /etc/machine-id, delete its /var/lib/weave and reboot it`;
+        this.#nameConflict = `node "${localEntry.node}" has the same peer name ${self.peer}, probably because the disk was cloned; give this node a new /etc/machine-id, delete its /var/lib/weave and reboot it`;
       }
-      const renamed = `${text}; if that is this node's former name, delete the node "${localEntry.node}"`;
+      const renamed = `node "${localEntry.node}" has the same peer name ${self.peer}; if that is this node's former name, delete the node "${localEntry.node}"`;
       // If another node has the same peer name, check again soon. The conflict may not be real,
       // because a node that has shut down continues to be reported as Ready for a while.
       const pauseMs = this.#nameConflict === null ? RESYNC_MS : MAX_RETRY_MS;
@@ -341,9 +342,9 @@ export class AddressRangeReclaimer {
       this.#write({ ...addPeerToClusterRecord(this.#record, self), isEncrypted });
     } else {
       const returned = this.#findReappeared(nodes);
-      // `returned` is a peer that this node was about to remove, but whose Kubernetes node exists
-      // again. If its address ranges have already been taken over, finish removing it from the peer
-      // list. Otherwise, cancel the removal.
+      // This node had started to remove the peer `returned`, but the peer's Kubernetes node has
+      // since been recreated. If the peer's address ranges have already been taken over, finish the
+      // removal. Otherwise, cancel it.
       const without =
         returned?.peer === this.#removed ? removePeerFromClusterRecord : releaseRangeTakeover;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
@@ -354,8 +355,8 @@ export class AddressRangeReclaimer {
   #removeNext(gone: readonly ClusterPeer[], nowMs: number): void {
     const listedPeers = new Set(this.#record.peers.map(({ peer }) => peer));
     /**
-     * Whether this node is waiting for another node to reclaim the address ranges that this node
-     * owned under a previous peer name. If so, the ConfigMap is read again sooner.
+     * Whether this node has changed its peer name, and another node is still reclaiming the address
+     * ranges of the old name. If so, the ConfigMap is polled more often.
      */
     let isAwaited = false;
     for (const peer of this.#refusedMs.keys())
@@ -422,12 +423,11 @@ export class AddressRangeReclaimer {
   }
 
   /**
-   * Finds a peer whose address ranges this node was about to take over, but whose Kubernetes node
-   * exists again. Returns undefined if there is none.
+   * Finds a peer whose address ranges this node has reserved for takeover, but whose Kubernetes
+   * node has since been recreated. Returns undefined if there is none.
    *
-   * The node may be the original machine, or a new machine with the same name. Only that machine
-   * knows which it is. This node must therefore cancel its takeover and leave the decision to that
-   * machine.
+   * The recreated node may be the original machine, or a new machine with the same name. Only the
+   * recreated node can tell which, so this node must cancel its takeover.
    */
   #findReappeared(nodes: ReadonlySet<string>): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {
@@ -439,7 +439,8 @@ export class AddressRangeReclaimer {
   #idle(problem: string | null, nowMs: number, pauseMs = RESYNC_MS): void {
     this.#problem = problem;
     this.#failures = 0;
-    // If the node list has not arrived yet, `handleNodes` shortens this delay when it does.
+    // Schedule the next read of the ConfigMap. If the node list has not been received yet,
+    // `handleNodes` brings the read forward when the list arrives.
     this.#state = { kind: 'resting', atMs: nowMs + pauseMs * (0.5 + this.#random() / 2) };
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Wraps the individual API server requests that a node makes: for the cluster record, the password
- * Secret, other nodes and its own status.
+ * Wraps the requests that a node sends to the Kubernetes API server. They access the `weave-net`
+ * ConfigMap, the password Secret, other Node objects and this node's own status.
  * Source: docs/reference/kubernetes.md 4, 7.
  */
 import { z } from 'zod';

@@ -1,11 +1,15 @@
 /**
- * Keeps the router in step with the cluster. It watches the nodes, updates the router's connection
- * targets, maintains the cluster record, and reclaims the address ranges of deleted nodes.
+ * Keeps the router in sync with the Kubernetes cluster. It watches the nodes, updates the list of
+ * peers that the router connects to, maintains the `weave-net` ConfigMap, and reclaims the IP
+ * address ranges of deleted nodes.
  *
- * Each node puts this load on the API server: one list, one watch that is renewed every five
- * minutes, and a read of the record every five to ten minutes and within five seconds of a node
- * deletion. For each deleted node, one surviving node sends four more requests, and a fifth a few
- * minutes later. Failed requests are retried with a backoff from one second to one minute.
+ * Each node puts the following load on the API server:
+ *
+ * - One list request for nodes, followed by a watch that is renewed every five minutes.
+ * - A ConfigMap read every five to ten minutes, and within five seconds of a node deletion.
+ *
+ * For each deleted node, one remaining node sends five more requests. Failed requests are retried
+ * with a backoff that grows from one second to one minute.
  */
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
@@ -124,7 +128,7 @@ export class ClusterMembershipController {
     return peers;
   }
 
-  /** Returns the nodes that the local router cannot dial. */
+  /** Returns the names of the nodes that have no address to which the local router can connect. */
   unreachable(): readonly string[] {
     return this.#nodes.unreachable(this.#options.nodeName);
   }
@@ -190,7 +194,10 @@ export class ClusterMembershipController {
     return found !== undefined && this.#nodes.names.has(found.node) ? found.node : null;
   }
 
-  /** Removes the peers of deleted nodes from the mesh, if this node is responsible for doing so. */
+  /**
+   * Removes the peers of deleted Kubernetes nodes from the mesh. Only one node in the cluster
+   * performs these removals. On all other nodes, this method changes nothing.
+   */
   async removeDeletedNodes(members: RouterMembershipControl): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;

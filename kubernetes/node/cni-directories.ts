@@ -67,9 +67,9 @@ export async function findCniDirectories(
 }
 
 /**
- * Chooses which CNI directory to install into. It prefers `mounted`, the default directory that is
- * mounted into this pod, provided that the container runtime uses it. Otherwise it returns the
- * first of the runtime's `directories`.
+ * Chooses the CNI directory to install into. Returns `mounted`, the default directory, if it is one
+ * of the `directories` that the container runtime uses. Otherwise returns the first of those
+ * directories.
  */
 function choose(mounted: string, root: string, directories: readonly string[]): string {
   const found = directories.map((directory) => resolveInRoot(root, directory));

@@ -198,8 +198,8 @@ export class NodeFileManager {
   async suspendConflist(): Promise<boolean> {
     const hasBooted = existsSync(this.#listed.path) && !existsSync(this.#configuredPath);
     if (!hasBooted || !existsSync(this.#conflistPath)) return false;
-    // If Weave Net's network interfaces still exist, the host has not rebooted after all. The
-    // missing `configured` marker file then only means that something cleaned up /run.
+    // If Weave Net's network interfaces still exist, the host has not rebooted. The `configured`
+    // marker file is missing only because another program cleaned up /run.
     if (hasInterfaces()) return false;
     // Keep Weave Net's CNI configuration if another one exists, such as Podman's. Otherwise, the
     // runtime would fall back to it and attach pods to the wrong network.
@@ -248,7 +248,7 @@ export class NodeFileManager {
   async overruled(): Promise<string | null> {
     if (!existsSync(this.#configuredPath)) return null;
     if (!existsSync(this.#conflistPath)) {
-      return `${CONFLIST_FILE} was deleted; restart this node's Weave Net pod to recreate it`;
+      return `the CNI configuration file ${CONFLIST_FILE} was deleted; restart this node's Weave Net pod to recreate it`;
     }
     const found = findOverridingCniConfig(await this.#configs());
     if (found === null) return null;
@@ -262,9 +262,9 @@ export class NodeFileManager {
    */
   async missing(): Promise<readonly string[]> {
     if (!existsSync(this.#configuredPath)) {
-      // The file that marks this node as configured is missing. An uninstall would also have
-      // removed the CNI configuration. If that still exists, something merely cleaned up /run, so
-      // recreate the marker file.
+      // The marker file that shows that this node has been set up is missing. If the CNI
+      // configuration still exists, Weave Net was not uninstalled, and another program must have
+      // cleaned up /run. Recreate the marker file in that case.
       if (existsSync(this.#conflistPath)) await this.#markConfigured();
       return [];
     }
@@ -396,12 +396,12 @@ export class NodeFileManager {
   /** Deletes the router's files from the state directory, except those named in `kept`. */
   async #removeState(kept: readonly string[]): Promise<void> {
     const { dbPrefix } = this.#options;
-    const folder = dirname(dbPrefix);
-    const entries = existsSync(folder) ? await readdir(folder) : [];
+    const directory = dirname(dbPrefix);
+    const entries = existsSync(directory) ? await readdir(directory) : [];
     for (const entry of entries) {
       const isWeaveFile = entry === SPOOL_DIRECTORY || entry.startsWith(basename(dbPrefix));
       if (!isWeaveFile || kept.includes(entry)) continue;
-      await rm(join(folder, entry), { recursive: true, force: true });
+      await rm(join(directory, entry), { recursive: true, force: true });
     }
   }
 }

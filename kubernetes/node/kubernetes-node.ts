@@ -1,8 +1,11 @@
 /**
- * Implements `weaver --kubernetes`: the life cycle of a cluster node around its router.
+ * Implements `weaver --kubernetes`, which runs the router on a Kubernetes node. Startup has two
+ * phases:
  *
- *   prepare  standby? ─▶ password ─▶ validate stored state ─▶ find peers ─▶ (the router starts)
- *   start    register in the cluster record ─▶ set up the node ─▶ periodic maintenance
+ *   prepare  wait if on standby ─▶ get the password ─▶ validate the saved state ─▶ find peers
+ *   start    register in the `weave-net` ConfigMap ─▶ set up the node ─▶ periodic maintenance
+ *
+ * The router itself starts between the two phases.
  */
 
 import { readlinkSync } from 'node:fs';
@@ -112,8 +115,9 @@ export async function prepareNode(
   const running = new RouterClient(createHttpTransport([socket]));
   const readyFile = new ReadinessFile();
   const wasReady = readyFile.isReady;
-  // The readiness file survives container restarts. If it says that this pod was ready and not on
-  // standby, the router has just crashed. In that case the slow startup checks are skipped.
+  // Detect whether the router is restarting after a crash, in which case the slow startup checks
+  // are skipped. The readiness file survives container restarts, so it shows whether this pod was
+  // ready and active before.
   const isRestart = wasReady && !readyFile.isStandby;
   if (readyFile.isStandby) await standBy(running, { config, readyFile, env });
   readyFile.write(STARTING);
@@ -121,9 +125,9 @@ export async function prepareNode(
   // Don't await this promise yet. It queries the container runtime, and a runtime that hangs must
   // not prevent the router from restarting.
   const host = createNodeFileManager(config, processEnv, log);
-  // Check for a router in another pod in two ways: through the lock on the state files, and through
-  // the API socket. These are in different volumes, and the other pod may share only one of them
-  // with this pod.
+  // Detect a router in another pod by checking both the lock on the state files and the API socket.
+  // Both checks are needed, because the two are in different volumes and the other pod may share
+  // only one of those volumes.
   const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
   const isFirst = !isRestart && !(await isServed());
@@ -229,8 +233,8 @@ function findStartupProblem({
 }): string | null {
   const problem = checkHostProc(config.procPath);
   if (problem !== null) return problem;
-  // Without the node list, the API server is probably down. Don't replace a running router in that
-  // situation. If no router is running, allow this one to start from its saved state.
+  // If the node list is unavailable, the API server is probably down. Don't replace a running
+  // router during such an outage. If no router is running, start this one from its saved state.
   if (!hasNodeList) return hasOtherRouter ? 'the API server is not responding' : null;
   const node = member.ownNode();
   // Refuse to start without a Node object. Other nodes would treat this node as deleted and reclaim
@@ -249,9 +253,9 @@ function findStartupProblem({
 }
 
 /**
- * Waits while the router of a newer pod serves this node, and resolves if that router fails. This
- * process has to wait rather than exit. If it exited, the kubelet would restart it, and it would
- * take the node back from the newer router.
+ * Waits on standby while the router of a newer pod serves this node, and resolves if that router
+ * fails. This process must not exit in the meantime. The kubelet would restart it, and the
+ * restarted process would take the node back from the newer router.
  */
 async function standBy(
   running: RouterClient,
@@ -278,9 +282,9 @@ async function standBy(
 function logUnreachableNodes(member: ClusterMembershipController, log: Logger): void {
   const nodes = member.unreachable();
   if (nodes.length === 0) return;
-  const text =
-    'cannot connect to nodes that have no address, the same address as this node, or no address in the same IP family';
-  log.warn(`${text}; set their addresses with the kubelet's --node-ip option`, {
+  const message =
+    "cannot connect to some nodes because their address is missing, is the same as this node's, or is in a different IP family; set their addresses with the kubelet's --node-ip option";
+  log.warn(message, {
     nodes: nodes.slice(0, MAX_NAMED_NODES).join(' '),
     count: nodes.length,
   });
@@ -455,9 +459,9 @@ export class KubernetesNode {
   async #updateReadiness(): Promise<void> {
     const { readyFile } = this.#components;
     const health = this.#router?.reporter.health;
-    // After setup, only local problems make this pod unready. If problems on other hosts counted
-    // too, one broken node could make every Weave Net pod unready, and the DaemonSet controller
-    // would replace them all at once.
+    // Once setup is complete, only problems on this node make the pod unready. Otherwise one broken
+    // node could make every Weave Net pod unready, and the DaemonSet controller would replace them
+    // all at the same time.
     const state = this.#isSetUp ? health?.checkLocal() : await health?.ready();
     const { ok, text } = state ?? { ok: false, text: STARTING };
     if (readyFile.isStandby) return;
@@ -490,8 +494,8 @@ export class KubernetesNode {
     }
     this.#isSetUp = true;
     await this.#updateReadiness();
-    // Start keeping the password Secret up to date only now that the router is ready. This ensures
-    // that a node never writes a password to the Secret that its peers reject.
+    // Wait until the router is ready before syncing the password to the Secret. This ensures that a
+    // node never stores a password that its peers reject.
     await syncPasswordSecret(router.members, passwords, () => member.nodeCount(), pause);
   }
 

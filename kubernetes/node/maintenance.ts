@@ -117,13 +117,11 @@ export class NodeMaintenance {
       return;
     }
     const invalid = await host.invalidConfig();
-    const remedy =
+    const warning =
       invalid === null
-        ? 'restart the runtime, for example with "systemctl restart containerd"'
-        : `remove the invalid file ${invalid} from the directory that contains 10-weave.conflist`;
-    const what =
-      "pods cannot start because the container runtime has not loaded this node's network configuration";
-    env.health.set('container runtime', `${what} (${reason}); ${remedy}`);
+        ? `pods cannot start because the container runtime has not loaded this node's network configuration (${reason}); restart the runtime, for example with "systemctl restart containerd"`
+        : `pods cannot start because the container runtime has not loaded this node's network configuration (${reason}); remove the invalid file ${invalid} from the directory that contains 10-weave.conflist`;
+    env.health.set('container runtime', warning);
   }
 
   async #checkObject(): Promise<void> {

@@ -123,9 +123,9 @@ const POLL_INTERVAL_MS = 10_000;
  */
 export async function maintainPasswordSecret(deps: PasswordSecretMaintenanceDeps): Promise<never> {
   const { readState: readSecretState, store, nodes, random, log, sleep } = deps;
-  // Start with `pollers` set to 1, so that the first poll happens soon even in a large cluster. An
-  // early poll matters because this node restores an erased Secret only if it has seen the current
-  // password in it before.
+  // Make the first poll happen soon, even in a large cluster, by starting with `pollers` set to 1.
+  // This node can restore an erased Secret only after it has seen the current password in that
+  // Secret at least once.
   for (let [wasStored, pollers] = [false, 1]; ; pollers = Math.max(1, nodes())) {
     // Add jitter so that nodes that started together don't poll together.
     await sleep(POLL_INTERVAL_MS * pollers * 2 * random());

@@ -88,7 +88,9 @@ export interface NodeListEvents {
 
 export class NodeList implements ReflectorSink {
   readonly #events: NodeListEvents;
-  /** Nodes by name. BOUNDED by the reflector's object limit. */
+  /**
+   * The cluster's nodes, keyed by node name. The size is limited by the reflector's MAX_OBJECTS.
+   */
   #nodes = new Map<string, KnownNode>();
   #isComplete = false;
   /** The number of objects that were ignored because they were malformed. */

@@ -39,8 +39,8 @@ export class ReadinessFile {
   }
 
   /**
-   * Whether the pod is ready. Until `write` is first called, this is the value that was in the
-   * readiness file when this process started.
+   * Whether the pod is ready. The initial value is read from the readiness file, which the previous
+   * process in this pod may have written.
    */
   get isReady(): boolean {
     return this.#state === READY;

@@ -34,9 +34,9 @@ export class DeletedNodeTracker {
   /** The local peer name. */
   readonly #self: string;
   /**
-   * The deleted nodes that are still members of the mesh, keyed by peer name. They are remembered
-   * here because their entries in the `weave-net` ConfigMap may disappear first. BOUNDED by the
-   * number of mesh members.
+   * The deleted nodes that are still members of the mesh, keyed by peer name. They are tracked here
+   * because they may be removed from the `weave-net` ConfigMap before they are removed from the
+   * mesh. Holds at most one entry for each mesh member.
    */
   readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number }>();
   #lastMs = Number.NEGATIVE_INFINITY;

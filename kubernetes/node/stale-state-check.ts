@@ -28,9 +28,9 @@ export class StaleStateCheck {
   readonly #nodeName: string;
   readonly #deps: StaleStateCheckDeps;
   /**
-   * The cluster ID that was saved on disk, if it could not be checked against the API server at
-   * startup. Otherwise null. An unchecked ID is saved again unchanged, so that a later start can
-   * check it.
+   * The cluster ID that was read from disk but could not be verified with the API server at
+   * startup. Null if there is no unverified ID. The ID is written back unchanged, so that it can be
+   * verified at the next start.
    */
   #unverifiedCluster: string | null = null;
 
@@ -82,9 +82,9 @@ export class StaleStateCheck {
   async saveRegistration(peer: string, record: string): Promise<void> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
-    // Save the registration immediately, and add the cluster ID in a second write. Fetching the ID
-    // can be slow, and without a saved registration a later deletion of this node would go
-    // unnoticed.
+    // Save the registration immediately, and add the cluster ID in a second write, because fetching
+    // the ID can be slow. Until the registration is on disk, this node cannot detect at its next
+    // start that it was removed from the cluster.
     await host.saveRegistration({ peer, record, cluster: this.#unverifiedCluster });
     if (this.#unverifiedCluster !== null) return;
     const cluster = await api.clusterId().catch(() => null);
@@ -117,8 +117,8 @@ export class StaleStateCheck {
     const listed = await host.loadRegistration();
     if (listed === null) return false;
     const stored = await api.readRecord();
-    // A missing entry proves nothing if the ConfigMap was deleted or recreated since this node
-    // registered. A new ConfigMap starts empty, and each node adds itself again.
+    // If the ConfigMap was recreated after this node registered, a missing entry does not mean that
+    // the node was removed. A new ConfigMap starts out empty, and each node adds itself again.
     if (stored === null || listed.record !== stored.uid) return false;
     const { peers } = decodeClusterRecord(stored.annotations);
     return !peers.some(({ peer }) => peer === listed.peer);

@@ -1,7 +1,7 @@
 /**
- * Decides whether a pod that has handed over to a new router should restart its own. Until the
- * kubelet terminates it, the old pod is the node's fallback, so a broken image does not take down
- * the node's network.
+ * Decides whether an old Weave Net pod should restart its router after it has handed the node over
+ * to a new pod. The old pod stays on standby until the kubelet terminates it. If the new pod's
+ * image is broken, the old pod can therefore keep the node's network running.
  */
 
 /**
@@ -36,9 +36,9 @@ export class StandbyFailoverMonitor {
   #endedSinceMs: number | null = null;
   readonly #readyByMs: number;
   /**
-   * Whether the deadline for the replacement router to become ready no longer applies. This is true
-   * once that router has been ready. It is also true from the start if this pod was not ready
-   * either.
+   * Whether to skip the readiness deadline for the replacement router. The deadline is skipped once
+   * that router has become ready. It is also skipped if this pod was itself unready at the
+   * handover.
    */
   #wasReady: boolean;
 

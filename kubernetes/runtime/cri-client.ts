@@ -62,7 +62,7 @@ export class CriClient {
         reject(new WeaveError('runtime-failed', `container runtime request failed: ${text}`));
         session.destroy();
       };
-      const timer = setTimeout(() => fail(`${method} timed out`), TIMEOUT_MS);
+      const timer = setTimeout(() => fail(`the ${method} request timed out`), TIMEOUT_MS);
       session.once('close', () => clearTimeout(timer));
       session.once('error', reject);
       const call = session.request({

@@ -72,14 +72,16 @@ export class NriClient {
     };
     socket.once('connect', () =>
       drive((nowMs) => {
-        this.disconnectReason = 'the runtime closed the connection';
+        this.disconnectReason = 'the container runtime closed the NRI connection';
         session = new NriSession(this.#options.name, nowMs);
       }),
     );
     socket.on('data', (bytes) => drive((nowMs) => session?.handleBytes(bytes, nowMs)));
     socket.on('error', (error) => {
       this.disconnectReason =
-        errorCode(error) === 'ENOENT' ? 'the runtime has no NRI socket' : errorText(error);
+        errorCode(error) === 'ENOENT'
+          ? 'the container runtime has no NRI socket'
+          : errorText(error);
     });
     socket.once('close', () => this.#handleClosed());
   }

@@ -89,9 +89,15 @@ interface OpenCall {
 export class NriSession {
   readonly #reader = new TtrpcReader([FROM_RUNTIME, FROM_PLUGIN]);
   readonly #actions: NriAction[] = [];
-  /** Unanswered calls by call ID. BOUNDED by MAX_OPEN_CALLS. */
+  /**
+   * The container runtime's requests that have not been answered yet, keyed by call ID. Holds at
+   * most MAX_OPEN_CALLS entries.
+   */
   readonly #open = new Map<number, OpenCall>();
-  /** The pods received so far during synchronisation. BOUNDED by the number of pods on the node. */
+  /**
+   * The pods that the container runtime has sent so far, while it sends its pod list in several
+   * chunks.
+   */
   #pods: Sandbox[] = [];
   #runtime = '';
   #limitMs = DEFAULT_TIMEOUT_MS * TIMEOUT_FRACTION;
@@ -162,7 +168,8 @@ export class NriSession {
 
   #handleReply(data: Uint8Array): void {
     const { refusal } = decodeRpcResponse(data);
-    if (refusal !== null) this.#close(`the runtime rejected this plugin: ${refusal}`);
+    if (refusal !== null)
+      this.#close(`the container runtime rejected the Weave Net NRI plugin: ${refusal}`);
   }
 
   #handleCall(call: number, data: Uint8Array, nowMs: number): void {
@@ -181,7 +188,7 @@ export class NriSession {
         return;
       case 'Shutdown':
         this.#reply(call, encodeRpcResponse(new Uint8Array()));
-        this.#close('the runtime is shutting down');
+        this.#close('the container runtime is shutting down');
         return;
       case 'StateChange': {
         // Before NRI 0.12, runtimes sent all pod events through the single StateChange method, with

@@ -76,7 +76,7 @@ export class ProtobufMessage {
       else if (type === LENGTH) value = take(number());
       else if (type === FIXED64) value = take(8);
       else if (type === FIXED32) value = take(4);
-      else throw new DecodeError('protobuf-invalid', `unknown wire type ${type}`);
+      else throw new DecodeError('protobuf-invalid', `unknown protobuf wire type ${type}`);
       const field = Math.floor(tag / 8);
       const others = this.#fields.get(field);
       if (others === undefined) this.#fields.set(field, [value]);

@@ -51,10 +51,7 @@ export class TtrpcReader {
   readonly #frames = new RecordSplitter(FRAME_HEADER_BYTES, MAX_FRAME_BYTES, (header) =>
     new ByteReader(header, 4).u32be(),
   );
-  /**
-   * A message splitter for each stream ID. BOUNDED by the number of stream IDs passed to the
-   * constructor.
-   */
+  /** A message splitter for each of the stream IDs that were passed to the constructor. */
   readonly #messages: ReadonlyMap<number, RecordSplitter>;
 
   /** Creates a reader for the given stream IDs. Frames on other streams are ignored. */
@@ -92,7 +89,10 @@ class RecordSplitter {
   readonly #headerBytes: number;
   readonly #maxBytes: number;
   readonly #lengthIn: (header: Uint8Array) => number;
-  /** The buffered bytes of the incomplete record. BOUNDED by #maxBytes plus one chunk. */
+  /**
+   * The buffered bytes of the record that is still incomplete. The buffer holds at most `#maxBytes`
+   * plus one received chunk.
+   */
   #parts: Uint8Array[] = [];
   #bufferedBytes = 0;
   /** The number of buffered bytes that are needed before parsing can continue. */
@@ -117,7 +117,7 @@ class RecordSplitter {
       if (length > this.#maxBytes) {
         throw new DecodeError(
           'ttrpc-too-long',
-          `ttrpc length of ${length} bytes exceeds the limit`,
+          `a ttrpc message of ${length} bytes exceeds the size limit`,
         );
       }
       this.#neededBytes = this.#headerBytes + length;

@@ -32,8 +32,8 @@ export type PodCniOperations = Pick<
 export class PodConnector {
   readonly #cni: PodCniOperations;
   /**
-   * Serialises the operations on each sandbox. BOUNDED by the number of pods that start
-   * concurrently.
+   * A queue that runs the attach and detach operations of each pod sandbox one at a time. It has
+   * one entry for each pod with an operation in progress.
    */
   readonly #queue = new SerialQueue();
 

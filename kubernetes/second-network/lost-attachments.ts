@@ -10,7 +10,7 @@ const GRACE_PERIOD_MS = 60_000;
 export class LeakedAttachmentTracker {
   /**
    * Maps the ID of each possibly leaked CNI attachment to the time at which its pod was first found
-   * to be missing. BOUNDED by the number of local addresses.
+   * to be missing. Holds at most one entry for each local pod address.
    */
   #since = new Map<string, number>();
 

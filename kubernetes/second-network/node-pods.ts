@@ -69,7 +69,7 @@ export interface LocalPodCacheEvents {
 
 export class LocalPodCache implements ReflectorSink {
   readonly #events: LocalPodCacheEvents;
-  /** Pods by UID. BOUNDED by the number of pods on the node. */
+  /** The pods on this node, keyed by UID. */
   #pods = new Map<string, NodePod>();
   #isComplete = false;
 

@@ -14,9 +14,7 @@ const PREFIX = 'pod:';
 
 export class PodDnsRegistrar {
   readonly #names: Pick<DnsNameControl, 'domain' | 'add' | 'remove' | 'list'>;
-  /**
-   * The addresses that are registered for each pod UID. BOUNDED by the number of pods on the node.
-   */
+  /** The IP addresses that are registered in DNS for each local pod, keyed by the pod's UID. */
   readonly #registered = new Map<string, string>();
 
   /**

@@ -1,7 +1,8 @@
 /**
- * Compares the interfaces that pods request with those that exist, to decide which pods to attach
- * and which statuses to update. It publishes an interface regardless of whether NRI, Multus or
- * reconciliation created it. This module does no I/O.
+ * Decides which pods to attach to the second network and which pod statuses to update, by comparing
+ * the requested interfaces with the existing ones. Every existing interface is reported in its
+ * pod's status, whether it was created through NRI, by Multus or during reconciliation. This module
+ * does no I/O.
  */
 import { errorText } from '../../core/errors.js';
 import {
@@ -52,11 +53,11 @@ interface Failure {
 }
 
 export class PodReconciler {
-  /** The last attach failure for each pod UID. BOUNDED by the number of pods on the node. */
+  /** The most recent failure to attach each local pod, keyed by the pod's UID. */
   readonly #failures = new Map<string, Failure>();
   /**
-   * The last condition written for each pod UID, used to suppress duplicate writes. BOUNDED by the
-   * number of pods on the node.
+   * The status condition that was last written for each local pod, keyed by the pod's UID. It is
+   * used to avoid writing the same condition twice.
    */
   readonly #written = new Map<string, { readonly text: string; readonly untilMs: number }>();
 
@@ -73,8 +74,8 @@ export class PodReconciler {
     for (const known of [this.#failures, this.#written]) {
       for (const uid of known.keys()) if (!currentUids.has(uid)) known.delete(uid);
     }
-    // An interface's pod may be unknown when port security is disabled. Such an interface could
-    // belong to any pod, so no pod may then be reported as having lost its interface.
+    // If port security is disabled, the owner of an interface may be unknown. That interface could
+    // belong to any pod, so don't report any pod as having lost its interface.
     const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
     const connect: PodReconcilePlan['connect'][number][] = [];
     const statusUpdates: PodReconcilePlan['statusUpdates'][number][] = [];

@@ -73,7 +73,7 @@ export class SecondNetworkController implements NriListener {
   #cni: PodCniOperations | null = null;
   #names: PodDnsRegistrar | null = null;
   #connector: PodConnector | null = null;
-  /** The UIDs of the pods that are being attached. BOUNDED by the number of pods on the node. */
+  /** The UIDs of the local pods that are currently being attached to the second network. */
   readonly #connecting = new Set<string>();
   /**
    * A queue that sends Kubernetes events one at a time, because a hundred pods may be attached
@@ -81,8 +81,8 @@ export class SecondNetworkController implements NriListener {
    */
   readonly #events = new SerialQueue();
   /**
-   * The resolve functions of the pod start requests that are waiting for the router to become
-   * ready. `begin` calls them. BOUNDED by the number of pods that start before the router is ready.
+   * Callbacks that resume the pods whose start is delayed until the router is ready. There is one
+   * callback for each waiting pod, and `begin` calls them all.
    */
   #waiting: (() => void)[] = [];
   #reconcileAtMs = Number.NEGATIVE_INFINITY;
@@ -306,7 +306,7 @@ export class SecondNetworkController implements NriListener {
 
   #recordLateAttach(pod: NodePod, interfaces: readonly PodInterface[]): void {
     const names = interfaces.map(({ interface: name, ips }) => `${name} (${ips.join(', ')})`);
-    const text = `${names.join(', ')} was added after the pod's containers had started`;
+    const text = `the interface ${names.join(', ')} was added after the pod's containers had started`;
     this.#recordEvent(pod, 'Normal', 'NetworkLate', text);
   }
 

@@ -37,7 +37,7 @@ export interface AnnotatedService {
 /** A cache of the Kubernetes Services that have the `weave.works/network` annotation. */
 export class AnnotatedServiceCache implements ReflectorSink {
   readonly #onChange: () => void;
-  /** Services by UID. BOUNDED by the reflector's object limit. */
+  /** The annotated Services, keyed by UID. The size is limited by the reflector's MAX_OBJECTS. */
   #services = new Map<string, AnnotatedService>();
   readonly failing: ReflectorSink['failing'];
 

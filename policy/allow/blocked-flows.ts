@@ -15,7 +15,7 @@ const RETENTION_MS = 3600_000;
 export class BlockedFlowHistory {
   /**
    * The number of blocked packets for each flow, keyed by a description such as `web -> db
-   * tcp/5432`. The least recently seen flow comes first. BOUNDED by MAX_LINES.
+   * tcp/5432`. Holds at most MAX_LINES entries, with the least recently seen flow first.
    */
   readonly #lines = new Map<string, { readonly packets: number; readonly atMs: number }>();
 

@@ -35,15 +35,14 @@ export interface BridgePortIdentitySources {
 
 export class BridgePortTracker {
   /**
-   * The time at which each bridge port was first seen, keyed by ifindex. A port is blocked for up
-   * to NAME_TIMEOUT_MS after this time. The value is set to -Infinity to unblock the port as soon
-   * as its workload's DNS names are known. BOUNDED by the number of ports.
+   * The time at which each bridge port was first seen, keyed by ifindex. A new port is blocked for
+   * up to NAME_TIMEOUT_MS after this time. Once the workload's DNS names are known, the time is set
+   * to -Infinity, which unblocks the port.
    */
   #seenMs: Map<number, number>;
   /**
    * Maps the MAC address of each VM to the ifindex of its bridge port. The mapping does not change
    * if the address later appears on another port, because a different VM could be spoofing it.
-   * BOUNDED by the number of VMs.
    */
   #nicPorts = new Map<string, number | undefined>();
 
@@ -61,9 +60,9 @@ export class BridgePortTracker {
    */
   handleNamed(
     id: string,
-    { links, workloadIds: holders }: Pick<BridgePortIdentitySources, 'links' | 'workloadIds'>,
+    { links, workloadIds: idsByPort }: Pick<BridgePortIdentitySources, 'links' | 'workloadIds'>,
   ): void {
-    const workloadLinks = links.filter((link) => workloadId(link, holders) === id);
+    const workloadLinks = links.filter((link) => workloadId(link, idsByPort) === id);
     for (const { index } of workloadLinks) this.#seenMs.set(index, -Infinity);
   }
 
@@ -72,7 +71,7 @@ export class BridgePortTracker {
     evaluator: RuleEvaluator,
     nowMs: number,
   ): Pick<AllowBridgeState, 'ports' | 'machines'> {
-    const { links, workloadIds: holders, addressesOf } = sources;
+    const { links, workloadIds: idsByPort, addressesOf } = sources;
     this.#seenMs = new Map(links.map(({ index }) => [index, this.#seenMs.get(index) ?? nowMs]));
     const workloads = links
       .filter(({ name }) => isWorkloadBridgePort(name))
@@ -84,7 +83,7 @@ export class BridgePortTracker {
         const isNamed =
           (alias.startsWith(CNI_ATTACHMENT_ID_PREFIX) && link.up) ||
           nowMs - (this.#seenMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
-        const addresses = addressesOf(workloadId(link, holders), name);
+        const addresses = addressesOf(workloadId(link, idsByPort), name);
         return { index, kind: isNamed ? 'workload' : 'new', addresses, labels: [] };
       });
     const foreign = links.filter(({ name }) => !isWeaveBridgePort(name));
@@ -109,9 +108,9 @@ export class BridgePortTracker {
         foreign.some(({ index }) => index === at),
       );
     this.#nicPorts = new Map(machines.map(({ mac }) => [mac, portOf(mac)]));
-    // Collect the addresses of workloads on other hosts that an allow rule grants access to. These
-    // addresses are never attributed to a local VM, because a VM could otherwise gain that access
-    // by claiming one of them.
+    // Collect the addresses of remote workloads that appear as the source of an allow rule. These
+    // addresses are never attributed to a local VM. Otherwise a VM could gain a workload's access
+    // by using its address.
     const remoteSources = evaluator.rules
       .flatMap(({ from }) => evaluator.entriesOf(from))
       .filter((entry) => !isSelfAssignedName(entry) && !isLocal(entry.origin));
@@ -131,5 +130,5 @@ export class BridgePortTracker {
  */
 const workloadId = (
   { name, alias }: LinkState,
-  holders: BridgePortIdentitySources['workloadIds'],
-): string => holders.get(name) ?? (isContainerId(alias) ? alias : '');
+  idsByPort: BridgePortIdentitySources['workloadIds'],
+): string => idsByPort.get(name) ?? (isContainerId(alias) ? alias : '');

@@ -75,8 +75,8 @@ export class AllowRuleEnforcer {
   #rules: readonly AllowRule[];
   /**
    * The services that provide the names and addresses of this host and its workloads. Null while
-   * the router is starting. Tables that are compiled during that time block new connections to all
-   * local workloads and VMs.
+   * the router is starting. During that time, the nftables rules block new connections to all local
+   * workloads and VMs.
    */
   #identities: LocalIdentitySources | null = null;
   #lastPorts: readonly BridgePort[] = [];
@@ -125,11 +125,11 @@ export class AllowRuleEnforcer {
    */
   get fault(): string | null {
     const { lastError: fault } = this.#managedTables;
-    if (fault !== null) return `the kernel rejected the rules: ${errorText(fault)}`;
+    if (fault !== null) return `the kernel rejected the nftables rules: ${errorText(fault)}`;
     const cause = this.#netfilter.problem;
     return (
       cause &&
-      `existing connections are not closed, and protected workloads cannot receive UDP replies from other workloads: ${cause}`
+      `${cause}; as a result, existing connections are not closed, and protected workloads cannot receive UDP replies from other workloads`
     );
   }
 
@@ -157,8 +157,8 @@ export class AllowRuleEnforcer {
 
   /** Unblocks a workload's bridge port after its DNS names have been registered. */
   async admit(id: string): Promise<void> {
-    const holders = this.#identities?.workloads.ports() ?? new Map();
-    this.#ports.handleNamed(id, { links: this.#links(), workloadIds: holders });
+    const idsByPort = this.#identities?.workloads.ports() ?? new Map();
+    this.#ports.handleNamed(id, { links: this.#links(), workloadIds: idsByPort });
     // Wait for the updated rules to reach the kernel, unless the router is still starting. At
     // startup, applying the rules may itself depend on this call returning, so waiting could
     // deadlock.

@@ -49,7 +49,8 @@ export class RuleEvaluator {
   readonly #names: DnsNameLookup;
   readonly #derivedIpv6: Ipv6Mapping;
   /**
-   * Caches the results of `trustedAddresses`, keyed by DNS name. BOUNDED by the number of rules.
+   * Caches the results of `trustedAddresses`, keyed by DNS name. Holds one entry for each name that
+   * the rules mention.
    */
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
 

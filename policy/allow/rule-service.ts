@@ -64,8 +64,8 @@ export class RuleService {
   readonly #options: RuleServiceOptions;
   readonly #deps: RuleServiceDeps;
   /**
-   * The reason why each remote host cannot enforce the rules, as published by that host. BOUNDED by
-   * the number of hosts in the topology.
+   * For each remote host that cannot enforce the allow rules, the reason that it has published.
+   * Holds at most one entry for each host in the mesh.
    */
   readonly #remoteProblems = new Map<PeerName, string>();
   #publishedProblem = '';
@@ -149,8 +149,8 @@ export class RuleService {
   }
 
   /**
-   * Called when a new workload's DNS names have been registered. Its bridge port was blocked until
-   * now, and from now on accepts the traffic that the allow rules permit.
+   * Unblocks a new workload's bridge port after the workload's DNS names have been registered. The
+   * port then accepts the traffic that the allow rules permit.
    */
   async admit(id: string): Promise<void> {
     await this.#enforcer?.admit(id);
@@ -245,9 +245,9 @@ export class RuleService {
     const others = this.#rules.filter((one) => formatAllowRule(one) !== formatAllowRule(rule));
     const before = this.#createEvaluator(identities);
     const after = this.#createEvaluator(identities, action === 'add' ? [...others, rule] : others);
-    // Determines whether this change reduces who can reach a given workload or host. Adding its
-    // first rule does, because it accepted all traffic before. Removing a rule also does, unless
-    // that was its last rule, in which case it accepts all traffic again.
+    // Returns whether this rule change restricts access to a workload or host. Adding the first
+    // rule for a target restricts it, because a target without rules accepts all traffic. Removing
+    // a rule also restricts the target, unless it was the target's last rule.
     const isNarrowed = (identity: RuleSubject): boolean =>
       after.targetsOf(identity).length > 0 &&
       (action === 'add'
@@ -260,7 +260,7 @@ export class RuleService {
       await this.#enforcer?.settle();
       await this.#check();
       if (store.fault !== null) {
-        const text = `the change is in effect, but could not be saved and may be lost when this router restarts: ${store.fault}`;
+        const text = `the rule change is in effect, but could not be saved (${store.fault}); it may be lost when this router restarts`;
         throw new RequestError('rules-unsaved', text, 503);
       }
     }

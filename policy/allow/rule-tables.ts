@@ -256,9 +256,9 @@ function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
       host: { rules: filterRules(targets) },
       'mark-verified': {
         rules: [
-          // Don't mark a TCP packet that is not an initial SYN and comes from a typical server port
-          // (below 32768). If conntrack first sees a connection in mid-stream, it may have mistaken
-          // the server for the client.
+          // Don't mark a TCP packet as verified if it is not an initial SYN and its source port is
+          // below 32768. Such a packet probably comes from a server. When conntrack picks up a
+          // connection in mid-stream, it can mistake the server for the client.
           'tcp flags & (syn | ack) != syn tcp sport < 32768 return',
           `ct direction original ct mark set ct mark | ${VERIFIED_MARK}`,
         ],
@@ -405,8 +405,8 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
           'oif vmap @ports',
           `oifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           `oifname "${INTERFACE_PREFIX}*" goto closed`,
-          // The remaining ports belong either to another bridge, or to a VM that started while the
-          // router was down. Recognise such a VM by its destination IP address, and leave all other
+          // Any other port belongs to another bridge, or to a VM that started while the router was
+          // down. Filter packets whose destination is a known VM address, and leave all other
           // traffic unfiltered.
           'ip daddr @vms4 goto by-address',
         ],

@@ -1,7 +1,7 @@
 /**
  * Holds the cluster state that network policies depend on. The caller supplies the latest version
  * of each object. Repeated events are harmless, and a late deletion of a replaced pod (with a
- * different UID) is ignored. BOUNDED by the number of objects in the API server.
+ * different UID) is ignored. Memory usage grows with the number of objects in the API server.
  *
  * Two kinds of object are kept after deletion, so that a running pod never loses its policies:
  *
@@ -41,9 +41,9 @@ interface Named {
 }
 
 /**
- * Maximum number of deleted network policies to remember. They are remembered because a policy must
- * stay in effect if it was deleted as part of deleting its namespace, and the namespace event may
- * arrive later.
+ * Maximum number of deleted network policies to remember. When a namespace is deleted, its policies
+ * must stay in effect until its pods are gone. The policy deletion event may arrive before the
+ * namespace event, so recently deleted policies are kept in case they have to be restored.
  */
 const MAX_GONE_POLICIES = 1000;
 
@@ -80,8 +80,8 @@ export class ClusterState {
   readonly #deletedPods = new Set<string>();
   readonly #retainedPolicies = new Set<Policy>();
   /**
-   * Recently deleted policies, each with the resource version of its deletion. BOUNDED by
-   * MAX_GONE_POLICIES.
+   * Recently deleted network policies, each with the resource version of its deletion. Holds at
+   * most MAX_GONE_POLICIES entries.
    */
   readonly #recentlyDeletedPolicies = new Map<Policy, number>();
   #ports: PortIndex | null = null;
@@ -95,12 +95,12 @@ export class ClusterState {
     return this.#objects.pods;
   }
 
-  /** Namespaces, keyed by `/name`. */
+  /** The cluster's namespaces. Each key is a slash followed by the namespace's name. */
   get namespaces(): ReadonlyMap<string, Namespace> {
     return this.#objects.namespaces;
   }
 
-  /** Nodes, keyed by `/name`. */
+  /** The cluster's nodes. Each key is a slash followed by the node's name. */
   get nodes(): ReadonlyMap<string, Node> {
     return this.#objects.nodes;
   }
@@ -144,9 +144,9 @@ export class ClusterState {
   }
 
   /**
-   * Updates the list of bridge ports of this node's pods. The addresses on these ports override the
-   * pod addresses that the API server reports, which may be out of date. A pod therefore gets its
-   * address as soon as its port exists, and loses an address as soon as another pod's port has it.
+   * Updates the list of bridge ports of this node's pods. The addresses on these ports take
+   * precedence over the pod addresses from the API server, which may be out of date. For example,
+   * if an address has been reassigned to a new pod, it is immediately removed from the old pod.
    */
   setPorts(ports: readonly PodPort[] | null): void {
     this.#ports = ports === null ? null : indexPorts(ports);
@@ -228,9 +228,9 @@ export class ClusterState {
   }
 
   /**
-   * Keeps a deleted network policy in effect if its namespace is terminating, because the
-   * namespace's pods may still be running. Otherwise, the policy is only remembered in case the
-   * namespace turns out to be terminating.
+   * Handles a deleted network policy. If the policy's namespace is terminating, the policy stays in
+   * effect, because the namespace's pods may still be running. Otherwise the policy is added to the
+   * recently deleted policies, from which it can be restored.
    * @param version The Kubernetes `resourceVersion` of the deletion, or 0 if unknown.
    */
   #keepPolicy(policy: Policy, version = 0): void {

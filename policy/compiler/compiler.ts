@@ -53,8 +53,8 @@ const perFamily = <T>(make: (family: Family) => T): PerFamily<T> => ({ 4: make(4
 
 /**
  * The cached compilation results for one Kubernetes namespace. They are valid as long as the
- * namespace's revision counter equals `revision`. UNBOUNDED: the size grows with the number of pods
- * and policies in the namespace.
+ * namespace's revision counter equals `revision`. Their size is not limited, and grows with the
+ * number of pods and policies in the namespace.
  */
 interface NamespaceResult {
   readonly revision: number;
@@ -67,8 +67,8 @@ interface NamespaceResult {
   /** The policies that select at least one local pod, with those pods' addresses. */
   readonly active: readonly { readonly policy: Policy; readonly addresses: readonly Ip[] }[];
   /**
-   * The elements that this namespace's pods contribute to each nftables set, cached by
-   * `NftSetDefinition.podsKey`.
+   * A cache of the nftables set elements (such as IP addresses) that come from this namespace's
+   * pods. The key is the set's `NftSetDefinition.podsKey`.
    */
   readonly elements: Map<
     string,

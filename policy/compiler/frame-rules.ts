@@ -78,8 +78,8 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
       'oifname @ingress drop',
     ],
     forward: [
-      // Matching on `ether type` excludes VLAN-tagged frames, which an `ip` match alone would
-      // include.
+      // Match on `ether type` to exclude VLAN-tagged frames. An `ip` match on its own would also
+      // accept IPv4 packets inside tagged frames.
       'ether type ip oifname . ip daddr @port-addresses4 accept',
       'ether type ip goto ipv4',
       'iifname @egress jump from-isolated',

@@ -342,8 +342,9 @@ function rule(
   const kinds = new Set(ports?.map(({ protocol, port }) => `${protocol} ${typeof port}`));
   const size = parts.reduce((sum, count) => sum + count, 0) * Math.max(kinds.size, 1);
   if (size <= MAX_RULE_SIZE) return [{ peers, ports }];
-  const limit = `${MAX_RULE_SIZE} peer and port combinations`;
-  context.warnings.push(`${context.name} allows nothing because it exceeds the limit of ${limit}`);
+  context.warnings.push(
+    `${context.name} allows nothing because it exceeds the limit of ${MAX_RULE_SIZE} peer and port combinations`,
+  );
   return [];
 }
 
@@ -376,13 +377,19 @@ function peer(raw: z.infer<typeof peerSchema>, warnings: string[]): PolicyPeer {
   const { podSelector, namespaceSelector, ipBlock } = raw;
   if (ipBlock !== null && ipBlock !== undefined) {
     if (podSelector || namespaceSelector) {
-      throw new ObjectParseError('block-invalid', 'a peer has both an ipBlock and a selector');
+      throw new ObjectParseError(
+        'block-invalid',
+        'a network policy peer cannot have both an ipBlock and a selector',
+      );
     }
     const except = (ipBlock.except ?? []).map((cidr) => parseIpBlockCidr(cidr, warnings));
     return { kind: 'block', cidr: parseIpBlockCidr(ipBlock.cidr, warnings), except };
   }
   if (!podSelector && !namespaceSelector) {
-    throw new ObjectParseError('selector-invalid', 'a peer has neither a selector nor an ipBlock');
+    throw new ObjectParseError(
+      'selector-invalid',
+      'a network policy peer must have either a selector or an ipBlock',
+    );
   }
   return {
     kind: 'pods',
@@ -395,12 +402,13 @@ function port(raw: z.infer<typeof portSchema>): PolicyPort {
   const protocol = protocolOf(raw.protocol);
   const value = raw.port ?? null;
   if (typeof value === 'number') validatePortNumber(value);
-  if (value === '') throw new ObjectParseError('port-invalid', 'a port has an empty name');
+  if (value === '')
+    throw new ObjectParseError('port-invalid', 'a named port cannot have an empty name');
   const end = raw.endPort ?? null;
   if (end !== null && (typeof value !== 'number' || validatePortNumber(end) < value)) {
     throw new ObjectParseError(
       'port-invalid',
-      `endPort ${end} requires "port" to be a number that is less than or equal to endPort`,
+      `endPort ${end} is invalid: "port" must be a number that is not greater than endPort`,
     );
   }
   return { protocol, port: value, endPort: end };

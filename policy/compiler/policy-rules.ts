@@ -119,9 +119,9 @@ function combine(
   sources: Map<string, NftSetDefinition>,
 ): Rule[] {
   if (names === null || protocol === null) return [{ ...peer, protocol, ports, endpoints: null }];
-  // The same port name can stand for a different number in each pod. Named ports are therefore
-  // matched against a set that contains the IP address and port number for every pod that defines
-  // the name.
+  // The same port name can stand for a different port number in each pod. To match a named port,
+  // build a set of (IP address, port number) pairs, with one pair for each pod that defines the
+  // name.
   const hash = hashForNftName(`${protocol} ${names.join(' ')}`);
   const wanted = new Set(names);
   const source: NftSetDefinition = {
@@ -181,9 +181,9 @@ type Block = PolicyPeer & { readonly kind: 'block' };
 const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
 
 /**
- * Returns additional matches so that an ipBlock that contains a node's IP address also matches that
- * node's bridge address. Administrators refer to nodes by their node IP addresses. However, traffic
- * from a node to a pod on another node has the bridge address as its source.
+ * Returns additional matches that make an ipBlock cover the bridge addresses of the nodes in it.
+ * Administrators list nodes in an ipBlock by their node IP addresses. However, a node uses its
+ * bridge address as the source when it connects to a pod on another node.
  */
 function matchNodes(
   peers: readonly PolicyPeer[],

@@ -146,9 +146,8 @@ export const HOOK_PRIORITY = -5;
  * Reports whether the network policy chains must be attached to netfilter hooks. They are attached
  * only during startup, or while a policy isolates a local pod.
  *
- * Detached chains keep their rules, because the presence of a `ct` rule keeps connection tracking
- * enabled. Connections that are already open are therefore recognised when the first policy is
- * applied.
+ * Detached chains keep their rules, because their `ct` rule keeps conntrack enabled. When the first
+ * policy is applied, conntrack therefore already knows the open connections.
  */
 const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
   closedBridge !== null || ingress.size + egress.size > 0;

@@ -36,9 +36,8 @@ export interface Rule {
         readonly cidr: Cidr;
         readonly except: readonly Cidr[];
         /**
-         * The name of the nftables set that contains the bridge addresses of the nodes whose node
-         * IP address is in `except`. These addresses are excluded from the match too. Null if
-         * `except` is empty.
+         * The name of the nftables set that holds the bridge addresses of the nodes in `except`.
+         * The rule does not match these addresses either. Null if `except` is empty.
          */
         readonly exceptNodes: string | null;
       }
@@ -98,9 +97,9 @@ export interface Ruleset {
    */
   readonly ownPackets: LocalPacketMatch | null;
   /**
-   * During startup, the name of the bridge. All new connections to pods on that bridge are dropped,
-   * because their policies are not known yet. Null once the policies have been loaded from the API
-   * server.
+   * The name of the bridge on which all new connections to pods are dropped. This is set only
+   * during startup, while the policies are not known yet. It is null once they have been loaded
+   * from the API server.
    */
   readonly closedBridge: string | null;
   readonly sets: ReadonlyMap<string, NamedSet>;

@@ -27,7 +27,10 @@ export class NetworkPolicyCounters {
   objectProblems = 0;
   #delaySum = 0;
   readonly #delays = new Array<number>(ENFORCEMENT_DELAY_BUCKETS_SECONDS.length + 1).fill(0);
-  /** Failure counts by error code. BOUNDED by MAX_CODES. */
+  /**
+   * The number of nftables failures for each error code. Holds at most MAX_CODES codes, plus
+   * `other`.
+   */
   readonly #failures = new Map<string, number>();
 
   addApply(full: boolean, waitedMs: number): void {

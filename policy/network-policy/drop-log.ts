@@ -65,12 +65,12 @@ export class DropLog {
   readonly #bucket: TokenBucket;
   /**
    * For each flow, the earliest time at which it may be logged again, and the number of drops since
-   * it was last logged. BOUNDED by MAX_FLOWS; the oldest entry is evicted first.
+   * it was last logged. Holds at most MAX_FLOWS entries, and evicts the oldest first.
    */
   readonly #flows = new Map<string, { nextMs: number; suppressed: number }>();
   /**
-   * Blocked connections by protocol and port. BOUNDED by MAX_SERIES, plus one `other` entry per
-   * protocol.
+   * The number of blocked connections for each protocol and port. Holds at most MAX_SERIES entries,
+   * plus one `other` entry per protocol.
    */
   readonly #blocked = new Map<string, { protocol: string; port: string; count: number }>();
   #suppressed = 0;

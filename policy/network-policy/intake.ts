@@ -40,7 +40,7 @@ export class ClusterObjectIntake {
   readonly #deps: ClusterObjectIntakeDeps;
   /**
    * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
-   * BOUNDED by MAX_PROBLEMS.
+   * Holds at most MAX_PROBLEMS entries.
    */
   readonly #problems = new Map<string, ObjectProblem>();
   readonly #failing = new Map<ClusterObjectKind, string>();

@@ -1,13 +1,13 @@
 /**
  * Enforces Kubernetes network policies for the pods on this node:
  *
- *   API server ─▶ intake ─▶ cluster ─compile─▶ ruleset ─▶ filter ─▶ kernel
- *                              ▲                            │ applied
- *                          pod ports ◀────────open──────────┘
+ *   API server ─▶ validation ─▶ cluster state ─▶ compiler ─▶ nftables rules ─▶ kernel
+ *                                    ▲                                           │
+ *                            pod bridge ports ◀──── unblocked once rules apply ───┘
  *
  * The rules are always compiled from the complete cluster state, so repeated, late or reordered
- * events are harmless. The previous run's rules stay in force until that state is known, and this
- * run's rules stay after the process exits.
+ * events are harmless. The rules stay in the kernel after the process exits. After a restart, they
+ * remain in force until the cluster state has been loaded again.
  */
 
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';

@@ -120,7 +120,7 @@ export function explainWhyNotEnforcing({
   | null {
   if (fault !== null) return fault;
   if (phase !== 'enforcing') return 'the cluster state has not been synced yet';
-  return lastError === null ? null : `the rules could not be applied: ${lastError}`;
+  return lastError === null ? null : `the network policy rules could not be applied: ${lastError}`;
 }
 
 function statusText({ phase, settled, fault }: NetworkPolicyReport): string {

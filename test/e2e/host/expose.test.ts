@@ -403,7 +403,7 @@ test('an address that overlaps an existing route is reported with the conflictin
   await addExternalNetwork(rig);
   const network = await rig.up();
   assert.deepEqual(network.routes.conflicts(['192.0.2.7/24', '10.2.1.1/24']), [
-    '192.0.2.7/24 is in 192.0.2.0/24, which this host reaches over "up0"',
+    'address 192.0.2.7/24 is in 192.0.2.0/24, which this host reaches over "up0"',
   ]);
 });
 
@@ -530,6 +530,6 @@ test('on a kernel without NAT, setup succeeds with a warning that workloads cann
   await network.setNameServer(server);
   await network.setUpRules();
   await network.expose('10.32.0.1/12', { masquerade: false });
-  assert.match(rig.health.all.join(), /workloads cannot resolve names .*no NAT/);
+  assert.match(rig.health.all.join(), /workloads cannot resolve DNS names .*no NAT/);
   assert.equal(await network.reconcile(), false);
 });

@@ -109,7 +109,10 @@ e2e(
     assert.equal(net1?.interface, 'net1');
     assert.ok((await pods.links(first)).includes(`inet ${net1?.ips[0]}/16`));
     await waitFor('the early pod', LIMIT_MS, () => pods.condition('early')?.status === 'True');
-    assert.match(api.events.join('\n'), /NetworkLate: net1 \(198\.18\..*\) was added after/);
+    assert.match(
+      api.events.join('\n'),
+      /NetworkLate: the interface net1 \(198\.18\..*\) was added after/,
+    );
 
     // Request a Service IP, which is outside the range and would make that Service unreachable.
     const greedy = pods.add('greedy', '10.96.0.1');

@@ -144,7 +144,7 @@ test("the error for an invalid manifest variable includes the variable's name", 
     const request = start({ ...NODE, ...env });
     assert.match(request.kind === 'exit' ? request.stderr : '', text);
   };
-  wrong({ HOSTNAME: '' }, /^HOSTNAME: expected the name of the node/);
+  wrong({ HOSTNAME: '' }, /^HOSTNAME: expected this node's Kubernetes name/);
   wrong({ EXPECT_NPC: 'maybe' }, /^EXPECT_NPC: expected true or false/);
   wrong({ IPALLOC_RANGE: '10.40.0.0' }, /^IPALLOC_RANGE: /);
   wrong({ WEAVE_EXPOSE_IP: '10.40.0.1' }, /^WEAVE_EXPOSE_IP: expected an address in IPALLOC/);

@@ -50,7 +50,7 @@ test('a conflict is reported if an automatically assigned subnet shadows part of
   const conflict = (cidr: string): string => findWiderRouteConflict(parseCidr(cidr), LAN) ?? '';
   assert.match(
     conflict('10.32.0.1/12'),
-    /part of this host's route to 10\.0\.0\.0\/8.* over "tun0"/,
+    /overlaps this host's route to 10\.0\.0\.0\/8.* over "tun0"/,
   );
   // Overlapping the default route, or containing a more specific route, is not a conflict.
   for (const cidr of ['172.20.0.1/16', '192.168.7.1/16']) assert.equal(conflict(cidr), '', cidr);
@@ -84,5 +84,8 @@ test('a conflicting blackhole route is described without an interface name', () 
     /^10\.42\.7\.64\/26 \(a blackhole/,
   );
   const [clash] = describeAddressConflicts(parseCidr('10.42.7.65/12'), blackhole);
-  assert.equal(clash, '10.42.7.65/12 is in 10.42.7.64/26, which this host treats as unreachable');
+  assert.equal(
+    clash,
+    'address 10.42.7.65/12 is in 10.42.7.64/26, which this host treats as unreachable',
+  );
 });

@@ -175,7 +175,7 @@ test('closes the NRI connection on a malformed message or a registration timeout
     const last = take(session).at(-1);
     return typeof last === 'object' && last.type === 'closed' ? last.reason : '';
   };
-  assert.match(reasonOf('00000001ffffffff'), /exceeds the limit/);
+  assert.match(reasonOf('00000001ffffffff'), /exceeds the size limit/);
   assert.match(reasonOf('000000010000000c000000020000000501001205'), /past the end of its message/);
   const late = new NriSession('weave-net', 0);
   take(late);

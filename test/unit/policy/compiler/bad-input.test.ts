@@ -25,7 +25,10 @@ test('a network policy with an invalid pod selector or policy type is rejected w
 
 test('a network policy rule with an invalid peer or port allows no traffic', () => {
   const rules: readonly (readonly [ReturnType<typeof policy>, RegExp])[] = [
-    [from({}), /^ingress rule 1, peer 1 allows nothing: .*neither a selector nor an ipBlock/],
+    [
+      from({}),
+      /^ingress rule 1, peer 1 allows nothing: .*must have either a selector or an ipBlock/,
+    ],
     [from({ podSelector: unknownSelector }), /unknown selector operator "Near"/],
     [from({ podSelector: {}, ipBlock: { cidr: '10.0.0.0/8' } }), /both/],
     [from({ ipBlock: { cidr: '10.0.0.0/33' } }), /not a valid CIDR/],

@@ -48,7 +48,7 @@ function rig() {
   const probes = new ArpAddressProber('weave', {
     host: {
       routes: {
-        describeUnderlayOwner: (ip) => (ip === '192.0.2.7' ? 'this host on "eth0"' : null),
+        describeUnderlayOwner: (ip) => (ip === '192.0.2.7' ? 'this host (interface "eth0")' : null),
       },
     },
     env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health }),
@@ -120,7 +120,7 @@ test('a workload cannot request an underlay address of the host', async () => {
   const { state, probes } = rig();
   await assert.rejects(
     probes.expectUnused(parseCidr('192.0.2.7/24')),
-    /^RequestError: cannot use 192\.0\.2\.7\/24: it is the address of this host on "eth0"$/,
+    /^RequestError: cannot use 192\.0\.2\.7\/24: it is the address of this host \(interface "eth0"\)$/,
   );
   assert.deepEqual(state.asked, []);
   await probes.expectUnused(parseCidr('192.0.2.8/24'));
