@@ -22,7 +22,7 @@ export const CNI_PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
  */
 export const CNI_PLUGIN_FILE_PREFIX = 'weave-plugin-';
 /** File name prefix of the bundled CNI reference plugins, such as portmap. */
-export const REFERENCE_PLUGIN_PREFIX = 'weave-reference-';
+export const CNI_REFERENCE_PLUGIN_FILE_PREFIX = 'weave-reference-';
 
 /**
  * Name of the directory that holds the C library that is bundled with the CNI plugin. The library

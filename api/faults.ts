@@ -7,7 +7,7 @@ import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
 import { parseTargetHost } from '../core/target-address.js';
 import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
-import type { ConnectionStatusReport, V3ReportSection } from './report.js';
+import type { ConnectionStatusReport, ExtendedStatusReport } from './report.js';
 
 /**
  * Whether this host is currently part of a network. `new` means that it has never joined a network.
@@ -275,7 +275,7 @@ const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<FaultCode>([
  */
 export function explainConnectionFault(
   { Address, State, Info, Outbound }: ConnectionStatusReport,
-  extra: V3ReportSection['Connections'][number] | undefined,
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
   membership: MembershipState,
 ): { readonly fault: string; readonly fix: string | null } {
   const error = extra?.ErrorCode ?? null;
@@ -307,7 +307,7 @@ export function explainConnectionFault(
  */
 export function isPeerUnresponsive(
   { State }: ConnectionStatusReport,
-  extra: V3ReportSection['Connections'][number] | undefined,
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
 ): boolean {
   const error = extra?.ErrorCode ?? '';
   const isUnanswered = error === '' || toFaultCode(error) === 'tcp-etimedout';
@@ -320,7 +320,7 @@ export function isPeerUnresponsive(
  */
 export function isFastdpHeartbeatMissing(
   { State }: ConnectionStatusReport,
-  extra: V3ReportSection['Connections'][number] | undefined,
+  extra: ExtendedStatusReport['Connections'][number] | undefined,
 ): boolean {
-  return State === 'established' && extra?.FastdpFault?.startsWith('no heartbeat') === true;
+  return State === 'established' && extra?.FastdpError?.startsWith('no heartbeat') === true;
 }

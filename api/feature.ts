@@ -7,7 +7,7 @@
  */
 import type { Route } from '../core/io/route-helpers.js';
 import type { MetricFamily } from '../core/metrics.js';
-import type { RouterStatusReport, V3ReportSection } from './report.js';
+import type { ExtendedStatusReport, RouterStatusReport } from './report.js';
 
 export interface RouterFeature {
   /** The HTTP routes of the feature. They are read once, when the API server starts. */
@@ -33,7 +33,7 @@ export interface ReportSection {
    */
   readonly legacy?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
   /** The fields that the feature adds to the `WeaveNet` section of the status report. */
-  readonly extras?: Partial<V3ReportSection>;
+  readonly extras?: Partial<ExtendedStatusReport>;
   /** Event counters, keyed by name. They are merged into `WeaveNet.Counters`. */
   readonly counters?: Readonly<Record<string, number>>;
   /** Debugging data, keyed by name. It is merged into `Router.OverlayDiagnostics.sleeve`. */

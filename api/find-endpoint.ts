@@ -4,7 +4,7 @@
  * Source: docs/reference/cli.md 5.
  */
 import { RequestError } from '../core/errors.js';
-import { toIp } from '../core/ip.js';
+import { parseIpOrNull } from '../core/ip.js';
 import { defineGetEndpoint } from '../core/json-endpoint.js';
 import { parseTargetHost } from '../core/target-address.js';
 import type { RouterStatusReport } from './report.js';
@@ -129,7 +129,7 @@ function findByAddress(
   { Router: router, DNS: dns }: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
 ): ResolvedEndpoint | null {
-  if (!IPV4.test(address) || toIp(address) === null) return null;
+  if (!IPV4.test(address) || parseIpOrNull(address) === null) return null;
   const here = attachments.find(({ cidrs }) =>
     cidrs.some((cidr) => cidr.startsWith(`${address}/`)),
   );

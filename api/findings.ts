@@ -15,7 +15,7 @@ import { assessHostHealth } from './host-health.js';
 import type { RouterStatusReport } from './report.js';
 
 export interface DiagnosticFinding {
-  readonly about: string;
+  readonly subject: string;
   /** The severity. `unknown` means that the check could not be run. */
   readonly state: 'ok' | 'warning' | 'fault' | 'unknown';
   /** Description of the finding, without a trailing full stop. */
@@ -29,7 +29,7 @@ export interface DiagnosticFinding {
 
 const finding =
   (state: DiagnosticFinding['state']) =>
-  (about: string, text: string): DiagnosticFinding => ({ about, state, text, fix: null });
+  (subject: string, text: string): DiagnosticFinding => ({ subject, state, text, fix: null });
 export const createOkFinding = finding('ok');
 export const createWarningFinding = finding('warning');
 export const createFaultFinding = finding('fault');
@@ -55,15 +55,20 @@ interface FaultDetails {
 /** Builds a finding, including its suggested fix, from an entry of the fault table. */
 export function createFindingFromFaultCode(
   state: DiagnosticFinding['state'],
-  about: string,
+  subject: string,
   code: FaultCode,
   { before = '', after = '', host = '', number = 0, membership = 'new' }: FaultDetails = {},
 ): DiagnosticFinding {
   const { text, fix } = describeFault(code);
-  return { about, state, text: `${before}${text}${after}`, fix: fix(host, number, membership) };
+  return {
+    subject,
+    state,
+    text: `${before}${text}${after}`,
+    fix: fix(host, number, membership),
+  };
 }
 
-/** Prefix of `DiagnosticFinding.about` for findings about a connection to another host. */
+/** Prefix of `DiagnosticFinding.subject` for findings about a connection to another host. */
 export const CONNECTION_FINDING_PREFIX = 'to ';
 
 /**
@@ -122,7 +127,7 @@ export function diagnoseConnections(
             `${healthy} of ${others.length} other hosts are connected${how}`,
           ),
         ]),
-    ...others.flatMap(({ nickname, state, level, fault: text, fix, connection }) => {
+    ...others.flatMap(({ nickname, state, level, problem: text, fix, connection }) => {
       // For the first hour after a remote router is shut down cleanly, its absence is not reported
       // as a fault.
       const isStopped = level === 'ok' && state === 'stopped';
@@ -136,11 +141,11 @@ export function diagnoseConnections(
       if (level === 'ok') return [];
       const address = report.Router.Connections?.[connection ?? -1]?.Address ?? '';
       const causes = firewallDrops.filter(
-        ({ about }) => about === `${CONNECTION_FINDING_PREFIX}${parseTargetHost(address)}`,
+        ({ subject }) => subject === `${CONNECTION_FINDING_PREFIX}${parseTargetHost(address)}`,
       );
       return causes.length > 0
         ? causes
-        : [{ about: `${CONNECTION_FINDING_PREFIX}${nickname}`, state: level, text, fix }];
+        : [{ subject: `${CONNECTION_FINDING_PREFIX}${nickname}`, state: level, text, fix }];
     }),
   ];
 }
@@ -189,7 +194,7 @@ export function listReportProblems(report: RouterStatusReport): string[] {
   const findings = [...diagnoseConnections(report), ...diagnoseMulticastDrops(report)];
   const lines = findings.flatMap((finding) => {
     if (finding.state === 'ok') return [];
-    return `${finding.about === 'hosts' ? '' : `${finding.about}: `}${formatFinding(finding)}`;
+    return `${finding.subject === 'hosts' ? '' : `${finding.subject}: `}${formatFinding(finding)}`;
   });
   return [...lines, ...(report.WeaveNet?.Warnings ?? [])];
 }

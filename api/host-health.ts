@@ -5,7 +5,7 @@
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/target-address.js';
 import { describeFault, explainConnectionFault, type MembershipState } from './faults.js';
-import type { ConnectionStatusReport, RouterStatusReport, V3ReportSection } from './report.js';
+import type { ConnectionStatusReport, ExtendedStatusReport, RouterStatusReport } from './report.js';
 
 export const HOST_STATES = [
   /** The host that produced the report. */
@@ -38,7 +38,7 @@ interface Assessment {
   readonly state: HostState;
   readonly level: HealthLevel;
   /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
-  readonly fault: string;
+  readonly problem: string;
   /** The suggested command or action, if any. */
   readonly fix: string | null;
 }
@@ -55,7 +55,7 @@ export interface HostHealth extends Assessment {
   readonly connection: number | null;
 }
 
-type Extra = V3ReportSection['Connections'][number];
+type Extra = ExtendedStatusReport['Connections'][number];
 
 /** Minimum probe loss at which a connection is reported as lossy. */
 const LOSS_PERCENT = 5;
@@ -74,7 +74,7 @@ const SLOW_MS = 300;
 /** Compares names in natural order, so that `node-9` sorts before `node-10`. */
 export const { compare: compareNames } = new Intl.Collator('en', { numeric: true });
 
-const ok = (state: HostState): Assessment => ({ state, level: 'ok', fault: '', fix: null });
+const ok = (state: HostState): Assessment => ({ state, level: 'ok', problem: '', fix: null });
 
 /**
  * Returns the health of every host. The local host comes first, followed by the other peers sorted
@@ -133,7 +133,11 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     if (host.level !== 'fault' || host.fix !== null || !healthyNicknames.has(host.nickname))
       return host;
     const { text, fix } = describeFault('namesake');
-    return { ...host, fault: `${host.fault}; ${text}`, fix: fix(host.name ?? '', 0, 'connected') };
+    return {
+      ...host,
+      problem: `${host.problem}; ${text}`,
+      fix: fix(host.name ?? '', 0, 'connected'),
+    };
   };
   return [
     ...hosts.map(withSuggestedFix),
@@ -150,8 +154,8 @@ function assessUnreachable(direct: Assessment | null, seconds: number | null): A
   const since = seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`;
   const base = { state: 'unreachable', level: 'fault', fix: null } as const;
   if (direct !== null && seconds === null) return direct;
-  if (direct?.level !== 'fault') return { ...base, fault: `unreachable${since}` };
-  return { ...direct, fault: `unreachable${since}: ${direct.fault}` };
+  if (direct?.level !== 'fault') return { ...base, problem: `unreachable${since}` };
+  return { ...direct, problem: `unreachable${since}: ${direct.problem}` };
 }
 
 export function getMembershipState({
@@ -218,10 +222,10 @@ class Connections {
     }
     const { fault, fix } = explainConnectionFault(connection, extra, this.#membership);
     if (connection.State === 'connecting' || connection.State === 'waiting') {
-      return { state: 'connecting', level: 'warning', fault: 'not connected yet', fix: null };
+      return { state: 'connecting', level: 'warning', problem: 'not connected yet', fix: null };
     }
     const isStopped = extra?.ErrorCode === 'tcp-econnrefused';
-    return { state: isStopped ? 'stopped' : 'unreachable', level: 'fault', fault, fix };
+    return { state: isStopped ? 'stopped' : 'unreachable', level: 'fault', problem: fault, fix };
   }
 
   /**
@@ -255,7 +259,7 @@ function assessEstablished(
   const degraded = (state: 'lossy' | 'slow', measurement: string): Assessment => {
     const { text, fix } = describeFault(state);
     const suggestedFix = fix(parseTargetHost(Address), 0, 'connected');
-    return { state, level: 'warning', fault: `${measurement} ${text}`, fix: suggestedFix };
+    return { state, level: 'warning', problem: `${measurement} ${text}`, fix: suggestedFix };
   };
   const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
   if (isCertain && loss >= LOSS_PERCENT) return degraded('lossy', `${loss} %`);

@@ -71,7 +71,7 @@ export const StateFileName = {
   /** The file that stores the bridge's IP addresses on a Kubernetes node. */
   bridge: 'bridge.json',
   /** The file that records why the router last exited. It contains a `RouterExitRecord` as JSON. */
-  fault: 'fault.json',
+  fault: 'exit-reason.json',
 } as const;
 
 /**

@@ -5,7 +5,7 @@ export const MAX_BODY_BYTES = 256 * 1024;
 /** Maximum number of addresses in one `attach`, `detach`, `expose` or `hide` request. */
 export const MAX_ADDRESSES_PER_REQUEST = 64;
 /** Maximum number of DNS names in one `attach` request. */
-export const MAX_NAMES_PER_REQUEST = 64;
+export const MAX_DNS_NAMES_PER_REQUEST = 64;
 /** Maximum number of peers in one `connect` or `forget` request. */
 export const MAX_PEERS_PER_REQUEST = 1000;
 /** Maximum length of a workload reference (a namespace, path, PID or container). */
@@ -15,7 +15,7 @@ export const MAX_ATTACH_TARGET_LENGTH = 4096;
  * listening socket. The value is below the socket's connection limit (core/io/listen.ts), so that
  * connections remain available for status requests.
  */
-export const MAX_WAITING_REQUESTS = 192;
+export const MAX_BLOCKED_API_REQUESTS = 192;
 
 /** Maximum size of a response. This is enough for the report of a network with 1,000 peers. */
 export const MAX_API_RESPONSE_BYTES = 512 * 1024 * 1024;

@@ -27,7 +27,7 @@ export interface NetworkOverview {
    * The connections between hosts, as a flat array with three numbers per connection. The numbers
    * are the source host's index in `hosts`, the destination host's index, and an
    * `OverviewLinkState`. Healthy connections are omitted if there are more than
-   * `MAX_OVERVIEW_LINKS`.
+   * `MAX_HEALTHY_LINKS_IN_OVERVIEW`.
    */
   readonly links: readonly number[];
   /**
@@ -45,7 +45,7 @@ export interface NetworkOverview {
   readonly flows: readonly TrafficFlowSummary[] | null;
 }
 
-export const MAX_OVERVIEW_LINKS = 500;
+export const MAX_HEALTHY_LINKS_IN_OVERVIEW = 500;
 
 export const OverviewLinkState = {
   /** Traffic flows in both directions. */
@@ -75,7 +75,7 @@ export interface HostStatusSummary {
   readonly state: HostState;
   readonly level: HealthLevel;
   /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
-  readonly fault: string;
+  readonly problem: string;
   /** The host's overlay address without a prefix length, or null if unknown. */
   readonly address: string | null;
   readonly dnsName: string | null;

@@ -121,7 +121,7 @@ export interface DnsStatusReport {
 /**
  * The DNS statistics that Weave Net 3 adds to the status report. Empty lists are `[]`, never null.
  */
-export interface V3DnsReport {
+export interface ExtendedDnsReport {
   /** The addresses that the DNS server listens on. */
   readonly Addresses: readonly string[];
   readonly LiveEntries: number;
@@ -147,7 +147,7 @@ export interface V3DnsReport {
 }
 
 /** The IP address allocation (IPAM) status that Weave Net 3 adds to the status report. */
-export interface V3IpamReport {
+export interface ExtendedIpamReport {
   /** One-line IPAM status, as shown by `weave status`. */
   readonly Summary: string;
   /**
@@ -173,8 +173,8 @@ export interface V3IpamReport {
   readonly Conflicts: readonly {
     readonly Start: string;
     readonly Size: number;
-    readonly Ours: string;
-    readonly Theirs: string;
+    readonly Local: string;
+    readonly Remote: string;
     readonly Seconds: number;
     readonly Reason: string;
   }[];
@@ -367,7 +367,7 @@ export interface MulticastStatusReport {
  * The `WeaveNet` section of the status report, which holds all fields that Weave Net 2 did not
  * have. Empty lists are `[]`, never null.
  */
-export interface V3ReportSection {
+export interface ExtendedStatusReport {
   /** Problems that need an administrator's attention, one sentence each. */
   readonly Warnings: readonly string[];
   readonly Connections: readonly {
@@ -378,7 +378,7 @@ export interface V3ReportSection {
      * The reason why fastdp (the kernel fast path) is not in use. Null if fastdp is in use, or if
      * the connection carries no traffic.
      */
-    readonly FastdpFault: string | null;
+    readonly FastdpError: string | null;
     readonly ErrorCode: string | null;
     readonly ProtocolVersion: number | null;
     /**
@@ -476,9 +476,9 @@ export interface V3ReportSection {
     readonly Refused: Readonly<Record<string, number>>;
   } | null;
   /** DNS statistics, or null if DNS is disabled. */
-  readonly Dns?: V3DnsReport | null;
+  readonly Dns?: ExtendedDnsReport | null;
   /** IPAM state, or null if IPAM is disabled. */
-  readonly Ipam: V3IpamReport | null;
+  readonly Ipam: ExtendedIpamReport | null;
   /** Docker state, or null if the router is not watching a container engine. */
   readonly Docker?: DockerStatusReport | null;
   /** Hosts that have an overlay address and a DNS name, including this host. */
@@ -500,7 +500,7 @@ export interface V3ReportSection {
      * Explains why this host cannot be assigned an overlay address. Null if the host has an address
      * or does not need one.
      */
-    readonly Fault: string | null;
+    readonly Error: string | null;
   };
   readonly Process: { readonly Pid: number };
 }
@@ -529,5 +529,5 @@ export interface RouterStatusReport {
         readonly MeshDriverName?: string;
       }
     | undefined;
-  readonly WeaveNet?: V3ReportSection | undefined;
+  readonly WeaveNet?: ExtendedStatusReport | undefined;
 }

@@ -44,7 +44,7 @@ export interface AllowRuleChangeReply {
    * The clients that have open TCP connections to the destination and would be blocked by the
    * change. Only connections that this host knows about are considered.
    */
-  readonly cutOff: readonly string[];
+  readonly deniedConnections: readonly string[];
   /**
    * The hosts that are unrestricted now, but that after this change will only accept overlay
    * traffic that matches an allow rule.

@@ -124,7 +124,7 @@ export interface AddressesReply {
    * A warning to show to the user if some workloads cannot reach other networks. It includes the
    * reason.
    */
-  readonly fault?: string;
+  readonly error?: string;
 }
 
 /** The placeholder container ID under which the host's own overlay addresses are listed. */

@@ -10,7 +10,7 @@ import { readResidentMb } from './measure/processor.js';
 import { trackStealTime, waitForIdleCpu } from './measure/quiet.js';
 import { measureTcp, startTcpServer } from './measure/tcp.js';
 import {
-  computeLargePayloadBytes,
+  computeLargeUdpPayloadBytes,
   measureUdp,
   QUIC_TRAFFIC_PROFILE,
   SMALL_UDP_PAYLOAD_BYTES,
@@ -31,8 +31,8 @@ const PACED_SHARE = 0.8;
 const QUIET_LIMIT_MS = 6_000;
 const QUICK_QUIET_LIMIT_MS = 2_000;
 
-export interface MeasureSystemDeps {
-  readonly keepFolder: string;
+export interface BenchmarkOverlayDeps {
+  readonly keepDirectory: string;
   /** Called with the name of each step when the step begins. */
   readonly progress: (step: string) => void;
 }
@@ -41,15 +41,15 @@ export interface MeasureSystemDeps {
  * Starts a system on two new hosts and runs all tests against it.
  * @throws {Error} If the system fails to start. The message includes the tail of each log.
  */
-export async function measureSystem(
+export async function benchmarkOverlay(
   system: BenchmarkedSystem,
   round: number,
   options: BenchOptions,
-  deps: MeasureSystemDeps,
+  deps: BenchmarkOverlayDeps,
 ): Promise<BenchSample> {
   deps.progress('waiting for the machine to become idle');
   const busyBefore = await waitForIdleCpu(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
-  const network = new BenchNetwork(options, deps.keepFolder);
+  const network = new BenchNetwork(options, deps.keepDirectory);
   try {
     deps.progress('start');
     let running: RunningBenchmarkedSystem;
@@ -143,7 +143,7 @@ async function runTests(
     });
   };
   await udpPair(SMALL_UDP_PAYLOAD_BYTES, 'smallFps', 'smallLossPercent');
-  await udpPair(computeLargePayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
+  await udpPair(computeLargeUdpPayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
   await step('batched UDP', async () => {
     const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, durations.floodSeconds, 0);
     // Measure the CPU cost at 80% of the maximum rate, where few or no datagrams are lost. A real

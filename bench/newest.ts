@@ -113,7 +113,7 @@ function build(
  * Builds a competing overlay if its binary is missing or out of date. Returns the release that will
  * be measured.
  */
-export function prepareCompetitorRelease(
+export function buildNewestCompetitorRelease(
   { needs, source }: Pick<BenchmarkedSystem, 'needs' | 'source'>,
   cache = CACHE,
   run = runTool,

@@ -27,7 +27,7 @@ export interface BenchOptions {
   /** Whether to also run the microbenchmarks. */
   readonly micro: boolean;
   readonly microOnly: boolean;
-  readonly outFolder: string | null;
+  readonly outputDirectory: string | null;
   /** Whether to exit with status 1 if a performance target is missed. */
   readonly check: boolean;
 }
@@ -121,7 +121,7 @@ export function parseBenchOptions(argv: readonly string[]): BenchRequest {
     engines: values.engines,
     micro: values.micro || !(values['no-micro'] || values.quick),
     microOnly: values.micro,
-    outFolder: values.out ?? null,
+    outputDirectory: values.out ?? null,
     check: values.check,
   };
   return { kind: 'run', options };

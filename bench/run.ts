@@ -11,16 +11,16 @@ import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
 import { MAX_IDLE_CPU_UTILISATION } from './measure/quiet.js';
-import { measureSystem } from './measure.js';
+import { benchmarkOverlay } from './measure.js';
 import { type MicrobenchmarkReport, runMicrobenchmarks } from './micro.js';
-import { addBuiltProgramsToPath, prepareCompetitorRelease } from './newest.js';
+import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from './newest.js';
 import { type BenchOptions, parseBenchOptions, USAGE } from './options.js';
 import { drawChart } from './report/chart.js';
 import {
   appendVersionToLabel,
-  formatRelease,
-  formatReleases,
-  formatResults,
+  formatBenchmarkResults,
+  formatCompetitorRelease,
+  formatCompetitorReleases,
   formatValue,
 } from './report/table.js';
 import { evaluatePerformanceTargets, type PerformanceTarget } from './report/targets.js';
@@ -114,7 +114,10 @@ async function runRounds(
       const where = `round ${round}/${options.rounds}, ${index + 1}/${systems.length}`;
       const progress = (step: string): void => showStep(`${where} ${system.label}: ${step} …`);
       try {
-        const sample = await measureSystem(system, round, options, { keepFolder, progress });
+        const sample = await benchmarkOverlay(system, round, options, {
+          keepDirectory: keepFolder,
+          progress,
+        });
         samples.push(sample);
         logProgress(`${where} ${system.label}: ${summary(sample)}`);
       } catch (error) {
@@ -142,7 +145,7 @@ interface Outcome {
 }
 
 function writeResults(options: BenchOptions, machine: object, caption: string, all: Outcome): void {
-  const directory = options.outFolder ?? join(projectRoot, 'bench/results');
+  const directory = options.outputDirectory ?? join(projectRoot, 'bench/results');
   const name = options.jumbo ? 'latest-jumbo' : 'latest';
   mkdirSync(directory, { recursive: true });
   const { date, samples, systems, releases, skipped, targets, micro } = all;
@@ -181,7 +184,7 @@ async function main(options: BenchOptions): Promise<void> {
   const prepared = new Map<string, CompetitorRelease>();
   for (const system of chosen.filter(({ group }) => group === 'field')) {
     showStep(`building ${system.id} …`);
-    prepared.set(system.id, prepareCompetitorRelease(system));
+    prepared.set(system.id, buildNewestCompetitorRelease(system));
   }
   const releases: Record<string, CompetitorRelease> = {};
   const systems = (await selectRunnableSystems(chosen, options, prepared, skipped)).map(
@@ -189,7 +192,7 @@ async function main(options: BenchOptions): Promise<void> {
       const release = prepared.get(system.id);
       if (release === undefined) return system;
       releases[system.id] = release;
-      logProgress(formatRelease(system.id, release));
+      logProgress(formatCompetitorRelease(system.id, release));
       return { ...system, label: appendVersionToLabel(system.label, release) };
     },
   );
@@ -206,8 +209,8 @@ async function main(options: BenchOptions): Promise<void> {
     residentMbHundredPeers: micro?.residentMbHundredPeers ?? null,
   });
   if (micro !== null) logProgress(`microbenchmarks\n${micro.text}`);
-  const lines = [formatResults(samples, systems, targets), ''];
-  lines.push(...formatReleases(releases, samples));
+  const lines = [formatBenchmarkResults(samples, systems, targets), ''];
+  lines.push(...formatCompetitorReleases(releases, samples));
   for (const { system, reason } of skipped) lines.push(`skipped ${system}: ${reason}`);
   const text = `${lines.join('\n')}\n`;
   console.log(`\n${text}`);

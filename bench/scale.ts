@@ -15,7 +15,7 @@ import { describeMachine, formatMachineSummary } from './machine.js';
 import { drawScaleChart } from './scale/chart.js';
 import { formatScaleTable } from './scale/figures.js';
 import { runScaleSimulation, type ScaleSimulationResult } from './scale/grow.js';
-import { measureRouteChange } from './scale/routes.js';
+import { measureRouteRecomputationMs } from './scale/routes.js';
 
 const { values: options } = parseProgramOptions({
   options: {
@@ -32,7 +32,7 @@ if (options.routes !== '') {
     console.error(`--routes must be an integer from 4 to ${MAX_PEERS}`);
     process.exit(2);
   }
-  const tookMs = measureRouteChange(hosts).toFixed(1);
+  const tookMs = measureRouteRecomputationMs(hosts).toFixed(1);
   console.log(`recomputing routes for ${hosts} hosts after a link change took ${tookMs} ms`);
   process.exit(0);
 }

@@ -39,10 +39,10 @@ export class BenchNetwork {
    * A cache directory for keys and certificates that are slow to generate. It is shared by all
    * measurements of a benchmark run.
    */
-  readonly keepFolder: string;
+  readonly keepDirectory: string;
 
   constructor(options: Pick<BenchOptions, 'jumbo'>, keepFolder: string) {
-    this.keepFolder = keepFolder;
+    this.keepDirectory = keepFolder;
     this.workloadMtu = options.jumbo ? JUMBO_WORKLOAD_MTU : WORKLOAD_MTU;
     this.underlayMtu = options.jumbo ? 9000 : 1500;
     const [left, right] = [this.lab.addNetns('h1'), this.lab.addNetns('h2')];

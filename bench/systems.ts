@@ -6,7 +6,7 @@ import type { BenchmarkedSystem } from './system.js';
 import { bareVeth } from './systems/bare.js';
 import { nebula } from './systems/nebula.js';
 import { openvpn } from './systems/openvpn.js';
-import { weaveSystems } from './systems/ours.js';
+import { weaveBenchmarkVariants } from './systems/ours.js';
 import { tinc } from './systems/tinc.js';
 import { vpncloud } from './systems/vpncloud.js';
 import { vxlan } from './systems/vxlan.js';
@@ -15,7 +15,7 @@ import { wireguardGo } from './systems/wireguard-go.js';
 export const BENCHMARKED_SYSTEMS: readonly BenchmarkedSystem[] = [
   ...[bareVeth, vxlan],
   ...[tinc, openvpn, vpncloud, nebula, wireguardGo],
-  ...weaveSystems,
+  ...weaveBenchmarkVariants,
 ];
 
 /**

@@ -25,7 +25,7 @@ export async function describeThisHost({
     const { Router: mesh, WeaveNet: extras, DNS: dns } = await router.report();
     const { Address: address = null, IsPending: isPending = false } = extras?.OwnAddress ?? {};
     if (address === null && !isPending) {
-      return extras?.OwnAddress?.Fault?.replace(/^this/, 'This') ?? null;
+      return extras?.OwnAddress?.Error?.replace(/^this/, 'This') ?? null;
     }
     const hosts = extras?.Hosts ?? [];
     const localHost = hosts.find(({ Peer }) => Peer === mesh.Name);

@@ -11,7 +11,7 @@ const POLL_MS = 200;
  * Waits until the router has connected to a peer, prints that peer's name, and returns null. If the
  * timeout expires first, returns a message that lists the connection problems and suggested fixes.
  */
-export async function awaitConnection(
+export async function waitForFirstPeerConnection(
   { router, host, note }: CommandContext,
   timeoutMs: number,
 ): Promise<string | null> {
@@ -40,7 +40,9 @@ export async function awaitConnection(
     }
     if (report !== null && isLate) {
       return diagnoseConnections(report)
-        .map(({ about, text, fix }) => `${about}: ${text}${fix === null ? '' : `\n  -> ${fix}`}`)
+        .map(
+          ({ subject, text, fix }) => `${subject}: ${text}${fix === null ? '' : `\n  -> ${fix}`}`,
+        )
         .join('\n');
     }
     await host.sleep(POLL_MS);

@@ -155,7 +155,7 @@ export interface HostInspector {
    * Returns the reason why the previous router process exited, or null if it stopped cleanly or no
    * router has run yet.
    */
-  lastFault(): string | null;
+  lastExitReason(): string | null;
   /** Returns the state of the bridge. `mtu` is 0 if the bridge does not exist. */
   bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };
   /**

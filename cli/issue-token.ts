@@ -12,7 +12,7 @@ export interface JoinInvitation {
   readonly expires: string;
 }
 
-export async function issueToken(
+export async function requestJoinInvitation(
   limits: JoinTokenRequest,
   { router, host }: CommandContext,
 ): Promise<JoinInvitation> {

@@ -41,7 +41,7 @@ export function stripLaunchSettings(configText: string): string | null {
  * Returns the settings that come from the config file rather than from the current command line.
  * `weave launch` prints them to remind the user that they still apply.
  */
-export function listInheritedSettings(
+export function listSettingsOnlyInConfigFile(
   configText: string,
   options: readonly string[],
 ): readonly string[] {

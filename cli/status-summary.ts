@@ -1,7 +1,7 @@
 /**
  * Formats the summary that `weave status` prints on a terminal: the overall health, the hosts, and
  * their problems. The overall health is normally the same as in the web dashboard. It can be worse,
- * because the summary also checks the access rules and IPAM (see `diagnoseServices`).
+ * because the summary also checks the access rules and IPAM (see `diagnoseRulesAndIpam`).
  */
 import type { DiagnosticFinding } from '../api/findings.js';
 import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
@@ -30,13 +30,13 @@ const LABELS: Readonly<Record<HealthLevel, string>> = {
 /**
  * A problem with a host or with one of the router's services. `about` names the host or service.
  */
-interface Problem extends Pick<DiagnosticFinding, 'about' | 'text' | 'fix'> {
+interface Problem extends Pick<DiagnosticFinding, 'subject' | 'text' | 'fix'> {
   readonly level: HealthLevel;
 }
 
 /**
  * Formats the status summary for a terminal.
- * @param findings The results of `diagnoseServices`.
+ * @param findings The results of `diagnoseRulesAndIpam`.
  */
 export function formatStatusSummary(
   overview: NetworkOverview,
@@ -45,7 +45,7 @@ export function formatStatusSummary(
 ): string {
   const hostProblems = overview.problems.map(({ hosts, ...problem }) => ({
     ...problem,
-    about: formatHostList(overview, hosts),
+    subject: formatHostList(overview, hosts),
   }));
   const serviceProblems = findings
     .filter(({ state }) => state !== 'ok')
@@ -77,7 +77,7 @@ const worstFirst = (a: { level: HealthLevel }, b: { level: HealthLevel }): numbe
 
 function verdict(summary: NetworkOverview['summary'], serviceProblems: readonly Problem[]): string {
   const [worst = summary] = [summary, ...serviceProblems].sort(worstFirst);
-  const services = [...new Set(serviceProblems.map(({ about }) => about))].join(' and ');
+  const services = [...new Set(serviceProblems.map(({ subject }) => subject))].join(' and ');
   const suffix = services === '' ? '' : `; there are problems with ${services}`;
   return `${LABELS[worst.level]}: ${summary.text}${suffix}`;
 }
@@ -114,8 +114,8 @@ function problemLines(problems: readonly Problem[]): string[] {
   const lines = problems
     .toSorted(worstFirst)
     .slice(0, MAX_PROBLEMS)
-    .flatMap(({ about, text, fix }) => [
-      `${about}: ${text}`,
+    .flatMap(({ subject, text, fix }) => [
+      `${subject}: ${text}`,
       ...(fix === null ? [] : [`  -> ${fix}`]),
     ]);
   return problems.length > MAX_PROBLEMS

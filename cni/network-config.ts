@@ -13,9 +13,17 @@ import {
   isThirdPartyIpam,
   SUPPORTED_CNI_VERSIONS,
 } from '../api/cni.js';
-import { type Cidr, type Ip, ipFamily, networkOf, parseCidr, parseIp, toIp } from '../core/ip.js';
+import {
+  type Cidr,
+  type Ip,
+  ipFamily,
+  networkOf,
+  parseCidr,
+  parseIp,
+  parseIpOrNull,
+} from '../core/ip.js';
 import { isGroupMac, type Mac, parseMac } from '../core/mac.js';
-import { canParse } from '../core/text.js';
+import { createParsePredicate } from '../core/text.js';
 
 /** Maximum number of routes in a CNI network configuration. */
 const MAX_ROUTES = 256;
@@ -25,7 +33,10 @@ const MAX_ROUTES = 256;
  * invalid, Zod skips the remaining checks on the enclosing object.
  */
 const parsed = <T>(parse: (text: string) => T, expected: string) =>
-  z.string().refine(canParse(parse), { message: expected, abort: true }).transform(parse);
+  z
+    .string()
+    .refine(createParsePredicate(parse), { message: expected, abort: true })
+    .transform(parse);
 const cidr = parsed(parseCidr, 'expected a network like 10.32.0.0/12 or fd00::/108');
 const address = parsed(parseIp, 'expected an IP address');
 const route = z
@@ -272,9 +283,9 @@ export function parseRequestedAddressing(
 }
 
 function parseWantedAddress(field: string, text: string): RequestedPodAddress {
-  const ip = toIp(text);
+  const ip = parseIpOrNull(text);
   if (ip !== null) return { ip, prefixLength: null };
-  if (canParse(parseCidr)(text)) {
+  if (createParsePredicate(parseCidr)(text)) {
     const { address, prefixLength } = parseCidr(text);
     return { ip: address, prefixLength };
   }
@@ -283,7 +294,7 @@ function parseWantedAddress(field: string, text: string): RequestedPodAddress {
 }
 
 function parseWantedMac(field: string, text: string): Mac {
-  const mac = canParse(parseMac)(text) ? parseMac(text) : null;
+  const mac = createParsePredicate(parseMac)(text) ? parseMac(text) : null;
   if (mac !== null && mac !== 0 && !isGroupMac(mac)) return mac;
   const expected = 'expected a unicast MAC address like 02:00:00:00:00:05';
   throw new CniError(CniErrorCode.invalidConfig, `${field}: ${expected}, got "${text}"`);

@@ -13,7 +13,7 @@ import {
   ipFamily,
   parseCidr,
   parseIp,
-  toIp,
+  parseIpOrNull,
 } from '../core/ip.js';
 import type { PodRoute } from './network-config.js';
 
@@ -121,7 +121,7 @@ export function parseDelegatedIpamResult(value: unknown): CniAttachmentResult {
     ips: addresses.sort((a, b) => ipFamily(a.address.address) - ipFamily(b.address.address)),
     routes: [...old.flatMap((part) => part.routes ?? []), ...routes].map(({ dst, gw }) => ({
       destination: parseCidr(dst),
-      gateway: toIp(gw ?? ''),
+      gateway: parseIpOrNull(gw ?? ''),
     })),
     dns,
   };

@@ -10,7 +10,7 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
-  toIp,
+  parseIpOrNull,
 } from './ip.js';
 import { toIpv4 } from './ipv4.js';
 
@@ -38,8 +38,8 @@ export const isUnicastNetwork = ({ address, prefixLength }: Cidr): boolean =>
  * Parses a unicast IP address. Returns null if the string is invalid, or is a multicast or reserved
  * address.
  */
-export function toUnicastIp(text: string): Ip | null {
-  const ip = toIp(text);
+export function parseUnicastIpOrNull(text: string): Ip | null {
+  const ip = parseIpOrNull(text);
   return ip !== null && isUnicastNetwork({ address: ip, prefixLength: addressBits(ip) })
     ? ip
     : null;

@@ -48,14 +48,14 @@ export const addressBits = (ip: Ip): number => (isIpv6(ip) ? 128 : 32);
  * @throws {DecodeError} `ip-invalid` if the string is not a valid address.
  */
 export function parseIp(text: string): Ip {
-  const ip = toIp(text);
+  const ip = parseIpOrNull(text);
   if (ip === null)
     throw new DecodeError('ip-invalid', `invalid IP address "${truncateForErrorMessage(text)}"`);
   return ip;
 }
 
 /** Parses an IP address, or returns null if the string is invalid. */
-export function toIp(text: string): Ip | null {
+export function parseIpOrNull(text: string): Ip | null {
   // Fast path: a valid IPv4 string is already canonical. Large networks parse thousands of these
   // per second.
   if (IPV4.test(text)) return text as Ip;
@@ -88,7 +88,7 @@ export function ipBytes(ip: Ip): Uint8Array {
  */
 export function parseCidr(text: string): Cidr {
   const [host = '', length = '', more] = text.split('/');
-  const address = toIp(host);
+  const address = parseIpOrNull(host);
   const prefixLength = /^\d{1,3}$/.test(length) ? Number(length) : Infinity;
   if (address === null || more !== undefined || prefixLength > addressBits(address)) {
     throw new DecodeError('cidr-invalid', `invalid CIDR address: ${truncateForErrorMessage(text)}`);
@@ -160,7 +160,7 @@ export function formatEndpoint({ ip, port }: Endpoint): string {
 /** Parses an IP address and a non-zero port. Returns null if the string is invalid. */
 export function parseEndpoint(text: string): Endpoint | null {
   const match = /^(?:\[([^[\]]*:[^[\]]*)\]|([^:]+)):(\d{1,5})$/.exec(text);
-  const ip = toIp(match?.[1] ?? match?.[2] ?? '');
+  const ip = parseIpOrNull(match?.[1] ?? match?.[2] ?? '');
   const port = Number(match?.[3] ?? 0);
   return ip === null || port < 1 || port > 65535 ? null : { ip, port };
 }

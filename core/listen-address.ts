@@ -1,5 +1,5 @@
 /** Parses the listen addresses in options such as `--http-addr`. */
-import { toUnicastIp } from './host-cidr.js';
+import { parseUnicastIpOrNull } from './host-cidr.js';
 
 /** Maximum path length in `sockaddr_un`, excluding the terminating NUL. */
 const MAX_SOCKET_PATH_BYTES = 107;
@@ -37,7 +37,7 @@ export function parseListenAddress(value: string): ListenAddress | null | undefi
   const port = Number(match[3]);
   const host = match[1] ?? match[2] ?? '';
   const isAddress = match[1] !== undefined || /^[\d.]+$/.test(host);
-  if (port > 65535 || (isAddress && toUnicastIp(host) === null)) return undefined;
+  if (port > 65535 || (isAddress && parseUnicastIpOrNull(host) === null)) return undefined;
   return { kind: 'tcp', host: host === '' ? null : host, port };
 }
 

@@ -99,7 +99,7 @@ export function samplesByLabel(
  * Returns the samples of a histogram.
  * @param counts Non-cumulative bucket counts. The last entry counts values above all bounds.
  */
-export function histogram(
+export function buildHistogramSamples(
   bounds: readonly number[],
   counts: readonly number[],
   sum: number,

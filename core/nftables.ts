@@ -52,7 +52,7 @@ export interface NftBaseChainSpec {
 }
 
 /** An element of an nftables set. */
-export interface SetElement {
+export interface NftSetElement {
   readonly table: string;
   readonly set: string;
   /** The element's key in the kernel's binary format. */

@@ -156,7 +156,7 @@ export interface OptionSetting {
   readonly field: string;
 }
 
-export interface Settings {
+export interface CollectedOptionSettings {
   readonly settings: readonly OptionSetting[];
   readonly peers: readonly string[];
   /**

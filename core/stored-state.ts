@@ -11,5 +11,5 @@ export interface StoredState<State> {
   /** Writes pending changes now. */
   flush(): Promise<void>;
   /** The reason why the last write failed, or null if it succeeded. */
-  readonly fault: string | null;
+  readonly saveError: string | null;
 }

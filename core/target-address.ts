@@ -3,8 +3,8 @@
  * follows. Source: docs/reference/wire-protocol.md 8.1.
  */
 import { RequestError } from './errors.js';
-import { toUnicastIp } from './host-cidr.js';
-import { formatEndpoint, type Ip, isIpv6, isLinkLocal, toIp } from './ip.js';
+import { parseUnicastIpOrNull } from './host-cidr.js';
+import { formatEndpoint, type Ip, isIpv6, isLinkLocal, parseIpOrNull } from './ip.js';
 
 /** A peer address to connect to. Its host name has not been resolved yet. */
 export interface ParsedTarget {
@@ -41,11 +41,11 @@ const ZONED = /^\[?fe[89ab][0-9a-f]:[^%]*%/i;
 export function parseTargetAddress(text: string): ParsedTarget {
   const fail = (message: string): RequestError => new RequestError('target-invalid', message);
   const shown = text.slice(0, MAX_TARGET_TEXT);
-  const alone = text.includes(':') ? toIp(text) : null;
+  const alone = text.includes(':') ? parseIpOrNull(text) : null;
   const match = alone === null && text.length <= MAX_TARGET_TEXT ? TARGET.exec(text) : null;
   const [, bracketed, plain, port = null] = match ?? [];
   const host = (bracketed ?? plain ?? '').trim();
-  const ip = alone ?? toIp(host);
+  const ip = alone ?? parseIpOrNull(host);
   if (ZONED.test(text) || (ip !== null && isIpv6(ip) && isLinkLocal({ address: ip }))) {
     throw fail(
       `invalid peer address "${shown}": link-local addresses are not supported; use another address of the peer`,
@@ -57,7 +57,7 @@ export function parseTargetAddress(text: string): ParsedTarget {
       `ambiguous peer address "${shown}": use [${before}]:${after} if ${after} is a port, or [${text}] if it is part of the IPv6 address`,
     );
   const outOfRange = port !== null && /^\d+$/.test(port) && Number(port) > 65535;
-  if (ip !== null && (toUnicastIp(ip) === null || UNSPECIFIED.includes(ip))) {
+  if (ip !== null && (parseUnicastIpOrNull(ip) === null || UNSPECIFIED.includes(ip))) {
     throw fail(`invalid peer address "${shown}": it is not a unicast address`);
   }
   // Brackets are allowed only around IPv6 addresses.
@@ -105,7 +105,7 @@ export function parseTargetHost(text: string): string {
  * not numeric.
  */
 export function parseTargetPort(text: string): number | null {
-  const [, port] = /:(\d+)$/.exec(toIp(text) === null ? text : '') ?? [];
+  const [, port] = /:(\d+)$/.exec(parseIpOrNull(text) === null ? text : '') ?? [];
   return port === undefined ? null : Number(port);
 }
 

@@ -10,7 +10,7 @@ import {
 import {
   type FrameDropSummary,
   type HostStatusSummary,
-  MAX_OVERVIEW_LINKS,
+  MAX_HEALTHY_LINKS_IN_OVERVIEW,
   type NetworkOverview,
   OverviewLinkState,
   type PeerConnectionSummary,
@@ -105,7 +105,7 @@ export function buildNetworkSnapshot(report: RouterStatusReport, passwordId = ''
 
 const warningsOf = (report: RouterStatusReport): readonly string[] => [
   ...(report.WeaveNet?.Warnings ?? []),
-  ...diagnoseMulticastDrops(report).map(({ about, text, fix }) => `${about} ${text}; ${fix}`),
+  ...diagnoseMulticastDrops(report).map(({ subject, text, fix }) => `${subject} ${text}; ${fix}`),
 ];
 
 function hostsOf(
@@ -122,7 +122,7 @@ function hostsOf(
   const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
   const routers = new Map(extras?.Routers?.map((one) => [one.Peer, one]));
   const traffic = new Map((extras?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
-  return classified.map(({ name, nickname, state, level, fault, connection }, index) => {
+  return classified.map(({ name, nickname, state, level, problem, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
     const owner = owners.get(name ?? '');
@@ -132,7 +132,7 @@ function hostsOf(
       nickname,
       state,
       level,
-      fault,
+      problem,
       address: entry?.Address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
       dnsName: entry?.Hostname.replace(/\.$/, '') ?? null,
       fingerprint: fingerprints.get(name ?? '') ?? null,
@@ -238,13 +238,13 @@ function linksOf(
       if (reported[other] === 0) failing.push(other, host, OverviewLinkState.oneWay);
       else if (host > other) continue;
       else if (!works) failing.push(host, other, OverviewLinkState.pending);
-      else if (working.length <= 3 * MAX_OVERVIEW_LINKS)
+      else if (working.length <= 3 * MAX_HEALTHY_LINKS_IN_OVERVIEW)
         working.push(host, other, OverviewLinkState.works);
     }
     for (const code of outgoing[host] ?? []) reported[code >> 1] = 0;
   }
   return {
-    links: working.length > 3 * MAX_OVERVIEW_LINKS ? failing : [...failing, ...working],
+    links: working.length > 3 * MAX_HEALTHY_LINKS_IN_OVERVIEW ? failing : [...failing, ...working],
     counts,
   };
 }

@@ -149,7 +149,7 @@ export class NetworkEventLog {
 
   #compare(host: HostStatusSummary, hasDirectFailed: boolean, nowMs: number, add: Add): KnownHost {
     const known = this.#hosts.get(host.name ?? '');
-    const { nickname, level, fault, path } = host;
+    const { nickname, level, problem: fault, path } = host;
     if (known === undefined) add('ok', nickname, 'has joined');
     const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;

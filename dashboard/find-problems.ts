@@ -34,7 +34,7 @@ export function findNetworkProblems(
     if (known === undefined) problems.set(text, { level, hosts: [...host], text, fix });
     else known.hosts.push(...host);
   };
-  for (const [index, { level, fault, fix }] of hosts.entries()) {
+  for (const [index, { level, problem: fault, fix }] of hosts.entries()) {
     if (level !== 'ok') add(level, [index], fault, fix);
   }
   for (const [from, to] of oneWayLinks(links)) {

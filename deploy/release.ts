@@ -18,10 +18,10 @@ import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
 import {
   extractReleaseNotes,
-  packChart,
+  packHelmChart,
   RELEASE_PUBLIC_KEY_FILE,
   ReleaseKey,
-  signFiles,
+  writeSignedChecksums,
 } from './package/release-files.js';
 import { buildRepository } from './package/repository.js';
 
@@ -87,9 +87,9 @@ function release(): void {
   const source = `--file deploy/kubernetes/Dockerfile --tag weave-net:${version} .`;
   run(`docker buildx build ${platforms} --output ${image} ${source}`);
   copyFileSync(join(root, 'deploy/kubernetes/base/weave-net.yaml'), join(out, 'weave-net.yaml'));
-  packChart(root, out, version);
+  packHelmChart(root, out, version);
   writeFileSync(join(out, 'release-notes.md'), notes);
-  signFiles(out, key);
+  writeSignedChecksums(out, key);
   console.log(`Release ${version} is ready in ${out}. See docs/releasing.md to publish it.`);
 }
 

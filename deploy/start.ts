@@ -12,8 +12,8 @@ import { join, joinToken } from '../cli/commands/join.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { describeThisHost } from '../cli/describe-this-host.js';
 import { CommandFailure, EXIT_CODES } from '../cli/exit.js';
-import { awaitConnection } from '../cli/first-connection.js';
-import { formatJoinCommand, issueToken } from '../cli/issue-token.js';
+import { waitForFirstPeerConnection } from '../cli/first-connection.js';
+import { formatJoinCommand, requestJoinInvitation } from '../cli/issue-token.js';
 import { findOptionValue, removeOptionFromArgs } from '../cli/parse-args.js';
 import { readLocalFile } from '../router/options/local-files.js';
 import { parseCommandLineSettings } from '../router/options/option-sources.js';
@@ -80,7 +80,10 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
 
 async function joinInstructions(): Promise<string> {
   try {
-    const line = formatJoinCommand(await issueToken({ seconds: 3600, uses: 1 }, context), context);
+    const line = formatJoinCommand(
+      await requestJoinInvitation({ seconds: 3600, uses: 1 }, context),
+      context,
+    );
     return (
       'To add a host, run this as root in a checkout on that host (the secret token works once, for an hour):' +
       `\n\n    ${line}`
@@ -112,7 +115,7 @@ async function printSummary(headline: string, routerArgs: readonly string[]): Pr
 async function reportConnection(): Promise<void> {
   const { Targets: targets } = (await context.router.report()).Router;
   if (targets === null || targets.length === 0) return;
-  const problem = await awaitConnection(context, CONNECT_TIMEOUT_MS);
+  const problem = await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS);
   if (problem !== null) context.note(`The router has not connected to any peer yet.\n${problem}`);
 }
 

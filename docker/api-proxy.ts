@@ -52,7 +52,7 @@ interface EngineResponse {
   readonly body: Buffer;
 }
 
-export class ApiProxy {
+export class DockerApiProxy {
   readonly #engineSocket: string;
   readonly #beforeCreate: ContainerCreateHook;
   readonly #log: Logger;

@@ -74,7 +74,7 @@ export interface DockerNetworkSpec {
   readonly options: Readonly<Record<string, string>>;
 }
 
-export interface EndpointSpec {
+export interface DockerEndpointSpec {
   /** The IPv4 address to assign, or null to allocate one. */
   readonly address?: string | null;
   /** Driver options, which the engine passes to the network driver on every container start. */
@@ -184,7 +184,7 @@ export class DockerEngineClient {
     socket: string,
     network: string,
     container: string,
-    { address = null, options = {}, aliases = [] }: EndpointSpec = {},
+    { address = null, options = {}, aliases = [] }: DockerEndpointSpec = {},
   ): Promise<void> {
     await change(socket, 'POST', `/networks/${network}/connect`, {
       Container: container,

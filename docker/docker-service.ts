@@ -36,7 +36,7 @@ import { NetworkDriver } from './network-driver.js';
 import type { DockerConfig, ProxyConfig } from './options.js';
 import type { PluginCounters } from './plugin-app.js';
 import { PluginSocket } from './plugin-server.js';
-import { ProxyService } from './proxy-service.js';
+import { DockerProxyService } from './proxy-service.js';
 import { ContainerReconnector } from './reconnections.js';
 import type { DockerStatus } from './report.js';
 import { dockerStateSection, type StoredLease } from './state.js';
@@ -84,7 +84,7 @@ export class DockerService implements WorkloadListener {
   readonly #reconnections: ContainerReconnector;
   readonly #queue = new SerialQueue();
   #listening: PluginSocket[] = [];
-  #proxy: ProxyService | null = null;
+  #proxy: DockerProxyService | null = null;
   #stopChecks = (): void => {};
   #isStopping = false;
   #hasTriedToServe = false;
@@ -296,9 +296,9 @@ export class DockerService implements WorkloadListener {
    * always notify the plugin.
    */
   async #dropOrphanedLeases(): Promise<void> {
-    for (const { cidr, endpoint, isForeign } of this.#leases.list()) {
+    for (const { cidr, endpoint, isExternal } of this.#leases.list()) {
       const isLost = endpoint !== null && !this.#links.exists(endpoint.id);
-      if (isForeign && isLost) await this.#ipam.drop(cidr.address);
+      if (isExternal && isLost) await this.#ipam.drop(cidr.address);
     }
   }
 
@@ -331,7 +331,7 @@ export class DockerService implements WorkloadListener {
     const { engineSockets, naming } = this.#options;
     const { names, workloads, env } = this.#deps;
     const [present] = await this.#engines.responsiveSockets();
-    const service = new ProxyService(proxy, present ?? (engineSockets[0] as string), {
+    const service = new DockerProxyService(proxy, present ?? (engineSockets[0] as string), {
       engines: this.#engines,
       workloads,
       names,
@@ -415,7 +415,7 @@ export class DockerService implements WorkloadListener {
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored
     .map((lease) => ({ ...lease, cidr: parseCidr(lease.cidr) }))
-    .filter(({ cidr: { address } }) => ipam === null || ipam.runner.holderOf(address) === address);
+    .filter(({ cidr: { address } }) => ipam === null || ipam.runner.findOwner(address) === address);
 
 const storedLease = ({ takenMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
   ...lease,

@@ -6,8 +6,8 @@ import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
 import type { DockerEngineClient, DockerNetwork } from './docker-engines.js';
 import {
+  type DockerNetworkSettings,
   MULTICAST_OPTION,
-  type NetworkSettings,
   type NetworkSettingsStore,
   parseNetworkOptions,
 } from './network-driver.js';
@@ -43,7 +43,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
   readonly #options: DockerNetworkManagerOptions;
   readonly #deps: DockerNetworkManagerDeps;
   /** Settings by network ID. The size is limited by the number of networks in the engines. */
-  readonly #networks: Map<string, NetworkSettings>;
+  readonly #networks: Map<string, DockerNetworkSettings>;
   /**
    * The time at which Docker last deleted one of the plugin's networks. Null if there has been no
    * deletion, or if `takeDeletion` has already reported it.
@@ -52,7 +52,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
 
   constructor(
     options: DockerNetworkManagerOptions,
-    stored: readonly (readonly [string, NetworkSettings])[],
+    stored: readonly (readonly [string, DockerNetworkSettings])[],
     deps: DockerNetworkManagerDeps,
   ) {
     this.#options = options;
@@ -60,7 +60,7 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     this.#deps = deps;
   }
 
-  list(): [string, NetworkSettings][] {
+  list(): [string, DockerNetworkSettings][] {
     return [...this.#networks];
   }
 
@@ -68,13 +68,13 @@ export class DockerNetworkManager implements NetworkSettingsStore {
     return this.#networks.has(id);
   }
 
-  get(id: string): NetworkSettings | null {
+  get(id: string): DockerNetworkSettings | null {
     const settings = this.#networks.get(id) ?? null;
     const { managed } = this.#options;
     return managed === null ? settings : { mtu: null, ...settings, ...managed };
   }
 
-  set(id: string, settings: NetworkSettings): void {
+  set(id: string, settings: DockerNetworkSettings): void {
     this.#networks.set(id, settings);
     this.#deps.onChange();
   }

@@ -23,7 +23,7 @@ import type { DockerLease, DockerLeases } from './leases.js';
  */
 export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
-  readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'explain' | 'free' | 'holderOf'>;
+  readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'explain' | 'free' | 'findOwner'>;
 }
 
 const ANONYMOUS_OWNER = { ident: ANONYMOUS_OWNER_ID, watched: false };
@@ -46,13 +46,13 @@ export interface IpamDriverDeps {
   readonly env: Env;
 }
 
-export interface PoolRequest {
+export interface DockerPoolRequest {
   readonly Pool: string;
   readonly SubPool: string;
   readonly V6: boolean;
 }
 
-export interface AddressRequest {
+export interface DockerAddressRequest {
   readonly PoolID: string;
   readonly Address: string;
   readonly Options: Readonly<Record<string, unknown>>;
@@ -88,7 +88,7 @@ export class IpamDriver {
     this.#deps = deps;
   }
 
-  requestPool({ Pool, SubPool, V6 }: PoolRequest) {
+  requestPool({ Pool, SubPool, V6 }: DockerPoolRequest) {
     if (V6) {
       const text =
         "IPv6 pools are not supported; create the network without --ipv6, because each container's IPv6 address is derived from its IPv4 address";
@@ -105,7 +105,7 @@ export class IpamDriver {
    * Allocates or claims an address, and returns it in CIDR notation.
    * @throws {RequestError} If the address is invalid or in use, or if the request times out.
    */
-  async requestAddress({ PoolID, Address, Options }: AddressRequest): Promise<string> {
+  async requestAddress({ PoolID, Address, Options }: DockerAddressRequest): Promise<string> {
     const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
     const signal = this.#deps.after(REQUEST_TIMEOUT_MS);
     if (Address === '') return formatCidr(await this.#useAny(pool, signal));
@@ -125,7 +125,7 @@ export class IpamDriver {
    * Releases an address. Releasing it twice has no effect.
    * @throws {RequestError} If the pool ID is invalid or IPAM is disabled.
    */
-  async releaseAddress({ PoolID, Address }: Omit<AddressRequest, 'Options'>): Promise<void> {
+  async releaseAddress({ PoolID, Address }: Omit<DockerAddressRequest, 'Options'>): Promise<void> {
     const address = parseIp(Address);
     // IPv6 addresses need no release. Each one is derived from an IPv4 address, and only the IPv4
     // address is allocated.
@@ -141,11 +141,11 @@ export class IpamDriver {
       // The address can be allocated without having a lease. This happens if Weave Net 2 allocated
       // it, or if the saved leases were lost. Free the address in the allocator anyway.
       const { runner } = this.#addresses;
-      if (runner.holderOf(address) === address) await this.#free(address);
+      if (runner.findOwner(address) === address) await this.#free(address);
       return;
     }
     if (!lease.isReleased) onReleased(lease);
-    if (lease.container === null || lease.isForeign) await this.drop(address);
+    if (lease.container === null || lease.isExternal) await this.drop(address);
     else leases.update(address, { isReleased: true, endpoint: null });
   }
 
@@ -167,7 +167,7 @@ export class IpamDriver {
 
   async #free(address: Ip): Promise<void> {
     const runner = this.#deps.addresses?.runner;
-    const owner = runner?.holderOf(address) ?? null;
+    const owner = runner?.findOwner(address) ?? null;
     if (owner !== null) await runner?.free(owner, address);
   }
 
@@ -177,16 +177,16 @@ export class IpamDriver {
    * conflicts.
    * @throws {RequestError} If the address is in use.
    */
-  async useForeign(cidr: Cidr): Promise<void> {
+  async useExternalAddress(cidr: Cidr): Promise<void> {
     const { addresses, leases, after } = this.#deps;
     const text = cidr.address;
     await this.#queue.run(text, async () => {
       if (addresses !== null) {
-        const owner = addresses.runner.holderOf(cidr.address);
+        const owner = addresses.runner.findOwner(cidr.address);
         if (owner !== null) throw inUse(cidr, owner);
         await this.#claim(cidr, false, after(REQUEST_TIMEOUT_MS));
       }
-      leases.use(cidr, { isForeign: true });
+      leases.use(cidr, { isExternal: true });
     });
   }
 
@@ -202,7 +202,7 @@ export class IpamDriver {
   async #useExact(cidr: Cidr, isGateway: boolean, signal: AbortSignal): Promise<void> {
     const { leases, isPresent } = this.#deps;
     const { address } = cidr;
-    const owner = this.#addresses.runner.holderOf(address);
+    const owner = this.#addresses.runner.findOwner(address);
     if (isGateway && owner === EXPOSED_HOST_OWNER_ID) return;
     const lease = leases.at(address);
     if (owner !== null && lease?.isReleased !== true) {
@@ -214,7 +214,7 @@ export class IpamDriver {
       }
     }
     // Check the owner again, because the address may have been released during the await above.
-    const isFree = this.#addresses.runner.holderOf(address) === null;
+    const isFree = this.#addresses.runner.findOwner(address) === null;
     if (isFree) await this.#claim(cidr, true, signal);
     leases.use(cidr);
   }

@@ -52,7 +52,7 @@ export interface DockerLease {
    * Whether a third-party IPAM driver chose the address. If so, Docker will not send this plugin a
    * ReleaseAddress request for it.
    */
-  readonly isForeign: boolean;
+  readonly isExternal: boolean;
   /**
    * The time at which the engine last requested the address, or -Infinity if that was before this
    * process started.
@@ -106,10 +106,10 @@ export class DockerLeases {
   }
 
   /** Marks an address as in use, creating its lease if necessary. */
-  use(cidr: Cidr, { isForeign } = { isForeign: false }): void {
+  use(cidr: Cidr, { isExternal } = { isExternal: false }): void {
     const container = this.at(cidr.address)?.container ?? null;
     const takenMs = this.#clock.nowMs();
-    this.#set({ cidr, isReleased: false, endpoint: null, container, isForeign, takenMs });
+    this.#set({ cidr, isReleased: false, endpoint: null, container, isExternal, takenMs });
   }
 
   /** Updates the given fields of a lease, if the lease exists. */

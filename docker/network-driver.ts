@@ -23,7 +23,7 @@ import type { DockerEndpoint, DockerLeases } from './leases.js';
 
 export interface NetworkDriverDeps {
   readonly leases: DockerLeases;
-  readonly ipam: Pick<IpamDriver, 'useForeign' | 'release'>;
+  readonly ipam: Pick<IpamDriver, 'useExternalAddress' | 'release'>;
   readonly links: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
   readonly ipv6Mapping: Ipv6Mapping;
@@ -53,7 +53,7 @@ export interface EndpointVethManager {
   remove(endpoint: string): Promise<void>;
 }
 
-export interface NetworkSettings {
+export interface DockerNetworkSettings {
   readonly hasMulticast: boolean;
   /** The network's MTU, or null to use the bridge's MTU. */
   readonly mtu: number | null;
@@ -62,22 +62,22 @@ export interface NetworkSettings {
 /** Stores the user's settings for each Docker network. */
 export interface NetworkSettingsStore {
   /** Returns a network's settings, or null if the network is unknown. */
-  get(network: string): NetworkSettings | null;
-  set(network: string, settings: NetworkSettings): void;
+  get(network: string): DockerNetworkSettings | null;
+  set(network: string, settings: DockerNetworkSettings): void;
   delete(network: string): void;
 }
 
-export interface NetworkRequest {
+export interface DockerCreateNetworkRequest {
   readonly NetworkID: string;
   readonly Options: Readonly<Record<string, unknown>>;
 }
 
-export interface EndpointRequest {
+export interface DockerEndpointRequest {
   readonly NetworkID: string;
   readonly EndpointID: string;
 }
 
-export interface InterfaceRequest {
+export interface DockerInterfaceAddresses {
   readonly Address: string;
   /**
    * The container's IPv6 address, as chosen by Docker. It is empty unless the network has IPv6
@@ -111,7 +111,7 @@ export class NetworkDriver {
    * Validates and stores the options of a new network.
    * @throws {RequestError} `option-invalid`
    */
-  createNetwork({ NetworkID, Options }: NetworkRequest): void {
+  createNetwork({ NetworkID, Options }: DockerCreateNetworkRequest): void {
     const given = Object(Options[USER_OPTIONS] ?? {}) as Readonly<Record<string, unknown>>;
     const settings = parseNetworkOptions(given);
     for (const option of Object.keys(given)) {
@@ -133,8 +133,8 @@ export class NetworkDriver {
    * @throws {RequestError} If the address is in use or the interface cannot be created.
    */
   async createEndpoint(
-    { NetworkID, EndpointID }: EndpointRequest,
-    wanted: InterfaceRequest | null,
+    { NetworkID, EndpointID }: DockerEndpointRequest,
+    wanted: DockerInterfaceAddresses | null,
     options: Readonly<Record<string, unknown>> = {},
   ): Promise<{ readonly MacAddress?: string; readonly AddressIPv6?: string }> {
     const { leases, ipam, links, networks, ipv6Mapping } = this.#deps;
@@ -146,7 +146,7 @@ export class NetworkDriver {
     const cidr = wanted.Address === '' ? null : parseCidr(wanted.Address);
     const lease = cidr === null ? null : leases.at(cidr.address);
     const isAllocated = lease !== null && !lease.isReleased && lease.endpoint === null;
-    if (cidr !== null && !isAllocated) await ipam.useForeign(cidr);
+    if (cidr !== null && !isAllocated) await ipam.useExternalAddress(cidr);
     try {
       const given = wanted.MacAddress === '' ? null : wanted.MacAddress;
       const mtu = networks.get(NetworkID)?.mtu ?? null;
@@ -180,11 +180,11 @@ export class NetworkDriver {
     await links.remove(id);
     const lease = leases.findByEndpoint(id);
     if (lease === null) return;
-    if (lease.isForeign) await ipam.release(lease.cidr.address);
+    if (lease.isExternal) await ipam.release(lease.cidr.address);
     else leases.update(lease.cidr.address, { endpoint: null });
   }
 
-  join({ NetworkID, EndpointID }: EndpointRequest, sandbox: string) {
+  join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
     const { leases, links, networks } = this.#deps;
     const others = leases.list().flatMap(({ endpoint }) => endpoint ?? []);
     // A container can join several of the plugin's networks, but only one of them may add the
@@ -249,7 +249,9 @@ export class NetworkDriver {
  * Parses the driver options of `docker network create`.
  * @throws {RequestError} `option-invalid`
  */
-export const parseNetworkOptions = (given: Readonly<Record<string, unknown>>): NetworkSettings => ({
+export const parseNetworkOptions = (
+  given: Readonly<Record<string, unknown>>,
+): DockerNetworkSettings => ({
   hasMulticast: parseMulticast(given[MULTICAST_OPTION]),
   mtu: parseMtu(given[MTU_OPTION]),
 });

@@ -9,7 +9,7 @@ import { type Cidr, cidrsOverlap, formatCidr, isIpv6, networkOf } from '../core/
 import { toIpv4Cidr } from '../core/ipv4.js';
 import { isSubnet } from '../ipam/space/range.js';
 import { parseAddressArguments } from '../workloads/addresses/address-arguments.js';
-import { replaceAllGo } from '../workloads/names/go-regexp.js';
+import { replaceAllWithGoTemplate } from '../workloads/names/go-regexp.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 
 export type JsonObject = Readonly<Record<string, unknown>>;
@@ -135,7 +135,7 @@ function withNames(body: JsonObject, name: string, rules: ContainerRewriteOption
   const { label, match, replacement } = dns.naming;
   const labelled = label === null ? '' : asString(asObject(body['Labels'])[label]);
   const base = labelled === '' ? name : labelled;
-  const derived = replaceAllGo(base, match, replacement);
+  const derived = replaceAllWithGoTemplate(base, match, replacement);
   const isShort = derived.length + 1 + dns.domain.length <= MAX_HOST_NAME;
   const isNamed = asString(body['Hostname']) === '' && derived !== '' && isShort;
   return {

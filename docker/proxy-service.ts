@@ -13,7 +13,7 @@ import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
-import { ApiProxy } from './api-proxy.js';
+import { DockerApiProxy } from './api-proxy.js';
 import { ETC_HOSTS_ENDPOINT_OPTION, formatHostsOption } from './container-etc-hosts.js';
 import type { DockerEngineClient } from './docker-engines.js';
 import { MULTICAST_OPTION } from './network-driver.js';
@@ -41,11 +41,11 @@ export interface ProxyServiceDeps {
   readonly env: Env;
 }
 
-export class ProxyService {
+export class DockerProxyService {
   readonly #config: ProxyConfig;
   readonly #engineSocket: string;
   readonly #deps: ProxyServiceDeps;
-  readonly #proxy: ApiProxy;
+  readonly #proxy: DockerApiProxy;
 
   constructor(config: ProxyConfig, engineSocket: string, deps: ProxyServiceDeps) {
     this.#config = config;
@@ -56,7 +56,7 @@ export class ProxyService {
       if (plan === null) return { body, afterCreate: async () => {} };
       return { body: plan.body, afterCreate: (id: string) => this.#connect(id, plan) };
     };
-    this.#proxy = new ApiProxy(engineSocket, beforeCreate, deps.env.log);
+    this.#proxy = new DockerApiProxy(engineSocket, beforeCreate, deps.env.log);
   }
 
   /** The proxy's address in `DOCKER_HOST` format. */

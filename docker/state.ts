@@ -15,7 +15,7 @@ const lease = z.object({
     })
     .nullable(),
   container: z.object({ id: z.string(), name: z.string(), engine: z.string() }).nullable(),
-  isForeign: z.boolean(),
+  isExternal: z.boolean(),
 });
 const network = z.object({ hasMulticast: z.boolean(), mtu: z.number().nullable() });
 const schema = z.object({

@@ -30,14 +30,14 @@ import { ActivePeerTracker } from './active-peers.js';
 import { DataPlaneCounters } from './counters.js';
 import { DropReason, errnoToDropReason } from './drop-reason.js';
 import { ReceivedDatagram } from './inbound/datagram.js';
-import { RecordDispatcher } from './inbound/dispatch.js';
-import { LoopGuard } from './inbound/loop-guard.js';
+import { InboundFrameDispatcher } from './inbound/dispatch.js';
+import { ForwardingLoopDetector } from './inbound/loop-guard.js';
 import { InboundPipeline } from './inbound.js';
-import type { KernelMacSync } from './kernel/kernel-macs.js';
-import { getVniDestinationShortId, getVniSourceShortId } from './kernel/map-layout.js';
+import type { BpfMacTableMirror } from './kernel/kernel-macs.js';
+import { getDestinationPeerIdFromVni, getSourcePeerIdFromVni } from './kernel/map-layout.js';
 import { DecryptResult } from './keys/aead-keys.js';
 import type { ObservedMac } from './lane-macs.js';
-import { ControlTag, SILENCE_CHECK_INTERVAL_MS } from './link/contact-interface.js';
+import { LinkControlMessageType, SILENCE_CHECK_INTERVAL_MS } from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
 import {
@@ -47,11 +47,11 @@ import {
   PROBE_INTERVAL_MS,
   PROBE_INTERVAL_PER_LINK_MS,
 } from './link/round-trip-meter.js';
-import { type MacLookup, type MacObserver, MacTable } from './mac-table.js';
+import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
 import { ArpUnicastConverter } from './outbound/directed-arp.js';
 import { FrameForwarder } from './outbound/forward.js';
 import { MulticastLinkSelector } from './outbound/multicast-links.js';
-import { DatagramSealer } from './outbound/seal.js';
+import { OutboundDatagramBuilder } from './outbound/seal.js';
 import { EndToEndFrameEncryptor } from './outbound/seal-for-peer.js';
 import { SendTarget } from './outbound/send-target.js';
 import { OutboundPipeline } from './outbound.js';
@@ -141,13 +141,13 @@ export class DataPlane {
   readonly #macs: MacTable;
   readonly #pairs: RelayedPeerKeyStore;
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
-  readonly #sealer: DatagramSealer;
+  readonly #sealer: OutboundDatagramBuilder;
   readonly #forwarding: FrameForwarder;
   readonly #arp: ArpUnicastConverter | null;
   readonly #groups: MulticastLinkSelector;
   readonly #outbound: OutboundPipeline;
   readonly #inbound: InboundPipeline;
-  readonly #dispatcher: RecordDispatcher;
+  readonly #dispatcher: InboundFrameDispatcher;
   /** The datagram being processed. The object is reused to avoid allocation. */
   readonly #datagram = new ReceivedDatagram();
   readonly #opened = new Uint8Array(MAX_BATCH_DATAGRAMS);
@@ -184,7 +184,7 @@ export class DataPlane {
    * Copies learnt MAC addresses to the eBPF map of the kernel fast path. It is null if the fast
    * path is not in use.
    */
-  #kernelAddresses: KernelMacSync | null = null;
+  #kernelAddresses: BpfMacTableMirror | null = null;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   /**
    * The time that the caller passed to the method now running. It is stored for callbacks that
@@ -207,7 +207,7 @@ export class DataPlane {
     this.#routes = routes;
     this.#macs = new MacTable(options);
     const macs = deps.laneMacs ?? this.#macs;
-    const sealer = new DatagramSealer(options, { datagrams, secretbox, counters });
+    const sealer = new OutboundDatagramBuilder(options, { datagrams, secretbox, counters });
     this.#sealer = sealer;
     const active = this.#active;
     const arp = options.floodsArp === true || lane > 0 ? null : new ArpUnicastConverter();
@@ -226,8 +226,8 @@ export class DataPlane {
     const peerSealer = new EndToEndFrameEncryptor({ pairs, sealer, counters });
     const forwarding = new FrameForwarder(options, { ...common, routes, sealer, peerSealer });
     this.#forwarding = forwarding;
-    const loops = new LoopGuard();
-    const dispatcher = new RecordDispatcher(
+    const loops = new ForwardingLoopDetector();
+    const dispatcher = new InboundFrameDispatcher(
       { localPeer, strictSource: options.strictSource ?? true, isLane: lane > 0 },
       { ...common, tap, forwarding, routes, pairs, preciseMs: this.#preciseMs, loops },
     );
@@ -334,7 +334,7 @@ export class DataPlane {
     const link = this.#links.get(connId);
     if (link === undefined) return;
     this.#nowMs = nowMs;
-    if (subTag === ControlTag.mtuVerified && data.length >= 2) {
+    if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
       link.meter.handleVerified(readU16(data, 0), this.#preciseMs());
     }
     link.path.handleControl(subTag, data, nowMs);
@@ -388,7 +388,7 @@ export class DataPlane {
   }
 
   /** Starts mirroring learnt MAC addresses to the kernel fast path. */
-  useKernel(addresses: KernelMacSync): void {
+  useKernel(addresses: BpfMacTableMirror): void {
     this.#kernelAddresses = addresses;
     addresses.setShortIds(this.#shortIds);
     this.#macs.addObserver(addresses);
@@ -399,7 +399,7 @@ export class DataPlane {
    * Registers an observer of the MAC table. The observer copies learnt addresses to a shared table,
    * which the additional data plane threads read.
    */
-  shareMacs(observer: MacObserver): void {
+  shareMacs(observer: MacTableObserver): void {
     this.#macs.addObserver(observer);
   }
 
@@ -424,8 +424,8 @@ export class DataPlane {
     nowMs: number,
   ): void {
     this.#nowMs = nowMs;
-    const source = this.#routes.peerOf(getVniSourceShortId(vni));
-    const destination = this.#routes.peerOf(getVniDestinationShortId(vni));
+    const source = this.#routes.peerOf(getSourcePeerIdFromVni(vni));
+    const destination = this.#routes.peerOf(getDestinationPeerIdFromVni(vni));
     if (source === -1 || destination === -1) {
       this.#counters.drop(DropReason.unknownPeer);
       return;

@@ -7,24 +7,24 @@ import type { Secretbox } from '../core/crypto/datagram-ciphers.js';
 import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
 import type { ReceivedDatagram } from './inbound/datagram.js';
-import type { RecordDispatcher } from './inbound/dispatch.js';
+import type { InboundFrameDispatcher } from './inbound/dispatch.js';
 import { findSenderLink } from './inbound/ingest.js';
 import { openDatagram } from './inbound/open.js';
 import type { Link } from './link/link.js';
-import { splitRecords } from './packet/datagram-layout.js';
+import { forEachEncapsulatedFrame } from './packet/datagram-layout.js';
 import type { ForwardingTable } from './routes.js';
 
-export interface InboundDeps {
+export interface InboundPipelineDeps {
   readonly routes: ForwardingTable;
-  readonly dispatcher: RecordDispatcher;
+  readonly dispatcher: InboundFrameDispatcher;
   readonly secretbox: Secretbox;
   readonly counters: DataPlaneCounters;
 }
 
 export class InboundPipeline {
-  readonly #deps: InboundDeps;
+  readonly #deps: InboundPipelineDeps;
 
-  constructor(deps: InboundDeps) {
+  constructor(deps: InboundPipelineDeps) {
     this.#deps = deps;
   }
 
@@ -50,7 +50,7 @@ export class InboundPipeline {
     dispatcher.begin(datagram);
     const recordBytes = datagram.bytes - link.overheadBytes;
     const recordsAt = datagram.offset + link.headerBytes;
-    counters.drop(splitRecords(datagram.buffer, recordsAt, recordBytes, dispatcher));
+    counters.drop(forEachEncapsulatedFrame(datagram.buffer, recordsAt, recordBytes, dispatcher));
     return dispatcher.linkTouched ? link : null;
   }
 }

@@ -14,7 +14,7 @@ import type { TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
-import type { FlappingMac, MacStatus } from './status.js';
+import type { FlappingMac, MacTableEntryStatus } from './status.js';
 
 export interface MacTableOptions {
   readonly localPeer: PeerName;
@@ -59,7 +59,7 @@ const MAX_CONTESTED = 8;
 const GROUP_BIT = 2 ** 40;
 
 /** Receives every change to the MAC table. */
-export interface MacObserver {
+export interface MacTableObserver {
   placed(mac: number, peer: PeerName): void;
   removed(mac: number): void;
   /**
@@ -123,7 +123,7 @@ export class MacTable {
    * Observers that mirror the table to the kernel fast path and to the additional data plane
    * threads.
    */
-  readonly #observers: MacObserver[] = [];
+  readonly #observers: MacTableObserver[] = [];
   /** Called when an address first appears on the local bridge or moves to it. */
   onArrival: (mac: number, nowMs: number) => void = () => {};
 
@@ -134,7 +134,7 @@ export class MacTable {
   }
 
   /** Adds an observer and replays the current entries to it. */
-  addObserver(observer: MacObserver): void {
+  addObserver(observer: MacTableObserver): void {
     this.#observers.push(observer);
     for (const { mac, peer } of this.#macs.values()) observer.placed(mac, peer);
   }
@@ -249,7 +249,7 @@ export class MacTable {
     this.#scanAtMs = this.#macs.size === 0 ? null : nowMs + SCAN_MS;
   }
 
-  status(nowMs: number): MacStatus[] {
+  status(nowMs: number): MacTableEntryStatus[] {
     return [...this.#macs.values()].map((entry) => ({
       mac: entry.mac as Mac,
       peer: entry.peer,

@@ -6,9 +6,9 @@
 import type { PeerName } from '../core/peer-name.js';
 import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
-import type { LoopGuard } from './inbound/loop-guard.js';
+import type { ForwardingLoopDetector } from './inbound/loop-guard.js';
 import type { MacLookup } from './mac-table.js';
-import { captureFrame } from './outbound/capture.js';
+import { parseCapturedFrame } from './outbound/capture.js';
 import { OutboundFlowCache } from './outbound/captured-flow-run.js';
 import type { FrameForwarder } from './outbound/forward.js';
 import { GsoSegmentRateLimiter } from './outbound/segment-limit.js';
@@ -16,7 +16,7 @@ import { SendTarget } from './outbound/send-target.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
 
-export interface OutboundDeps {
+export interface OutboundPipelineDeps {
   readonly macs: MacLookup;
   readonly forwarding: FrameForwarder;
   readonly counters: DataPlaneCounters;
@@ -24,7 +24,7 @@ export interface OutboundDeps {
    * Remembers the flooded frames that recently arrived from other hosts. It is used to recognise
    * such a frame if the local bridge sends it back.
    */
-  readonly loops: LoopGuard;
+  readonly loops: ForwardingLoopDetector;
 }
 
 export class OutboundPipeline {
@@ -32,14 +32,14 @@ export class OutboundPipeline {
   readonly #macs: MacLookup;
   readonly #forwarding: FrameForwarder;
   readonly #counters: DataPlaneCounters;
-  readonly #loops: LoopGuard;
+  readonly #loops: ForwardingLoopDetector;
   readonly #frame = new Frame();
   readonly #flowCache = new OutboundFlowCache();
   readonly #segments = new GsoSegmentRateLimiter();
   /** Destination of the cached flow. */
   readonly #target = new SendTarget();
 
-  constructor(options: { readonly localPeer: PeerName }, deps: OutboundDeps) {
+  constructor(options: { readonly localPeer: PeerName }, deps: OutboundPipelineDeps) {
     this.#localPeer = options.localPeer;
     this.#target.source = options.localPeer;
     this.#macs = deps.macs;
@@ -64,10 +64,10 @@ export class OutboundPipeline {
       return this.#forwarding.sendTo(target, frame);
     }
     this.#flowCache.end();
-    let reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
+    let reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     if (reason === DropReason.macReflected && this.#hasMoved(frame, nowMs)) {
       this.#macs.moveHere?.(frame.sourceMac, nowMs);
-      reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
+      reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     }
     if (reason !== DropReason.none) return this.#counters.drop(reason);
     const result = this.#forwarding.forward(target, frame, nowMs);
@@ -108,7 +108,7 @@ export class OutboundPipeline {
       frame.mayBePartial = true;
     } else {
       this.#flowCache.end();
-      const reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
+      const reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
       if (reason !== DropReason.none) return 0;
       if (!this.#forwarding.findLink(target, frame.destinationMac, nowMs)) return 0;
       this.#flowCache.begin(buffer, offset, nowMs, this.#macs.changes);

@@ -5,7 +5,7 @@
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 
-export interface MacStatus {
+export interface MacTableEntryStatus {
   readonly mac: Mac;
   readonly peer: PeerName;
   /** Time since the last frame from this address. */
@@ -76,7 +76,7 @@ export interface MulticastStreamStats {
 }
 
 export interface DataPlaneStatus {
-  readonly macs: readonly MacStatus[];
+  readonly macs: readonly MacTableEntryStatus[];
   readonly traffic: readonly PeerTraffic[];
   readonly links: readonly LinkStatus[];
   /** Numbers of dropped frames and datagrams, by reason. */

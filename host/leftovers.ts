@@ -10,10 +10,10 @@ import { join } from 'node:path';
 import {
   CNI_PLUGIN_FILE_PREFIX,
   CNI_PLUGIN_NAMES,
+  CNI_REFERENCE_PLUGIN_FILE_PREFIX,
   CONFLIST_FILE,
   LEGACY_CNI_CONFIG_FILE,
   LIBC_DIRECTORY,
-  REFERENCE_PLUGIN_PREFIX,
   SUSPENDED_CONFLIST_FILE,
 } from '../api/cni-conflist.js';
 import {
@@ -42,7 +42,7 @@ import {
 import type { NftChainInfo } from '../core/nftables.js';
 import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
-import { getAcceptChainPrefix, toChainRef } from './firewall/foreign-chain-scripts.js';
+import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/foreign-chain-scripts.js';
 import { removeAcceptChain } from './firewall/foreign-chains.js';
 import type { HostDeps, NftTableName } from './linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from './linux/interface-names.js';
@@ -106,7 +106,7 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHo
       find: () =>
         chains()
           .filter(isManaged)
-          .flatMap((chain) => toChainRef(chain)?.key ?? []),
+          .flatMap((chain) => toThirdPartyChainRef(chain)?.key ?? []),
       remove: async () => {
         for (const acceptChain of chains().filter(isManaged))
           await removeAcceptChain(acceptChain, chains(), deps);
@@ -226,7 +226,8 @@ export const createCniPluginCleanup = (directory: string): RemovableHostResource
         [...CNI_PLUGIN_NAMES, LIBC_DIRECTORY].includes(name) ||
         [name, linkTarget(join(directory, name))].some(
           (file) =>
-            file.startsWith(CNI_PLUGIN_FILE_PREFIX) || file.startsWith(REFERENCE_PLUGIN_PREFIX),
+            file.startsWith(CNI_PLUGIN_FILE_PREFIX) ||
+            file.startsWith(CNI_REFERENCE_PLUGIN_FILE_PREFIX),
         ),
     ),
   );

@@ -20,20 +20,20 @@ import { PendingAddressRequests } from './allocation/requests.js';
 import { AddressConflictCheck } from './arrival-gate.js';
 import { explainIpamProblems } from './explain-problems.js';
 import {
-  type AllocateRequest,
+  type AllocateAddressRequest,
   ANONYMOUS_OWNER_ID,
-  type ClaimRequest,
+  type ClaimAddressRequest,
   EXPOSED_HOST_OWNER_ID,
   type ExistingAllocation,
   IPAM_CHANNEL,
   type IpamAction,
-  type IpamChange,
   type IpamDeps,
   type IpamFinding,
   type IpamGauges,
   type IpamOptions,
   type IpamRequestId,
   type IpamSnapshot,
+  type IpamStateDelta,
   type IpamStateMachine,
   type IpamStatus,
   type OwnedAddresses,
@@ -223,7 +223,7 @@ export class Allocator implements IpamStateMachine {
     return outcome;
   }
 
-  allocate(request: AllocateRequest, nowMs: number): IpamRequestId {
+  allocate(request: AllocateAddressRequest, nowMs: number): IpamRequestId {
     const subnet = request.subnet ?? this.#options.defaultSubnet;
     const what = `Allocate request for ${request.ident}`;
     return this.#request(what, nowMs, (id) =>
@@ -231,7 +231,7 @@ export class Allocator implements IpamStateMachine {
     );
   }
 
-  claim(request: ClaimRequest, nowMs: number): IpamRequestId {
+  claim(request: ClaimAddressRequest, nowMs: number): IpamRequestId {
     const what = `Claim request for ${request.ident}`;
     this.#unmanaged.forget(request.cidr.address);
     return this.#request(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
@@ -290,8 +290,8 @@ export class Allocator implements IpamStateMachine {
     return this.#allocationState.owned.list();
   }
 
-  holderOf(address: Ipv4): string | null {
-    return this.#allocationState.owned.holderOf(address) ?? null;
+  findOwner(address: Ipv4): string | null {
+    return this.#allocationState.owned.findOwner(address) ?? null;
   }
 
   nextFree(after: Ipv4, count: number): readonly Ipv4[] {
@@ -438,7 +438,7 @@ export class Allocator implements IpamStateMachine {
     return explainIpamProblems(this.#statusParts(), this.status(nowMs), nowMs);
   }
 
-  #takeChange(): IpamChange {
+  #takeChange(): IpamStateDelta {
     const parts = this.#snapshotParts();
     const key = `${this.#allocationState.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs}`;
     const isChanged = key !== this.#storedKey;
@@ -469,7 +469,7 @@ export class Allocator implements IpamStateMachine {
       election: this.#election,
       hold: this.#gate,
       handshakes: this.#handshakes,
-      strangers: this.#unmanaged,
+      unmanagedAddresses: this.#unmanaged,
     };
   }
 
@@ -619,7 +619,7 @@ export class Allocator implements IpamStateMachine {
       random,
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
-      word: () => ({
+      localState: () => ({
         // While this peer is leaving the network, it reports ring ID 0 ("no IPAM ring"). This stops
         // other peers from transferring addresses back to it. They still avoid allocating the
         // addresses that are in use on this host.
@@ -637,7 +637,7 @@ export class Allocator implements IpamStateMachine {
       used: () => [...space.usedRanges(), ...owned.strays()],
       ownerOf: (address) => ring.ownerOf(address),
       isOwner: (peer, ranges) => subtractRanges(ranges, ring.rangesOf(peer)).length === 0,
-      holderOf: (address) => (owned.isAnycast(address) ? undefined : owned.holderOf(address)),
+      findOwner: (address) => (owned.isAnycast(address) ? undefined : owned.findOwner(address)),
       isV3Peer: (peer) => this.#peers.isV3Peer(peer),
       isMember: (peer) => this.#signatures.hasKey(peer),
       admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
@@ -652,7 +652,7 @@ export class Allocator implements IpamStateMachine {
         if (!ring.isEmpty) this.#ringGossip.sendRing(to, this.#nowMs);
       },
       onOtherRange: (peer, range) => this.#ringGossip.refuseRange(peer, range, this.#nowMs),
-      onNews: () => {
+      onUpdate: () => {
         this.#hasUpdates = true;
       },
     });

@@ -144,7 +144,7 @@ export interface PeerRemovalOptions {
  */
 export type IpamRequestId = number;
 
-export interface AllocateRequest {
+export interface AllocateAddressRequest {
   readonly ident: string;
   /**
    * The subnet to allocate from, or null for the default subnet. It must have at least 4 addresses,
@@ -158,7 +158,7 @@ export interface AllocateRequest {
   readonly watched: boolean;
 }
 
-export interface ClaimRequest {
+export interface ClaimAddressRequest {
   readonly ident: string;
   readonly cidr: NumericIpv4Cidr;
   readonly watched: boolean;
@@ -216,7 +216,7 @@ export type IpamAction =
    * Tells the caller to write a state change to disk. The caller must not perform any later action
    * until the write has succeeded.
    */
-  | { readonly type: 'persist'; readonly change: IpamChange }
+  | { readonly type: 'persist'; readonly change: IpamStateDelta }
   /**
    * Tells the caller to send a message to one peer over the IPAM gossip channel. Delivery is
    * best-effort.
@@ -327,7 +327,7 @@ export type StoredAllocation = IpamSnapshot['owned'][number];
  * A delta against the previously stored state. Storing deltas keeps the cost of a write independent
  * of the number of allocations.
  */
-export interface IpamChange {
+export interface IpamStateDelta {
   /**
    * The new allocator state apart from the individual allocations, or null if that part of the
    * state has not changed.
@@ -340,7 +340,7 @@ export interface IpamChange {
   readonly holders: ReadonlyMap<string, StoredAllocation | null>;
   /**
    * Returns the allocator's complete state at the time of the call. The result may include changes
-   * that were made after this `IpamChange` was created.
+   * that were made after this `IpamStateDelta` was created.
    */
   snapshot(): IpamSnapshot;
 }
@@ -520,8 +520,8 @@ export interface IpamStateMachine extends GossipChannel {
    * `pollAction` returns a `complete` action with that ID. `claim`, `prime` and `takeOver` deliver
    * their results in the same way.
    */
-  allocate(request: AllocateRequest, nowMs: number): IpamRequestId;
-  claim(request: ClaimRequest, nowMs: number): IpamRequestId;
+  allocate(request: AllocateAddressRequest, nowMs: number): IpamRequestId;
+  claim(request: ClaimAddressRequest, nowMs: number): IpamRequestId;
   /**
    * Starts the vote that divides the allocation range among peers, if it is still needed. The
    * request completes once the range has been divided.
@@ -561,7 +561,7 @@ export interface IpamStateMachine extends GossipChannel {
    * Returns the ID of the local workload that the address is allocated to, or null if the address
    * is not allocated on this host.
    */
-  holderOf(address: Ipv4): string | null;
+  findOwner(address: Ipv4): string | null;
 
   /**
    * Returns up to `count` free addresses in this peer's address ranges that are higher than

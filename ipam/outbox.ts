@@ -7,9 +7,9 @@ import type { PeerName } from '../core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
 import type {
   IpamAction,
-  IpamChange,
   IpamRequestId,
   IpamResult,
+  IpamStateDelta,
   StrandedAddressStatus,
 } from './interfaces.js';
 
@@ -23,9 +23,9 @@ export class IpamActionQueue {
   #unsaved = false;
   #broadcasting = false;
   readonly #gossipData: GossipData;
-  readonly #takeChange: () => IpamChange;
+  readonly #takeChange: () => IpamStateDelta;
 
-  constructor(deps: { readonly news: GossipData; readonly takeChange: () => IpamChange }) {
+  constructor(deps: { readonly news: GossipData; readonly takeChange: () => IpamStateDelta }) {
     this.#gossipData = deps.news;
     this.#takeChange = deps.takeChange;
   }

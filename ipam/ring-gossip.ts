@@ -23,7 +23,7 @@ import type { IpamPeerTable } from './peers/peers.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import type { IpamSignatures } from './peers/signatures.js';
 import type { PaxosNodeEntry } from './ring/paxos.js';
-import { checkRing, computeRingId, findOwnerInRing } from './ring/ring.js';
+import { computeRingId, findOwnerInRing, validateIpamRing } from './ring/ring.js';
 import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';
 
 export interface RingGossipDeps {
@@ -267,7 +267,7 @@ export class RingGossip {
       const isPing = delivery === 'unicast' && state.paxos?.length === 0;
       // The sender has no IPAM ring. If it runs Weave Net 2, reply with the local ring. A v3 peer
       // does not need this reply, because it requests the ring in its handshake message.
-      if (hasRing && isAddressed && !(handshakes.isOn && state.v3 !== null)) {
+      if (hasRing && isAddressed && !(handshakes.isEnabled && state.v3 !== null)) {
         this.sendRing(sender, nowMs);
       } else if (hasRing || isPing) return;
       else if (state.paxos !== null) election.handleVotes(state.paxos, sender);
@@ -293,11 +293,11 @@ export class RingGossip {
       id !== localRing.id &&
       localRing.seeds.length > 0 &&
       ring.seeds.length > 0;
-    if (!isSameRange(ring, localRing.range) && handshakes.isOn) {
+    if (!isSameRange(ring, localRing.range) && handshakes.isEnabled) {
       this.refuseRange(writer, ring, nowMs);
       return;
     }
-    if (!isOther || !handshakes.isOn) {
+    if (!isOther || !handshakes.isEnabled) {
       this.#mergeRing(ring, sender, nowMs, delivery === 'gossip' && writer === sender);
       return;
     }
@@ -321,7 +321,7 @@ export class RingGossip {
   #adoptRing(ring: ReceivedRing, writer: PeerName, nowMs: number): void {
     const { allocationState, outbox, peers, count } = this.#deps;
     try {
-      checkRing(ring);
+      validateIpamRing(ring);
     } catch (error) {
       this.#refuse(error, ring, writer, nowMs);
       return;

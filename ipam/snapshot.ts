@@ -7,8 +7,8 @@ import type { Ipv4 } from '../core/ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../core/peer-name.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type {
-  IpamChange,
   IpamSnapshot,
+  IpamStateDelta,
   SnapshotRestoreOutcome,
   StoredAllocation,
 } from './interfaces.js';
@@ -48,7 +48,10 @@ export function snapshotWithoutAllocations(
  * Combines two changes into one. `earlier` is modified in place, to avoid repeated copying during a
  * burst of changes, and must not be used afterwards.
  */
-export function mergeIpamChanges(earlier: IpamChange | null, later: IpamChange): IpamChange {
+export function mergeIpamChanges(
+  earlier: IpamStateDelta | null,
+  later: IpamStateDelta,
+): IpamStateDelta {
   if (earlier === null) return later;
   const holders = earlier.holders as Map<string, StoredAllocation | null>;
   for (const [ident, allocation] of later.holders) holders.set(ident, allocation);

@@ -33,7 +33,7 @@ export interface IpamStatusInputs {
   readonly election: RangeDivisionConsensus;
   readonly hold: AllocationPauseTracker;
   readonly handshakes: RangeHandshakeManager;
-  readonly strangers: UnmanagedAddresses;
+  readonly unmanagedAddresses: UnmanagedAddresses;
 }
 
 export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamStatus {
@@ -149,7 +149,7 @@ function listOwners(
 
 export function listStrandedAddresses({ owned, ring }: AllocationState): StrandedAddressStatus[] {
   return [...owned.stranded.keys()].map((address) => ({
-    ident: owned.holderOf(address) ?? formatIpv4(address),
+    ident: owned.findOwner(address) ?? formatIpv4(address),
     cidr: owned.cidrOf(address) as NumericIpv4Cidr,
     owner: ring.ownerOf(address),
   }));
@@ -203,7 +203,7 @@ const isMigration = (
  * the address, whereas a legacy peer only reports that the address is in use.
  */
 function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
-  const { allocationState, handshakes, strangers } = inputs;
+  const { allocationState, handshakes, unmanagedAddresses: strangers } = inputs;
   const { owned, ring } = allocationState;
   const shared = handshakes.shared.list();
   const denied = [...owned.stranded]
@@ -211,11 +211,11 @@ function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
     .map(([address]) => ({ address, peer: ring.ownerOf(address), ident: '' }));
   const known = new Set([...shared, ...denied].map(({ address }) => address));
   const unknown = strangers.list
-    .filter(({ address }) => owned.holderOf(address) !== undefined && !known.has(address))
+    .filter(({ address }) => owned.findOwner(address) !== undefined && !known.has(address))
     .map(({ address, mac }) => ({ address, peer: UNKNOWN_PEER, ident: `MAC ${formatMac(mac)}` }));
   return [...shared, ...denied, ...unknown].map(({ address, peer, ident }) => ({
     cidr: owned.cidrOf(address) as NumericIpv4Cidr,
-    ident: owned.holderOf(address) ?? formatIpv4(address),
+    ident: owned.findOwner(address) ?? formatIpv4(address),
     peer,
     peerIdent: ident,
   }));
@@ -223,10 +223,10 @@ function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
 
 function listUnmanaged({
   allocationState,
-  strangers,
+  unmanagedAddresses: strangers,
 }: IpamStatusInputs): readonly UnmanagedAddressStatus[] {
   return strangers.list.filter(
-    ({ address }) => allocationState.owned.holderOf(address) === undefined,
+    ({ address }) => allocationState.owned.findOwner(address) === undefined,
   );
 }
 

@@ -7,8 +7,12 @@
 import { ConfigError } from '../core/errors.js';
 import { parseHostCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, networkOf } from '../core/ip.js';
-import { flagOption, type OptionSetting, type Settings } from '../core/option-spec.js';
-import { canParse } from '../core/text.js';
+import {
+  type CollectedOptionSettings,
+  flagOption,
+  type OptionSetting,
+} from '../core/option-spec.js';
+import { createParsePredicate } from '../core/text.js';
 import type { IpamConfig } from '../workloads/addresses/options.js';
 
 export const kubernetesOptions = {
@@ -101,10 +105,10 @@ const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !
  * @param parseArguments The router's command-line parser, which is applied to EXTRA_ARGS.
  */
 export function mergeManifestSettings(
-  commandLine: Settings,
+  commandLine: CollectedOptionSettings,
   env: Environment,
-  parseArguments: (argv: readonly string[]) => Settings,
-): Settings {
+  parseArguments: (argv: readonly string[]) => CollectedOptionSettings,
+): CollectedOptionSettings {
   const extra = parseArguments(words(env['EXTRA_ARGS']));
   const variables = Object.entries(MANIFEST_ENV_VARIABLES_BY_OPTION).map(
     ([option, [field, defaultValue]]): OptionSetting => {
@@ -163,7 +167,7 @@ export function buildKubernetesConfig(
   // the underlay could be routed to the bridge.
   const expected = 'an address in IPALLOC_RANGE with its prefix length, such as 10.32.0.1/12';
   const cidr = check('WEAVE_EXPOSE_IP', expected, (text) => {
-    if (text === '' || !canParse(parseHostCidr)(text)) return text === '';
+    if (text === '' || !createParsePredicate(parseHostCidr)(text)) return text === '';
     return subnet === null || networkText(parseHostCidr(text)) === subnet;
   });
   check('SECOND_NETWORK', '0 or 1', isOptional(/^([01]|true|false)$/i));

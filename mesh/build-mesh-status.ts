@@ -51,7 +51,7 @@ const NO_SESSION = {
   encrypted: false,
   overlay: null,
   overlayReason: null,
-  overlayFault: null,
+  transportError: null,
   attributes: {},
   protocolVersion: null,
   ipv6Range: null,
@@ -138,9 +138,11 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
     encrypted: sessionKey !== null,
     overlay: choice?.overlay ?? null,
     overlayReason: choice?.reason ?? null,
-    overlayFault: choice?.fault ?? null,
+    transportError: choice?.fault ?? null,
     attributes: choice?.attributes ?? {},
-    lastError: isHeld ? { code: 'addresses-first', text: source.dataHold } : session.lastFault,
+    lastError: isHeld
+      ? { code: 'addresses-first', text: source.dataHold }
+      : session.lastTransportError,
     retryAt: null,
     protocolVersion: version,
     ipv6Range,

@@ -248,7 +248,7 @@ export class SessionManager {
     session.established = true;
     session.establishedMs ??= nowMs;
     this.#deps.names.noteMember();
-    session.lastFault = null;
+    session.lastTransportError = null;
     this.#lastEnds.delete(session.introduction.name);
     this.#log(session, 'connection established', { overlay }, nowMs);
   }
@@ -258,7 +258,7 @@ export class SessionManager {
     session.established = false;
     // The default `reason` suggests that a firewall blocks the UDP ports. That is unlikely if this
     // session has carried data before, so report a different error in that case.
-    session.lastFault =
+    session.lastTransportError =
       session.establishedMs === null
         ? { code: 'no-datagrams', text: reason }
         : { code: 'data-path-lost', text: 'the data path has stopped working' };
@@ -366,7 +366,7 @@ export class SessionManager {
       openedMs: nowMs,
       established: false,
       establishedMs: null,
-      lastFault: null,
+      lastTransportError: null,
       observedEndpoint: null,
       blocked: false,
       heldBytes: 0,
@@ -455,7 +455,7 @@ export class SessionManager {
     // Close the old session with this peer only after the new one is in the table. In the opposite
     // order, the peer would briefly drop out of the topology.
     if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
-    session.lastFault = this.#lastEnds.get(introduction.name) ?? null;
+    session.lastTransportError = this.#lastEnds.get(introduction.name) ?? null;
     this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
     this.admission.handleAdmitted(session, introduction, nowMs);
     onAdmitted(admitted, cipher, nowMs);

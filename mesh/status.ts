@@ -58,7 +58,7 @@ export interface ConnectionStatus {
    * A message that explains why the preferred transport is not being used. It is null if the
    * preferred transport is in use, or if the connection has no transport.
    */
-  readonly overlayFault: string | null;
+  readonly transportError: string | null;
   readonly attributes: OverlayAttributes;
   /** Why the last attempt or session ended, as a stable code and a human-readable message. */
   readonly lastError: { readonly code: string; readonly text: string } | null;

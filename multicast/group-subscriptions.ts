@@ -26,7 +26,7 @@ import { MAX_MULTICAST_GROUPS } from './local-listeners.js';
  * The set of multicast groups that a host needs, or a string that explains why the host needs every
  * group.
  */
-export type GroupSubscription = ReadonlySet<MulticastGroup> | string;
+export type MulticastSubscription = ReadonlySet<MulticastGroup> | string;
 
 /**
  * Maximum total number of (host, group) subscriptions. If a host's subscriptions would exceed the
@@ -46,7 +46,7 @@ export interface GroupSubscriptionTableDeps {
 
 interface GroupRecord {
   readonly uid: bigint;
-  readonly needs: GroupSubscription;
+  readonly needs: MulticastSubscription;
 }
 
 export class GroupSubscriptionTable {
@@ -54,7 +54,7 @@ export class GroupSubscriptionTable {
    * Called when a remote host's multicast subscriptions change. `needs` is null if the host's
    * subscriptions are unknown, in which case it must be sent every group.
    */
-  onNeeds: (host: PeerName, needs: GroupSubscription | null) => void = () => {};
+  onNeeds: (host: PeerName, needs: MulticastSubscription | null) => void = () => {};
   readonly #deps: GroupSubscriptionTableDeps;
   /**
    * The latest list of multicast subscriptions that each host has published, even if the host has
@@ -65,13 +65,13 @@ export class GroupSubscriptionTable {
    * The multicast subscriptions that currently apply to each host. Subscriptions published before a
    * host's last restart are excluded.
    */
-  readonly #known = new Map<PeerName, GroupSubscription>();
+  readonly #known = new Map<PeerName, MulticastSubscription>();
   #pairs = 0;
 
   constructor(deps: GroupSubscriptionTableDeps) {
     this.#deps = deps;
     deps.records.subscribe(HOST_RECORD_TYPE.groups, {
-      decode: decodeGroupRecord,
+      decode: decodeMulticastSubscriptions,
       onRecords: (host, [record]) => {
         if (record === undefined) this.#records.delete(host);
         else this.#records.set(host, record);
@@ -84,15 +84,19 @@ export class GroupSubscriptionTable {
    * Returns the multicast groups that a host subscribes to. Returns null if the host has published
    * no subscriptions since it started, in which case it must be sent every group.
    */
-  of(host: PeerName): GroupSubscription | null {
+  of(host: PeerName): MulticastSubscription | null {
     return this.#known.get(host) ?? null;
   }
 
   /** Publishes the groups that this host needs. */
-  write(self: PeerName, needs: GroupSubscription): void {
+  write(self: PeerName, needs: MulticastSubscription): void {
     this.#known.set(self, needs);
     const uid = this.#deps.uidOf(self) ?? 0n;
-    this.#deps.records.publish(HOST_RECORD_TYPE.groups, 0, encodeGroupRecord({ uid, needs }));
+    this.#deps.records.publish(
+      HOST_RECORD_TYPE.groups,
+      0,
+      encodeMulticastSubscriptions({ uid, needs }),
+    );
   }
 
   /**
@@ -120,10 +124,10 @@ export class GroupSubscriptionTable {
   }
 }
 
-const countOf = (needs: GroupSubscription | null): number =>
+const countOf = (needs: MulticastSubscription | null): number =>
   needs === null || typeof needs === 'string' ? 0 : needs.size;
 
-export function encodeGroupRecord({ uid, needs }: GroupRecord): Uint8Array {
+export function encodeMulticastSubscriptions({ uid, needs }: GroupRecord): Uint8Array {
   const writer = new ByteWriter().u64be(uid);
   if (typeof needs === 'string') return writer.u8(1).bytes(encodeUtf8(needs)).finish();
   const groups = [...needs].sort();
@@ -138,7 +142,7 @@ export function encodeGroupRecord({ uid, needs }: GroupRecord): Uint8Array {
  * Decodes the multicast subscriptions that a host has published.
  * @throws {DecodeError} `truncated` or `multicast-invalid`.
  */
-export function decodeGroupRecord(content: Uint8Array): GroupRecord {
+export function decodeMulticastSubscriptions(content: Uint8Array): GroupRecord {
   const reader = new ByteReader(content);
   const uid = reader.u64be();
   if (reader.u8() !== 0) {

@@ -42,7 +42,7 @@ export interface Multicast extends RouterFeature, Pick<MulticastService, 'needEv
  * Creates the multicast feature. Call this before the mesh starts, so that no host's group
  * subscriptions are missed.
  */
-export function createMulticast(localPeer: PeerName, deps: MulticastDeps): Multicast {
+export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps): Multicast {
   const service = new MulticastService(localPeer, deps);
   const nameWorkloads = async () =>
     (await deps.listWorkloads()).map(({ container, target, mac, portName }) => ({

@@ -19,9 +19,9 @@ import {
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import {
-  type GroupSubscription,
   GroupSubscriptionTable,
   type GroupSubscriptionTableDeps,
+  type MulticastSubscription,
 } from './group-subscriptions.js';
 import { LocalMulticastListenerTable } from './local-listeners.js';
 
@@ -174,7 +174,7 @@ export class MulticastTable {
     };
   }
 
-  get #localSubscription(): GroupSubscription {
+  get #localSubscription(): MulticastSubscription {
     const [reason = this.#local.incompleteReason] = this.#reasons.values();
     return reason ?? new Set(this.#local.groups);
   }
@@ -227,7 +227,7 @@ export class MulticastTable {
 const NO_RECORD_REASON = 'the host has just started or is running Weave Net 2';
 
 /** Returns true if the published groups include every group in `needs`. */
-function covers(published: GroupSubscription, needs: GroupSubscription): boolean {
+function covers(published: MulticastSubscription, needs: MulticastSubscription): boolean {
   if (typeof published === 'string') return true;
   return typeof needs !== 'string' && [...needs].every((group) => published.has(group));
 }

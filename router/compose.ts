@@ -33,7 +33,7 @@ import { dockerStateSection } from '../docker/state.js';
 import type { HostFeature } from '../host/index.js';
 import { createLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
-import { createMulticast } from '../multicast/index.js';
+import { createMulticastFeature } from '../multicast/index.js';
 import { createAllowRules } from '../policy/allow/index.js';
 import { createNetworkPolicies } from '../policy/network-policy/index.js';
 import {
@@ -42,17 +42,22 @@ import {
   startWorkloads,
 } from '../workloads/index.js';
 import { startDataPlane } from './data-plane/index.js';
-import { createApi } from './http/index.js';
+import { createRouterHttpApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
 import { lockAndLoadState } from './open-state.js';
-import { createPeerApi, createPeers, startMembership } from './peers/index.js';
+import { createPeerApi, createPeerManagementFeature, startMembership } from './peers/index.js';
 import { createRouterHandover } from './process/create-take-over.js';
 import { createLifecycleRoutes } from './process/routes.js';
-import { ServiceManager } from './process/service-manager.js';
+import { SystemdNotifier } from './process/service-manager.js';
 import type { RouterHandover } from './process/take-over.js';
-import { type Reporting, startReporting } from './report/index.js';
+import { type StatusReportingFeature, startReporting } from './report/index.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
-import type { AllParts, ForwardingParts, MeshParts, RunningComponents } from './started-parts.js';
+import type {
+  AllRouterComponents,
+  ComponentsAfterForwardingStart,
+  ComponentsAfterMeshCreation,
+  RunningComponents,
+} from './started-parts.js';
 
 export class RouterInstance {
   /**
@@ -121,7 +126,10 @@ export class RouterInstance {
     return feature;
   }
 
-  async #startForwarding(found: HostFeature, takeOver: RouterHandover): Promise<ForwardingParts> {
+  async #startForwarding(
+    found: HostFeature,
+    takeOver: RouterHandover,
+  ): Promise<ComponentsAfterForwardingStart> {
     const { config, env, store, members } = this.context;
     const { name, host, hostDeps } = found;
     const rules = createAllowRules(config, { env, store, host, hostDeps });
@@ -157,20 +165,20 @@ export class RouterInstance {
    * Creates the mesh and the features that exchange state with peers. No connections are opened
    * yet.
    */
-  async #createMesh(parts: ForwardingParts): Promise<MeshParts> {
+  async #createMesh(parts: ComponentsAfterForwardingStart): Promise<ComponentsAfterMeshCreation> {
     const { config, env, store, shutdown } = this.context;
     const { onNameLost, kubernetes } = this.#deps;
     const { found, rules, dataPlane } = parts;
     const { name, host, hostDeps } = found;
     const shared = { env, store, shutdown, name, host, hostDeps };
 
-    const peers = createPeers(this.context, { ...shared, dataPlane, onNameLost });
+    const peers = createPeerManagementFeature(this.context, { ...shared, dataPlane, onNameLost });
     this.#use('peers', peers);
     const { peering, members } = peers;
     const { mesh } = peering;
     const isSynced = (): boolean => peering.isInitialSyncDone();
 
-    const multicast = createMulticast(name, {
+    const multicast = createMulticastFeature(name, {
       env,
       mesh,
       dataPlane: dataPlane.overlay,
@@ -186,7 +194,7 @@ export class RouterInstance {
     const sections = [cniStoreSection, dockerStateSection];
     const workloads = await startWorkloads(config, { ...shared, peering, members, sections });
     this.#use('workloads', workloads);
-    const { ipam, names, machines } = workloads;
+    const { ipam, names, vms } = workloads;
 
     const nodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
     const membership = startMembership(this.context, peers, { ipam, nodeOf });
@@ -196,14 +204,19 @@ export class RouterInstance {
     const residents = names && {
       names,
       workloads: workloads.workloads.registry,
-      machines,
+      vms,
       nickname,
     };
     rules.connect(mesh, residents, isSynced);
     return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
   }
 
-  async #connect({ found, hasOldRules, peers: { peering }, workloads }: MeshParts): Promise<void> {
+  async #connect({
+    found,
+    hasOldRules,
+    peers: { peering },
+    workloads,
+  }: ComponentsAfterMeshCreation): Promise<void> {
     await peering.start();
     await peering.connect();
     this.#deps.checkNameConflict();
@@ -213,9 +226,9 @@ export class RouterInstance {
   }
 
   async #startServices(
-    parts: MeshParts,
+    parts: ComponentsAfterMeshCreation,
     pluginSocket: ManagedPluginSocket | null,
-  ): Promise<AllParts> {
+  ): Promise<AllRouterComponents> {
     const { config, env, store, version } = this.context;
     const { processEnv, kubernetes } = this.#deps;
     const { found, dataPlane, peers, roundTrips, workloads } = parts;
@@ -223,7 +236,8 @@ export class RouterInstance {
     const { host, hostDeps } = found;
     const shared = { env, store, version, processEnv, host, hostDeps };
 
-    const findEndpoint: Reporting['findEndpoint'] = (name) => reporting.findEndpoint(name);
+    const findEndpoint: StatusReportingFeature['findEndpoint'] = (name) =>
+      reporting.findEndpoint(name);
     const policies = await createNetworkPolicies(config, { ...shared, findEndpoint });
     const cluster = await watchCluster(policies?.kinds ?? [], { ...shared, kubernetes });
     this.#use('cluster watch', cluster);
@@ -239,7 +253,7 @@ export class RouterInstance {
     dataPlane.startSampling();
     workloads.watch(peers.routerInfo);
 
-    const api = createApi(this.context);
+    const api = createRouterHttpApi(this.context);
     const features = this.#features;
     const isReady = (): boolean => this.#isReady;
     const sources = { features, dataPlane, peers, workloads, policies, api, isReady };
@@ -265,7 +279,7 @@ export class RouterInstance {
     return { ...parts, policies, cni, docker, api, reporting, dashboard, peerApi };
   }
 
-  async #startApi(parts: AllParts): Promise<void> {
+  async #startApi(parts: AllRouterComponents): Promise<void> {
     const { found, dataPlane, peers, multicast, workloads, cni, api } = parts;
     await cni.start({
       expose: (addresses, options) => workloads.attachments.expose(addresses, options),
@@ -287,7 +301,10 @@ export class RouterInstance {
     this.#isReady = true;
   }
 
-  async #startBackgroundWork(parts: AllParts, previousRange: Cidr | null): Promise<void> {
+  async #startBackgroundWork(
+    parts: AllRouterComponents,
+    previousRange: Cidr | null,
+  ): Promise<void> {
     const { dashboard, workloads, docker, cni, rules } = parts;
     dashboard.start();
     await workloads.serve(previousRange);
@@ -295,10 +312,10 @@ export class RouterInstance {
     workloads.finishStart({ docker, cni, rules });
   }
 
-  #notifyServiceManager({ found, dataPlane }: AllParts): ServiceManager {
+  #notifyServiceManager({ found, dataPlane }: AllRouterComponents): SystemdNotifier {
     const { env, shutdown } = this.context;
     const { processEnv } = this.#deps;
-    const service = new ServiceManager(
+    const service = new SystemdNotifier(
       { socketPath: processEnv['NOTIFY_SOCKET'], watchdogMicros: processEnv['WATCHDOG_USEC'] },
       { log: env.log, loopAgeMs: () => dataPlane.overlay.loopAgeMs() },
     );
@@ -307,7 +324,7 @@ export class RouterInstance {
     return service;
   }
 
-  #startKubernetesNode(parts: AllParts): void {
+  #startKubernetesNode(parts: AllRouterComponents): void {
     const { kubernetes } = this.#deps;
     if (kubernetes === null) return;
     const { found, workloads, membership, cni, reporting, peerApi } = parts;
@@ -324,7 +341,7 @@ export class RouterInstance {
   }
 
   /** Implements `weave stop`: asks the process to shut down. */
-  #requestStop({ workloads }: AllParts): void {
+  #requestStop({ workloads }: AllRouterComponents): void {
     workloads.names?.forgetHosts();
     this.#deps.onEnd(null);
   }
@@ -334,7 +351,7 @@ export class RouterInstance {
    * workloads' interfaces. Returns the path prefix of the state files, which are deleted later,
    * when the router stops.
    */
-  async #reset(parts: AllParts): Promise<string> {
+  async #reset(parts: AllRouterComponents): Promise<string> {
     const { found, rules, dataPlane, peers, lans, workloads, policies, docker } = parts;
     workloads.stopExposing();
     this.#isReady = false;

@@ -31,7 +31,7 @@ import {
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/first-password.js';
 import { readSystemIds } from './peers/system-ids.js';
-import { concealSecrets, type UnredactedInvocation } from './process/conceal-secrets.js';
+import { concealSecrets, type UnredactedArgsAndEnv } from './process/conceal-secrets.js';
 import { ExitReasonRecorder } from './process/exit-reason.js';
 import { ConfigReloader } from './process/reload.js';
 import { handleSignals } from './process/signals.js';
@@ -220,7 +220,7 @@ function bridgeMac(bridge: string): string | null {
 const version = readPackageVersion(import.meta.url);
 const given = concealSecrets('weaver');
 /** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
-let clusterVariables: UnredactedInvocation['env'] = {};
+let clusterVariables: UnredactedArgsAndEnv['env'] = {};
 const readConfig = (): StartupAction =>
   parseStartupAction({
     ...given,

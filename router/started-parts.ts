@@ -9,18 +9,18 @@ import type { AllowRules } from '../policy/allow/index.js';
 import type { NetworkPolicies } from '../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
-import type { Api } from './http/index.js';
-import type { Membership, PeerApi, Peers } from './peers/index.js';
-import type { ServiceManager } from './process/service-manager.js';
-import type { Reporting } from './report/index.js';
+import type { RouterHttpApi } from './http/index.js';
+import type { Membership, PeerApi, PeerManagementFeature } from './peers/index.js';
+import type { SystemdNotifier } from './process/service-manager.js';
+import type { StatusReportingFeature } from './report/index.js';
 
 /**
  * The components of a running router that are needed after startup, to handle signals and
  * configuration reloads.
  */
 export interface RunningComponents {
-  readonly service: ServiceManager;
-  readonly peering: Peers['peering'];
+  readonly service: SystemdNotifier;
+  readonly peering: PeerManagementFeature['peering'];
   readonly flows: DataPlaneFeature['flows'];
 }
 
@@ -28,7 +28,7 @@ export interface RunningComponents {
  * The components that exist once the router has started forwarding frames (step 2 in
  * compose.ts). Each later startup step extends this interface with the components that it creates.
  */
-export interface ForwardingParts {
+export interface ComponentsAfterForwardingStart {
   readonly found: HostFeature;
   readonly rules: AllowRules;
   readonly dataPlane: DataPlaneFeature;
@@ -40,8 +40,8 @@ export interface ForwardingParts {
 }
 
 /** The components that exist once the mesh has been created (step 3). */
-export interface MeshParts extends ForwardingParts {
-  readonly peers: Peers;
+export interface ComponentsAfterMeshCreation extends ComponentsAfterForwardingStart {
+  readonly peers: PeerManagementFeature;
   readonly multicast: Multicast;
   readonly roundTrips: RttMeasurementExchange;
   readonly lans: LanGateway;
@@ -50,12 +50,12 @@ export interface MeshParts extends ForwardingParts {
 }
 
 /** The components that exist once all services have been created (step 4). */
-export interface AllParts extends MeshParts {
+export interface AllRouterComponents extends ComponentsAfterMeshCreation {
   readonly policies: NetworkPolicies | null;
   readonly cni: CniFeature;
   readonly docker: DockerFeature | null;
-  readonly api: Api;
-  readonly reporting: Reporting;
+  readonly api: RouterHttpApi;
+  readonly reporting: StatusReportingFeature;
   readonly dashboard: Dashboard;
   readonly peerApi: PeerApi;
 }

@@ -80,7 +80,7 @@ export interface AttachServiceDeps {
   /** The address service, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /** The VM service, or null if IPAM is disabled. */
-  readonly machines: VmService | null;
+  readonly vms: VmService | null;
   /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
 }
@@ -195,7 +195,7 @@ export class AttachService implements AttachControl {
       return await this.#detach(target, addresses);
     } catch (error) {
       const isOther = errorCode(error) === 'target-not-found';
-      const released = isOther ? await this.#deps.machines?.release(target) : null;
+      const released = isOther ? await this.#deps.vms?.release(target) : null;
       if (released == null) throw error;
       return released;
     }
@@ -222,7 +222,7 @@ export class AttachService implements AttachControl {
       mac,
       cidrs: bridge.cidrs,
     };
-    const machines = this.#deps.machines?.list() ?? [];
+    const machines = this.#deps.vms?.list() ?? [];
     // A container that another tool attached to the bridge is detected both as a workload and as a
     // VM. List it only once.
     const known = new Set(machines.map((machine) => machine.mac));
@@ -294,7 +294,7 @@ export class AttachService implements AttachControl {
     await this.reconciler.check();
     await this.#deps.store.flush();
     const [fault] = this.#deps.env.health.get('workload gateway');
-    return { addresses: hidden, ...(fault === undefined ? {} : { fault }) };
+    return { addresses: hidden, ...(fault === undefined ? {} : { error: fault }) };
   }
 
   async exposures(): Promise<readonly ExposedAddressInfo[]> {

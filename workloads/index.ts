@@ -103,7 +103,7 @@ interface WorkloadParts {
   readonly attachments: AttachService;
   readonly probes: ArpAddressProber;
   readonly ipam: AddressService | null;
-  readonly machines: VmService | null;
+  readonly vms: VmService | null;
   readonly names: NameService | null;
   /** Resolves when the DNS server is listening. The caller must await it. */
   readonly serving: Promise<void>;
@@ -250,11 +250,11 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   const ipam = await startAddresses(config, shared);
   if (ipam === null) await workloads.begin();
   const names = await startNames(config, shared);
-  const machines =
+  const vms =
     ipam &&
     new VmService(
       { bridge, range: ipam.universe, subnet: ipam.defaultSubnet },
-      { ...shared, runner: ipam.runner, names: names?.machines ?? null },
+      { ...shared, runner: ipam.runner, names: names?.vms ?? null },
     );
   const serving = names?.serve() ?? Promise.resolve();
   // The caller awaits this promise only later. Attach an empty handler now, so that Node.js does
@@ -265,7 +265,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   workloads.start();
   shutdown.add('workload registry', () => workloads.stop());
 
-  const services = { connector, ipam, machines, names };
+  const services = { connector, ipam, vms, names };
   const attachments = new AttachService(config, { ...shared, ...services, weaveAttach });
   return { ...services, workloads, workloadStore, attachments, probes, serving };
 }
@@ -340,15 +340,15 @@ function createHostAddress(
 function startDhcp(
   { bridge, answersDhcp }: WorkloadsConfig,
   deps: WorkloadsDeps,
-  { ipam, machines, attachments }: WorkloadParts,
+  { ipam, vms, attachments }: WorkloadParts,
   { rules }: LaterFeatures,
 ): DhcpService | null {
-  if (ipam === null || machines === null || !answersDhcp) return null;
+  if (ipam === null || vms === null || !answersDhcp) return null;
   const dhcp = new DhcpService(
     { bridge, range: ipam.universe },
     {
       ...deps,
-      machines,
+      vms,
       mesh: deps.peering.runner,
       runner: ipam.runner,
       configurationOf: (cidr) => attachments.reconciler.configurationOf(cidr),

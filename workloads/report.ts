@@ -1,6 +1,6 @@
 /** Builds the section of the report that covers addresses, names and virtual machines. */
 import type { ReportSection } from '../api/feature.js';
-import type { V3ReportSection } from '../api/report.js';
+import type { ExtendedStatusReport } from '../api/report.js';
 import { parseCidr } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
@@ -15,10 +15,10 @@ import {
   buildDnsReport,
   buildDnsReportExtras,
   type DnsReportInput,
-  type NamedHost,
+  type HostDnsNameEntry,
 } from './names/report.js';
 
-type OwnAddress = NonNullable<V3ReportSection['OwnAddress']>;
+type OwnAddress = NonNullable<ExtendedStatusReport['OwnAddress']>;
 
 export interface WorkloadsStatus {
   /** The status of the allocator, or null if it is disabled. */
@@ -27,7 +27,7 @@ export interface WorkloadsStatus {
   readonly dns: DnsReportInput | null;
   readonly dhcp: string | null;
   /** The hosts that have a name on the overlay. */
-  readonly hosts: readonly NamedHost[];
+  readonly hosts: readonly HostDnsNameEntry[];
   readonly ownAddress: OwnAddress;
 }
 
@@ -60,6 +60,6 @@ export function describeHostAddress(
   return {
     Address: first === undefined ? null : parseCidr(first.cidr).address,
     IsPending: automatic?.isPending ?? false,
-    Fault: automatic?.warning ?? null,
+    Error: automatic?.warning ?? null,
   };
 }

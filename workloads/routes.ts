@@ -7,7 +7,7 @@ import { ApiPath } from '../api/http-paths.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
   MAX_ATTACH_TARGET_LENGTH,
-  MAX_NAMES_PER_REQUEST,
+  MAX_DNS_NAMES_PER_REQUEST,
 } from '../api/limits.js';
 import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../api/workloads.js';
 import { parseHostName } from '../core/domain-name.js';
@@ -25,7 +25,7 @@ import type { IpamControl } from './addresses/ipam-control.js';
 import { ipamRoutes } from './addresses/routes.js';
 import type { AttachControl } from './attach-control.js';
 import type { DnsNameControl } from './names/names-control.js';
-import { nameRoutes } from './names/routes.js';
+import { createDnsNameRoutes } from './names/routes.js';
 
 const EXPECTED =
   'expected an address with a prefix length (10.2.1.5/24), net:default or net:10.2.1.0/24';
@@ -51,7 +51,7 @@ const attachRequest = z.strictObject({
       anycast: z.boolean().default(false),
       names: z
         .array(nameText, 'expected a list of names')
-        .max(MAX_NAMES_PER_REQUEST)
+        .max(MAX_DNS_NAMES_PER_REQUEST)
         .nullable()
         .default([]),
       hosts: z
@@ -66,7 +66,7 @@ const attachRequest = z.strictObject({
                   'expected an /etc/hosts entry (an address, a tab and a name)',
                 ),
             )
-            .max(MAX_NAMES_PER_REQUEST),
+            .max(MAX_DNS_NAMES_PER_REQUEST),
         })
         .nullable()
         .default(null),
@@ -99,7 +99,7 @@ export function workloadRoutes({
 }): Route[] {
   return [
     ...(ipam === null ? [] : ipamRoutes(ipam)),
-    ...(names === null ? [] : nameRoutes(names)),
+    ...(names === null ? [] : createDnsNameRoutes(names)),
     ...legacyExposeRoutes(attachments),
     ...exposeRoutes(attachments),
     ...attachRoutes(attachments),
@@ -117,7 +117,7 @@ function attachRoutes(attachments: AttachControl): Route[] {
         const fault = options.gateway
           ? await attachments.configureGateway(target, { signal })
           : null;
-        return { addresses: attached, ...(fault === null ? {} : { fault }) };
+        return { addresses: attached, ...(fault === null ? {} : { error: fault }) };
       },
       { mayBlock: true },
     ),

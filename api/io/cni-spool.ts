@@ -15,7 +15,7 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import { errorCode } from '../../core/errors.js';
-import { syncToDisk } from '../../core/io/replace-file.js';
+import { fsyncIfSupported } from '../../core/io/replace-file.js';
 
 const EXTENSION = '.json';
 
@@ -48,14 +48,14 @@ function store(spoolDir: string, key: string, request: unknown): void {
   const file = openSync(tempPath, 'w', 0o600);
   try {
     writeSync(file, JSON.stringify(request));
-    syncToDisk(file);
+    fsyncIfSupported(file);
   } finally {
     closeSync(file);
   }
   renameSync(tempPath, path);
   const directory = openSync(spoolDir, 'r');
   try {
-    syncToDisk(directory);
+    fsyncIfSupported(directory);
   } finally {
     closeSync(directory);
   }

@@ -6,7 +6,7 @@ import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import { median, percentile } from '../report/statistics.js';
 import type { RunningBenchmarkedSystem } from '../system.js';
-import { parsePingMean, parsePingTimes } from './parse.js';
+import { parsePingMeanRttMs, parsePingRttsMs } from './parse.js';
 
 const FIRST_ANSWER_MS = 20_000;
 const PING_LIMIT_MS = 60_000;
@@ -49,9 +49,10 @@ export async function measureLatency(
     return (await lab.exec(from.netns, argv, { timeoutMs: PING_LIMIT_MS })).stdout;
   };
   const means: number[] = [];
-  for (let flood = 0; flood < FLOODS; flood++) means.push(parsePingMean(await ping('-f', '-q')));
+  for (let flood = 0; flood < FLOODS; flood++)
+    means.push(parsePingMeanRttMs(await ping('-f', '-q')));
   // Flood mode doesn't print individual RTTs, so use adaptive mode, which sends a request after
   // each reply.
-  const times = parsePingTimes(await ping('-A'));
+  const times = parsePingRttsMs(await ping('-A'));
   return { floodMeanMs: median(means), p50Ms: percentile(times, 50), p99Ms: percentile(times, 99) };
 }

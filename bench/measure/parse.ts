@@ -47,14 +47,14 @@ export function parseIperfTcpResult(json: string): IperfTcpResult {
  * Returns the mean RTT in milliseconds from the output of `ping -q`.
  * @throws {Error} If ping received no replies.
  */
-export function parsePingMean(output: string): number {
+export function parsePingMeanRttMs(output: string): number {
   const match = /^rtt min\/avg\/max\/mdev = [\d.]+\/([\d.]+)\//m.exec(output);
   if (match === null) throw new Error(`ping received no replies: ${output.slice(-200)}`);
   return Number(match[1]);
 }
 
 /** Returns the RTT of each reply in ping's output, in milliseconds. */
-export function parsePingTimes(output: string): number[] {
+export function parsePingRttsMs(output: string): number[] {
   return [...output.matchAll(/\btime=([\d.]+) ms/g)].map((match) => Number(match[1]));
 }
 

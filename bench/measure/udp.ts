@@ -43,7 +43,7 @@ export const SMALL_UDP_PAYLOAD_BYTES = SMALL_FRAME_BYTES - FRAME_HEADER_BYTES;
 /**
  * Returns the UDP payload size for a 1400-byte frame, or for the largest frame that fits the MTU.
  */
-export function computeLargePayloadBytes(workloadMtu: number): number {
+export function computeLargeUdpPayloadBytes(workloadMtu: number): number {
   const frameBytes = Math.min(LARGE_FRAME_BYTES, workloadMtu + ETHERNET_HEADER_BYTES);
   return frameBytes - FRAME_HEADER_BYTES;
 }

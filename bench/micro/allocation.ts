@@ -22,7 +22,7 @@ import {
   BENCH_REMOTE_PEER,
   FRAME_BYTES,
   LOCAL_MAC,
-  makeBenchPeering,
+  makeBenchConnectionParams,
   makeFrame,
   secretbox,
 } from './rig.js';
@@ -68,7 +68,7 @@ class Pair {
         ]),
         broadcast: new Map([[localPeer, [index === 0 ? BENCH_REMOTE_PEER : BENCH_LOCAL_PEER]]]),
       });
-      plane.prepare(makeBenchPeering(cipher, index === 0));
+      plane.prepare(makeBenchConnectionParams(cipher, index === 0));
       return plane;
     };
     this.#planes = [make(0), make(1)];

@@ -1,6 +1,6 @@
 /** Benchmarks parsing a captured frame and learning its source MAC address. */
 
-import { captureFrame } from '../../fastdp/outbound/capture.js';
+import { parseCapturedFrame } from '../../fastdp/outbound/capture.js';
 import { Frame } from '../../fastdp/packet/frame.js';
 import { makeDataPathFixture, makeFrame } from './rig.js';
 import type { BenchmarkStage } from './timing.js';
@@ -12,7 +12,7 @@ export function createCaptureBenchmarks(): BenchmarkStage[] {
   const info = new Frame();
   const frame = makeFrame();
   const run = (): void => {
-    for (let i = 0; i < PACKETS; i++) captureFrame(info, frame, 0, frame.length, macs, 1);
+    for (let i = 0; i < PACKETS; i++) parseCapturedFrame(info, frame, 0, frame.length, macs, 1);
   };
   return [{ name: 'capture', packets: PACKETS, run }];
 }

@@ -4,9 +4,12 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
-import { RecordDispatcher } from '../../fastdp/inbound/dispatch.js';
+import { InboundFrameDispatcher } from '../../fastdp/inbound/dispatch.js';
 import type { Link } from '../../fastdp/link/link.js';
-import { RECORD_HEADER_BYTES, writeRecordHeader } from '../../fastdp/packet/datagram-layout.js';
+import {
+  ENCAPSULATION_HEADER_BYTES,
+  writeEncapsulationHeader,
+} from '../../fastdp/packet/datagram-layout.js';
 import {
   BENCH_LOCAL_PEER,
   BENCH_REMOTE_PEER,
@@ -21,14 +24,14 @@ const PACKETS = 64;
 const FAR = 0x8200_0000_0003 as PeerName;
 
 function makeRecord(frame: Uint8Array, source: PeerName, destination: PeerName): Uint8Array {
-  const record = new Uint8Array(RECORD_HEADER_BYTES + frame.length);
-  record.set(frame, writeRecordHeader(record, 0, source, destination, frame.length));
+  const record = new Uint8Array(ENCAPSULATION_HEADER_BYTES + frame.length);
+  record.set(frame, writeEncapsulationHeader(record, 0, source, destination, frame.length));
   return record;
 }
 
 function createDispatcher(rig: DataPathFixture, localPeer: PeerName) {
   const deps = { ...rig, preciseMs: () => 0 };
-  return new RecordDispatcher({ localPeer, strictSource: false }, deps);
+  return new InboundFrameDispatcher({ localPeer, strictSource: false }, deps);
 }
 
 function makeDatagram(link: Link): ReceivedDatagram {
@@ -61,7 +64,7 @@ export function createDispatchBenchmarks(): BenchmarkStage[] {
   const relay = (): void => {
     passing.begin(fromOther);
     for (let i = 0; i < PACKETS; i++)
-      passing.handleRecord(onwards, RECORD_HEADER_BYTES, frame.length);
+      passing.handleRecord(onwards, ENCAPSULATION_HEADER_BYTES, frame.length);
     onward.sealer.sealAll();
     onward.datagrams.flush();
   };
@@ -71,7 +74,7 @@ export function createDispatchBenchmarks(): BenchmarkStage[] {
   const deliver = (): void => {
     ending.begin(fromHere);
     for (let i = 0; i < PACKETS; i++)
-      ending.handleRecord(inwards, RECORD_HEADER_BYTES, frame.length);
+      ending.handleRecord(inwards, ENCAPSULATION_HEADER_BYTES, frame.length);
   };
   deliver();
   if (arriving.tap.frames !== PACKETS)

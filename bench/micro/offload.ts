@@ -1,7 +1,10 @@
 /** Benchmarks splitting a GSO frame into TCP segments and coalescing the segments again. */
 
-import { type CoalescerSink, SegmentCoalescer } from '../../fastdp/io/offload/join-segments.js';
-import { FrameSplitter } from '../../fastdp/io/offload/split-segments.js';
+import {
+  type CoalescedFrameSink,
+  SegmentCoalescer,
+} from '../../fastdp/io/offload/join-segments.js';
+import { GsoFrameSegmenter } from '../../fastdp/io/offload/split-segments.js';
 import {
   GSO_TCPV4,
   TCP_ACK,
@@ -47,7 +50,7 @@ export function createOffloadBenchmarks(): BenchmarkStage[] {
   const original = makeGsoFrame();
   const large = original.slice();
   const view = new DataView(large.buffer);
-  const splitter = new FrameSplitter();
+  const splitter = new GsoFrameSegmenter();
   const segments = new Uint8Array(SEGMENTS * FRAME_BYTES);
   let count = 0;
   const keep = (buffer: Uint8Array, offset: number, bytes: number): boolean => {
@@ -63,7 +66,7 @@ export function createOffloadBenchmarks(): BenchmarkStage[] {
     splitter.split(large, view, large.length, ignore);
   };
   let joined = 0;
-  const sink: CoalescerSink = {
+  const sink: CoalescedFrameSink = {
     writeSingle: () => true,
     writeJoined: (_buffer, { pieceCount }) => {
       joined += pieceCount;

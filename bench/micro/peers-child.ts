@@ -16,7 +16,7 @@ import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
 import { NetworkMembership } from '../../mesh/members/members.js';
 import { Mesh } from '../../mesh/mesh.js';
-import { loadAead } from '../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { systemRandom } from '../../sys/random.js';
 import { DgramOverlay } from './dgram-overlay.js';
@@ -31,7 +31,7 @@ const FIRST_NAME = 0x8200_0001_0000;
 
 const [router = '', network = '', count = '0'] = process.argv.slice(2);
 const password = parseNetworkPassword(Buffer.from(process.env['WEAVE_PASSWORD'] ?? ''));
-const ciphers = { secretbox: await loadSecretbox(), aead: loadAead() };
+const ciphers = { secretbox: await loadSecretbox(), aead: loadAesGcmBackend() };
 
 async function startPeer(index: number): Promise<void> {
   const host = `${network}.${index}`;

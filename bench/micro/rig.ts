@@ -7,19 +7,19 @@ import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { ActivePeerTracker } from '../../fastdp/active-peers.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
-import { LoopGuard } from '../../fastdp/inbound/loop-guard.js';
+import { ForwardingLoopDetector } from '../../fastdp/inbound/loop-guard.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
 import { ArpUnicastConverter } from '../../fastdp/outbound/directed-arp.js';
 import { FrameForwarder } from '../../fastdp/outbound/forward.js';
 import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-links.js';
-import { DatagramSealer } from '../../fastdp/outbound/seal.js';
+import { OutboundDatagramBuilder } from '../../fastdp/outbound/seal.js';
 import { EndToEndFrameEncryptor } from '../../fastdp/outbound/seal-for-peer.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { RelayedPeerKeyStore } from '../../fastdp/relayed-pairs.js';
 import { ForwardingTable } from '../../fastdp/routes.js';
 import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
-import { loadAead } from '../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';
 
@@ -37,13 +37,16 @@ const MTU_VERIFIED = 3;
 
 export const BENCH_CIPHERS: readonly DataCipher[] = ['aes-256-gcm', 'nacl', 'none'];
 export const secretbox: Secretbox = await loadSecretbox();
-export const aead = loadAead();
+export const aead = loadAesGcmBackend();
 
 /**
  * Returns the connection parameters for one end of the benchmark's connection. If `outbound` is
  * true, the parameters are for the initiator (BENCH_LOCAL_PEER), and otherwise for the responder.
  */
-export function makeBenchPeering(cipher: DataCipher, outbound: boolean): OverlayConnectionParams {
+export function makeBenchConnectionParams(
+  cipher: DataCipher,
+  outbound: boolean,
+): OverlayConnectionParams {
   return {
     connId: 1,
     localPeer: outbound ? BENCH_LOCAL_PEER : BENCH_REMOTE_PEER,
@@ -63,14 +66,14 @@ export interface DataPathFixture {
   readonly counters: DataPlaneCounters;
   readonly datagrams: DiscardingDatagramPort;
   readonly tap: DiscardingTapPort;
-  readonly sealer: DatagramSealer;
+  readonly sealer: OutboundDatagramBuilder;
   readonly routes: ForwardingTable;
   readonly macs: MacTable;
   readonly forwarding: FrameForwarder;
   readonly active: ActivePeerTracker;
   readonly arp: ArpUnicastConverter;
   readonly groups: MulticastLinkSelector;
-  readonly loops: LoopGuard;
+  readonly loops: ForwardingLoopDetector;
   readonly pairs: RelayedPeerKeyStore;
 }
 
@@ -78,12 +81,12 @@ export interface DataPathFixture {
 export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPathFixture {
   const counters = new DataPlaneCounters();
   const datagrams = new DiscardingDatagramPort();
-  const peering = makeBenchPeering(cipher, outbound);
+  const peering = makeBenchConnectionParams(cipher, outbound);
   const { localPeer, remotePeer } = peering;
   const link = new Link(peering, { traffic: counters.trafficOf(remotePeer), aead });
   link.confirm(0);
   settleMtu(link);
-  const sealer = new DatagramSealer({ localPeer }, { datagrams, secretbox, counters });
+  const sealer = new OutboundDatagramBuilder({ localPeer }, { datagrams, secretbox, counters });
   const routes = new ForwardingTable(localPeer);
   routes.addLink(link);
   routes.setTables({
@@ -101,7 +104,7 @@ export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPa
   const groups = new MulticastLinkSelector({ localPeer }, { routes, active });
   const deps = { routes, macs, sealer, counters, active, arp, peerSealer, groups };
   const forwarding = new FrameForwarder({ localPeer }, deps);
-  const loops = new LoopGuard();
+  const loops = new ForwardingLoopDetector();
   return { link, datagrams, tap: new DiscardingTapPort(), forwarding, loops, pairs, ...deps };
 }
 

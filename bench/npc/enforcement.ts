@@ -10,7 +10,7 @@ import { writeFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { NetfilterSocket, waitReadable } from '../../sys/netlink/netfilter-socket.js';
-import { parseMessages } from '../../sys/netlink/netlink-message.js';
+import { parseNetlinkMessages } from '../../sys/netlink/netlink-message.js';
 import { withNetns } from '../../sys/netns.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
@@ -135,7 +135,7 @@ class Commits {
       const nowMs = performance.now();
       for (let got = this.#socket.receive(); got !== 'nothing'; got = this.#socket.receive()) {
         if (got === 'lost') return nowMs;
-        const messages = parseMessages(Buffer.from(got));
+        const messages = parseNetlinkMessages(Buffer.from(got));
         if (messages.some(({ type }) => type === NEW_GENERATION)) return nowMs;
       }
     }

@@ -83,7 +83,7 @@ function formatRatios(samples: readonly BenchSample[], systems: readonly Labelle
   return alignColumns([[...heads, 'ping / best competitor'], ...rows]);
 }
 
-export function formatTargets(targets: readonly PerformanceTarget[]): string {
+export function formatPerformanceTargetTable(targets: readonly PerformanceTarget[]): string {
   const verdict = { true: 'reached', false: 'NOT REACHED', null: 'not measured' } as const;
   const rows = targets.map(({ what, wanted, value, digits, reached }) => [
     what,
@@ -98,7 +98,7 @@ export function formatTargets(targets: readonly PerformanceTarget[]): string {
  * Describes which version of a competing overlay is measured. If it is not the newest release, the
  * description includes the reason.
  */
-export function formatRelease(
+export function formatCompetitorRelease(
   id: string,
   { version, origin, fallbackReason }: CompetitorRelease,
 ): string {
@@ -124,23 +124,26 @@ export function appendVersionToLabel(
  * Lists the measured version of each competing overlay, followed by any notes from its
  * measurements.
  */
-export function formatReleases(
+export function formatCompetitorReleases(
   releases: Readonly<Record<string, CompetitorRelease>>,
   samples: readonly BenchSample[],
 ): string[] {
   return Object.entries(releases).flatMap(([id, release]) => {
     const notes = samples.flatMap((sample) => (sample.system === id ? sample.notes : []));
-    return [formatRelease(id, release), ...[...new Set(notes)].map((note) => `  ${note}`)];
+    return [
+      formatCompetitorRelease(id, release),
+      ...[...new Set(notes)].map((note) => `  ${note}`),
+    ];
   });
 }
 
-export function formatResults(
+export function formatBenchmarkResults(
   samples: readonly BenchSample[],
   systems: readonly Labelled[],
   targets: readonly PerformanceTarget[],
 ): string {
   const measured = systems.filter(({ id }) => samples.some(({ system }) => system === id));
-  const parts = [formatTargets(targets)];
+  const parts = [formatPerformanceTargetTable(targets)];
   if (measured.length > 0) {
     parts.unshift(
       formatMedians(samples, measured, PERFORMANCE),

@@ -14,7 +14,7 @@ const CHANGES = 100;
 const WARM_UP = 50;
 
 /** Returns the median CPU time of a route recomputation, in milliseconds. */
-export function measureRouteChange(hosts: number): number {
+export function measureRouteRecomputationMs(hosts: number): number {
   const random = new SeededRandom(1);
   const links = new Map<PeerName, Map<PeerName, { remotePeer: PeerName; established: boolean }>>();
   const names = Array.from({ length: hosts }, () => random.below(2 ** 32) as PeerName);

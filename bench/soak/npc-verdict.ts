@@ -9,7 +9,7 @@ import type { SoakCheckResult } from './verdict.js';
 const REFUSED_SHARE = 0.01;
 const MIN_TRIES = 20;
 
-export function evaluateChurnResult(result: PolicyChurnResult): SoakCheckResult[] {
+export function evaluatePolicyChurnResult(result: PolicyChurnResult): SoakCheckResult[] {
   const { late, allowed, refused, differences, comparisons, holdsOpened, holdsOpen } = result;
   const forbidden = result.tries - result.succeeded;
   return [

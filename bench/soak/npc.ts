@@ -8,7 +8,7 @@
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { PolicyChurnTest } from '../npc/churn.js';
-import { evaluateChurnResult } from './npc-verdict.js';
+import { evaluatePolicyChurnResult } from './npc-verdict.js';
 
 const { values } = parseProgramOptions({
   options: {
@@ -46,7 +46,7 @@ try {
     console.log(`${at} s  ${line}`);
   });
   for (const line of [...result.late, ...result.differences].slice(0, 20)) console.log(line);
-  const findings = evaluateChurnResult(result);
+  const findings = evaluatePolicyChurnResult(result);
   for (const { what, ok, detail } of findings) {
     console.log(`${ok ? 'ok    ' : 'FAILED'} ${what}: ${detail}`);
   }

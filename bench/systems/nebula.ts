@@ -27,11 +27,11 @@ const OFFLOAD_MESSAGES = {
 };
 const tunnelAddress = (host: BenchHost): string => `10.78.0.${host.index}`;
 const at = (network: BenchNetwork, name: string): string =>
-  join(network.keepFolder, 'nebula', name);
+  join(network.keepDirectory, 'nebula', name);
 
 function makeCertificates(network: BenchNetwork): void {
-  if (existsSync(join(network.keepFolder, 'nebula'))) return;
-  mkdirSync(join(network.keepFolder, 'nebula'), { mode: 0o700 });
+  if (existsSync(join(network.keepDirectory, 'nebula'))) return;
+  mkdirSync(join(network.keepDirectory, 'nebula'), { mode: 0o700 });
   const [crt, key] = [at(network, 'ca.crt'), at(network, 'ca.key')];
   runSync(['nebula-cert', 'ca', '-name', 'bench', '-out-crt', crt, '-out-key', key]);
   for (const host of network.hosts) {
@@ -90,7 +90,7 @@ function buildConfig(network: BenchNetwork, host: BenchHost): string {
 }
 
 /** Reports which offloads are in use on all hosts, given the startup log of each host. */
-export function describeOffloads(logs: readonly string[]): string {
+export function describeNebulaOffloads(logs: readonly string[]): string {
   const states = Object.entries(OFFLOAD_MESSAGES).map(
     ([name, message]) => `${name} ${logs.every((log) => message.test(log)) ? 'on' : 'off'}`,
   );
@@ -126,6 +126,6 @@ export const nebula: BenchmarkedSystem = {
       logs.push(await waitFor('startup message from Nebula', START_DEADLINE_MS, startupLog));
     }
     const [from, to] = ends as [BenchEndpoint, BenchEndpoint];
-    return { from, to, pids, note: describeOffloads(logs) };
+    return { from, to, pids, note: describeNebulaOffloads(logs) };
   },
 };

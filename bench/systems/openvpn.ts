@@ -12,11 +12,11 @@ import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'ovpn0';
 const credentialPath = (network: BenchNetwork, host: BenchHost, kind: 'key' | 'crt'): string =>
-  join(network.keepFolder, 'openvpn', `h${host.index}.${kind}`);
+  join(network.keepDirectory, 'openvpn', `h${host.index}.${kind}`);
 
 function makeCertificates(network: BenchNetwork): void {
-  if (existsSync(join(network.keepFolder, 'openvpn'))) return;
-  mkdirSync(join(network.keepFolder, 'openvpn'), { mode: 0o700 });
+  if (existsSync(join(network.keepDirectory, 'openvpn'))) return;
+  mkdirSync(join(network.keepDirectory, 'openvpn'), { mode: 0o700 });
   for (const host of network.hosts) {
     runSync([
       ...['openssl', 'req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256'],

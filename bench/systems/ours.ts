@@ -165,4 +165,4 @@ function createSystem(variant: Variant): BenchmarkedSystem {
   };
 }
 
-export const weaveSystems: readonly BenchmarkedSystem[] = VARIANTS.map(createSystem);
+export const weaveBenchmarkVariants: readonly BenchmarkedSystem[] = VARIANTS.map(createSystem);

@@ -52,13 +52,13 @@ export const allow: Command = {
       );
     }
     const reply = await router.call(AllowRuleEndpoints.change, request);
-    const { target, rules, unknown, cutOff } = reply;
-    const report = await fetchReportAfterPropagation(context);
+    const { target, rules, unknown, deniedConnections } = reply;
+    const report = await waitForGossipAndFetchReport(context);
     const lines = [
       rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only:`,
       ...indented(rules),
       ...listed('No workload or host has this name yet', isNew ? unknown : []),
-      ...listed('Currently connected, but denied from now on', cutOff),
+      ...listed('Currently connected, but denied from now on', deniedConnections),
       ...enforcementGaps(report),
     ];
     const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
@@ -67,7 +67,7 @@ export const allow: Command = {
   },
 };
 
-export async function fetchReportAfterPropagation({
+export async function waitForGossipAndFetchReport({
   router,
   host,
 }: CommandContext): Promise<RouterStatusReport> {
@@ -95,16 +95,18 @@ function enforcementGaps(report: RouterStatusReport): string[] {
  * administrator who is logged in to that host over the overlay network.
  */
 async function confirmRestriction(
-  { restrictedHosts, cutOff }: AllowRuleChangeReply,
+  { restrictedHosts, deniedConnections }: AllowRuleChangeReply,
   context: CommandContext,
 ): Promise<void> {
-  const risky = restrictedHosts.filter(({ isThisHost }) => !isThisHost || cutOff.length > 0);
+  const risky = restrictedHosts.filter(
+    ({ isThisHost }) => !isThisHost || deniedConnections.length > 0,
+  );
   if (risky.length === 0) return;
   const names = risky.map(({ name }) => name).join(', ');
   context.note(
     `This will block all overlay traffic to ${names} that is not allowed by a rule, including existing connections.`,
   );
-  for (const line of listed('Currently connected', cutOff)) context.note(line);
+  for (const line of listed('Currently connected', deniedConnections)) context.note(line);
   const answer = await context.host.confirm(`Restrict access to ${names}?`);
   if (answer === true) return;
   const hint = answer === null ? ': add --yes to confirm without a terminal' : '';

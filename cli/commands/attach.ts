@@ -10,7 +10,7 @@ import {
   type ContainerHostsFile,
   removeHostsFileEntries,
 } from '../../core/etc-hosts-of-container.js';
-import { toUnicastIp } from '../../core/host-cidr.js';
+import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import {
   ADDRESS_HELP,
   addressFromCidr,
@@ -73,9 +73,9 @@ export const attach: Command = {
       addresses: requested,
       options,
     });
-    const { addresses, fault } = await awaitAddressAllocation(context, request);
+    const { addresses, error } = await awaitAddressAllocation(context, request);
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    if (fault !== undefined) context.note(`Note: ${fault}`);
+    if (error !== undefined) context.note(`Note: ${error}`);
     const own = rewrites ? addresses.map(addressFromCidr) : [];
     hosts?.change((text) =>
       addHostsFileEntries(text, { names: hosts.names, addresses: own, others }),
@@ -90,7 +90,7 @@ export const attach: Command = {
  */
 function parseAddedHost(text: string): string {
   const [, name = '', address = ''] = /^([A-Za-z0-9_][A-Za-z0-9_.-]*):(.*)$/.exec(text) ?? [];
-  if (toUnicastIp(address) !== null) return `${address}\t${name}`;
+  if (parseUnicastIpOrNull(address) !== null) return `${address}\t${name}`;
   throw new UsageFailure(`--add-host ${text}: expected NAME:ADDRESS, such as db:10.2.1.5`);
 }
 

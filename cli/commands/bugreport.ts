@@ -54,11 +54,11 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
   const { router } = context;
   // `weave doctor` prints the error that made the previous router process exit. Redact that error
   // message, because it could contain secrets.
-  const lastFault = (): string | null => {
-    const fault = context.host.inspector.lastFault();
+  const lastExitReason = (): string | null => {
+    const fault = context.host.inspector.lastExitReason();
     return fault && redactMessage(fault);
   };
-  const inspector = { ...context.host.inspector, lastFault };
+  const inspector = { ...context.host.inspector, lastExitReason };
   const host = Object.create(context.host, { inspector: { value: inspector } });
   const part = async (title: string, work: () => Promise<string>): Promise<Section> => {
     try {

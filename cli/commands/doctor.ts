@@ -49,7 +49,7 @@ function summarise(findings: readonly DiagnosticFinding[]): string | null {
   return parts.length === 0 ? null : `${parts.join(', ')}.`;
 }
 
-function line({ about, state, text, fix }: DiagnosticFinding): string {
-  const first = `${LABELS[state]}  ${about}: ${text}\n`;
+function line({ subject, state, text, fix }: DiagnosticFinding): string {
+  const first = `${LABELS[state]}  ${subject}: ${text}\n`;
   return fix === null ? first : `${first}         -> ${fix}\n`;
 }

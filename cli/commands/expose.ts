@@ -74,11 +74,11 @@ export const hide: Command = {
   async run(args, context) {
     const { addresses: requested, rest } = splitAddressArguments(args);
     expectNoArgs(rest);
-    const { addresses, fault } = await context.router.call(WorkloadEndpoints.hide, {
+    const { addresses, error } = await context.router.call(WorkloadEndpoints.hide, {
       addresses: requested,
     });
     printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
-    if (fault !== undefined) context.note(`Note: ${fault}`);
+    if (error !== undefined) context.note(`Note: ${error}`);
     return EXIT_CODES.ok;
   },
 };

@@ -21,8 +21,8 @@ import { escapeUnprintable, truncateForErrorMessage } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { describeThisHost } from '../describe-this-host.js';
 import { CommandFailure, EXIT_CODES, toCommandFailure, UsageFailure } from '../exit.js';
-import { awaitConnection } from '../first-connection.js';
-import { formatJoinCommand, issueToken } from '../issue-token.js';
+import { waitForFirstPeerConnection } from '../first-connection.js';
+import { formatJoinCommand, requestJoinInvitation } from '../issue-token.js';
 import { findOptionValue, parseCommandArgs, removeOptionFromArgs } from '../parse-args.js';
 import {
   assertRouterNotRunning,
@@ -59,7 +59,7 @@ export const joinToken: Command = {
       throw new UsageFailure(`--uses: expected a number of hosts, got ${uses}`);
     }
     const seconds = Math.floor(milliseconds / 1000);
-    const issued = await issueToken({ seconds, uses: Number(uses) }, context);
+    const issued = await requestJoinInvitation({ seconds, uses: Number(uses) }, context);
     printResult(context, `${formatJoinCommand(issued, context)}\n`, issued);
     if (!context.json) {
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
@@ -110,7 +110,9 @@ export const join: Command = {
       : await context.host.readToken(findOptionValue('token-file', args));
     const exitCode = await launchJoined(await redeemToken(peer, token, given, context), context);
     const fault =
-      exitCode === EXIT_CODES.ok ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
+      exitCode === EXIT_CODES.ok
+        ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS)
+        : null;
     if (fault === null) {
       const isInteractive = context.host.isTerminal && !context.json;
       const thisHost =

@@ -9,10 +9,10 @@ import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { describeThisHost } from '../describe-this-host.js';
 import { CommandFailure, EXIT_CODES } from '../exit.js';
-import { awaitConnection } from '../first-connection.js';
+import { waitForFirstPeerConnection } from '../first-connection.js';
 import { formatCommandHelp } from '../help.js';
 import type { LaunchRequest } from '../host-actions.js';
-import { formatJoinCommand, issueToken } from '../issue-token.js';
+import { formatJoinCommand, requestJoinInvitation } from '../issue-token.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;
@@ -89,7 +89,7 @@ export const launch: Command = {
     if (exitCode !== EXIT_CODES.ok || !isInteractive) return exitCode;
     const { Targets: targets } = (await context.router.report()).Router;
     const hasPeers = targets !== null && targets.length > 0;
-    const fault = hasPeers ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
+    const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) await showJoinLine(context);
     else context.note(`The router is running, but has not connected to any peer yet.\n${fault}`);
     const thisHost = await describeThisHost(context);
@@ -100,7 +100,7 @@ export const launch: Command = {
 
 async function showJoinLine(context: CommandContext): Promise<void> {
   try {
-    const issued = await issueToken({ seconds: 3600, uses: 1 }, context);
+    const issued = await requestJoinInvitation({ seconds: 3600, uses: 1 }, context);
     context.note(
       'To add another host to this network, run this command on it as root within an hour:\n\n' +
         `    ${formatJoinCommand(issued, context)}\n`,

@@ -5,7 +5,7 @@ import { LanRouteEndpoints } from '../../api/rules.js';
 import { type Command, joinLines, printResult } from '../command-interface.js';
 import { EXIT_CODES, UsageFailure } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
-import { fetchReportAfterPropagation } from './allow.js';
+import { waitForGossipAndFetchReport } from './allow.js';
 
 export const route: Command = {
   name: 'route',
@@ -20,7 +20,7 @@ export const route: Command = {
         throw new UsageFailure("expected 'add NETWORK' or 'remove NETWORK'");
       }
       await router.call(LanRouteEndpoints.change, { network, action });
-      await fetchReportAfterPropagation(context);
+      await waitForGossipAndFetchReport(context);
     }
     const routes = await router.call(LanRouteEndpoints.list, {});
     const lines = routes.length === 0 ? ['No routes are advertised.'] : routes.flatMap(routeLines);

@@ -4,7 +4,7 @@ import type { RouterClient } from '../../api/router-client.js';
 import { findClosestWord } from '../../core/did-you-mean.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { Command, CommandContext } from '../command-interface.js';
-import { diagnoseServices } from '../doctor/checks.js';
+import { diagnoseRulesAndIpam } from '../doctor/checks.js';
 import { createDoctorDataSources } from '../doctor/sources.js';
 import { CommandFailure, EXIT_CODES, failIfRouterUnreachable, toCommandFailure } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
@@ -99,7 +99,7 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
     return formatStatusSummary(
       overview,
       report,
-      await diagnoseServices(createDoctorDataSources(context), report),
+      await diagnoseRulesAndIpam(createDoctorDataSources(context), report),
     );
   } catch (error) {
     const failure = toCommandFailure(error);

@@ -125,7 +125,7 @@ function render({ hosts: [self], problems }: NetworkOverview, view: TopView, row
   ].join('');
 }
 
-function hostCells({ nickname, address, state, fault, path, rates }: TopHost): string[] {
+function hostCells({ nickname, address, state, problem: fault, path, rates }: TopHost): string[] {
   const first = [nickname, address ?? '-'];
   if (path === null) return [...first, fault || HOST_STATE_LABELS[state]];
   const { milliseconds: ms, lossPercent: loss } = path;

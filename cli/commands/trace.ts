@@ -84,8 +84,8 @@ export const trace: Command = {
       line(destination),
       ...(fault === null ? [] : [`FAULT: ${fault}\n`]),
       `Policies: ${policies.lines.join('\n  ')}\n`,
-      ...refusals.map(({ about, state, text: sentence, fix }) =>
-        state === 'unknown' ? `${about}: ${sentence}\n` : `FAULT: ${sentence}\n  -> ${fix}\n`,
+      ...refusals.map(({ subject, state, text: sentence, fix }) =>
+        state === 'unknown' ? `${subject}: ${sentence}\n` : `FAULT: ${sentence}\n  -> ${fix}\n`,
       ),
     ];
     const result = { source, destination, hops, legs, relays, fault, policies, refusals };

@@ -43,7 +43,7 @@ type Check = (
 /** Explains why no router is running. */
 function explainMissingRouter(sources: DoctorDataSources): DiagnosticFinding {
   if (sources.isMeshPortInUse()) return createFindingFromFaultCode('fault', 'router', 'port-taken');
-  const last = sources.lastFault();
+  const last = sources.lastExitReason();
   const after = last === null ? '' : `; the last router exited because: ${last}`;
   return createFindingFromFaultCode('fault', 'router', 'no-router', { after });
 }
@@ -94,7 +94,7 @@ async function checkIpam(
  * Checks the `weave allow` rules and IP address allocation (IPAM) for problems. Both `weave doctor`
  * and `weave status` run these checks.
  */
-export async function diagnoseServices(
+export async function diagnoseRulesAndIpam(
   sources: DoctorDataSources,
   report: RouterStatusReport,
 ): Promise<DiagnosticFinding[]> {
@@ -117,7 +117,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     ];
   },
   async 'packet filter'(_sources, _report, refused) {
-    return (await refused).filter(({ about }) => !about.startsWith(CONNECTION_FINDING_PREFIX));
+    return (await refused).filter(({ subject }) => !subject.startsWith(CONNECTION_FINDING_PREFIX));
   },
   async router(sources, report) {
     const { NickName: nickname } = report.Router;
@@ -208,13 +208,13 @@ async function checkPeer(
   name: string,
   report: RouterStatusReport | null,
 ): Promise<DiagnosticFinding[]> {
-  const about = `host ${name}`;
+  const subject = `host ${name}`;
   const target = parseTargetAddress(name);
   const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
   // A name such as host2.weave.local resolves to an overlay address. Routers do not accept peer
   // connections on overlay addresses, so a connection test would wrongly fail.
   if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
-    return [createOkFinding(about, 'the host is a member of this network')];
+    return [createOkFinding(subject, 'the host is a member of this network')];
   }
   const number = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
   const code = await sources.probePeer(replaceTargetPort(name, number));
@@ -223,7 +223,7 @@ async function checkPeer(
     // address rather than a hostname.
     const host = code === 'tcp-ehostunreach' ? address : target.host;
     return [
-      createFindingFromFaultCode('fault', about, code, { host, number, membership: 'connected' }),
+      createFindingFromFaultCode('fault', subject, code, { host, number, membership: 'connected' }),
     ];
   }
   const isConnected = (report?.Router.Connections ?? []).some(
@@ -231,8 +231,8 @@ async function checkPeer(
   );
   return [
     isConnected || report === null
-      ? createOkFinding(about, 'a Weave router responds')
-      : createFindingFromFaultCode('ok', about, 'not-connected', { host: name }),
+      ? createOkFinding(subject, 'a Weave router responds')
+      : createFindingFromFaultCode('ok', subject, 'not-connected', { host: name }),
   ];
 }
 
@@ -248,14 +248,14 @@ export async function runDoctorChecks(
   const findings: DiagnosticFinding[] = [];
   const skipped = new Map<string, string[]>();
   const run = async (
-    about: string,
+    subject: string,
     check: () => Promise<readonly DiagnosticFinding[]>,
   ): Promise<void> => {
     try {
       findings.push(...(await check()));
     } catch (error) {
       const reason = errorText(error);
-      skipped.set(reason, [...(skipped.get(reason) ?? []), about]);
+      skipped.set(reason, [...(skipped.get(reason) ?? []), subject]);
     }
   };
   let report: RouterStatusReport | null = null;
@@ -271,13 +271,13 @@ export async function runDoctorChecks(
   if (report !== null) {
     const refused = probeFirewall(sources, report);
     refused.catch(() => {});
-    for (const [about, check] of Object.entries(CHECKS)) {
-      await run(about, () => check(sources, report as unknown as RouterStatusReport, refused));
+    for (const [subject, check] of Object.entries(CHECKS)) {
+      await run(subject, () => check(sources, report as unknown as RouterStatusReport, refused));
     }
   }
   if (peer !== null) await run(`host ${peer}`, () => checkPeer(sources, peer, report));
-  const skippedFindings = [...skipped].map(([reason, about]): DiagnosticFinding => {
-    const [what, why] = [about.join(', '), `: ${reason}`];
+  const skippedFindings = [...skipped].map(([reason, subject]): DiagnosticFinding => {
+    const [what, why] = [subject.join(', '), `: ${reason}`];
     return isRoot
       ? createSkippedFinding(what, `not checked${why}`)
       : createFindingFromFaultCode('unknown', what, 'not-root', { after: why });

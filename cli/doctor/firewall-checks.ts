@@ -30,7 +30,7 @@ import type { HostInspector } from '../host-actions.js';
  * `iptables` and `nft` give the rule that allows the traffic, in the syntax of each tool.
  */
 interface TrafficClass {
-  readonly about: string;
+  readonly subject: string;
   /** A description of the traffic for error messages, such as "packets between workloads". */
   readonly what: string;
   readonly ufw: string;
@@ -162,7 +162,7 @@ function underlayProbes({
       const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: Port + 1 };
       const probe = inboundProbe({ protocol: 'udp', ...ends });
       const what = `${probe.traffic.what}, which disables the kernel fast path`;
-      const traffic = { ...probe.traffic, about: 'fastdp', what, mayBeIntended: true };
+      const traffic = { ...probe.traffic, subject: 'fastdp', what, mayBeIntended: true };
       return { ...probe, traffic };
     }),
     ...(Connections ?? [])
@@ -190,7 +190,7 @@ function blockedLanes(
     getLaneUdpPort(meshPort, MAX_DATA_PLANE_LANES),
   ]);
   const what = `${probe.traffic.what}, which limits encrypted throughput`;
-  return [{ ...probe, traffic: { ...probe.traffic, about: 'lanes', what, mayBeIntended: true } }];
+  return [{ ...probe, traffic: { ...probe.traffic, subject: 'lanes', what, mayBeIntended: true } }];
 }
 
 /**
@@ -200,7 +200,7 @@ function blockedLanes(
 const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallProbe => {
   const { protocol, from, toPort } = packet;
   const trafficClass = {
-    about: `to ${from}`,
+    subject: `to ${from}`,
     what: `incoming ${protocol.toUpperCase()} from ${from} to port ${toPort}`,
     ufw: `allow ${ports.join(':')}/${protocol}`,
     firewalld: `--add-port=${ports.join('-')}/${protocol}`,
@@ -215,7 +215,7 @@ const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallPro
 const outboundProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, to, toPort } = packet;
   const trafficClass = {
-    about: `to ${to}`,
+    subject: `to ${to}`,
     what: `outgoing ${protocol.toUpperCase()} to port ${toPort} of ${to}`,
     ufw: `allow out ${toPort}/${protocol}`,
     firewalld: `--add-port=${toPort}/${protocol}`,
@@ -237,7 +237,7 @@ const outboundProbe = (packet: ProbePacket): FirewallProbe => {
 const serviceProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, toPort } = packet;
   const trafficClass = {
-    about: 'services',
+    subject: 'services',
     what: `connections from the overlay to ${protocol.toUpperCase()} port ${toPort} of this host`,
     ufw: `allow in on weave to any port ${toPort} proto ${protocol}`,
     firewalld: TRUST_OVERLAY,
@@ -250,7 +250,7 @@ const serviceProbe = (packet: ProbePacket): FirewallProbe => {
 
 const bridgedProbe = (packet: ProbePacket): FirewallProbe => {
   const trafficClass = {
-    about: 'workloads',
+    subject: 'workloads',
     what: 'packets between workloads',
     ufw: 'route allow in on weave out on weave',
     firewalld: TRUST_OVERLAY,
@@ -292,7 +292,7 @@ export function buildTraceProbe(
 }
 
 const forwardingProbe = (workload: string): FirewallProbe => {
-  const common = { about: 'forwarding', firewalld: TRUST_OVERLAY, mayBeIntended: true };
+  const common = { subject: 'forwarding', firewalld: TRUST_OVERLAY, mayBeIntended: true };
   return {
     packet: { ...client(workload), to: EXTERNAL_ADDRESS[4], toPort: HTTPS },
     traffic: {
@@ -344,7 +344,7 @@ export function diagnoseFirewallDrops(
     const intended = refused.mayBeIntended ? ', possibly on purpose' : '';
     return [
       {
-        about: refused.about,
+        subject: refused.subject,
         state: refused.mayBeIntended ? 'warning' : 'fault',
         text: `this host blocks ${refused.what}${over}${intended}: ${by}`,
         fix,

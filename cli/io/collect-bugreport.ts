@@ -114,7 +114,7 @@ export function truncateToLastLines(text: string, maxChars: number): string {
  * @param file The output path, or null to generate a name in the working directory.
  * @throws {CommandFailure} If the file exists or cannot be written.
  */
-export function saveReport(text: string, file: string | null): string {
+export function saveBugReportFile(text: string, file: string | null): string {
   const time = new Date().toISOString().replace(/[-:]|\..*/g, '');
   const path = resolve(file ?? `weave-bugreport-${hostname()}-${time}.txt`);
   try {

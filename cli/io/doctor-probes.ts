@@ -44,7 +44,7 @@ const readSocketTables = (...protocols: readonly string[]): string =>
 export const hostInspector: HostInspector = {
   hasTun: () => existsSync('/dev/net/tun'),
 
-  lastFault() {
+  lastExitReason() {
     const text = readIfExists(`${DEFAULT_DB_PREFIX}${StateFileName.fault}`);
     if (text === null) return null;
     const { fault } = JSON.parse(text) as RouterExitRecord;

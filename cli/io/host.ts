@@ -21,7 +21,7 @@ import { CommandFailure, EXIT_CODES } from '../exit.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
 import { findOptionValue } from '../parse-args.js';
 import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './cni-plugin.js';
-import { collectHostDiagnostics, saveReport } from './collect-bugreport.js';
+import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.js';
 import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
 import { readToken, redeemJoinToken } from './join.js';
@@ -100,7 +100,7 @@ export function createHostActions(): HostActions {
       );
     },
     collect: collectHostDiagnostics,
-    saveReport,
+    saveReport: saveBugReportFile,
     terminalRows: () => (process.stdout.isTTY ? process.stdout.rows : null),
     sleep: (ms) => sleep(ms),
     after: (ms, work) => {

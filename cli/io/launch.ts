@@ -23,7 +23,7 @@ import { CommandFailure, EXIT_CODES } from '../exit.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
   checkPathsAccessibleToService,
-  listInheritedSettings,
+  listSettingsOnlyInConfigFile,
   stripLaunchSettings,
 } from '../launch-settings.js';
 import { buildDaemonEnvironment } from './daemon-environment.js';
@@ -155,7 +155,7 @@ export function saveSettingsAndStartRouter(
     const text = `Warning: these settings could not be saved for the next start: ${given.join(' ')} (${error.message})`;
     return { ...launchDaemon(request, program), notes: [text] };
   }
-  const others = listInheritedSettings(readSettings() ?? '', request.options);
+  const others = listSettingsOnlyInConfigFile(readSettings() ?? '', request.options);
   if (others.length > 0)
     notes.push(`These settings from ${DEFAULT_CONFIG_PATH} also apply: ${others.join(', ')}`);
   if (isService) {

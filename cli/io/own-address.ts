@@ -4,7 +4,7 @@
  */
 import { readFileSync } from 'node:fs';
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
-import { type Ip, isLinkLocal, toIp } from '../../core/ip.js';
+import { type Ip, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
 import { parseStableIpv6Addresses } from '../../core/stable-ipv6.js';
 import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.js';
 
@@ -43,7 +43,7 @@ export function chooseUnderlayAddress(
 ): Ip | null {
   const ipv4 = Object.entries(interfaces).flatMap(([device, list = []]) =>
     list.flatMap(({ family, internal, address }) => {
-      const ip = family === 'IPv4' && !internal ? toIp(address) : null;
+      const ip = family === 'IPv4' && !internal ? parseIpOrNull(address) : null;
       return ip === null || LOCAL_INTERFACES.test(device) ? [] : [{ ip, device }];
     }),
   );

@@ -35,12 +35,12 @@ export interface NoisePattern {
   readonly messages: readonly string[];
 }
 
-export const XX_PATTERN: NoisePattern = {
+export const NOISE_XX_PATTERN: NoisePattern = {
   name: 'XXhfs+psk0_25519+MLKEM768',
   knowsKeys: false,
   messages: ['psk e e1', 'e ee ekem1 s es', 's se'],
 };
-export const KK_PATTERN: NoisePattern = {
+export const NOISE_KK_PATTERN: NoisePattern = {
   name: 'KKhfs_25519+MLKEM768',
   knowsKeys: true,
   messages: ['e es e1 ss', 'e ee ekem1 se'],
@@ -69,7 +69,8 @@ const KEY_BYTES = 32;
 const TAG = { authTagLength: 16 } as const;
 const EMPTY: Uint8Array = new Uint8Array(0);
 /** Size of the first message of the XX handshake, excluding its payload. */
-export const XX_FIRST_MESSAGE_BYTES = KEY_BYTES + KEM_PUBLIC_KEY_BYTES + 2 * TAG.authTagLength;
+export const NOISE_XX_FIRST_MESSAGE_BYTES =
+  KEY_BYTES + KEM_PUBLIC_KEY_BYTES + 2 * TAG.authTagLength;
 
 export interface NoiseOptions {
   readonly initiator: boolean;

@@ -16,7 +16,7 @@ import {
   type SchemaNode,
   type StructNode,
 } from './schema.js';
-import { MAX_GOB_ELEMENTS_PER_MESSAGE, readStruct, WireTypeRegistry } from './wire-types.js';
+import { MAX_GOB_ELEMENTS_PER_MESSAGE, readGobStruct, WireTypeRegistry } from './wire-types.js';
 
 type Read = (reader: GobReader) => unknown;
 
@@ -111,7 +111,7 @@ export class GobMessageDecoder {
     }
     return (reader) => {
       const value = createZeroValueStruct(node);
-      readStruct(reader, fields.length, (number) => {
+      readGobStruct(reader, fields.length, (number) => {
         const field = fields[number] as (typeof fields)[number];
         if (field.read === null) this.#types.skip(field.typeId, reader);
         else value[field.name] = field.read(reader);

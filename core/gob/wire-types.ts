@@ -39,7 +39,7 @@ export const MAX_GOB_ELEMENTS_PER_MESSAGE = 2 ** 20;
  * callback must read the field's value. As in Go's decoder, the struct's terminating zero byte may
  * be missing at the end of a message.
  */
-export function readStruct(
+export function readGobStruct(
   reader: GobReader,
   fieldCount: number,
   onField: (field: number) => void,
@@ -127,7 +127,7 @@ export class WireTypeRegistry {
     }
     switch (type.kind) {
       case 'struct':
-        readStruct(reader, type.fields.length, (field) => {
+        readGobStruct(reader, type.fields.length, (field) => {
           this.skip((type.fields[field] as WireField).typeId, reader, depth + 1);
         });
         break;
@@ -168,13 +168,13 @@ function skipBuiltin(id: number, reader: GobReader): void {
  */
 function readWireType(reader: GobReader): WireType {
   const found: WireType[] = [];
-  readStruct(reader, 7, (field) => {
+  readGobStruct(reader, 7, (field) => {
     if (field === 0) found.push(readArrayType(reader));
     else if (field === 1) found.push(readSliceType(reader));
     else if (field === 2) found.push(readStructType(reader));
     else if (field === 3) found.push(readMapType(reader));
     else {
-      readStruct(reader, 1, () => skipCommon(reader));
+      readGobStruct(reader, 1, () => skipCommon(reader));
       found.push({ kind: 'opaque' });
     }
   });
@@ -192,7 +192,7 @@ function readWireType(reader: GobReader): WireType {
  * Skips a definition's CommonType, which holds the type name and a redundant copy of the type ID.
  */
 function skipCommon(reader: GobReader): void {
-  readStruct(reader, 2, (field) => {
+  readGobStruct(reader, 2, (field) => {
     if (field === 0) reader.bytes();
     else reader.smallInt();
   });
@@ -201,7 +201,7 @@ function skipCommon(reader: GobReader): void {
 function readArrayType(reader: GobReader): WireType {
   let element = 0;
   let length = 0;
-  readStruct(reader, 3, (field) => {
+  readGobStruct(reader, 3, (field) => {
     if (field === 0) skipCommon(reader);
     else if (field === 1) element = reader.smallInt();
     else length = Number(reader.int());
@@ -211,7 +211,7 @@ function readArrayType(reader: GobReader): WireType {
 
 function readSliceType(reader: GobReader): WireType {
   let element = 0;
-  readStruct(reader, 2, (field) => {
+  readGobStruct(reader, 2, (field) => {
     if (field === 0) skipCommon(reader);
     else element = reader.smallInt();
   });
@@ -221,7 +221,7 @@ function readSliceType(reader: GobReader): WireType {
 function readMapType(reader: GobReader): WireType {
   let key = 0;
   let value = 0;
-  readStruct(reader, 3, (field) => {
+  readGobStruct(reader, 3, (field) => {
     if (field === 0) skipCommon(reader);
     else if (field === 1) key = reader.smallInt();
     else value = reader.smallInt();
@@ -231,7 +231,7 @@ function readMapType(reader: GobReader): WireType {
 
 function readStructType(reader: GobReader): WireType {
   const fields: WireField[] = [];
-  readStruct(reader, 2, (field) => {
+  readGobStruct(reader, 2, (field) => {
     if (field === 0) {
       skipCommon(reader);
       return;
@@ -245,7 +245,7 @@ function readStructType(reader: GobReader): WireType {
 function readField(reader: GobReader): WireField {
   let name = '';
   let typeId = 0;
-  readStruct(reader, 2, (field) => {
+  readGobStruct(reader, 2, (field) => {
     if (field === 0) name = fromUtf8(reader.bytes());
     else typeId = reader.smallInt();
   });

@@ -58,7 +58,7 @@ export class DebouncedSaver {
   }
 
   /** The error from the last write, or null if it succeeded. */
-  get fault(): string | null {
+  get saveError(): string | null {
     return this.#fault;
   }
 

@@ -27,7 +27,7 @@ export function readRegularFileOrNull(path: string, maxBytes = MAX_BYTES): strin
   return stat?.isFile() && stat.size <= maxBytes ? readFileSync(path, 'latin1') : null;
 }
 
-export interface EditOptions {
+export interface EditFileOptions {
   /** Whether to create a world-readable file if none exists. */
   readonly create?: boolean;
   /**
@@ -44,7 +44,7 @@ export interface EditOptions {
 export function editFile(
   path: string,
   edit: (text: string) => string,
-  { create = false, encoding = 'utf8' }: EditOptions = {},
+  { create = false, encoding = 'utf8' }: EditFileOptions = {},
 ): void {
   const flags = constants.O_RDWR | constants.O_NOFOLLOW | constants.O_NONBLOCK;
   const file = openSync(path, create ? flags | constants.O_CREAT : flags);

@@ -15,7 +15,7 @@ const METHODS = ['GET', 'POST', 'PUT', 'DELETE'] as const;
 export type HttpMethod = (typeof METHODS)[number];
 
 export type { RequestListener };
-export type HttpMessage = IncomingMessage;
+export type IncomingHttpMessage = IncomingMessage;
 export type HttpResponse = ServerResponse;
 
 export interface HttpRequest {
@@ -49,7 +49,7 @@ export interface HttpApplication {
    * An optional check that runs before a request is routed. To reject the request, it must send a
    * response and return false.
    */
-  readonly admit?: (message: HttpMessage, response: HttpResponse) => boolean;
+  readonly admit?: (message: IncomingHttpMessage, response: HttpResponse) => boolean;
   /**
    * Handles a request that matches no route. `isKnown` is true if the path exists for another
    * method.
@@ -142,7 +142,7 @@ export function createRequestListener(application: HttpApplication): RequestList
  * @throws {RequestError} `body-too-large` if the body exceeds `maxBodyBytes`.
  */
 async function readBody(
-  message: HttpMessage,
+  message: IncomingHttpMessage,
   { maxBodyBytes }: HttpApplication,
 ): Promise<string | null> {
   const chunks: Buffer[] = [];

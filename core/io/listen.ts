@@ -21,7 +21,7 @@ import { bindUnix, keepUnixSocketBound } from './unix-socket.js';
  * Maximum number of connections per listener. At the limit, an idle connection is closed to make
  * room.
  */
-export const MAX_CONNECTIONS = 256;
+export const MAX_HTTP_CONNECTIONS_PER_LISTENER = 256;
 /**
  * Time limit for receiving a complete request, including its body. It does not apply to the
  * response.
@@ -109,7 +109,7 @@ function limitConnections(server: Server): (socket: Duplex) => IncomingMessage |
   const isAnswering = (exchange: Exchange | null): boolean =>
     exchange?.request.complete === true && !exchange.response.writableEnded;
   server.on('connection', (socket) => {
-    if (open.size >= MAX_CONNECTIONS) {
+    if (open.size >= MAX_HTTP_CONNECTIONS_PER_LISTENER) {
       const idle = [...open].find(([, exchange]) => !isAnswering(exchange));
       const [leaving] = idle ?? [socket];
       open.delete(leaving);

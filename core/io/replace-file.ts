@@ -26,7 +26,7 @@ function allowUnsynced(error: unknown): void {
 const UNSUPPORTED: ReadonlySet<string> = new Set(['EINVAL', 'ENOSYS', 'ENOTSUP', 'EOPNOTSUPP']);
 
 /** Calls fsync on a file or directory descriptor, ignoring file systems that do not support it. */
-export function syncToDisk(file: number): void {
+export function fsyncIfSupported(file: number): void {
   try {
     fsyncSync(file);
   } catch (error) {
@@ -93,7 +93,7 @@ function synced(path: string, flags: string, work: (file: number) => void): void
   const file = openSync(path, flags, 0o600);
   try {
     work(file);
-    syncToDisk(file);
+    fsyncIfSupported(file);
   } finally {
     closeSync(file);
   }

@@ -26,7 +26,7 @@ import {
   updateChildren,
 } from './elements.js';
 import { renderHistoryCharts } from './history-charts.js';
-import { MAX_MAP_HOSTS } from './layout.js';
+import { MAX_HOSTS_ON_NETWORK_MAP } from './layout.js';
 import { drawNetworkMap } from './map.js';
 import { RttMatrix } from './matrix.js';
 import { RttTable } from './rtt-table.js';
@@ -91,7 +91,7 @@ function render(): void {
   }
   const index = hosts.findIndex((host) => idOf(host) === chosen);
   showSummary(overview);
-  const isLarge = hosts.length > MAX_MAP_HOSTS;
+  const isLarge = hosts.length > MAX_HOSTS_ON_NETWORK_MAP;
   const state = {
     width: mapContainer.clientWidth,
     chosen: index < 0 ? null : index,
@@ -264,7 +264,7 @@ function showDetails(index: number): void {
   details.hidden = host === undefined;
   if (host === undefined) return;
   const { name, address, dnsName, fingerprint, version, path } = host;
-  const { linkCount, fault, addressesInUse, uptimeSeconds } = host;
+  const { linkCount, problem: fault, addressesInUse, uptimeSeconds } = host;
   const hour = history.hosts[name ?? ''];
   const rate = rates.get(name) ?? null;
   const ownItems = (overview?.workloads ?? []).filter((workload) => workload.host === index);

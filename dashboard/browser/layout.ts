@@ -25,7 +25,7 @@ export interface MapLayout {
  * Maximum number of hosts that are drawn as a map. For larger networks, the dashboard shows a
  * matrix of round-trip times instead.
  */
-export const MAX_MAP_HOSTS = 12;
+export const MAX_HOSTS_ON_NETWORK_MAP = 12;
 /** The distance between a host's marker and its label. */
 export const LABEL_GAP_PX = 13;
 const MARGIN_PX = 50;

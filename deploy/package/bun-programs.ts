@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process';
 import { arch } from 'node:os';
 import { join } from 'node:path';
-import { type Architecture, BUN_PACKAGES, BUN_PROGRAMS } from './executables.js';
+import { type Architecture, BUN_PACKAGES, PROGRAMS_COMPILED_WITH_BUN } from './executables.js';
 import { fetchPackage } from './npm-package.js';
 
 const TARGETS: Readonly<Record<Architecture, string>> = {
@@ -25,7 +25,7 @@ export function buildBunPrograms(
     join(fetchPackage(BUN_PACKAGES[architecture], cache), 'bin/bun');
   const bun = fetchBun(arch() === 'arm64' ? 'arm64' : 'x64');
   const built: string[] = [];
-  for (const { name, entry } of BUN_PROGRAMS) {
+  for (const { name, entry } of PROGRAMS_COMPILED_WITH_BUN) {
     for (const architecture of architectures) {
       const file = join(out, `${name}-linux-${architecture}`);
       // Disable autoloading of .env and bunfig.toml, so that files in the working directory cannot

@@ -16,7 +16,7 @@ import {
 import { listRequiredSharedLibraries } from './native-code.js';
 import {
   compress,
-  type DistributionLayout,
+  type DistributionInstallPaths,
   MAINTAINER,
   normalizeFileModes,
   PACKAGE_DESCRIPTION,
@@ -32,7 +32,7 @@ const DEBIAN_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'amd64',
   arm64: 'arm64',
 };
-const LAYOUT: DistributionLayout = { zshCompletions: 'usr/share/zsh/vendor-completions' };
+const LAYOUT: DistributionInstallPaths = { zshCompletions: 'usr/share/zsh/vendor-completions' };
 
 const COPYRIGHT = `Weave Net in TypeScript
 

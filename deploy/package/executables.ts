@@ -6,9 +6,10 @@ export type Architecture = 'x64' | 'arm64';
  * Short-lived programs that are executed for every CNI call. They are built with Bun, which starts
  * faster than Node.
  */
-export const BUN_PROGRAMS: readonly { readonly name: string; readonly entry: string }[] = [
-  { name: 'weave-net', entry: 'cni/plugin/weave-net-bun.js' },
-];
+export const PROGRAMS_COMPILED_WITH_BUN: readonly {
+  readonly name: string;
+  readonly entry: string;
+}[] = [{ name: 'weave-net', entry: 'cni/plugin/weave-net-bun.js' }];
 
 /**
  * The Node version that is bundled in the packages. The `engines` field of package.json lists all

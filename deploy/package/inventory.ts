@@ -33,18 +33,18 @@ interface Part {
   readonly name: string;
   readonly version: string;
   readonly license: string | undefined;
-  readonly folder: string;
+  readonly directory: string;
 }
 
 /**
  * Writes the SBOM and the licence file.
  * @param root The project root.
- * @param folder The output directory, which contains the executables.
+ * @param directory The output directory, which contains the executables.
  * @param node The directory of the npm package that provides Node.
  */
 export function writeSbomAndLicences(
   root: string,
-  folder: string,
+  directory: string,
   architecture: Architecture,
   node: string,
 ): void {
@@ -55,14 +55,14 @@ export function writeSbomAndLicences(
   const forTarget = (text: string): string =>
     text.replaceAll(`koffi-linux-${arch()}`, `koffi-linux-${architecture}`);
   const sbom = JSON.stringify(buildSbom(root, parts, architecture !== arch()), null, 1);
-  writeFileSync(join(folder, SBOM_AND_LICENCE_FILES[0]), `${forTarget(sbom)}\n`);
+  writeFileSync(join(directory, SBOM_AND_LICENCE_FILES[0]), `${forTarget(sbom)}\n`);
   const licence = readFileSync(join(node, 'LICENSE'), 'utf8').trim();
   const texts = parts.map((part) => {
     const title = `${part.name} ${part.version} (${part.license ?? 'see below'})`;
     return `==== ${title}\n\n${readLicence(part)}\n`;
   });
   writeFileSync(
-    join(folder, SBOM_AND_LICENCE_FILES[1]),
+    join(directory, SBOM_AND_LICENCE_FILES[1]),
     forTarget([`==== Node.js ${NODE_VERSION} (MIT)\n\n${licence}\n`, ...texts].join('\n')),
   );
 }
@@ -74,19 +74,19 @@ function runtimePackages(root: string): Part[] {
   };
   return Object.entries(packages).flatMap(([path, { version, license, dev }]) => {
     const name = path.replace(/^.*node_modules\//, '');
-    const folder = join(root, path);
-    const isInside = path !== '' && dev !== true && !BUILD_TOOL.test(name) && existsSync(folder);
-    return isInside ? [{ name, version, license, folder }] : [];
+    const directory = join(root, path);
+    const isInside = path !== '' && dev !== true && !BUILD_TOOL.test(name) && existsSync(directory);
+    return isInside ? [{ name, version, license, directory }] : [];
   });
 }
 
 /** Returns the libaegis component, or an empty list if libaegis.sh did not build it. */
 function aegisComponent(root: string, architecture: Architecture): Part[] {
-  const folder = join(root, 'dist/aegis');
-  if (!existsSync(join(folder, `${architecture}.so`))) return [];
-  const about = readFileSync(join(folder, 'PKG-INFO'), 'utf8');
+  const directory = join(root, 'dist/aegis');
+  if (!existsSync(join(directory, `${architecture}.so`))) return [];
+  const about = readFileSync(join(directory, 'PKG-INFO'), 'utf8');
   const version = /^Version: (.*)$/m.exec(about)?.[1] ?? '';
-  return [{ name: CIPHER, version, license: 'MIT', folder }];
+  return [{ name: CIPHER, version, license: 'MIT', directory }];
 }
 
 /**
@@ -149,9 +149,9 @@ function buildSbom(root: string, parts: readonly Part[], isCrossBuild: boolean):
  * Returns a package's licence text. Throws if the package declares no licence, because such a
  * package must not be shipped.
  */
-function readLicence({ name, license, folder }: Part): string {
-  const file = readdirSync(folder).find((entry) => LICENCE_FILE.test(entry));
-  if (file !== undefined) return readFileSync(join(folder, file), 'utf8').trim();
+function readLicence({ name, license, directory }: Part): string {
+  const file = readdirSync(directory).find((entry) => LICENCE_FILE.test(entry));
+  if (file !== undefined) return readFileSync(join(directory, file), 'utf8').trim();
   if (license === undefined) throw new Error(`${name} does not declare a licence`);
   return `Licence: ${license}`;
 }

@@ -6,7 +6,7 @@
  * it finds in the shell variable `$original`.
  * @param root A directory to prepend to the paths. Only tests set it.
  */
-export function findLegacyFilesScript(root = ''): string {
+export function renderLegacyFileCheckScript(root = ''): string {
   const files = ['/usr/local/bin/weave', '/etc/systemd/system/weave.service'];
   const paths = files.map((path) => `${root}${path}`).join(' ');
   return `original=$(grep -lsE 'WEAVEDB_IMAGE|docker attach weave' ${paths} || true)\n`;
@@ -30,7 +30,7 @@ if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASS
   (umask 077; : > ${DEFAULT_PASSWORD_PATH})
   echo "To start a new network, run 'weave launch'. It prints the command for joining other hosts."
 fi
-${findLegacyFilesScript()}if [ -n "$original" ]; then
+${renderLegacyFileCheckScript()}if [ -n "$original" ]; then
   echo "These Weave Net 2 files override the packaged files; move or remove them first:" $original
 fi
 if [ -d /run/systemd/system ]; then
@@ -50,7 +50,7 @@ fi
  */
 export const LEAVE_NETWORK_SCRIPT = `  /usr/bin/weave reset >/dev/null 2>&1 \\
     || /usr/bin/weave reset --force >/dev/null 2>&1 || true
-  ${findLegacyFilesScript()}  case $original in
+  ${renderLegacyFileCheckScript()}  case $original in
     *.service) ;;
     *) if [ -d /run/systemd/system ]; then systemctl disable --now weave.service || true; fi ;;
   esac

@@ -35,7 +35,7 @@ export function extractReleaseNotes(changelog: string, version: string): string 
 }
 
 /** Packs the Helm chart, as `helm package` does. */
-export function packChart(root: string, out: string, version: string): void {
+export function packHelmChart(root: string, out: string, version: string): void {
   const owner = ['--owner=0', '--group=0', '--sort=name', '--transform=s,^chart,weave-net,'];
   const from = ['--directory', join(root, 'deploy/kubernetes'), 'chart'];
   execFileSync('tar', ['-czf', join(out, `weave-net-${version}.tgz`), ...owner, ...from]);
@@ -76,7 +76,7 @@ const gpg = (...args: readonly string[]): string =>
  * Writes the SHA256SUMS file for the release files in `out`, and signs it. The apt and dnf
  * repository in the subdirectory is not included, because it has its own signatures.
  */
-export function signFiles(out: string, key: ReleaseKey): void {
+export function writeSignedChecksums(out: string, key: ReleaseKey): void {
   copyFileSync(key.file, join(out, RELEASE_PUBLIC_KEY_FILE));
   const names = readdirSync(out).filter(
     (name) => !name.startsWith(CHECKSUMS) && statSync(join(out, name)).isFile(),

@@ -11,7 +11,7 @@ import type { Architecture } from './executables.js';
 import { LEAVE_NETWORK_SCRIPT, POST_INSTALL_SCRIPT } from './maintainer-scripts.js';
 import { listRequiredSharedLibraries } from './native-code.js';
 import {
-  type DistributionLayout,
+  type DistributionInstallPaths,
   MAINTAINER,
   normalizeFileModes,
   PACKAGE_DESCRIPTION,
@@ -28,7 +28,7 @@ const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'x86_64',
   arm64: 'aarch64',
 };
-const LAYOUT: DistributionLayout = { zshCompletions: 'usr/share/zsh/site-functions' };
+const LAYOUT: DistributionInstallPaths = { zshCompletions: 'usr/share/zsh/site-functions' };
 
 /**
  * Returns the entries of the `%files` section. Directories shared with other packages are excluded.

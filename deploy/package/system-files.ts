@@ -41,7 +41,7 @@ export interface PackageTarget {
 }
 
 /** Installation paths that differ between distributions. */
-export interface DistributionLayout {
+export interface DistributionInstallPaths {
   readonly zshCompletions: string;
 }
 
@@ -96,7 +96,7 @@ export function populatePackageTree(
   root: string,
   programs: string,
   tree: string,
-  layout: DistributionLayout,
+  layout: DistributionInstallPaths,
 ): PackageMetadata {
   const metadata = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as PackageMetadata;
   const { version } = metadata;

@@ -139,7 +139,7 @@ class NameChannel implements GossipChannel {
     this.parts = {
       digests: () => this.#digestAll(),
       stateOf: (keys) =>
-        this.news([...keys].flatMap((origin) => [...table.entriesOf(origin as PeerName)])),
+        this.buildUpdate([...keys].flatMap((origin) => [...table.entriesOf(origin as PeerName)])),
     };
   }
 
@@ -153,7 +153,7 @@ class NameChannel implements GossipChannel {
    */
   onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): GossipData | null {
     const result = this.#deps.names.handleGossip(nameserverGossipCodec.decode(payload), nowMs);
-    return result === null ? null : this.news(result.news);
+    return result === null ? null : this.buildUpdate(result.news);
   }
 
   /**
@@ -164,18 +164,18 @@ class NameChannel implements GossipChannel {
   onGossipBroadcast(payload: Uint8Array, _source: PeerName, nowMs: number): GossipData | null {
     const message = nameserverGossipCodec.decode(payload);
     const result = this.#deps.names.handleGossip(message, nowMs);
-    return result === null ? null : this.news(result.relayed, message.timestamp);
+    return result === null ? null : this.buildUpdate(result.relayed, message.timestamp);
   }
 
   /** Ignores unicasts, which no router sends on this channel. */
   onGossipUnicast(): void {}
 
   completeState(): GossipData | null {
-    return this.news(this.#deps.names.table.all());
+    return this.buildUpdate(this.#deps.names.table.all());
   }
 
   /** Builds a gossip update from the A records in `entries`, or returns null if there are none. */
-  news(entries: Iterable<DnsNameEntry>, timestamp = this.#nowS()): GossipData | null {
+  buildUpdate(entries: Iterable<DnsNameEntry>, timestamp = this.#nowS()): GossipData | null {
     const carried = [...entries].filter(nameserverGossipCodec.carries);
     return carried.length === 0 ? null : new DnsGossipUpdate(carried, timestamp);
   }
@@ -236,12 +236,12 @@ export function registerDnsReplication(mesh: DnsReplicationMesh, deps: DnsGossip
     // Skip the broadcast if there are no legacy peers. A legacy peer that joins later gets the full
     // table from its neighbours.
     const hasLegacyPeers = [...topology.peers.keys()].some((peer) => !records.isOrigin(peer));
-    const news = hasLegacyPeers ? channel.news(entries) : null;
+    const news = hasLegacyPeers ? channel.buildUpdate(entries) : null;
     if (news !== null) legacySender.broadcast(news);
     recordSync.write(entries);
   };
   names.onPendingAccepted = (entries) => {
-    const news = channel.news(entries);
+    const news = channel.buildUpdate(entries);
     if (news !== null) legacySender.neighbours(news);
   };
 }

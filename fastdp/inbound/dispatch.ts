@@ -11,24 +11,24 @@ import { DropReason } from '../drop-reason.js';
 import { isReachabilityFrame } from '../link/contact-interface.js';
 import type { Link } from '../link/link.js';
 import {
+  type EncapsulatedFrameSink,
   FRAGMENTATION_PROBE_MARKER,
   FRAGMENTATION_TEST_FRAME_BYTES,
-  type RecordSink,
-  readRecordDestinationPeer,
-  readRecordSourcePeer,
+  readFrameDestinationPeer,
+  readFrameSourcePeer,
   readU32,
 } from '../packet/datagram-layout.js';
 import { Frame, parseFrame } from '../packet/frame.js';
 import {
-  isSealedFrame,
-  SEALED_HEADER_BYTES,
-  SEALED_OVERHEAD_BYTES,
+  ENCRYPTED_FRAME_HEADER_BYTES,
+  ENCRYPTED_FRAME_OVERHEAD_BYTES,
+  isEndToEndEncryptedFrame,
 } from '../packet/sealed-frame.js';
 import type { RelayedPeerKeyStore } from '../relayed-pairs.js';
 import type { ForwardingTable } from '../routes.js';
 import { ReceivedDatagram } from './datagram.js';
 import { InboundFlowCache } from './flow-run.js';
-import { LoopGuard } from './loop-guard.js';
+import { ForwardingLoopDetector } from './loop-guard.js';
 import {
   type BridgeWriteDeps,
   deliverInboundFrame,
@@ -36,7 +36,7 @@ import {
   writeToBridge,
 } from './write.js';
 
-export interface DispatchOptions {
+export interface FrameDispatcherOptions {
   readonly localPeer: PeerName;
   /** Whether to accept unencrypted frames only from the neighbour's IP address. */
   readonly strictSource: boolean;
@@ -47,16 +47,16 @@ export interface DispatchOptions {
   readonly isLane?: boolean;
 }
 
-export interface DispatchDeps extends BridgeWriteDeps {
+export interface FrameDispatcherDeps extends BridgeWriteDeps {
   readonly routes: ForwardingTable;
   readonly pairs: RelayedPeerKeyStore;
   /** High-resolution clock for RTT measurements, in milliseconds. */
   readonly preciseMs: () => number;
 }
 
-export class RecordDispatcher implements RecordSink {
-  readonly #options: DispatchOptions;
-  readonly #deps: DispatchDeps;
+export class InboundFrameDispatcher implements EncapsulatedFrameSink {
+  readonly #options: FrameDispatcherOptions;
+  readonly #deps: FrameDispatcherDeps;
   readonly #frame = new Frame();
   /** The datagram being dispatched. */
   #datagram = new ReceivedDatagram();
@@ -65,14 +65,14 @@ export class RecordDispatcher implements RecordSink {
    * Detects forwarding loops among relayed frames. Broadcasts have a separate detector. Otherwise
    * an ARP request that is sent as unicast and then retried as a broadcast could look like a loop.
    */
-  readonly #relayed = new LoopGuard();
+  readonly #relayed = new ForwardingLoopDetector();
   /**
    * Whether the current datagram was passed to its link's state machine. If so, the caller must
    * check the link for queued actions.
    */
   #linkTouched = false;
 
-  constructor(options: DispatchOptions, deps: DispatchDeps) {
+  constructor(options: FrameDispatcherOptions, deps: FrameDispatcherDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -145,15 +145,16 @@ export class RecordDispatcher implements RecordSink {
     // Frames from the kernel may have partial checksums.
     frame.mayBePartial = true;
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
-    if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
+    if (isEndToEndEncryptedFrame(buffer, offset, frameBytes))
+      return this.#openFrame(source, null, nowMs);
     deliverInboundFrame(this.#deps, frame, source, null, nowMs);
     return DropReason.none;
   }
 
   #handle(buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
-    const source = readRecordSourcePeer(buffer, offset);
-    const destination = readRecordDestinationPeer(buffer, offset);
+    const source = readFrameSourcePeer(buffer, offset);
+    const destination = readFrameDestinationPeer(buffer, offset);
     const datagram = this.#datagram;
     const link = datagram.link as Link;
     const { localPeer, strictSource, isLane } = this.#options;
@@ -187,7 +188,7 @@ export class RecordDispatcher implements RecordSink {
     link.traffic.bytesReceived += frameBytes;
     const { nowMs } = datagram;
     if (destination !== localPeer) return this.#relay(frame, source, destination, link, nowMs);
-    if (source !== link.remotePeer && isSealedFrame(buffer, offset, frameBytes)) {
+    if (source !== link.remotePeer && isEndToEndEncryptedFrame(buffer, offset, frameBytes)) {
       return this.#openFrame(source, link, nowMs);
     }
     const deps = this.#deps;
@@ -205,12 +206,17 @@ export class RecordDispatcher implements RecordSink {
     const { pairs } = this.#deps;
     const { buffer, offset, bytes } = this.#frame;
     const reason = pairs.open(source, buffer, offset, bytes, nowMs);
-    const frameBytes = bytes - SEALED_OVERHEAD_BYTES;
+    const frameBytes = bytes - ENCRYPTED_FRAME_OVERHEAD_BYTES;
     // A peer sends an empty encrypted frame to confirm that it has the key. There is nothing to
     // deliver in that case.
     if (reason !== DropReason.none || frameBytes === 0) return reason;
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
-    const frame = parseFrame(this.#frame, buffer, offset + SEALED_HEADER_BYTES, frameBytes);
+    const frame = parseFrame(
+      this.#frame,
+      buffer,
+      offset + ENCRYPTED_FRAME_HEADER_BYTES,
+      frameBytes,
+    );
     if (frame.special) return DropReason.specialMisdirected;
     frame.mayBePartial = true;
     deliverInboundFrame(this.#deps, frame, source, from, nowMs, true);

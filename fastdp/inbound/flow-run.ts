@@ -9,7 +9,7 @@ import type { SocketAddress } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
 import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
 import { DataViewCache } from '../packet/checksum.js';
-import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
+import { ENCAPSULATION_HEADER_BYTES } from '../packet/datagram-layout.js';
 import type { ReceivedDatagram } from './datagram.js';
 
 /**
@@ -38,7 +38,7 @@ export class InboundFlowCache {
   begin(buffer: Uint8Array, offset: number, datagram: ReceivedDatagram, changes: number): void {
     const view = this.#views.of(buffer);
     const words = this.#words;
-    const record = offset - RECORD_HEADER_BYTES;
+    const record = offset - ENCAPSULATION_HEADER_BYTES;
     for (let i = 0; i < 3; i++) words[i] = view.getInt32(record + i * 4);
     for (let i = 0; i < 3; i++) words[i + 3] = view.getInt32(offset + i * 4);
     this.#type = view.getUint16(offset + MACS_BYTES);
@@ -65,7 +65,7 @@ export class InboundFlowCache {
     if (frameBytes < MACS_BYTES + 2) return false;
     const view = this.#views.of(buffer);
     const words = this.#words;
-    const record = offset - RECORD_HEADER_BYTES;
+    const record = offset - ENCAPSULATION_HEADER_BYTES;
     return (
       view.getInt32(record) === words[0] &&
       view.getInt32(record + 4) === words[1] &&

@@ -3,7 +3,7 @@
  * Source: docs/reference/wire-protocol.md 10.3 step 1.
  */
 import type { Link } from '../link/link.js';
-import { NAME_BYTES } from '../packet/datagram-layout.js';
+import { WIRE_PEER_NAME_BYTES } from '../packet/datagram-layout.js';
 import type { ForwardingTable } from '../routes.js';
 import type { ReceivedDatagram } from './datagram.js';
 
@@ -15,6 +15,6 @@ export function findSenderLink(
   routes: ForwardingTable,
   { buffer, offset, bytes }: ReceivedDatagram,
 ): Link | undefined | null {
-  if (bytes < NAME_BYTES) return null;
+  if (bytes < WIRE_PEER_NAME_BYTES) return null;
   return routes.senderLink(buffer, offset);
 }

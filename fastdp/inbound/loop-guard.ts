@@ -36,7 +36,7 @@ const STRIDE_BYTES = 32;
 const MAX_PADDED_BYTES = 64;
 const TCP_SYN = 0x02;
 
-export class LoopGuard {
+export class ForwardingLoopDetector {
   readonly #views = new DataViewCache();
   readonly #hashes = new Int32Array(TABLE_SIZE);
   readonly #sources = new Float64Array(TABLE_SIZE);

@@ -17,7 +17,7 @@ import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
 import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
 import type { TapPort } from '../port-interfaces.js';
-import type { LoopGuard } from './loop-guard.js';
+import type { ForwardingLoopDetector } from './loop-guard.js';
 
 export interface BridgeWriteDeps {
   readonly macs: MacLookup;
@@ -27,7 +27,7 @@ export interface BridgeWriteDeps {
   readonly active: ActivePeerTracker;
   readonly arp: ArpUnicastConverter | null;
   readonly groups: MulticastLinkSelector;
-  readonly loops: LoopGuard;
+  readonly loops: ForwardingLoopDetector;
 }
 
 /** Placeholder connection ID for frames that did not arrive on a link. */

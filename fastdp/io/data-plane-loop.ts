@@ -20,16 +20,16 @@ import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import type { UdpSocketPair } from '../../sys/udp/udp-pair.js';
 import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
-import { KernelAddressTable } from '../kernel/io/mac-map.js';
-import { KernelMacSync } from '../kernel/kernel-macs.js';
+import { BpfMacAddressMap } from '../kernel/io/mac-map.js';
+import { BpfMacTableMirror } from '../kernel/kernel-macs.js';
 import { type ObservedMac, SharedMacTableReader } from '../lane-macs.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
 import { BusyPoller } from './busy-wait.js';
 import type {
   DataPlaneCommand,
-  DataPlaneReport,
-  DeviceEvent,
-  SleeveOptions,
+  DataPlaneDeviceEvent,
+  DataPlaneThreadMessage,
+  DataPlaneThreadOptions,
   SleeveStatus,
 } from './messages.js';
 import type { Offloads } from './offloads.js';
@@ -80,7 +80,7 @@ export interface DataPlaneLoopDeps extends AeadCiphers {
   readonly secretbox: Secretbox;
   readonly nowMs: () => number;
   readonly nextCommand: () => DataPlaneCommand | undefined;
-  readonly report: (report: DataPlaneReport) => void;
+  readonly report: (report: DataPlaneThreadMessage) => void;
   /** Called once per iteration to show that the loop is alive. */
   readonly beat: (nowMs: number) => void;
   readonly log: Logger;
@@ -163,7 +163,7 @@ export class DataPlaneLoop {
    * Opens the TAP device and takes ownership of the sockets.
    * @throws {SysError} If the device cannot be opened. The caller must then close the sockets.
    */
-  constructor(options: SleeveOptions, deps: DataPlaneLoopDeps) {
+  constructor(options: DataPlaneThreadOptions, deps: DataPlaneLoopDeps) {
     this.#deps = deps;
     this.#localPeer = options.localPeer;
     this.#nowMs = deps.nowMs();
@@ -180,7 +180,7 @@ export class DataPlaneLoop {
       ...(steering && lane > 0 && { steeringFd: steering.programFd }),
     };
     this.#udp = new UdpPort(deps.udp, offloads.enabled('udp-segment'));
-    const onEvent = (event: DeviceEvent): void => deps.report({ type: 'device', event });
+    const onEvent = (event: DataPlaneDeviceEvent): void => deps.report({ type: 'device', event });
     this.#tap = new TapDevice(tapOptions, onEvent, this.#udp.captureMemory);
     // The sockets are read one at a time, so they can share a receive buffer.
     const { receiveMemory } = this.#udp;
@@ -463,8 +463,8 @@ export class DataPlaneLoop {
   #useKernel(addressesFd: number): void {
     this.#tap.onPuntedFrame = (vni, buffer, offset, frameBytes) =>
       this.#dataPlane.handleFromKernel(vni, buffer, offset, frameBytes, this.#nowMs);
-    const table = KernelAddressTable.fromFd(addressesFd);
-    this.#dataPlane.useKernel(new KernelMacSync(this.#localPeer, table, this.#nowMs));
+    const table = BpfMacAddressMap.fromFd(addressesFd);
+    this.#dataPlane.useKernel(new BpfMacTableMirror(this.#localPeer, table, this.#nowMs));
   }
 
   #status(): SleeveStatus {

@@ -12,13 +12,17 @@ import { errorText } from '../../core/errors.js';
 import type { EventFd } from '../../sys/eventfd.js';
 import type { DataPlaneWorkerData } from './data-plane.worker.js';
 import { LoopLivenessTimestamp } from './loop-liveness.js';
-import type { DataPlaneCommand, DataPlaneReport, SleeveOptions } from './messages.js';
+import type {
+  DataPlaneCommand,
+  DataPlaneThreadMessage,
+  DataPlaneThreadOptions,
+} from './messages.js';
 import { ThreadStartBarrier } from './thread-gate.js';
 
 export interface DataPlaneThreadDeps {
   /** The eventfd that wakes the data plane thread. The caller retains ownership. */
   readonly wake: EventFd;
-  readonly onReport: (report: DataPlaneReport) => void;
+  readonly onReport: (report: DataPlaneThreadMessage) => void;
   /**
    * Called when the thread has exited and all of its reports have been delivered. `text` is the
    * error message, or null after a clean exit.
@@ -37,7 +41,7 @@ export class DataPlaneThread {
   #hasEnded = false;
   #errorText: string | null = null;
 
-  constructor(options: SleeveOptions, deps: DataPlaneThreadDeps) {
+  constructor(options: DataPlaneThreadOptions, deps: DataPlaneThreadDeps) {
     this.#deps = deps;
     const { port1, port2 } = new MessageChannel();
     this.#port = port1;
@@ -92,7 +96,7 @@ export class DataPlaneThread {
     // Drain any reports sent just before the exit, such as the reason for a failed start.
     let last = receiveMessageOnPort(this.#port);
     while (last !== undefined) {
-      this.#deps.onReport(last.message as DataPlaneReport);
+      this.#deps.onReport(last.message as DataPlaneThreadMessage);
       last = receiveMessageOnPort(this.#port);
     }
     this.#hasEnded = true;

@@ -9,7 +9,7 @@ import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { createForwardingLogger } from '../../core/log.js';
-import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
+import { loadAegis, loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { enterNetns } from '../../sys/netns.js';
@@ -17,14 +17,18 @@ import { requestShortTimeSlice, setThreadNice } from '../../sys/scheduling.js';
 import { ANY_ADDRESS, UdpSocketPair } from '../../sys/udp/udp-pair.js';
 import { DataPlaneLoop, type DataPlaneLoopDeps } from './data-plane-loop.js';
 import { LoopLivenessTimestamp } from './loop-liveness.js';
-import type { DataPlaneCommand, DataPlaneReport, SleeveOptions } from './messages.js';
+import type {
+  DataPlaneCommand,
+  DataPlaneThreadMessage,
+  DataPlaneThreadOptions,
+} from './messages.js';
 import { runOffloadSelfTest } from './offload-self-test.js';
 import { Offloads, SELF_TEST_PASSED } from './offloads.js';
 import { ThreadStartBarrier } from './thread-gate.js';
 
 /** Startup data passed from the main thread. */
 export interface DataPlaneWorkerData {
-  readonly options: SleeveOptions;
+  readonly options: DataPlaneThreadOptions;
   readonly port: MessagePort;
   readonly wakeFd: number;
   readonly liveness: SharedArrayBuffer;
@@ -49,7 +53,7 @@ const TIME_SLICE_NS = 100_000;
 const DATA_NICE = -10;
 
 const start = workerData as DataPlaneWorkerData;
-const report = (message: DataPlaneReport): void => start.port.postMessage(message);
+const report = (message: DataPlaneThreadMessage): void => start.port.postMessage(message);
 
 const log = createForwardingLogger((level, text, fields) =>
   report({ type: 'log', level, text, fields }),
@@ -73,7 +77,11 @@ function testOffloads(offloads: Offloads): () => void {
  */
 async function open(): Promise<DataPlaneLoop> {
   const { options } = start;
-  const ciphers = { secretbox: await loadSecretbox(), aead: loadAead(), aegis: loadAegis() };
+  const ciphers = {
+    secretbox: await loadSecretbox(),
+    aead: loadAesGcmBackend(),
+    aegis: loadAegis(),
+  };
   if (options.netnsPath !== undefined) enterNetns(options.netnsPath);
   const offloads = new Offloads(options.disabled);
   const endTest = testOffloads(offloads);
@@ -94,7 +102,7 @@ async function open(): Promise<DataPlaneLoop> {
  * Opens a UDP socket pair for each address family, all on the same port.
  * @throws {WeaveError} `udp-port-in-use`, or a SysError.
  */
-function openSockets(options: SleeveOptions, gro: boolean): UdpSocketPair[] {
+function openSockets(options: DataPlaneThreadOptions, gro: boolean): UdpSocketPair[] {
   const { addresses = Object.values(ANY_ADDRESS), socketBufferBytes: bufferBytes } = options;
   const buffers = bufferBytes === undefined ? {} : { bufferBytes };
   const pairs: UdpSocketPair[] = [];

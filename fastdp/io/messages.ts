@@ -22,7 +22,7 @@ import type { DataPlaneStatus } from '../status.js';
 import type { DataPathFeature, OffloadState } from './offloads.js';
 import type { QueueSteeringHandles } from './steering.js';
 
-export interface SleeveOptions {
+export interface DataPlaneThreadOptions {
   readonly localPeer: PeerName;
   /** The UDP port to bind. It has the same number as the TCP port for peer connections. */
   readonly port: number;
@@ -156,7 +156,7 @@ export interface SleeveStatus extends DataPlaneStatus {
 }
 
 /** A change in the state of the TAP device or the loop that the caller must handle. */
-export type DeviceEvent =
+export type DataPlaneDeviceEvent =
   /** The TAP device was deleted. The loop tries to recreate it every second. */
   | { readonly type: 'tap-lost'; readonly code: string }
   /** The TAP device was recreated and must be added to the bridge. */
@@ -167,7 +167,7 @@ export type DeviceEvent =
   /** The data plane thread exited unexpectedly, so forwarding has stopped. */
   | { readonly type: 'loop-ended'; readonly text: string };
 
-export type DataPlaneReport =
+export type DataPlaneThreadMessage =
   | {
       readonly type: 'ready';
       readonly tapName: string;
@@ -177,7 +177,7 @@ export type DataPlaneReport =
     }
   | { readonly type: 'start-failed'; readonly code: string; readonly text: string }
   | { readonly type: 'event'; readonly event: OverlayEvent }
-  | { readonly type: 'device'; readonly event: DeviceEvent }
+  | { readonly type: 'device'; readonly event: DataPlaneDeviceEvent }
   | { readonly type: 'heard'; readonly heard: ObservedMac }
   /** UDP GSO batches sent to this peer are being lost. */
   | { readonly type: 'groups-lost'; readonly peer: PeerName }

@@ -23,9 +23,9 @@ import { PROBE_REPLY_TIMEOUT_MS } from '../link/round-trip-meter.js';
 import { DataPlaneThread } from './data-plane-thread.js';
 import type {
   DataPlaneCommand,
-  DataPlaneReport,
-  DeviceEvent,
-  SleeveOptions,
+  DataPlaneDeviceEvent,
+  DataPlaneThreadMessage,
+  DataPlaneThreadOptions,
   SleeveStatus,
 } from './messages.js';
 import { type OffloadName, SELF_TEST_PASSED } from './offloads.js';
@@ -48,13 +48,13 @@ interface StatusRequest {
   readonly timer: NodeJS.Timeout;
 }
 
-type ReadyReport = Extract<DataPlaneReport, { type: 'ready' }>;
+type ReadyReport = Extract<DataPlaneThreadMessage, { type: 'ready' }>;
 
 export class SleeveOverlay implements OverlayTransport {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
-  /** Called when the state of the TAP device or the thread changes. See DeviceEvent. */
-  onDeviceEvent: (event: DeviceEvent) => void = () => {};
+  /** Called when the state of the TAP device or the thread changes. See DataPlaneDeviceEvent. */
+  onDeviceEvent: (event: DataPlaneDeviceEvent) => void = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onGroupMessage: (message: MulticastSnoopingEvent) => void = () => {};
   /**
@@ -92,7 +92,7 @@ export class SleeveOverlay implements OverlayTransport {
   #exitReason = 'it was shut down';
   #settleStart: { resolve: () => void; reject: (error: Error) => void } | null = null;
 
-  private constructor(options: SleeveOptions, log: Logger) {
+  private constructor(options: DataPlaneThreadOptions, log: Logger) {
     this.#log = log;
     this.#thread = new DataPlaneThread(options, {
       wake: this.#wake,
@@ -111,7 +111,7 @@ export class SleeveOverlay implements OverlayTransport {
    *   example if /dev/net/tun is missing. Nothing is left open on failure.
    */
   static async start(
-    options: SleeveOptions,
+    options: DataPlaneThreadOptions,
     deps: { readonly log: Logger; readonly openAfter?: Promise<void> | (() => Promise<void>) },
   ): Promise<SleeveOverlay> {
     const overlay = new SleeveOverlay(options, deps.log);
@@ -349,7 +349,7 @@ export class SleeveOverlay implements OverlayTransport {
     if (this.#state === 'running') this.#thread.send(command);
   }
 
-  #handleReport(report: DataPlaneReport): void {
+  #handleReport(report: DataPlaneThreadMessage): void {
     switch (report.type) {
       case 'ready':
         this.#ready = report;

@@ -15,7 +15,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { BpfMap, BpfProgram } from '../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../sys/bpf/bpf-assembler.js';
 import type { ReadonlyMacTable } from '../lane-macs.js';
-import type { MacObserver } from '../mac-table.js';
+import type { MacTableObserver } from '../mac-table.js';
 import { readU48, writeU48 } from '../packet/datagram-layout.js';
 import { TCP, UDP } from '../packet/transport.js';
 
@@ -99,7 +99,7 @@ export class TapQueueSteering {
  * A copy of the MAC table that is stored in an eBPF map. The primary data plane thread writes it,
  * and the other data plane threads read it.
  */
-export class SharedMacTable implements MacObserver, ReadonlyMacTable {
+export class SharedMacTable implements MacTableObserver, ReadonlyMacTable {
   readonly #localPeer: PeerName;
   readonly #map: BpfMap;
   readonly #changes: Int32Array;

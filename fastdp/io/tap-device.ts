@@ -10,15 +10,15 @@ import { BufferAddressCache, Memory } from '../../sys/memory.js';
 import { PUNT_HEADER_BYTES } from '../kernel/map-layout.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import type { TapPort } from '../port-interfaces.js';
-import type { DeviceEvent } from './messages.js';
+import type { DataPlaneDeviceEvent } from './messages.js';
 import {
   type CoalescedFrame,
-  type CoalescerSink,
+  type CoalescedFrameSink,
   MAX_COALESCED_SEGMENTS,
   SegmentCoalescer,
 } from './offload/join-segments.js';
 import { type PuntedFrameSink, stripPuntHeader } from './offload/punted-frame.js';
-import { type FrameSink, FrameSplitter, type GsoFrameSink } from './offload/split-segments.js';
+import { type FrameSink, GsoFrameSegmenter, type GsoFrameSink } from './offload/split-segments.js';
 import {
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
@@ -52,14 +52,14 @@ export class TapDevice implements TapPort {
   /** Number of frames dropped because of an inconsistent vnet header. */
   malformed = 0;
   readonly #options: TapDeviceOptions;
-  readonly #onEvent: (event: DeviceEvent) => void;
+  readonly #onEvent: (event: DataPlaneDeviceEvent) => void;
   readonly #memory: Memory;
   /**
    * Callback for frames that the kernel fast path passes to user space. It is null while the fast
    * path is not in use.
    */
   onPuntedFrame: PuntedFrameSink | null = null;
-  readonly #splitter = new FrameSplitter();
+  readonly #splitter = new GsoFrameSegmenter();
   readonly #coalescer: SegmentCoalescer;
   readonly #addresses = new BufferAddressCache();
   readonly #noHeader = new Memory(VNET_HEADER_BYTES);
@@ -84,7 +84,7 @@ export class TapDevice implements TapPort {
    */
   constructor(
     options: TapDeviceOptions,
-    onEvent: (event: DeviceEvent) => void,
+    onEvent: (event: DataPlaneDeviceEvent) => void,
     memory = new Memory(CAPTURE_BUFFER_BYTES),
   ) {
     this.#memory = memory;
@@ -96,7 +96,7 @@ export class TapDevice implements TapPort {
     this.#tap = openTap(options);
     if (!this.#tap.supportsUdpGso)
       options.offloads.withdraw('tap-udp', 'requires Linux 6.2 or later');
-    const sink: CoalescerSink = {
+    const sink: CoalescedFrameSink = {
       writeSingle: (buffer, offset, frameBytes, mayBePartial) =>
         this.#writeSingle(buffer, offset, frameBytes, mayBePartial),
       writeJoined: (buffer, frame) => this.#writeJoined(buffer, frame),

@@ -46,7 +46,7 @@ const REST_AT = 22;
  * Type codes of the control messages that the kernel fast path sends over the peer's TCP
  * connection.
  */
-export const FastdpControlTag = {
+export const FastPathControlMessageType = {
   /**
    * Acknowledges a heartbeat. Weave Net 3 sends the heartbeat's frame length as a big-endian 16-bit
    * payload. Weave Net 2 sends no payload.
@@ -102,8 +102,8 @@ export function encodeHeartbeat(uid: bigint, vni: number, frameBytes: number): U
  */
 export function parseHeartbeatFields(fieldBytes: Uint8Array): {
   frameBytes: number;
-  isOurs: boolean;
+  isV3: boolean;
 } {
   const view = new DataView(fieldBytes.buffer, fieldBytes.byteOffset, fieldBytes.byteLength);
-  return { frameBytes: view.getUint16(0), isOurs: view.getUint32(24 - REST_AT) === MARK };
+  return { frameBytes: view.getUint16(0), isV3: view.getUint32(24 - REST_AT) === MARK };
 }

@@ -23,7 +23,7 @@ export interface KernelMacMap {
 const MAX_SILENCE_MS = 10 * 60_000;
 const SCAN_MS = 60_000;
 
-export class KernelMacSync {
+export class BpfMacTableMirror {
   readonly #localPeer: PeerName;
   readonly #table: KernelMacMap;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();

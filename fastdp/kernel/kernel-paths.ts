@@ -13,7 +13,7 @@
  * trusted subnets, because the neighbour may have been removed from the network.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
-import { type Ip, isIpv6, isLinkLocal, parseIp, toIp } from '../../core/ip.js';
+import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
@@ -22,16 +22,21 @@ import type {
   OverlayEvent,
 } from '../../mesh/overlay.js';
 import { parseHeartbeatFields, vxlanOverheadBytes } from './heartbeat-frame.js';
-import { ANY_VNI, getVniDestinationShortId, getVniSourceShortId, makeVni } from './map-layout.js';
+import {
+  ANY_VNI,
+  getDestinationPeerIdFromVni,
+  getSourcePeerIdFromVni,
+  makeVni,
+} from './map-layout.js';
 import { type KernelPathAction, KernelPathStateMachine } from './path-lifecycle.js';
 import { COUNTER_POLL_INTERVAL_MS } from './reply-monitor.js';
 
-export const PATH_LINGER_MS = 5 * 60_000;
+export const STALE_VXLAN_ROUTE_TIMEOUT_MS = 5 * 60_000;
 /**
  * A VXLAN path stays in the kernel after its connection closes. It is removed once a new connection
  * or route to the same peer has existed for this long.
  */
-export const PATH_REPLACE_DELAY_MS = 5_000;
+export const VXLAN_ROUTE_REPLACEMENT_DELAY_MS = 5_000;
 /**
  * How long to keep accepting VXLAN frames from a sender after its path is removed or its short peer
  * ID changes. The delay is needed because the sender may not know about the change yet.
@@ -200,12 +205,12 @@ export class KernelPathManager {
     nowMs: number,
   ): void {
     for (const pair of pairs) {
-      const route = routes.get(getVniSourceShortId(pair.vni));
+      const route = routes.get(getSourcePeerIdFromVni(pair.vni));
       const isWanted = route !== undefined && isSamePair(pair, returnSender(route));
       if (!isWanted) this.#deps.tables.refuse(pair);
     }
     for (const [shortId, { remoteIp, localIp, vni, maxFrameBytes }] of routes) {
-      const localShortId = getVniSourceShortId(vni);
+      const localShortId = getSourcePeerIdFromVni(vni);
       const path = { peer: null, localShortId, remoteIp, localIp, maxFrameBytes, sinceMs: nowMs };
       this.#lingering.set(shortId, path);
     }
@@ -292,8 +297,8 @@ export class KernelPathManager {
   }
 
   /**
-   * Handles a closed connection. Its path may stay in use for up to PATH_LINGER_MS. Unknown
-   * connection IDs are ignored.
+   * Handles a closed connection. Its path may stay in use for up to STALE_VXLAN_ROUTE_TIMEOUT_MS.
+   * Unknown connection IDs are ignored.
    */
   stop(connId: number, nowMs: number): void {
     const path = this.#paths.get(connId);
@@ -375,7 +380,7 @@ export class KernelPathManager {
     const { cipher, remoteIp, remotePort } = peering;
     if (this.#abandoned !== null) return { code: 'kernel-path-lost', reason: this.#abandoned };
     if (cipher !== 'none') return { code: 'encrypted', reason: 'the connection is encrypted' };
-    const ip = toIp(remoteIp);
+    const ip = parseIpOrNull(remoteIp);
     if (ip === null || (isIpv6(ip) && isLinkLocal({ address: ip }))) {
       // A tunnel key cannot specify the interface that a link-local address needs.
       return { code: 'address-link-local', reason: `${remoteIp} is a link-local address` };
@@ -413,7 +418,7 @@ export class KernelPathManager {
     if (noted === null || noted.count === path.heartbeats) return;
     path.heartbeats = noted.count;
     if (path.isPinned && noted.remoteIp !== path.lifecycle.remoteIp) return;
-    const { frameBytes, isOurs } = parseHeartbeatFields(noted.rest);
+    const { frameBytes, isV3: isOurs } = parseHeartbeatFields(noted.rest);
     path.lifecycle.handleHeartbeat(noted.remoteIp, frameBytes, isOurs, nowMs);
   }
 
@@ -563,11 +568,11 @@ export class KernelPathManager {
 
   #isReplaced(path: Lingering, shortId: number, nowMs: number): boolean {
     const ageMs = nowMs - path.sinceMs;
-    if (ageMs < PATH_REPLACE_DELAY_MS) return false;
-    if (ageMs >= PATH_LINGER_MS) return true;
+    if (ageMs < VXLAN_ROUTE_REPLACEMENT_DELAY_MS) return false;
+    if (ageMs >= STALE_VXLAN_ROUTE_TIMEOUT_MS) return true;
     for (const { peer, confirmedMs } of this.#paths.values()) {
       if (!this.#isPeer(peer, path, shortId)) continue;
-      return confirmedMs !== null && nowMs - confirmedMs >= PATH_REPLACE_DELAY_MS;
+      return confirmedMs !== null && nowMs - confirmedMs >= VXLAN_ROUTE_REPLACEMENT_DELAY_MS;
     }
     return [...this.#unicast.keys()].some((peer) => this.#isPeer(peer, path, shortId));
   }
@@ -581,7 +586,8 @@ export class KernelPathManager {
     for (const { lifecycle, confirmedMs } of this.#paths.values()) {
       if (lifecycle.state === 'prepared') continue;
       const isNew =
-        lifecycle.state === 'probing' && nowMs - (confirmedMs ?? 0) < PATH_REPLACE_DELAY_MS;
+        lifecycle.state === 'probing' &&
+        nowMs - (confirmedMs ?? 0) < VXLAN_ROUTE_REPLACEMENT_DELAY_MS;
       inMs = Math.min(
         inMs ?? COUNTER_POLL_INTERVAL_MS,
         isNew ? FAST_POLL_MS : COUNTER_POLL_INTERVAL_MS,
@@ -600,7 +606,7 @@ const longestFrame = (pathMtu: number, overheadBytes: number): number =>
  */
 const returnSender = ({ remoteIp, vni }: KernelRoute): VxlanSender => ({
   remoteIp,
-  vni: makeVni(getVniDestinationShortId(vni), getVniSourceShortId(vni)),
+  vni: makeVni(getDestinationPeerIdFromVni(vni), getSourcePeerIdFromVni(vni)),
 });
 
 const isSamePair = (a: VxlanSender, b: VxlanSender): boolean =>

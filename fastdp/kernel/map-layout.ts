@@ -21,7 +21,7 @@ export const VXLAN_PRIORITY = 0x574e_0000;
  * Size of the eBPF arrays that are indexed by a peer's short ID. Short IDs have 12 bits.
  * Source: docs/reference/wire-protocol.md 4.3.
  */
-export const SHORT_ID_MAP_ENTRIES = 4096;
+export const SHORT_PEER_ID_COUNT = 4096;
 
 /**
  * Layout of the `addresses` eBPF map, which maps a MAC address to its peer. The key is the 6-byte
@@ -136,5 +136,5 @@ export function makeVni(sourceShortId: number, destinationShortId: number): numb
   return sourceShortId | (destinationShortId << 12);
 }
 
-export const getVniSourceShortId = (vni: number): number => vni & 0xfff;
-export const getVniDestinationShortId = (vni: number): number => (vni >>> 12) & 0xfff;
+export const getSourcePeerIdFromVni = (vni: number): number => vni & 0xfff;
+export const getDestinationPeerIdFromVni = (vni: number): number => (vni >>> 12) & 0xfff;

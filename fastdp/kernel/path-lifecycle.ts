@@ -18,8 +18,12 @@
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
-import { FastdpControlTag, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
-import { COUNTER_POLL_INTERVAL_MS, MAX_ROUND_TRIP_MS, ReplyMonitor } from './reply-monitor.js';
+import { FastPathControlMessageType, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
+import {
+  COUNTER_POLL_INTERVAL_MS,
+  FastPathLivenessMonitor,
+  MAX_ROUND_TRIP_MS,
+} from './reply-monitor.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
@@ -98,7 +102,7 @@ export class KernelPathStateMachine {
   #heartbeatRequestAtMs: number | null = null;
   /** Deadline for the next heartbeat, after which the peer is considered silent. */
   #silentAtMs: number | null = null;
-  readonly #replyMonitor = new ReplyMonitor();
+  readonly #replyMonitor = new FastPathLivenessMonitor();
   #echoSentMs = 0;
   /** Whether frames were sent since the previous poll. */
   #isSending = false;
@@ -213,7 +217,7 @@ export class KernelPathStateMachine {
     if (!this.#isReceivingHeartbeats) this.#heartbeatAtMs ??= nowMs;
     if (frameBytes > this.#lastReceivedBytes) {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
-      this.#actions.push({ type: 'control', subTag: FastdpControlTag.heard, data });
+      this.#actions.push({ type: 'control', subTag: FastPathControlMessageType.heard, data });
     }
     // Store the size even if it has decreased. Only a heartbeat that is larger than the stored size
     // is acknowledged, so keeping the old size would prevent the peer from raising its MTU again.
@@ -241,27 +245,28 @@ export class KernelPathStateMachine {
   /** Handles a control message from the peer. The payload is untrusted. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (this.#state === 'prepared') return;
-    if (subTag === FastdpControlTag.silent) {
+    if (subTag === FastPathControlMessageType.silent) {
       this.#startOver(nowMs);
       this.#resetReceiveState();
-      this.#sendControl(FastdpControlTag.alive);
+      this.#sendControl(FastPathControlMessageType.alive);
       this.#leave('the peer is not receiving heartbeats from this host');
     }
-    if (subTag === FastdpControlTag.overdue) {
+    if (subTag === FastPathControlMessageType.overdue) {
       this.#heartbeatAtMs = nowMs;
       this.#actions.push({ type: 'doubt' });
     }
     // Recheck the path, but do not send a heartbeat. The peer's eBPF map keeps only the latest
     // heartbeat, so a new heartbeat could overwrite the probe reply that the peer is waiting for.
-    if (subTag === FastdpControlTag.unanswered) this.#actions.push({ type: 'doubt' });
-    if (subTag === FastdpControlTag.alive && !this.#isReceivingHeartbeats) {
+    if (subTag === FastPathControlMessageType.unanswered) this.#actions.push({ type: 'doubt' });
+    if (subTag === FastPathControlMessageType.alive && !this.#isReceivingHeartbeats) {
       this.#leaveAtMs = nowMs + ALIVE_GRACE_MS;
     }
-    if (subTag === FastdpControlTag.echo) this.#sendControl(FastdpControlTag.echoed);
-    if (subTag === FastdpControlTag.echoed) {
+    if (subTag === FastPathControlMessageType.echo)
+      this.#sendControl(FastPathControlMessageType.echoed);
+    if (subTag === FastPathControlMessageType.echoed) {
       this.#replyMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
-    if (subTag !== FastdpControlTag.heard) return;
+    if (subTag !== FastPathControlMessageType.heard) return;
     // Weave Net 2 does not say which heartbeat size it received. In that case, assume the smallest
     // size that was sent.
     const reportedBytes =
@@ -293,7 +298,7 @@ export class KernelPathStateMachine {
       this.#actions.push({ type: 'doubt' });
       // Ask the peer to recheck the path MTU. Its replies may be lost because the MTU towards this
       // host has dropped, and only the peer can test that direction.
-      this.#sendControl(FastdpControlTag.unanswered);
+      this.#sendControl(FastPathControlMessageType.unanswered);
     }
     this.#leaveIfDead(nowMs);
     if (nowMs >= (this.#silentAtMs ?? Infinity)) {
@@ -302,7 +307,7 @@ export class KernelPathStateMachine {
     }
     if (nowMs >= (this.#heartbeatRequestAtMs ?? Infinity)) {
       this.#heartbeatRequestAtMs = nowMs + OVERDUE_RETRY_MS;
-      this.#sendControl(FastdpControlTag.overdue);
+      this.#sendControl(FastPathControlMessageType.overdue);
     }
     if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
     if (this.#retryFullAtMs !== null && nowMs >= this.#retryFullAtMs) {
@@ -348,7 +353,7 @@ export class KernelPathStateMachine {
 
   #reportSilence(): void {
     this.#resetReceiveState();
-    this.#sendControl(FastdpControlTag.silent);
+    this.#sendControl(FastPathControlMessageType.silent);
   }
 
   #resetReceiveState(): void {
@@ -392,7 +397,7 @@ export class KernelPathStateMachine {
     this.#state = 'in-use';
     this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + RETRY_FULL_MS : null;
     this.#echoSentMs = nowMs;
-    if (this.#isV3Peer) this.#sendControl(FastdpControlTag.echo);
+    if (this.#isV3Peer) this.#sendControl(FastPathControlMessageType.echo);
     const { remoteIp } = this;
     this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#ackedBytes });
   }

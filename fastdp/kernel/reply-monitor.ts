@@ -23,7 +23,7 @@ const DEAD_MS = 600;
  */
 const STREAM_MS = 2 * COUNTER_POLL_INTERVAL_MS;
 
-export class ReplyMonitor {
+export class FastPathLivenessMonitor {
   roundTripMs = MAX_ROUND_TRIP_MS;
   #state: 'answered' | 'asking' | 'doubted' | 'dead' = 'answered';
   #untilMs = 0;

@@ -75,14 +75,14 @@ export function deriveEpochKeys(
   writeU16(context, 6, epoch & 0xffff);
   context.set(CONTEXT_END, 8);
   const label = `weave-net data ${cipher} 1 key${lane === 0 ? '' : ` of lane ${lane}`}`;
-  return { epoch, context, ...expandKey(sessionKey, uid, label, sender, receiver) };
+  return { epoch, context, ...deriveKeyAndNonceSalt(sessionKey, uid, label, sender, receiver) };
 }
 
 /**
  * Derives a key and nonce salt for traffic from `sender` to `receiver`. The HKDF info is `label`
  * followed by both peer names.
  */
-export function expandKey(
+export function deriveKeyAndNonceSalt(
   secret: Uint8Array,
   hkdfSalt: Uint8Array,
   label: string,

@@ -77,11 +77,11 @@ export interface ReachabilityMonitor {
   /**
    * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
    */
-  readonly way: UnderlayPath | null;
+  readonly path: UnderlayPath | null;
   /** Whether datagrams are getting through in both directions. */
   readonly works: boolean;
   /** A user-facing explanation of why the link is down. */
-  readonly fault: string;
+  readonly downReason: string;
   start(nowMs: number): void;
   /** Handles a heartbeat, probe or reply whose connection UID has been verified. */
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void;
@@ -127,7 +127,7 @@ export function describeUdpFailure(
   return `no UDP datagrams received from ${formatEndpoint(remote)}; check that the router's UDP port is open on both hosts`;
 }
 
-export const ControlTag = {
+export const LinkControlMessageType = {
   /** Acknowledges the first UDP heartbeat from a Weave Net 2 peer. */
   established: 1,
   fragmentationReceived: 2,

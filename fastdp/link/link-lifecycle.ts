@@ -18,13 +18,13 @@ import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import type { DataCipher, OverlayAttributes } from '../../mesh/overlay.js';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
 import {
-  ControlTag,
+  LinkControlMessageType,
   type ReachabilityAction,
   type ReachabilityMonitor,
   type ReachabilityOptions,
 } from './contact-interface.js';
 import { LegacyHeartbeatMonitor } from './legacy/heartbeats.js';
-import { PathFailover } from './path-failover.js';
+import { UdpPathSelector } from './path-failover.js';
 import { PathMtuDiscovery } from './pmtu.js';
 
 const HEARTBEAT_TIMEOUT_MS = 60_000;
@@ -114,7 +114,9 @@ export class LinkLifecycle {
     this.#options = options;
     this.#uidHigh = Number(connectionUid >> 32n);
     this.#uidLow = Number(connectionUid & 0xffff_ffffn);
-    this.#reachability = isV3Peer ? new PathFailover(options) : new LegacyHeartbeatMonitor(options);
+    this.#reachability = isV3Peer
+      ? new UdpPathSelector(options)
+      : new LegacyHeartbeatMonitor(options);
     const { family } = remote;
     this.#family = family;
     this.#pmtu = new PathMtuDiscovery({
@@ -131,7 +133,7 @@ export class LinkLifecycle {
    * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
    */
   get way(): UnderlayPath | null {
-    return this.#reachability.way;
+    return this.#reachability.path;
   }
 
   get mtu(): number {
@@ -220,7 +222,7 @@ export class LinkLifecycle {
   handleFragmentationTest(nowMs: number): boolean {
     if (!this.#isLive()) return true;
     if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
-    this.#control(ControlTag.fragmentationReceived, new Uint8Array(0));
+    this.#control(LinkControlMessageType.fragmentationReceived, new Uint8Array(0));
     return true;
   }
 
@@ -232,7 +234,7 @@ export class LinkLifecycle {
     // Never acknowledge an MTU of 0, which would crash path MTU discovery in Weave Net 2.
     if (!this.#isLive() || mtu === 0) return true;
     if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
-    this.#control(ControlTag.mtuVerified, new Uint8Array([mtu >>> 8, mtu & 0xff]));
+    this.#control(LinkControlMessageType.mtuVerified, new Uint8Array([mtu >>> 8, mtu & 0xff]));
     return true;
   }
 
@@ -242,9 +244,9 @@ export class LinkLifecycle {
    */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (!this.#isLive()) return;
-    if (subTag === ControlTag.fragmentationReceived) {
+    if (subTag === LinkControlMessageType.fragmentationReceived) {
       if (this.#fragmentationTestAtMs !== null) this.#stackFragmentationTrusted = true;
-    } else if (subTag === ControlTag.mtuVerified && data.length >= 2) {
+    } else if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
       const mtu = ((data[0] as number) << 8) | (data[1] as number);
       if (mtu !== 0) this.#pmtu.handleVerified(mtu, nowMs);
     }
@@ -297,7 +299,7 @@ export class LinkLifecycle {
     if (!this.#isLive()) return;
     if (this.#failAtMs !== null && nowMs >= this.#failAtMs) {
       this.#state = 'failed';
-      const reason = `${this.#reachability.fault} (tried for ${HEARTBEAT_TIMEOUT_MS / 1000} s)`;
+      const reason = `${this.#reachability.downReason} (tried for ${HEARTBEAT_TIMEOUT_MS / 1000} s)`;
       this.#actions.push({ type: 'failed', code: 'heartbeat-timeout', reason });
       return;
     }
@@ -345,7 +347,7 @@ export class LinkLifecycle {
 
   #reportDown(nowMs: number): void {
     this.#reportDownAtMs = nowMs + LINK_DOWN_REPORT_DELAY_MS;
-    const reason = this.#reachability.fault;
+    const reason = this.#reachability.downReason;
     if (reason === this.#downReason) return;
     this.#downReason = reason;
     this.#actions.push({ type: 'held', reason });
@@ -393,7 +395,7 @@ export class LinkLifecycle {
       this.#actions.push(next);
     }
     const { cipher } = this.#options;
-    const family = reachability.way?.remote.family ?? this.#family;
+    const family = reachability.path?.remote.family ?? this.#family;
     if (family !== this.#family) {
       this.#family = family;
       this.#pmtu.setFamily(family, tunnelOverheadBytes(cipher, family), nowMs);

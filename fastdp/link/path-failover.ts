@@ -16,8 +16,8 @@ import type { TimerDeadline } from '../../core/clock.js';
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import {
-  ControlTag,
   describeUdpFailure,
+  LinkControlMessageType,
   type ReachabilityAction,
   ReachabilityFrame,
   type ReachabilityMonitor,
@@ -84,7 +84,7 @@ const KEEP_MS = 3_000;
 const PORT_MS = 1_000;
 const SAME_PORT_MS = 10_000;
 
-export class PathFailover implements ReachabilityMonitor {
+export class UdpPathSelector implements ReachabilityMonitor {
   readonly #options: ReachabilityOptions;
   readonly #candidates: readonly SocketAddress[];
   #path: UnderlayPath | null = null;
@@ -162,7 +162,7 @@ export class PathFailover implements ReachabilityMonitor {
     if (remote.port !== 0) this.#path = this.#pathTo(remote);
   }
 
-  get way(): UnderlayPath | null {
+  get path(): UnderlayPath | null {
     return this.#path;
   }
 
@@ -170,7 +170,7 @@ export class PathFailover implements ReachabilityMonitor {
     return this.#works;
   }
 
-  get fault(): string {
+  get downReason(): string {
     return describeUdpFailure(
       this.#options.remote,
       this.#path,
@@ -214,7 +214,7 @@ export class PathFailover implements ReachabilityMonitor {
 
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (
-      subTag === ControlTag.wanted &&
+      subTag === LinkControlMessageType.wanted &&
       this.#path !== null &&
       nowMs >= this.#heartbeatRequestedMs + REPEAT_MS
     ) {
@@ -227,7 +227,7 @@ export class PathFailover implements ReachabilityMonitor {
       // lost.
       this.doubt(nowMs);
     }
-    if (subTag !== ControlTag.seen || (data.length !== 6 && data.length !== 18)) return;
+    if (subTag !== LinkControlMessageType.seen || (data.length !== 6 && data.length !== 18)) return;
     this.#isSeen = true;
     const port = ((data.at(-2) as number) << 8) | (data.at(-1) as number);
     const endpoint = { ip: ipFromBytes(data.subarray(0, -2)), port };
@@ -335,7 +335,7 @@ export class PathFailover implements ReachabilityMonitor {
   #reportSilence(): void {
     this.#isFirstProbePending = false;
     const data = new Uint8Array(0);
-    this.#actions.push({ type: 'control', subTag: ControlTag.wanted, data });
+    this.#actions.push({ type: 'control', subTag: LinkControlMessageType.wanted, data });
   }
 
   #giveUp(nowMs: number): void {
@@ -406,7 +406,7 @@ export class PathFailover implements ReachabilityMonitor {
     this.#reportedAddress = from;
     this.#actions.push({
       type: 'control',
-      subTag: ControlTag.seen,
+      subTag: LinkControlMessageType.seen,
       data: encodeObservedAddress(from),
     });
   }

@@ -1,6 +1,6 @@
 /** Probe sizes and timeouts for path MTU discovery. */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { FIRST_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
+import { OVERSIZED_MTU_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
 
 /**
  * The overlay MTU that is assumed until path MTU discovery completes. It is large enough not to
@@ -14,7 +14,7 @@ export const MIN_IPV4_MTU = 68;
  * overhead.
  */
 export const MIN_IPV6_UNDERLAY_MTU = 1280;
-export const PROBE_MTU = FIRST_PROBE_FRAME_BYTES - ETHERNET_HEADER_BYTES;
+export const OVERSIZED_PROBE_MTU = OVERSIZED_MTU_PROBE_FRAME_BYTES - ETHERNET_HEADER_BYTES;
 /**
  * How long to wait for an MTU probe to be acknowledged. The actual timeout is this value plus twice
  * the measured acknowledgement delay. The same applies to the timeout lists below.
@@ -48,12 +48,12 @@ export const FIRST_MTU_RAISE_DELAY_MS = 10_000;
  */
 export const MTU_SEARCH_RETRY_DELAY_MS = 5_000;
 /** How long after an MTU search a late acknowledgement can still raise the MTU. */
-export const LATE_ACK_WINDOW_MS = 10_000;
+export const LATE_MTU_PROBE_ACK_WINDOW_MS = 10_000;
 /**
  * Upper limit for the measured time between sending an MTU probe and receiving its acknowledgement.
  * It keeps probe timeouts from growing without bound.
  */
-export const MAX_ACK_DELAY_MS = 2_000;
+export const MAX_MTU_PROBE_ACK_DELAY_MS = 2_000;
 /** The underlay MTU to assume after EMSGSIZE if the kernel does not report a path MTU. */
 export const COMMON_UNDERLAY_MTU = 1500;
 

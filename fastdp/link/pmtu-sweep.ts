@@ -6,7 +6,7 @@
  */
 import { LOST_PROBE_THRESHOLD } from './pmtu-plan.js';
 
-export class PmtuSweep {
+export class PathMtuSearch {
   /** The overlay MTUs being probed, in descending order. */
   #sizes: readonly number[] = [];
   /** The probe sizes used in the previous MTU search. */

@@ -28,10 +28,10 @@ import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
 import {
   COMMON_UNDERLAY_MTU,
   FIRST_MTU_RAISE_DELAY_MS,
-  LATE_ACK_WINDOW_MS,
+  LATE_MTU_PROBE_ACK_WINDOW_MS,
   listCommonMtusBetween,
   listProbeSizesBetween,
-  MAX_ACK_DELAY_MS,
+  MAX_MTU_PROBE_ACK_DELAY_MS,
   MAX_MTU_SEARCH_ROUNDS,
   MIN_IPV4_MTU,
   MIN_IPV6_UNDERLAY_MTU,
@@ -42,10 +42,10 @@ import {
   MTU_SEARCH_TIMEOUTS_MS,
   MTU_VERIFY_INTERVAL_MS,
   MTU_VERIFY_TIMEOUTS_MS,
-  PROBE_MTU,
+  OVERSIZED_PROBE_MTU,
   UNKNOWN_MTU,
 } from './pmtu-plan.js';
-import { PmtuSweep } from './pmtu-sweep.js';
+import { PathMtuSearch } from './pmtu-sweep.js';
 
 export type PmtuState = 'idle' | 'probe' | 'verified' | 'verify' | 'sweep';
 
@@ -81,7 +81,7 @@ export class PathMtuDiscovery {
   #deadlineMs: number | null = null;
   #raiseAtMs = 0;
   #largeTraffic = false;
-  readonly #sweep = new PmtuSweep();
+  readonly #sweep = new PathMtuSearch();
   /** Sizes of the MTU probes that are waiting to be sent. Each new batch replaces the list. */
   #probes: number[] = [];
 
@@ -169,10 +169,10 @@ export class PathMtuDiscovery {
    * Handles a "PMTU verified" message. Acknowledgements for sizes that were not probed are ignored.
    */
   handleVerified(mtu: number, nowMs: number): void {
-    const isInUse = mtu === Math.min(this.#mtu, PROBE_MTU);
+    const isInUse = mtu === Math.min(this.#mtu, OVERSIZED_PROBE_MTU);
     switch (this.#state) {
       case 'probe':
-        if (mtu === PROBE_MTU) this.#settle(UNKNOWN_MTU, nowMs);
+        if (mtu === OVERSIZED_PROBE_MTU) this.#settle(UNKNOWN_MTU, nowMs);
         return;
       case 'verify':
         if (!isInUse) return;
@@ -189,7 +189,7 @@ export class PathMtuDiscovery {
         else this.#deadlineMs = nowMs + MTU_SEARCH_REORDER_WAIT_MS;
         return;
       case 'verified':
-        if (nowMs > this.#sinceMs + LATE_ACK_WINDOW_MS) return;
+        if (nowMs > this.#sinceMs + LATE_MTU_PROBE_ACK_WINDOW_MS) return;
         if (this.#sweep.has(mtu)) this.#recordAckDelay(nowMs);
         if (isInUse) this.#settle(this.#mtu, nowMs);
         else this.#handleLate(mtu, nowMs);
@@ -257,7 +257,7 @@ export class PathMtuDiscovery {
 
   #beginProbe(nowMs: number): void {
     this.#enter('probe', nowMs);
-    this.#queueProbes([PROBE_MTU], MTU_PROBE_TIMEOUT_MS, nowMs);
+    this.#queueProbes([OVERSIZED_PROBE_MTU], MTU_PROBE_TIMEOUT_MS, nowMs);
   }
 
   #beginVerify(nowMs: number): void {
@@ -268,7 +268,7 @@ export class PathMtuDiscovery {
 
   #sendVerifyTest(nowMs: number): void {
     this.#queueProbes(
-      [Math.min(this.#mtu, PROBE_MTU)],
+      [Math.min(this.#mtu, OVERSIZED_PROBE_MTU)],
       MTU_VERIFY_TIMEOUTS_MS[this.#sent] as number,
       nowMs,
     );
@@ -279,7 +279,7 @@ export class PathMtuDiscovery {
    * that were already lost.
    */
   #beginSweep(lost: number, nowMs: number): void {
-    const top = Math.min(this.#mtu, PROBE_MTU);
+    const top = Math.min(this.#mtu, OVERSIZED_PROBE_MTU);
     const smaller = listCommonMtusBetween(this.#leastMtu, top, this.#overheadBytes);
     const sizes = top === this.#leastMtu ? [top] : [top, ...smaller, this.#leastMtu];
     this.#sweep.begin(sizes, top + 1, lost);
@@ -321,7 +321,7 @@ export class PathMtuDiscovery {
     }
     const between = listProbeSizesBetween(best, bad);
     if (between.length === 0) {
-      this.#settle(best === PROBE_MTU ? UNKNOWN_MTU : best, nowMs);
+      this.#settle(best === OVERSIZED_PROBE_MTU ? UNKNOWN_MTU : best, nowMs);
       return;
     }
     this.#use(best);
@@ -358,7 +358,7 @@ export class PathMtuDiscovery {
    * the first attempt, so a lost probe inflates the estimate temporarily.
    */
   #recordAckDelay(nowMs: number): void {
-    const answerMs = Math.min(nowMs - this.#sinceMs, MAX_ACK_DELAY_MS);
+    const answerMs = Math.min(nowMs - this.#sinceMs, MAX_MTU_PROBE_ACK_DELAY_MS);
     this.#ackDelayMs = Math.max(answerMs, this.#ackDelayMs / 2);
   }
 

@@ -20,7 +20,7 @@ import {
   FIRST_GSO_PROBE_NUMBER,
   GSO_PROBE_BYTES,
   GSO_PROBE_COUNT,
-  UdpSegmentTest,
+  UdpGsoLossDetector,
 } from './udp-segment-test.js';
 
 /**
@@ -118,7 +118,7 @@ interface Pending {
 
 export class RoundTripMeter {
   readonly #isV3Peer: boolean;
-  readonly #gsoTest = new UdpSegmentTest();
+  readonly #gsoTest = new UdpGsoLossDetector();
   /**
    * Probes that are waiting for a reply. The key is the probe number, or the probe size for a Weave
    * Net 2 peer. Holds at most MAX_PENDING entries.

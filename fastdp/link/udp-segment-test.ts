@@ -38,7 +38,7 @@ export interface GsoProbeBatch {
   readonly isGrouped: boolean;
 }
 
-export class UdpSegmentTest {
+export class UdpGsoLossDetector {
   #state: 'idle' | 'grouped' | 'singly' | 'broken' = 'idle';
   #hasLargeTraffic = false;
   #firstNumber = FIRST_GSO_PROBE_NUMBER;

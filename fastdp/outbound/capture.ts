@@ -15,7 +15,7 @@ const SPANNING_TREE_MAC = 0x0180_c200_0000;
  * Validates a captured frame, parses it into `frame` and learns its source address. Returns `none`
  * if it may be forwarded, or the drop reason.
  */
-export function captureFrame(
+export function parseCapturedFrame(
   frame: Frame,
   buffer: Uint8Array,
   offset: number,

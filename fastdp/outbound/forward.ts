@@ -26,14 +26,17 @@ import type { Frame, FrameBytes } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
 import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import { isSealedFrame, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
+import {
+  ENCRYPTED_FRAME_OVERHEAD_BYTES,
+  isEndToEndEncryptedFrame,
+} from '../packet/sealed-frame.js';
 import type { ForwardingTable } from '../routes.js';
 import { clampMss } from './clamp-mss.js';
 import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-limit.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
 import type { MulticastLinkSelector } from './multicast-links.js';
-import type { DatagramSealer } from './seal.js';
+import type { OutboundDatagramBuilder } from './seal.js';
 import type { EndToEndFrameEncryptor } from './seal-for-peer.js';
 import { SendTarget } from './send-target.js';
 
@@ -43,7 +46,7 @@ const UNKNOWN_PEER = -1;
 export interface FrameForwarderDeps {
   readonly routes: ForwardingTable;
   readonly macs: MacLookup;
-  readonly sealer: DatagramSealer;
+  readonly sealer: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
   readonly active: ActivePeerTracker;
   readonly peerSealer: EndToEndFrameEncryptor;
@@ -56,7 +59,7 @@ export class FrameForwarder implements FragmentSink {
   readonly #localPeer: PeerName;
   readonly #routes: ForwardingTable;
   readonly #macs: MacLookup;
-  readonly #sealer: DatagramSealer;
+  readonly #sealer: OutboundDatagramBuilder;
   readonly #counters: DataPlaneCounters;
   readonly #active: ActivePeerTracker;
   readonly #peerSealer: EndToEndFrameEncryptor;
@@ -196,8 +199,8 @@ export class FrameForwarder implements FragmentSink {
    * build an ICMP error itself, because it cannot decrypt the frame.
    */
   #reportSealed({ link, source, destination }: SendTarget, frame: Frame): void {
-    if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;
-    const mtu = (link as Link).path.mtu - SEALED_OVERHEAD_BYTES;
+    if (!isEndToEndEncryptedFrame(frame.buffer, frame.offset, frame.bytes)) return;
+    const mtu = (link as Link).path.mtu - ENCRYPTED_FRAME_OVERHEAD_BYTES;
     this.onSealedTooBig(source as PeerName, destination as PeerName, mtu);
   }
 

@@ -5,7 +5,7 @@
 import type { Mac } from '../../core/mac.js';
 import { formatMulticastGroup, readMulticastGroup } from '../../core/multicast-group.js';
 import type { Frame } from '../packet/frame.js';
-import { getFrameIpFamily, getGroupAddressOffset } from '../packet/igmp-mld.js';
+import { getFrameIpFamily, getMulticastDestinationOffset } from '../packet/igmp-mld.js';
 import type { MulticastStreamStats } from '../status.js';
 
 /** Maximum number of streams tracked. A stream is the traffic from one workload to one group. */
@@ -113,7 +113,7 @@ export class MulticastCounters {
       if (this.#count >= MAX_STREAMS) this.#removeIdle(nowMs);
       if (this.#count >= MAX_STREAMS) return null;
       const family = getFrameIpFamily(frame);
-      const group = readMulticastGroup(frame.buffer, getGroupAddressOffset(frame), family);
+      const group = readMulticastGroup(frame.buffer, getMulticastDestinationOffset(frame), family);
       stream = new Stream(frame, formatMulticastGroup(group), nowMs);
       streams ??= new Map();
       this.#streams.set(sourceMac, streams.set(destinationMac, stream));

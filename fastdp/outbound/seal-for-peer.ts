@@ -12,18 +12,21 @@ import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
 import { buildIcmpTooBig, type IcmpErrorSink, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import { SEALED_HEADER_BYTES, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
+import {
+  ENCRYPTED_FRAME_HEADER_BYTES,
+  ENCRYPTED_FRAME_OVERHEAD_BYTES,
+} from '../packet/sealed-frame.js';
 import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-pairs.js';
 import { clampMss } from './clamp-mss.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
-import type { DatagramSealer } from './seal.js';
+import type { OutboundDatagramBuilder } from './seal.js';
 import type { SendTarget } from './send-target.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
 
 export interface EndToEndFrameEncryptorDeps {
   readonly pairs: RelayedPeerKeyStore;
-  readonly sealer: DatagramSealer;
+  readonly sealer: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
 }
 
@@ -55,7 +58,7 @@ export class EndToEndFrameEncryptor implements FragmentSink {
     if (path.way === null) return DropReason.noAddress;
     const pair = pairs.toSeal(target.destination as PeerName, nowMs);
     if (pair === null) return pairs.hold(target.destination as PeerName, frame, nowMs);
-    const mtu = Math.min(path.mtu - SEALED_OVERHEAD_BYTES, pair.mtu);
+    const mtu = Math.min(path.mtu - ENCRYPTED_FRAME_OVERHEAD_BYTES, pair.mtu);
     if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
     const fit = chooseMtuAction(frame, mtu, path, false);
     if (fit === MtuAction.df || fit === MtuAction.nonDf)
@@ -98,9 +101,9 @@ export class EndToEndFrameEncryptor implements FragmentSink {
     frame: FrameBytes,
   ): DropReason {
     const sealed = this.#sealed;
-    sealed.bytes = frame.bytes + SEALED_OVERHEAD_BYTES;
+    sealed.bytes = frame.bytes + ENCRYPTED_FRAME_OVERHEAD_BYTES;
     if (sealed.bytes > MAX_FRAME_BYTES) return DropReason.exceedsDatagram;
-    copyBytes(frame.buffer, frame.offset, sealed.buffer, SEALED_HEADER_BYTES, frame.bytes);
+    copyBytes(frame.buffer, frame.offset, sealed.buffer, ENCRYPTED_FRAME_HEADER_BYTES, frame.bytes);
     keys.seal(sealed.buffer, 0, frame.bytes);
     return this.#deps.sealer.append(target, df, sealed);
   }

@@ -17,10 +17,10 @@ import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
 import { BufferCopier } from '../packet/copier.js';
 import {
+  ENCAPSULATION_HEADER_BYTES,
   NACL_SECRETBOX_OFFSET,
   NACL_SEQUENCE_NUMBER_OFFSET,
-  RECORD_HEADER_BYTES,
-  writeRecordHeader,
+  writeEncapsulationHeader,
   writeU32,
 } from '../packet/datagram-layout.js';
 import type { FrameBytes } from '../packet/frame.js';
@@ -36,7 +36,7 @@ export const DATAGRAM_BUILDER_POOL_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
  * Space needed for the smallest common frame, which is a 42-byte ARP message plus its encapsulation
  * header. A datagram with less free space than this is considered full.
  */
-const LEAST_RECORD_BYTES = RECORD_HEADER_BYTES + 42;
+const LEAST_RECORD_BYTES = ENCAPSULATION_HEADER_BYTES + 42;
 /**
  * Maximum UDP payload when several frames are packed into one datagram before the path MTU is
  * known. This size fits within the MTU of any common network.
@@ -57,13 +57,13 @@ interface Builder {
   df: boolean;
 }
 
-export interface DatagramSealerDeps {
+export interface OutboundDatagramBuilderDeps {
   readonly datagrams: DatagramPort;
   readonly secretbox: Secretbox;
   readonly counters: DataPlaneCounters;
 }
 
-export class DatagramSealer {
+export class OutboundDatagramBuilder {
   readonly #localPeer: PeerName;
   readonly #datagrams: DatagramPort;
   readonly #secretbox: Secretbox;
@@ -83,7 +83,7 @@ export class DatagramSealer {
   readonly #builders: Builder[] = [];
   #openCount = 0;
 
-  constructor(options: { readonly localPeer: PeerName }, deps: DatagramSealerDeps) {
+  constructor(options: { readonly localPeer: PeerName }, deps: OutboundDatagramBuilderDeps) {
     this.#localPeer = options.localPeer;
     this.#localHigh = Math.floor(options.localPeer / 0x1_0000_0000);
     this.#localLow = options.localPeer | 0;
@@ -111,7 +111,7 @@ export class DatagramSealer {
     const link = target.link as Link;
     const source = target.source as PeerName;
     const destination = target.destination as PeerName;
-    const recordBytes = RECORD_HEADER_BYTES + frameBytes;
+    const recordBytes = ENCAPSULATION_HEADER_BYTES + frameBytes;
     const maxPayload = link.path.maxPayloadBytes;
     const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
     if (recordBytes > hardLimit) return DropReason.exceedsDatagram;
@@ -127,7 +127,7 @@ export class DatagramSealer {
     if (builder === null) {
       if (recordBytes + LEAST_RECORD_BYTES > gatherLimit) {
         const at = this.#reserve(link, recordBytes);
-        const frameAt = writeRecordHeader(
+        const frameAt = writeEncapsulationHeader(
           this.#datagrams.arena,
           at + link.headerBytes,
           source,
@@ -142,7 +142,13 @@ export class DatagramSealer {
       builder = this.#open(link, df);
     }
     const records = builder.records;
-    const at = writeRecordHeader(records, builder.recordBytes, source, destination, frameBytes);
+    const at = writeEncapsulationHeader(
+      records,
+      builder.recordBytes,
+      source,
+      destination,
+      frameBytes,
+    );
     this.#copier.copy(buffer, offset, records, at, frameBytes);
     builder.recordBytes += recordBytes;
     return DropReason.none;
@@ -155,7 +161,7 @@ export class DatagramSealer {
   appendLarge(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
     const link = target.link as Link;
     const { headerBytes, segmentBytes, count } = frame;
-    const fullBytes = RECORD_HEADER_BYTES + headerBytes + segmentBytes;
+    const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + segmentBytes;
     const maxPayload = link.path.maxPayloadBytes;
     const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
     if (fullBytes > hardLimit || 2 * fullBytes <= maxPayload - link.overheadBytes) return false;
@@ -164,7 +170,7 @@ export class DatagramSealer {
     const datagramBytes = link.overheadBytes + fullBytes;
     const perGroup = Math.min(MAX_BATCH_DATAGRAMS, Math.floor(MAX_DATAGRAM_BYTES / datagramBytes));
     const { source, destination } = target;
-    writeRecordHeader(this.#recordHeader, 0, source as PeerName, destination as PeerName, 0);
+    writeEncapsulationHeader(this.#recordHeader, 0, source as PeerName, destination as PeerName, 0);
     for (let first = 0; first < count; first += perGroup) {
       const group = Math.min(perGroup, count - first);
       const start = this.#datagrams.reserve(group * datagramBytes);
@@ -204,19 +210,19 @@ export class DatagramSealer {
       view.setInt32(record + 4, names[1] as number, true);
       view.setInt32(record + 8, names[2] as number, true);
       view.setUint16(record + 12, headerBytes + payload);
-      const frameAt = record + RECORD_HEADER_BYTES;
+      const frameAt = record + ENCAPSULATION_HEADER_BYTES;
       frame.writeHeader(view, frameAt, index, payload);
       const from = frame.payloadOffsetOf(index);
       this.#copier.copy(frame.buffer, from, arena, frameAt + headerBytes, payload);
       if (!link.partialChecksums) frame.complete(view, frameAt, payload);
-      recordBytes = RECORD_HEADER_BYTES + headerBytes + payload;
+      recordBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + payload;
       if (keys === null) this.#sealInPlace(link, df, at, recordBytes);
       else this.#writeSender(at);
       at += link.overheadBytes + recordBytes;
     }
     if (keys === null) return at;
     const count = last - first;
-    const fullBytes = RECORD_HEADER_BYTES + headerBytes + frame.segmentBytes;
+    const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + frame.segmentBytes;
     const stride = link.overheadBytes + fullBytes;
     keys.sealGroup(arena, start, count, stride, count > 1 ? fullBytes : recordBytes, recordBytes);
     this.#counters.datagramsSealed += count;
@@ -239,7 +245,7 @@ export class DatagramSealer {
     count = 1,
     way = link.path.way as UnderlayPath,
   ): void {
-    const recordBytes = RECORD_HEADER_BYTES + frameBytes;
+    const recordBytes = ENCAPSULATION_HEADER_BYTES + frameBytes;
     const arena = this.#datagrams.arena;
     // Flush first so that the probe is not merged into a UDP GSO batch with other datagrams.
     // Virtual interfaces forward such a batch without checking the MTU, which would make an
@@ -251,7 +257,7 @@ export class DatagramSealer {
       const at = start + i * bytes;
       const records = at + link.headerBytes;
       const to = link.remotePeer;
-      const frameAt = writeRecordHeader(arena, records, this.#localPeer, to, frameBytes);
+      const frameAt = writeEncapsulationHeader(arena, records, this.#localPeer, to, frameBytes);
       arena.fill(0, frameAt, frameAt + frameBytes);
       if (frameBytes >= 22) {
         writeU32(arena, frameAt + 14, uidHigh);

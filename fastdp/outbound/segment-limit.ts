@@ -10,7 +10,7 @@ import type { GsoFrame } from '../packet/gso-frame.js';
 import { TCP } from '../packet/transport.js';
 
 /** Minimum TCP payload per segment, which is the smallest MSS that Linux accepts. */
-export const MIN_SEGMENT_BYTES = 48;
+export const MIN_TCP_SEGMENT_PAYLOAD_BYTES = 48;
 /**
  * The smallest segment that is not rate-limited: the default IPv4 MSS of 536 bytes, minus 40 bytes
  * of TCP options.
@@ -32,7 +32,8 @@ export class GsoSegmentRateLimiter {
    */
   check({ segmentBytes, count, transport }: GsoFrame, nowMs: number): DropReason {
     if (segmentBytes >= USUAL_SEGMENT_BYTES || count === 1) return DropReason.none;
-    if (transport === TCP && segmentBytes < MIN_SEGMENT_BYTES) return DropReason.segmentsTooSmall;
+    if (transport === TCP && segmentBytes < MIN_TCP_SEGMENT_PAYLOAD_BYTES)
+      return DropReason.segmentsTooSmall;
     this.#small ??= new TokenBucket(
       { capacity: SMALL_SEGMENT_BURST, refillMs: SMALL_SEGMENT_REFILL_MS },
       nowMs,

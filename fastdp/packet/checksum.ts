@@ -38,7 +38,7 @@ export function foldChecksum(sum: number): number {
  * reads eight bytes at a time in little-endian order and swaps the result (RFC 1071 section 2B). A
  * trailing odd byte is treated as the high half of a word.
  */
-export function sumWords(view: DataView, offset: number, bytes: number): number {
+export function onesComplementSum(view: DataView, offset: number, bytes: number): number {
   let low = 0;
   let high = 0;
   let at = offset;
@@ -69,7 +69,7 @@ export function completeChecksum(
   bytes: number,
   fieldOffset: number,
 ): void {
-  const sum = sumWords(view, offset, bytes);
+  const sum = onesComplementSum(view, offset, bytes);
   // Zero means "no checksum" in UDP, so write the equivalent value 0xffff instead.
   view.setUint16(offset + fieldOffset, ~sum & 0xffff || 0xffff);
 }

@@ -28,10 +28,10 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { DataCipher } from '../../mesh/overlay.js';
 import { DropReason } from '../drop-reason.js';
 
-export const NAME_BYTES = 6;
+export const WIRE_PEER_NAME_BYTES = 6;
 export const NACL_SEQUENCE_NUMBER_OFFSET = 6;
 export const NACL_SECRETBOX_OFFSET = 14;
-export const RECORD_HEADER_BYTES = 14;
+export const ENCAPSULATION_HEADER_BYTES = 14;
 export const AEAD_KEY_EPOCH_OFFSET = 6;
 export const AEAD_NONCE_COUNTER_OFFSET = 8;
 export const AEAD_TAG_BYTES = 16;
@@ -62,7 +62,7 @@ export const FRAGMENTATION_TEST_FRAME_BYTES = 60001;
  * Size of the first MTU probe, which is deliberately too large so that the kernel reports its path
  * MTU.
  */
-export const FIRST_PROBE_FRAME_BYTES = 60000;
+export const OVERSIZED_MTU_PROBE_FRAME_BYTES = 60000;
 
 const TWO_32 = 0x1_0000_0000;
 
@@ -72,7 +72,7 @@ const TWO_32 = 0x1_0000_0000;
  */
 export function tunnelOverheadBytes(cipher: DataCipher, family: Family): number {
   const { headerBytes, trailerBytes } = DATAGRAM_LAYOUTS[cipher];
-  const inner = RECORD_HEADER_BYTES + ETHERNET_HEADER_BYTES;
+  const inner = ENCAPSULATION_HEADER_BYTES + ETHERNET_HEADER_BYTES;
   return OUTER_HEADER_BYTES[family] + headerBytes + trailerBytes + inner;
 }
 
@@ -131,7 +131,7 @@ export function copyBytes(
  * Writes the header that precedes each frame in a datagram: the source peer, the destination peer
  * and the frame length. Returns the offset at which the frame starts.
  */
-export function writeRecordHeader(
+export function writeEncapsulationHeader(
   buffer: Uint8Array,
   offset: number,
   source: PeerName,
@@ -141,24 +141,27 @@ export function writeRecordHeader(
   writeU48(buffer, offset, source);
   writeU48(buffer, offset + 6, destination);
   writeU16(buffer, offset + 12, frameBytes);
-  return offset + RECORD_HEADER_BYTES;
+  return offset + ENCAPSULATION_HEADER_BYTES;
 }
 
 /** Returns the source peer from the record header that precedes the frame at `frameOffset`. */
-export function readRecordSourcePeer(buffer: Uint8Array, frameOffset: number): PeerName {
-  return readU48(buffer, frameOffset - RECORD_HEADER_BYTES) as PeerName;
+export function readFrameSourcePeer(buffer: Uint8Array, frameOffset: number): PeerName {
+  return readU48(buffer, frameOffset - ENCAPSULATION_HEADER_BYTES) as PeerName;
 }
 
-export function readRecordDestinationPeer(buffer: Uint8Array, frameOffset: number): PeerName {
-  return readU48(buffer, frameOffset - RECORD_HEADER_BYTES + NAME_BYTES) as PeerName;
+export function readFrameDestinationPeer(buffer: Uint8Array, frameOffset: number): PeerName {
+  return readU48(
+    buffer,
+    frameOffset - ENCAPSULATION_HEADER_BYTES + WIRE_PEER_NAME_BYTES,
+  ) as PeerName;
 }
 
 /**
  * Receives each Ethernet frame in a datagram. The frame's bytes are valid only during the call. To
- * get the frame's source and destination peers, use `readRecordSourcePeer` and
- * `readRecordDestinationPeer`.
+ * get the frame's source and destination peers, use `readFrameSourcePeer` and
+ * `readFrameDestinationPeer`.
  */
-export interface RecordSink {
+export interface EncapsulatedFrameSink {
   handleRecord(buffer: Uint8Array, frameOffset: number, frameBytes: number): void;
 }
 
@@ -167,17 +170,17 @@ export interface RecordSink {
  * Returns `DropReason.none`, or `recordTruncated` or `trailingBytes` if the datagram is malformed.
  * Frames before the malformed part are still delivered, as in Weave Net 2.
  */
-export function splitRecords(
+export function forEachEncapsulatedFrame(
   buffer: Uint8Array,
   offset: number,
   bytes: number,
-  sink: RecordSink,
+  sink: EncapsulatedFrameSink,
 ): DropReason {
   let at = offset;
   const end = offset + bytes;
-  while (end - at >= RECORD_HEADER_BYTES) {
+  while (end - at >= ENCAPSULATION_HEADER_BYTES) {
     const frameBytes = readU16(buffer, at + 12);
-    const frameOffset = at + RECORD_HEADER_BYTES;
+    const frameOffset = at + ENCAPSULATION_HEADER_BYTES;
     if (frameBytes > end - frameOffset) return DropReason.recordTruncated;
     sink.handleRecord(buffer, frameOffset, frameBytes);
     at = frameOffset + frameBytes;

@@ -5,7 +5,7 @@
  * Source: RFC 9293 section 3.1, RFC 768, RFC 8200 section 8.1, and
  * Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { completeChecksum, foldChecksum, sumWords } from './checksum.js';
+import { completeChecksum, foldChecksum, onesComplementSum } from './checksum.js';
 import { TCP, type TransportProtocol } from './transport.js';
 
 const TCP_FIN = 0x01;
@@ -145,14 +145,14 @@ export class GsoFrame {
       this.#flags = view.getUint8(this.#start + 13);
     }
     if (this.#isIpv6) {
-      this.#pseudoSum = protocol + sumWords(view, ip + 8, 32);
+      this.#pseudoSum = protocol + onesComplementSum(view, ip + 8, 32);
       return;
     }
     this.#id = view.getUint16(ip + 4);
     view.setUint16(ip + 2, 0);
     view.setUint16(ip + 4, 0);
     view.setUint16(ip + 10, 0);
-    this.#ipSum = sumWords(view, ip, this.#start - ip);
-    this.#pseudoSum = protocol + sumWords(view, ip + 12, 8);
+    this.#ipSum = onesComplementSum(view, ip, this.#start - ip);
+    this.#pseudoSum = protocol + onesComplementSum(view, ip + 12, 8);
   }
 }

@@ -75,7 +75,7 @@ const BLOCK_OLD_SOURCES = 6;
 export const getFrameIpFamily = ({ kind }: Frame): IpFamily => (kind === FrameKind.ipv4 ? 4 : 6);
 
 /** Returns the buffer offset of the frame's destination IP address. */
-export const getGroupAddressOffset = ({ kind, offset, ipOffset }: Frame): number =>
+export const getMulticastDestinationOffset = ({ kind, offset, ipOffset }: Frame): number =>
   offset + ipOffset + (kind === FrameKind.ipv4 ? 16 : 24);
 
 /**

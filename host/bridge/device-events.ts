@@ -1,7 +1,7 @@
 /** Handles events from the TAP device and the data plane that reads it. */
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
-import type { DeviceEvent } from '../../fastdp/io/messages.js';
+import type { DataPlaneDeviceEvent } from '../../fastdp/io/messages.js';
 
 export interface DeviceEventDeps {
   /** Attaches a newly created TAP device to the bridge. */
@@ -11,7 +11,7 @@ export interface DeviceEventDeps {
   readonly log: Logger;
 }
 
-export function handleDeviceEvent(event: DeviceEvent, deps: DeviceEventDeps): void {
+export function handleDeviceEvent(event: DataPlaneDeviceEvent, deps: DeviceEventDeps): void {
   const { attachTap, onEnd, log } = deps;
   switch (event.type) {
     case 'tap-opened':

@@ -21,7 +21,7 @@
  */
 import { BRIDGE_PORT_NFT_TABLE, INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
-import type { NftBaseChainSpec, SetElement } from '../../core/nftables.js';
+import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
 import {
   OVERLAY_INTERFACE_GROUP,
@@ -31,8 +31,8 @@ import {
 import {
   buildPodPortSetElements,
   buildPortNameSetElement,
-  encodePortElement,
-  formatPortElement,
+  encodePortSecuritySetElement,
+  formatPortSecuritySetElement,
   type PodBridgePort,
   type PortSecuritySetElement,
 } from './port-elements.js';
@@ -421,7 +421,10 @@ export function renderPortSecurityRuleset(
   });
   const elements = new Map<string, string[]>();
   for (const element of allElements(rules)) {
-    elements.set(element.set, [...(elements.get(element.set) ?? []), formatPortElement(element)]);
+    elements.set(element.set, [
+      ...(elements.get(element.set) ?? []),
+      formatPortSecuritySetElement(element),
+    ]);
   }
   const lines = [
     ...[`add table ${table}`, `delete table ${table}`, `add table ${table}`],
@@ -473,11 +476,11 @@ export function diffPortSecurityRules(
   return { removed: [...removed, ...blockedPorts], added, ...hooks };
 }
 
-const keyed = (rules: PortSecurityRuleState): Map<string, SetElement> =>
+const keyed = (rules: PortSecurityRuleState): Map<string, NftSetElement> =>
   new Map(
     allElements(rules).map((element) => [
-      `${element.set} ${formatPortElement(element)}`,
-      encodePortElement(element),
+      `${element.set} ${formatPortSecuritySetElement(element)}`,
+      encodePortSecuritySetElement(element),
     ]),
   );
 
@@ -493,7 +496,7 @@ const allElements = ({
 ];
 
 /** Returns an nftables set element that blocks a bridge port for `timeoutMs`. */
-export const buildTemporaryPortBlock = (port: string, timeoutMs: number): SetElement => ({
-  ...encodePortElement(buildPortNameSetElement('closed', port)),
+export const buildTemporaryPortBlock = (port: string, timeoutMs: number): NftSetElement => ({
+  ...encodePortSecuritySetElement(buildPortNameSetElement('closed', port)),
   timeoutMs,
 });

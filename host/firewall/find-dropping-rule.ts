@@ -26,7 +26,7 @@ import {
   deriveReplyFlow,
   FIREWALL_PROBE_FINAL_CHAINS,
   type FirewallProbeFlow,
-  ProbeIpId,
+  PROBE_PACKET_IP_IDS,
   readPacketSourceAddress,
   renderFirewallProbeCleanupScript,
   renderFirewallProbeRules,
@@ -106,12 +106,16 @@ async function probe(
   // destination is local, if it will not be routed, or if it is a UDP probe from this host. The
   // remote Weave router would treat such a UDP probe as an invalid datagram.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
-    const passage = await follow(entry, buildFirewallProbePacket(flow, ProbeIpId.stops), deps);
+    const passage = await follow(
+      entry,
+      buildFirewallProbePacket(flow, PROBE_PACKET_IP_IDS.stops),
+      deps,
+    );
     return toVerdict(passage, false, deps);
   }
   // Let this probe leave the host, so that its reply can be tested too. Conntrack only recognises a
   // reply after the first packet of the connection has left.
-  const first = buildFirewallProbePacket(flow, ProbeIpId.leaves);
+  const first = buildFirewallProbePacket(flow, PROBE_PACKET_IP_IDS.leaves);
   // Corrupt the checksum so that the remote host ignores the probe. A real reply would race with
   // the simulated reply.
   if (entry.device === null) corruptTcpChecksum(first);
@@ -119,7 +123,7 @@ async function probe(
   if (request.end === null) return toVerdict(request, false, deps);
   const reply = buildFirewallProbePacket(
     deriveReplyFlow(request.end, protocol),
-    ProbeIpId.stops,
+    PROBE_PACKET_IP_IDS.stops,
     true,
   );
   const back = await follow({ device: outer.name, destination: outer.mac }, reply, deps);

@@ -76,7 +76,7 @@ const PLAIN_NAME = /^[A-Za-z_][\w./-]*$/;
  * Returns a reference to the chain, or null if its family is unsupported or its name would need
  * quoting.
  */
-export function toChainRef({
+export function toThirdPartyChainRef({
   family: number,
   table,
   name,
@@ -90,7 +90,7 @@ export function selectThirdPartyFilterChains(
   chains: readonly NftChainInfo[],
 ): ThirdPartyNftChain[] {
   return chains.flatMap((chain) => {
-    const [place, hook] = [toChainRef(chain), HOOKS.get(chain.hook?.number as 1)];
+    const [place, hook] = [toThirdPartyChainRef(chain), HOOKS.get(chain.hook?.number as 1)];
     if (place === null || hook === undefined || chain.hook?.type !== 'filter') return [];
     if (place.family !== 'inet' && place.table === NFT_TABLE) return [];
     return [{ ...place, hook, dropsByDefault: chain.hook.dropsByDefault }];
@@ -160,7 +160,7 @@ export function getAcceptChainRef(
 export const getAcceptChainPrefix = (bridge: string): string => `${bridge}/`;
 
 /** Returns a predicate that matches rules that jump to the named chain. */
-export const matchJumpToChain =
+export const createChainJumpMatcher =
   (chain: string) =>
   ({ steps }: NftRuleInfo): boolean =>
     steps.includes(`jump ${chain}`);
@@ -221,7 +221,7 @@ export const findLastKubeOrDockerJump = (rules: readonly NftRuleInfo[]): number 
  * must be reachable, and it must follow all jumps to kube-proxy and `DOCKER-USER` chains.
  */
 export function isJumpRuleCorrectlyPlaced(rules: readonly NftRuleInfo[], chain: string): boolean {
-  const [first, ...others] = rules.filter(matchJumpToChain(chain));
+  const [first, ...others] = rules.filter(createChainJumpMatcher(chain));
   const end = reachableRules(rules).findLastIndex((rule) => rule === first || isGuard(rule));
   return first !== undefined && others.length === 0 && rules[end] === first;
 }

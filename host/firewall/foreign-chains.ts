@@ -17,6 +17,7 @@ import type { LinkState } from '../linux/link-state.js';
 import {
   type AcceptRuleConfig,
   chainDropsByDefault,
+  createChainJumpMatcher,
   findLastKubeOrDockerJump,
   findLegacyNetworkPolicyRules,
   fingerprintRules,
@@ -24,13 +25,12 @@ import {
   isJumpRuleCorrectlyPlaced,
   isThirdPartySnatChain,
   listDnsClientInterfaces,
-  matchJumpToChain,
   needsAcceptRules,
   renderAcceptRulesScript,
   renderRuleDeletionScript,
   selectThirdPartyFilterChains,
   type ThirdPartyNftChain,
-  toChainRef,
+  toThirdPartyChainRef,
 } from './foreign-chain-scripts.js';
 
 /**
@@ -110,7 +110,7 @@ export class ThirdPartyFirewallManager {
       try {
         const rules = nft.readRules(netns.host, chain);
         const others = rules.filter(
-          (rule) => !matchJumpToChain(getAcceptChainRef(this.#bridge, chain).name)(rule),
+          (rule) => !createChainJumpMatcher(getAcceptChainRef(this.#bridge, chain).name)(rule),
         );
         const isClosed = chainDropsByDefault(chain, others);
         if (chain.hook === 'input' && isClosed) isInputClosed = true;
@@ -261,7 +261,7 @@ export class ThirdPartyFirewallManager {
       applied.fingerprint === read()
     )
       return false;
-    const jumps = rules.filter(matchJumpToChain(acceptChain.name));
+    const jumps = rules.filter(createChainJumpMatcher(acceptChain.name));
     await nft.apply(
       netns.host,
       renderAcceptRulesScript(chain, jumps, wanted, findLastKubeOrDockerJump(rules)),
@@ -285,7 +285,7 @@ export class ThirdPartyFirewallManager {
   ): Promise<boolean> {
     const { key } = getAcceptChainRef(this.#bridge, chain);
     this.#applied.delete(chain.key);
-    const acceptChain = listed.find((one) => toChainRef(one)?.key === key);
+    const acceptChain = listed.find((one) => toThirdPartyChainRef(one)?.key === key);
     if (acceptChain === undefined) return false;
     await removeAcceptChain(acceptChain, listed, this.#deps);
     return true;
@@ -300,14 +300,14 @@ export async function removeAcceptChain(
 ): Promise<void> {
   const lines = listed
     .filter(({ family, table }) => family === acceptChain.family && table === acceptChain.table)
-    .flatMap((chain) => toChainRef(chain) ?? [])
+    .flatMap((chain) => toThirdPartyChainRef(chain) ?? [])
     .map((chainRef) => {
       return renderRuleDeletionScript(
         chainRef,
-        nft.readRules(netns.host, chainRef).filter(matchJumpToChain(acceptChain.name)),
+        nft.readRules(netns.host, chainRef).filter(createChainJumpMatcher(acceptChain.name)),
       );
     });
-  const key = toChainRef(acceptChain)?.key;
+  const key = toThirdPartyChainRef(acceptChain)?.key;
   await nft.apply(netns.host, `${lines.join('')}flush chain ${key}\ndelete chain ${key}\n`);
 }
 

@@ -20,7 +20,11 @@ import {
 } from '../../sys/netlink/nftables-batch.js';
 import { NftablesSetClient } from '../../sys/netlink/nftables-elements.js';
 import { NftablesChangeMonitor } from '../../sys/netlink/nftables-events.js';
-import { fingerprintTable, listChains, readRules } from '../../sys/netlink/nftables-listing.js';
+import {
+  hashNftablesTable,
+  listNftablesChains,
+  readNftablesRules,
+} from '../../sys/netlink/nftables-listing.js';
 import { withNetns } from '../../sys/netns.js';
 import type { NetnsHandle, NftTableName, NftTool } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/inside-netns.js';
@@ -159,7 +163,7 @@ export const nftTool: NftTool = {
   },
 
   removeChain(netns, table, name): void {
-    const chains = runInsideNetns(netns, listChains).filter(
+    const chains = runInsideNetns(netns, listNftablesChains).filter(
       (chain) => chain.family === NFPROTO_IPV4 && chain.table === table,
     );
     const isThere = name === null || chains.some((chain) => chain.name === name);
@@ -184,7 +188,7 @@ export const nftTool: NftTool = {
 
   fingerprint: (netns, tables) =>
     runInsideNetns(netns, () =>
-      tables.map(({ family, name }) => fingerprintTable(FAMILIES[family], name)),
+      tables.map(({ family, name }) => hashNftablesTable(FAMILIES[family], name)),
     ).join(''),
 
   watch: (netns, tables, onTouched) => {
@@ -196,7 +200,7 @@ export const nftTool: NftTool = {
     return changes.listen(netns, { tables, onTouched });
   },
 
-  listChains: (netns) => runInsideNetns(netns, listChains),
+  listChains: (netns) => runInsideNetns(netns, listNftablesChains),
 
   async describeRule(netns, { family: number, table, chain, handle }) {
     const family = Object.entries(FAMILIES).find(([, one]) => one === number)?.[0] ?? `${number}`;
@@ -213,7 +217,9 @@ export const nftTool: NftTool = {
   },
 
   readRules: (netns, { family, table, name }) =>
-    runInsideNetns(netns, () => readRules(FAMILIES[family as keyof typeof FAMILIES], table, name)),
+    runInsideNetns(netns, () =>
+      readNftablesRules(FAMILIES[family as keyof typeof FAMILIES], table, name),
+    ),
 };
 
 async function run(

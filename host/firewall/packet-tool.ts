@@ -1,6 +1,6 @@
 /** Injects packets into the firewall and collects the kernel's trace events for them. */
 import type { NftTraceEvent } from '../../core/nftables.js';
-import { injectIngressFrame, sendPacket } from '../../sys/ethernet/inject-packet.js';
+import { injectIngressFrame, sendRawIpPacket } from '../../sys/ethernet/inject-packet.js';
 import { NftablesTraceReader } from '../../sys/netlink/packet-trace.js';
 import type { FirewallPacketTracer } from '../linux/host-deps.js';
 import { runInsideNetns } from '../linux/inside-netns.js';
@@ -17,7 +17,7 @@ export const kernelPacketTracer: FirewallPacketTracer = {
     const trace = runInsideNetns(netns, () => new NftablesTraceReader());
     try {
       runInsideNetns(netns, () => {
-        if (device === null) sendPacket(bytes);
+        if (device === null) sendRawIpPacket(bytes);
         else injectIngressFrame(device, bytes);
       });
       const steps = trace.read();

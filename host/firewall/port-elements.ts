@@ -6,7 +6,7 @@
 import { BRIDGE_PORT_NFT_TABLE } from '../../api/host-resources.js';
 import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
-import type { NftSetElementInfo, SetElement } from '../../core/nftables.js';
+import type { NftSetElement, NftSetElementInfo } from '../../core/nftables.js';
 
 /** A pod's port on the bridge. Instances are immutable, so a changed port is a new object. */
 export interface PodBridgePort {
@@ -36,11 +36,15 @@ export interface PortSecuritySetElement {
   readonly comment?: string;
 }
 
-export const formatPortElement = ({ parts, comment }: PortSecuritySetElement): string =>
+export const formatPortSecuritySetElement = ({ parts, comment }: PortSecuritySetElement): string =>
   parts.map(({ text }) => text).join(' . ') +
   (comment === undefined ? '' : ` comment ${JSON.stringify(comment)}`);
 
-export const encodePortElement = ({ set, parts, comment }: PortSecuritySetElement): SetElement => ({
+export const encodePortSecuritySetElement = ({
+  set,
+  parts,
+  comment,
+}: PortSecuritySetElement): NftSetElement => ({
   table: BRIDGE_PORT_NFT_TABLE,
   set,
   key: Buffer.concat(parts.map(({ bytes }) => bytes)),
@@ -132,7 +136,7 @@ const textIn = (bytes: Buffer): string => bytes.toString('latin1').replace(/\0+$
  * router restart.
  * @param list Returns the elements of the named set.
  */
-export function decodePodPorts(
+export function decodePodBridgePorts(
   list: (set: string) => readonly NftSetElementInfo[],
 ): PodBridgePort[] {
   // Find the bridge ports that are blocked while they wait for network policies. Skip elements that

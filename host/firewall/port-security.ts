@@ -25,7 +25,7 @@ import type { FirewallWriter, ManagedNftTables } from './firewall-writer.js';
 import {
   decodeObservedNics,
   decodePacketCountsByPort,
-  decodePodPorts,
+  decodePodBridgePorts,
   type ObservedNic,
   type PodBridgePort,
 } from './port-elements.js';
@@ -306,7 +306,7 @@ export class PortSecurity {
   }
 
   #storedPorts(): readonly PodBridgePort[] {
-    return this.#list((list) => decodePodPorts(list)) ?? [];
+    return this.#list((list) => decodePodBridgePorts(list)) ?? [];
   }
 
   /**

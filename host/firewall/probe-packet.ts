@@ -7,14 +7,14 @@
  */
 import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resources.js';
 import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
-import { completeChecksum, foldChecksum, sumWords } from '../../fastdp/packet/checksum.js';
+import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
 
 /**
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
  * the IPv6 flow label. A probe with the value `stops` is dropped after the last firewall chain. A
  * probe with the value `leaves` is allowed to leave the host.
  */
-export const ProbeIpId = { stops: 0xbeef, leaves: 0xbef0 } as const;
+export const PROBE_PACKET_IP_IDS = { stops: 0xbeef, leaves: 0xbef0 } as const;
 /**
  * The TTL of firewall probe packets. A TTL of 2 lets this host forward the probe once. Normal
  * traffic rarely has such a low TTL, so the value also helps to identify probes.
@@ -22,7 +22,7 @@ export const ProbeIpId = { stops: 0xbeef, leaves: 0xbef0 } as const;
 const TTL = 2;
 /** Returns whether an IPv4 packet is a probe generated on this host. */
 export const isFirewallProbePacket = (packet: Buffer): boolean =>
-  packet[8] === TTL && Object.values<number>(ProbeIpId).includes(packet.readUInt16BE(4));
+  packet[8] === TTL && Object.values<number>(PROBE_PACKET_IP_IDS).includes(packet.readUInt16BE(4));
 /** The nftables hook priorities that place the probe's chains before and after all other chains. */
 const [FIRST, LAST] = [-2_000_000_000, 2_000_000_000];
 
@@ -37,20 +37,20 @@ export function renderFirewallProbeRules(ipFamily: Family): string {
 table ${family} ${FIREWALL_PROBE_NFT_TABLE} {
   chain prerouting {
     type filter hook prerouting priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${ProbeIpId.stops}, ${ProbeIpId.leaves} } meta nftrace set 1
+    ${ttl} ${TTL} ${id} { ${PROBE_PACKET_IP_IDS.stops}, ${PROBE_PACKET_IP_IDS.leaves} } meta nftrace set 1
   }
   chain output {
     type filter hook output priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${ProbeIpId.stops}, ${ProbeIpId.leaves} } meta nftrace set 1
+    ${ttl} ${TTL} ${id} { ${PROBE_PACKET_IP_IDS.stops}, ${PROBE_PACKET_IP_IDS.leaves} } meta nftrace set 1
   }
   chain input {
     type filter hook input priority ${LAST}; policy accept;
-    ${ttl} ${TTL} ${id} ${ProbeIpId.stops} drop
+    ${ttl} ${TTL} ${id} ${PROBE_PACKET_IP_IDS.stops} drop
   }
   chain postrouting {
     type filter hook postrouting priority ${LAST}; policy accept;
-    ${ttl} <= ${TTL} ${id} ${ProbeIpId.stops} drop
-    ${ttl} <= ${TTL} ${id} ${ProbeIpId.leaves} accept
+    ${ttl} <= ${TTL} ${id} ${PROBE_PACKET_IP_IDS.stops} drop
+    ${ttl} <= ${TTL} ${id} ${PROBE_PACKET_IP_IDS.leaves} accept
   }
 }
 `;
@@ -122,7 +122,7 @@ export function buildFirewallProbePacket(
     view.setUint16(at + 12, (TCP_BYTES / 4) * 0x1000 + (isReply ? SYN_ACK : SYN));
     view.setUint16(at + 14, 0xffff);
   } else view.setUint16(at + 4, UDP_BYTES);
-  const pseudo = sumWords(view, header.from, 2 * (header.to - header.from));
+  const pseudo = onesComplementSum(view, header.from, 2 * (header.to - header.from));
   const checksumAt = isTcp ? 16 : 6;
   view.setUint16(at + checksumAt, foldChecksum(pseudo + PROTOCOLS[protocol] + transportBytes));
   completeChecksum(view, at, transportBytes, checksumAt);

@@ -20,12 +20,12 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
-  toIp,
+  parseIpOrNull,
 } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { canParse, truncateForErrorMessage } from '../../core/text.js';
+import { createParsePredicate, truncateForErrorMessage } from '../../core/text.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostNetwork } from '../host-network.js';
@@ -59,8 +59,8 @@ const NO_SOURCE = parseCidr('0.0.0.0/32');
 
 const recordSchema = z.object({
   /** The gateway's overlay addresses. */
-  addresses: z.array(z.string().refine((text) => toIp(text) !== null)).max(MAX_OFFERS),
-  offers: z.array(z.string().refine(canParse(parseNetwork))).max(MAX_OFFERS),
+  addresses: z.array(z.string().refine((text) => parseIpOrNull(text) !== null)).max(MAX_OFFERS),
+  offers: z.array(z.string().refine(createParsePredicate(parseNetwork))).max(MAX_OFFERS),
   /**
    * `keeps` and `lacks` list advertised networks that this host does not route over the overlay. A
    * network is in `keeps` if this host already has its own route to it. A network is in `lacks` if
@@ -235,7 +235,7 @@ export class LanRouteService {
    */
   #offers(): string[] {
     const { store, env } = this.#deps;
-    const stored = store.state.routes.filter(canParse(parseNetwork));
+    const stored = store.state.routes.filter(createParsePredicate(parseNetwork));
     const problems = stored.map((text) => this.#offerProblem(parseNetwork(text)));
     const warnings = problems.flatMap((problem, at) =>
       problem ? `not advertising a route to ${stored[at]}: ${problem}` : [],
@@ -313,7 +313,8 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
 function parseNetwork(text: string): Cidr {
   const invalid = (why: string): RequestError =>
     new RequestError('network-invalid', `cannot route ${truncateForErrorMessage(text)}: ${why}`);
-  if (!canParse(parseCidr)(text)) throw invalid('expected a network like 192.168.1.0/24');
+  if (!createParsePredicate(parseCidr)(text))
+    throw invalid('expected a network like 192.168.1.0/24');
   const network = networkOf(parseCidr(text));
   if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');
   if (network.prefixLength < MIN_PREFIX_BITS) {
@@ -335,7 +336,7 @@ function parseNetwork(text: string): Cidr {
 export function decodeRouteRecord(content: Uint8Array): RouteRecord {
   try {
     const record = recordSchema.parse(JSON.parse(fromUtf8(content)));
-    const addresses = record.addresses.flatMap((text) => toIp(text) ?? []);
+    const addresses = record.addresses.flatMap((text) => parseIpOrNull(text) ?? []);
     return {
       ...record,
       addresses,

@@ -13,9 +13,9 @@ import type {
   NftBaseChainSpec,
   NftChainInfo,
   NftRuleInfo,
+  NftSetElement,
   NftSetElementInfo,
   NftTraceEvent,
-  SetElement,
 } from '../../core/nftables.js';
 import type { KernelTableUsage } from './full-kernel-tables.js';
 import type { NetworkConfigChange } from './ip-change.js';
@@ -158,8 +158,8 @@ export interface NftChainName {
 /** An atomic update to the set elements of `bridge` family tables. */
 export interface NftSetElementUpdate {
   /** Elements to delete. Elements that do not exist are ignored. */
-  readonly removed: readonly SetElement[];
-  readonly added: readonly SetElement[];
+  readonly removed: readonly NftSetElement[];
+  readonly added: readonly NftSetElement[];
   /**
    * Base chains to change in the same transaction. The chains are attached to their netfilter hooks
    * if `isHooked` is true, and are removed otherwise.

@@ -14,7 +14,7 @@ export class Ipv6ForwardingChecker {
     this.#deps = deps;
   }
 
-  get isOn(): boolean {
+  get isEnabled(): boolean {
     return this.#read(ALL_IPV6) === '1';
   }
 

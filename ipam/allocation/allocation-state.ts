@@ -318,7 +318,7 @@ export class AllocationState {
    * Records an address that was found in use on this host, regardless of which peer owns its range.
    */
   adopt(ident: string, cidr: NumericIpv4Cidr, watched: boolean): void {
-    const holder = this.owned.holderOf(cidr.address);
+    const holder = this.owned.findOwner(cidr.address);
     if (holder === ident && watched) this.owned.watch(holder);
     if (holder === ident || (holder !== undefined && ident === ANONYMOUS_OWNER_ID)) return;
     // The allocation table assigns this address to a different workload, but that entry may be

@@ -10,9 +10,9 @@ import { formatIpv4, formatIpv4Cidr, type Ipv4, type NumericIpv4Cidr } from '../
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import {
-  type AllocateRequest,
+  type AllocateAddressRequest,
   ANONYMOUS_OWNER_ID,
-  type ClaimRequest,
+  type ClaimAddressRequest,
   type IpamRequestId,
   type IpamResult,
 } from '../interfaces.js';
@@ -50,7 +50,7 @@ export interface PendingAllocationRequest {
   readonly watched: boolean;
 }
 
-export interface PendingClaimRequest extends ClaimRequest {
+export interface PendingClaimRequest extends ClaimAddressRequest {
   /**
    * Number of attempts made so far to claim the address. It is incremented every
    * IPAM_TICK_INTERVAL_MS.
@@ -110,7 +110,7 @@ export class PendingAddressRequests {
 
   allocate(
     id: IpamRequestId,
-    request: AllocateRequest & { subnet: NumericIpv4Cidr },
+    request: AllocateAddressRequest & { subnet: NumericIpv4Cidr },
     nowMs: number,
   ): void {
     const { subnet } = request;
@@ -125,7 +125,7 @@ export class PendingAddressRequests {
     this.#tryAllocate(id, request, nowMs);
   }
 
-  claim(id: IpamRequestId, request: ClaimRequest, nowMs: number): void {
+  claim(id: IpamRequestId, request: ClaimAddressRequest, nowMs: number): void {
     const pending = { ...request, tries: 1, askedAtMs: Number.NEGATIVE_INFINITY };
     this.claims.set(id, pending);
     this.#tryClaim(id, pending, nowMs);
@@ -236,7 +236,7 @@ export class PendingAddressRequests {
       const pauseMs = duplicate ? 12 * IPAM_TICK_INTERVAL_MS : IPAM_TICK_INTERVAL_MS;
       if (owner === UNKNOWN_PEER || nowMs - askedAtMs < pauseMs || !peers.isReachable(owner))
         continue;
-      if (handshakes.isOn && peers.v3Peers.has(owner)) {
+      if (handshakes.isEnabled && peers.v3Peers.has(owner)) {
         v3Owners.add(owner);
         continue;
       }
@@ -370,7 +370,7 @@ export class PendingAddressRequests {
    */
   #tryHeld(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
     const { allocationState } = this.#deps;
-    const currentOwner = allocationState.owned.holderOf(cidr.address);
+    const currentOwner = allocationState.owned.findOwner(cidr.address);
     if (currentOwner === undefined) return false;
     const inside = allocationState.isInUniverse(cidr.address);
     const anonymous = currentOwner === formatIpv4(cidr.address);
@@ -444,7 +444,7 @@ export class PendingAddressRequests {
     count('ipam-duplicates');
     outbox.log('warn', 'duplicate address: also in use on another peer', {
       address: formatIpv4(address),
-      ident: allocationState.owned.holderOf(address),
+      ident: allocationState.owned.findOwner(address),
       peer: peers.describe(owner),
     });
   }

@@ -18,15 +18,15 @@ import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type {
-  AllocateRequest,
-  ClaimRequest,
+  AllocateAddressRequest,
+  ClaimAddressRequest,
   ExistingAllocation,
   IpamAction,
-  IpamChange,
   IpamFinding,
   IpamRequestId,
   IpamResult,
   IpamSnapshot,
+  IpamStateDelta,
   IpamStateMachine,
   IpamStatus,
   OwnedAddresses,
@@ -56,7 +56,7 @@ export interface IpamStore {
    * Persists a change, and resolves once it is durable. Calls never overlap. After a failure, the
    * same change is retried.
    */
-  save(change: IpamChange): Promise<void>;
+  save(change: IpamStateDelta): Promise<void>;
   /** Renames a stored state file that cannot be used, so that it is not overwritten. */
   setAside(reason: 'other-peer' | 'other-range' | 'damaged'): void;
 }
@@ -94,7 +94,7 @@ export interface IpamStoreStatus {
    * The error message from the last disk write, or null if that write succeeded. No address request
    * is granted until a write succeeds.
    */
-  readonly fault: string | null;
+  readonly error: string | null;
 }
 
 /**
@@ -105,8 +105,8 @@ export interface IpamRequestOptions {
   readonly signal?: AbortSignal;
 }
 
-/** An `AllocateRequest` whose subnet is in string form and may be IPv4 or IPv6. */
-export type AddressAllocationRequest = Omit<AllocateRequest, 'subnet'> & {
+/** An `AllocateAddressRequest` whose subnet is in string form and may be IPv4 or IPv6. */
+export type AddressAllocationRequest = Omit<AllocateAddressRequest, 'subnet'> & {
   readonly subnet: Cidr | null;
 };
 /**
@@ -116,7 +116,7 @@ export type AddressAllocationRequest = Omit<AllocateRequest, 'subnet'> & {
 export type AllocatedAddresses = Omit<OwnedAddresses, 'cidrs'> & {
   readonly cidrs: readonly Cidr[];
 };
-export type AddressClaim = Omit<ClaimRequest, 'cidr'> & { readonly cidr: Cidr };
+export type AddressClaim = Omit<ClaimAddressRequest, 'cidr'> & { readonly cidr: Cidr };
 
 /**
  * Runs the allocator and accepts both IPv4 and derived IPv6 addresses. The state machine itself
@@ -158,7 +158,7 @@ export class IpamRunner {
    * addresses that must be replaced.
    */
   #isArrivalPending = false;
-  #unsaved: IpamChange | null = null;
+  #unsaved: IpamStateDelta | null = null;
   /**
    * Callbacks that reject pending address requests if the disk fails. Their number is capped by the
    * allocator's limit on pending requests.
@@ -227,7 +227,10 @@ export class IpamRunner {
       : granted;
   }
 
-  async #allocate(request: AllocateRequest, options: IpamRequestOptions): Promise<GrantedAddress> {
+  async #allocate(
+    request: AllocateAddressRequest,
+    options: IpamRequestOptions,
+  ): Promise<GrantedAddress> {
     for (;;) {
       const start = (nowMs: number): IpamRequestId => this.#machine.allocate(request, nowMs);
       const answer = await this.#request(start, options);
@@ -252,7 +255,7 @@ export class IpamRunner {
    * allocated to a local workload.
    */
   recordUnmanaged({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
-    if (this.holderOf(address) === null || this.#probing.has(address)) return;
+    if (this.findOwner(address) === null || this.#probing.has(address)) return;
     const unmanaged = { address: toIpv4(address), mac };
     this.#run((nowMs) => this.#machine.recordUnmanaged(unmanaged, nowMs));
   }
@@ -396,7 +399,7 @@ export class IpamRunner {
 
   /** Rolls back a new allocation. Does nothing if the address has already been released. */
   rollBack(ident: string, cidr: Cidr): void {
-    const held = this.holderOf(cidr.address);
+    const held = this.findOwner(cidr.address);
     const { address } = this.#ipv6Mapping.requireIpv4Cidr(cidr);
     try {
       this.#run((nowMs) => this.#machine.free(held ?? ident, toIpv4(address), nowMs));
@@ -409,9 +412,9 @@ export class IpamRunner {
    * Returns the ID of the workload that the address is allocated to, or null if the address is not
    * allocated on this host.
    */
-  holderOf(address: Ip): string | null {
+  findOwner(address: Ip): string | null {
     const ipv4 = this.#ipv6Mapping.toIpv4(address);
-    return ipv4 && this.#machine.holderOf(toIpv4(ipv4));
+    return ipv4 && this.#machine.findOwner(toIpv4(ipv4));
   }
 
   /** Returns the IPv4 addresses within the subnet that are allocated to the workload `ident`. */
@@ -467,7 +470,7 @@ export class IpamRunner {
   }
 
   storeStatus(): IpamStoreStatus {
-    return { saves: this.#saves, failures: this.#failures, fault: this.#saveError };
+    return { saves: this.#saves, failures: this.#failures, error: this.#saveError };
   }
 
   /** Returns the findings for `weave ipam check`, including any disk write error. */
@@ -621,7 +624,7 @@ export class IpamRunner {
    * Writes one change, retrying with backoff. Returns false if the router stopped before the write
    * succeeded.
    */
-  async #saveOne(change: IpamChange): Promise<boolean> {
+  async #saveOne(change: IpamStateDelta): Promise<boolean> {
     const { store, log } = this.#deps;
     for (let waitMs = FIRST_RETRY_MS; ; waitMs = Math.min(waitMs * 2, MAX_RETRY_MS)) {
       try {

@@ -71,7 +71,7 @@ export function decodeLegacyAllocations(bytes: Uint8Array): readonly LegacyAlloc
  * Decodes the value of the `directPeers` key: the connection targets as the user entered them.
  * @throws {DecodeError} If the value is malformed.
  */
-export function decodeLegacyTargets(bytes: Uint8Array): readonly string[] {
+export function decodeLegacyPeerAddresses(bytes: Uint8Array): readonly string[] {
   const value = new GobDecoder(bytes).next(targets);
   checkCount(value.length, MAX_TARGETS, 'targets');
   return value;

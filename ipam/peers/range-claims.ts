@@ -6,7 +6,7 @@
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { chooseRing } from '../ring/choose-ring.js';
+import { chooseIpamRingToKeep } from '../ring/choose-ring.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
 import { subtractRanges } from '../space/space.js';
@@ -51,7 +51,7 @@ export interface LocalRangeState {
 export interface PeerRangeClaimsDeps {
   /** Returns the UID of the peer's current router process, or 0 if it is unknown. */
   readonly uidOf: (peer: PeerName) => bigint;
-  readonly word: () => LocalRangeState;
+  readonly localState: () => LocalRangeState;
   /** Returns the peers that own ranges in the local IPAM ring. */
   readonly owners: () => ReadonlySet<PeerName>;
   /** Returns whether the peer owns all of these ranges according to the local IPAM ring. */
@@ -128,7 +128,7 @@ interface HandshakeProgress {
   received: bigint;
   answered: bigint;
   /** The version of the local list of owned address ranges that was last sent to the peer. */
-  toldVersion: bigint;
+  sentVersion: bigint;
   /**
    * A summary of the contents of the last handshake message sent to the peer. It is used to avoid
    * sending the same contents twice in quick succession.
@@ -248,8 +248,8 @@ export class PeerRangeClaims {
    * whenever its contents change.
    */
   get localClaim(): RangeClaim {
-    const { word, uidOf } = this.#deps;
-    const { ring, owns } = word();
+    const { localState, uidOf } = this.#deps;
+    const { ring, owns } = localState();
     const uid = uidOf(this.#localPeer);
     const before = this.#localClaim;
     const isKept = before.uid === uid && before.ring === ring && isSameList(before.owns, owns);
@@ -284,7 +284,7 @@ export class PeerRangeClaims {
       sent: 0n,
       received: 0n,
       answered: 0n,
-      toldVersion: 0n,
+      sentVersion: 0n,
       summary: '',
       sinceMs: nowMs,
       heardMs: Number.NEGATIVE_INFINITY,
@@ -402,7 +402,7 @@ export class PeerRangeClaims {
    * different IPAM rings.
    */
   isConsistent(peerState: PeerHandshakeState): boolean {
-    const { ring, universe, owns } = this.#deps.word();
+    const { ring, universe, owns } = this.#deps.localState();
     if (peerState.ring === 0n || ring === 0n) return true;
     if (peerState.universe !== null && !isSameRange(peerState.universe, universe)) return true;
     if (peerState.ring !== ring) return false;
@@ -415,7 +415,7 @@ export class PeerRangeClaims {
    * backup, even if the real owner is unreachable.
    */
   agrees(peer: PeerName, { ring, owns }: PeerHandshakeState): boolean {
-    const isSameRing = ring !== 0n && ring === this.#deps.word().ring;
+    const isSameRing = ring !== 0n && ring === this.#deps.localState().ring;
     return !isSameRing || this.#deps.isOwner(peer, owns.ranges);
   }
 
@@ -434,7 +434,7 @@ export class PeerRangeClaims {
    * local copy, or if it should replace the local ring.
    */
   wantsRing(peer: PeerName, peerState: PeerHandshakeState, nowMs: number): boolean {
-    const { ring, universe } = this.#deps.word();
+    const { ring, universe } = this.#deps.localState();
     if (peerState.ring === null || peerState.ring === 0n) return false;
     if (peerState.universe !== null && !isSameRange(peerState.universe, universe)) return false;
     if (peerState.ring === ring)
@@ -546,7 +546,7 @@ export class PeerRangeClaims {
    * has a ring, or if some peers have not reported their ring yet.
    */
   preferredRing(nowMs: number): bigint | null {
-    const local = this.#deps.word();
+    const local = this.#deps.localState();
     const others: bigint[] = [];
     const readiness = new Map([[local.ring, local.readiness]]);
     let isComplete = true;
@@ -558,7 +558,7 @@ export class PeerRangeClaims {
       others.push(ring);
       readiness.set(ring, Math.min(theirs, readiness.get(ring) ?? theirs));
     }
-    const best = chooseRing([local.ring, ...others], this.#legacyRings, readiness);
+    const best = chooseIpamRingToKeep([local.ring, ...others], this.#legacyRings, readiness);
     if (best === null) return null;
     // Normally, wait until every peer has reported its IPAM ring. Don't wait if the best ring is
     // used by Weave Net 2 peers, because they close the connection when they receive a different
@@ -575,7 +575,7 @@ export class PeerRangeClaims {
    *   other peer is required because two hosts may each briefly prefer their own ring.
    */
   isRingAgreed(nowMs: number): boolean {
-    const local = this.#deps.word();
+    const local = this.#deps.localState();
     const peerStates = [...this.#all];
     const mayHaveOther = ([peer, { ring, universe }]: [PeerName, PeerHandshakeState]): boolean =>
       (ring === null ? this.#deps.isV3Peer(peer) : ring !== 0n && ring !== local.ring) &&

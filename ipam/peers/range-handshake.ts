@@ -84,7 +84,7 @@ export interface RangeHandshakeManagerDeps
    * Called after a peer's message has been handled or has timed out. The allocator should then
    * retry pending requests, because more addresses may have become available.
    */
-  readonly onNews: () => void;
+  readonly onUpdate: () => void;
 }
 
 /**
@@ -100,7 +100,7 @@ export class RangeHandshakeManager {
    * Whether handshakes are enabled. If not, the allocator behaves like Weave Net 2 and needs no
    * confirmations.
    */
-  readonly isOn: boolean;
+  readonly isEnabled: boolean;
   readonly claims: PeerRangeClaims;
   readonly shared: RemoteAddressUsageTracker;
   /**
@@ -125,7 +125,7 @@ export class RangeHandshakeManager {
 
   constructor(localPeer: PeerName, isOn: boolean, deps: RangeHandshakeManagerDeps) {
     this.#localPeer = localPeer;
-    this.isOn = isOn;
+    this.isEnabled = isOn;
     this.#deps = deps;
     this.#epoch = newEpoch(deps.random);
     this.claims = new PeerRangeClaims(localPeer, deps);
@@ -150,7 +150,7 @@ export class RangeHandshakeManager {
    * the topology.
    */
   updateTopology(known: ReadonlySet<PeerName>, nowMs: number): void {
-    if (!this.isOn) return;
+    if (!this.isEnabled) return;
     const { claims } = this;
     const before = claims.known;
     claims.updateTopology(known, nowMs);
@@ -177,7 +177,7 @@ export class RangeHandshakeManager {
    * owns its address ranges.
    */
   renew(nowMs: number): void {
-    if (!this.isOn) return;
+    if (!this.isEnabled) return;
     for (const [peer, peerState] of this.claims.all) {
       peerState.sinceMs = nowMs;
       peerState.confirmed = false;
@@ -212,7 +212,7 @@ export class RangeHandshakeManager {
    */
   retry(nowMs: number): void {
     const { claims } = this;
-    const { ring } = this.#deps.word();
+    const { ring } = this.#deps.localState();
     for (const [peer, peerState] of claims.all) {
       const isOther = peerState.ring !== null && peerState.ring !== 0n && peerState.ring !== ring;
       if (isOther && !claims.isConsistent(peerState)) this.#await(peer, peerState, nowMs);
@@ -228,7 +228,7 @@ export class RangeHandshakeManager {
    * peer's router last restarted, or if storing its contents would exceed a limit.
    */
   handle(from: PeerName, message: RangeHandshakeMessage, nowMs: number): boolean {
-    if (from === this.#localPeer || !this.isOn) return true;
+    if (from === this.#localPeer || !this.isEnabled) return true;
     const { claims } = this;
     const { claim, uses, wanted, shared } = message;
     const ringWas = claims.get(from)?.ring ?? null;
@@ -255,7 +255,7 @@ export class RangeHandshakeManager {
     else if (peerState.asked !== null && answers >= peerState.asked) peerState.vote = false;
     claims.learnUse(peerState, message);
     peerState.isSilent = false;
-    if (!isSameRange(message.universe, this.#deps.word().universe)) {
+    if (!isSameRange(message.universe, this.#deps.localState().universe)) {
       this.#deps.onOtherRange(from, message.universe);
     }
     this.#recordTransfer(from, peerState, message);
@@ -272,7 +272,7 @@ export class RangeHandshakeManager {
     if (message.wantsClaim && wanted.length > 0) this.#send(from, peerState, nowMs);
     else if (isDue) this.#sendIfChanged(from, peerState, nowMs);
     if (ringWas !== claim.ring) this.#askForRing(nowMs);
-    this.#deps.onNews();
+    this.#deps.onUpdate();
     return true;
   }
 
@@ -283,7 +283,7 @@ export class RangeHandshakeManager {
    */
   isNewClaim(from: PeerName, claim: RangeClaim): boolean {
     const { claims } = this;
-    if (!this.isOn || from === this.#localPeer) return false;
+    if (!this.isEnabled || from === this.#localPeer) return false;
     if (claim.ring !== claims.localClaim.ring) return false;
     const peerState = claims.get(from);
     return peerState?.uid !== claim.uid || peerState.version < claim.version;
@@ -312,7 +312,7 @@ export class RangeHandshakeManager {
    * ranges. `ring` is the ID of the peer's IPAM ring, or 0 if it has none.
    */
   handleState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
-    if (from === this.#localPeer || !this.isOn) return;
+    if (from === this.#localPeer || !this.isEnabled) return;
     const peerState = this.claims.get(from) ?? this.#add(from, nowMs);
     peerState.heardMs = nowMs;
     if (this.#deps.isV3Peer(from) || this.#deps.isMember(from)) {
@@ -323,7 +323,7 @@ export class RangeHandshakeManager {
     this.claims.storeLegacyState(from, ring, universe);
     peerState.confirmed = true;
     this.#awaited.delete(from);
-    this.#deps.onNews();
+    this.#deps.onUpdate();
   }
 
   handleTimeout(nowMs: number): void {
@@ -335,7 +335,7 @@ export class RangeHandshakeManager {
       if (this.#hasTimedOut(peer, peerState, nowMs)) {
         peerState.isSilent = peerState.vote === null && this.#isAnswerable(peer);
         this.#awaited.delete(peer);
-        this.#deps.onNews();
+        this.#deps.onUpdate();
       } else if (nowMs >= peerState.repeatAtMs) this.#send(peer, peerState, nowMs);
     }
   }
@@ -348,7 +348,7 @@ export class RangeHandshakeManager {
     const { version } = this.claims.localClaim;
     for (const [peer, peerState] of this.claims.all) {
       if (!this.#deps.isV3Peer(peer)) continue;
-      if (peerState.toldVersion !== version) this.#send(peer, peerState, nowMs);
+      if (peerState.sentVersion !== version) this.#send(peer, peerState, nowMs);
       const isStale = nowMs - peerState.saidMs >= REFRESH_MS;
       const matters = peerState.uses.size + peerState.shared.length > 0 || !peerState.confirmed;
       if (isStale && (matters || peerState.request !== null))
@@ -422,7 +422,7 @@ export class RangeHandshakeManager {
 
   /** Requests another peer's IPAM ring if that ring has been chosen to replace the local ring. */
   #askForRing(nowMs: number): void {
-    const { ring } = this.#deps.word();
+    const { ring } = this.#deps.localState();
     if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS) return;
     const preferred = this.claims.preferredRing(nowMs);
     if (preferred === null || preferred === ring) return;
@@ -439,9 +439,9 @@ export class RangeHandshakeManager {
    * peer's request for `takeRequests` to return later, and sends the peer a handshake message.
    */
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
-    if (!this.isOn) return true;
+    if (!this.isEnabled) return true;
     const peerState = this.claims.get(to) ?? this.#add(to, nowMs);
-    const { ring } = this.#deps.word();
+    const { ring } = this.#deps.localState();
     if (peerState.ring === ring && peerState.transfer === null) return true;
     peerState.request = range;
     if (peerState.transfer !== null) this.#deps.sendRing(to);
@@ -460,7 +460,7 @@ export class RangeHandshakeManager {
 
   /** Removes and returns the deferred space requests that can now be served. */
   takeRequests(): { readonly peer: PeerName; readonly range: AddressRange }[] {
-    const { ring } = this.#deps.word();
+    const { ring } = this.#deps.localState();
     const ready: { peer: PeerName; range: AddressRange }[] = [];
     for (const [peer, peerState] of this.claims.all) {
       if (peerState.request === null || peerState.transfer !== null || peerState.ring !== ring)
@@ -586,7 +586,7 @@ export class RangeHandshakeManager {
     { transfer, accepted }: PeerHandshakeState,
     { confirms, wantsRing, shared }: Reply,
   ): string {
-    const localState = `${this.claims.localClaim.version} ${startsOf(this.#deps.word().strays)}`;
+    const localState = `${this.claims.localClaim.version} ${startsOf(this.#deps.localState().strays)}`;
     const addresses = shared.map(({ address }) => address);
     const transfers = `${transfer?.start} ${accepted?.start}`;
     return `${this.#epoch} ${confirms} ${wantsRing} ${localState} ${addresses} ${transfers}`;
@@ -598,7 +598,7 @@ export class RangeHandshakeManager {
   }
 
   #send(peer: PeerName, peerState: PeerHandshakeState, nowMs: number, isRefresh = false): void {
-    const { isV3Peer, ping, send, word, used } = this.#deps;
+    const { isV3Peer, ping, send, localState, used } = this.#deps;
     peerState.repeatAtMs = nowMs + peerState.pauseMs;
     peerState.pauseMs = Math.min(2 * peerState.pauseMs, MAX_PAUSE_MS);
     peerState.saidMs = nowMs;
@@ -613,8 +613,8 @@ export class RangeHandshakeManager {
     peerState.isRefused = reply.confirms === 0n && peerState.epoch !== 0n;
     if (reply.wantsRing) this.#ringAskedMs = nowMs;
     const { localClaim } = this.claims;
-    peerState.toldVersion = localClaim.version;
-    const { ring, universe, strays, readiness } = word();
+    peerState.sentVersion = localClaim.version;
+    const { ring, universe, strays, readiness } = localState();
     const isKnown = peerState.ring === null || peerState.ring === ring;
     send(peer, {
       ...reply,

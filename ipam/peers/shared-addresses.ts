@@ -15,11 +15,11 @@ import type { LocalRangeState, PeerHandshakeState, PeerRangeClaims } from './ran
 const INQUIRY_MS = 2_000;
 
 export interface RemoteAddressUsageTrackerDeps {
-  readonly word: () => LocalRangeState;
+  readonly localState: () => LocalRangeState;
   /** Returns all addresses in use on this host. */
   readonly used: () => readonly AddressRange[];
   /** Returns the ID of the local workload that uses the address, or undefined if there is none. */
-  readonly holderOf: (address: Ipv4) => string | undefined;
+  readonly findOwner: (address: Ipv4) => string | undefined;
 }
 
 /** An address that is in use both on this host and on another peer. */
@@ -72,7 +72,7 @@ export class RemoteAddressUsageTracker {
   }
 
   #computeBlocked(): readonly AddressRange[] {
-    const { universe } = this.#deps.word();
+    const { universe } = this.#deps.localState();
     const blocked: AddressRange[] = [];
     for (const peerState of this.#claims.all.values()) {
       for (const range of peerState.uses.within(universe)) blocked.push(range);
@@ -91,7 +91,7 @@ export class RemoteAddressUsageTracker {
    * ring are skipped.
    */
   *strays(): Iterable<{ readonly peer: PeerName; readonly ranges: readonly AddressRange[] }> {
-    const { ring } = this.#deps.word();
+    const { ring } = this.#deps.localState();
     for (const [peer, peerState] of this.#claims.all) {
       const { ranges } = peerState.uses;
       if (peerState.ring === ring && ranges.length > 0) yield { peer, ranges };
@@ -116,11 +116,11 @@ export class RemoteAddressUsageTracker {
     peerState: PeerHandshakeState,
     wanted = peerState.wanted,
   ): AddressWithOwnerId[] {
-    const { holderOf, used } = this.#deps;
+    const { findOwner, used } = this.#deps;
     const found = new Map<Ipv4, string>();
     const { uses } = peerState;
     const note = (address: Ipv4): void => {
-      const ident = holderOf(address);
+      const ident = findOwner(address);
       if (ident !== undefined) found.set(address, ident);
     };
     // Iterate over the local addresses, so that a peer claiming a huge range cannot make this loop

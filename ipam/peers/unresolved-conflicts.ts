@@ -24,7 +24,7 @@ interface Conflict {
 }
 
 /** A peer whose IPAM ring cannot be merged with the local ring. */
-export interface RejectedRing {
+export interface RejectedIpamRing {
   readonly peer: PeerName;
   readonly code: string;
   readonly text: string;
@@ -41,13 +41,13 @@ export class UnresolvedRingConflicts {
    * The reason why each peer's IPAM ring could not be merged with the local ring. Holds at most
    * MAX_REFUSALS entries.
    */
-  readonly #refusals = new Map<PeerName, RejectedRing & { lastMs: number }>();
+  readonly #refusals = new Map<PeerName, RejectedIpamRing & { lastMs: number }>();
 
   get size(): number {
     return this.#conflicts.size + this.#refusals.size;
   }
 
-  get refusals(): readonly RejectedRing[] {
+  get refusals(): readonly RejectedIpamRing[] {
     return [...this.#refusals.values()];
   }
 

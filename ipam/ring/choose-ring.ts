@@ -24,7 +24,7 @@ export const RING_REPLACEMENT_SCORE_WEIGHTS = { wasToldToConnect: 1, hasNoWorklo
  * @param legacyRings The rings that legacy peers are known to use.
  * @param readiness How willing each ring's owners are to give it up. Defaults to 0.
  */
-export function chooseRing(
+export function chooseIpamRingToKeep(
   rings: readonly bigint[],
   legacyRings: ReadonlySet<bigint>,
   readiness: ReadonlyMap<bigint, number> = new Map(),

@@ -13,7 +13,7 @@ import { formatIpv4 } from '../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { RingEntry, RingState } from '../interfaces.js';
 import type { AddressRange } from '../space/range.js';
-import { checkRing, incrementVersion, ringDistance } from './ring.js';
+import { incrementVersion, ringDistance, validateIpamRing } from './ring.js';
 
 /**
  * A conflict found while merging IPAM rings. The received ring assigns an address range to another
@@ -90,7 +90,7 @@ export function resolveV3Conflict({ kind, ours, theirs }: RingConflict): RingCon
  * @throws {ProtocolError} `ipam-ring-invalid`, `ipam-seeds-differ` or `ipam-range-differs`.
  */
 export function checkRingsMergeable(ours: RingState, theirs: RingState): void {
-  checkRing(theirs);
+  validateIpamRing(theirs);
   const seeded = ours.seeds.length > 0 && theirs.seeds.length > 0;
   const sameSeeds =
     ours.seeds.length === theirs.seeds.length &&

@@ -99,7 +99,7 @@ export function ringDistance(ring: AddressRange, from: number, to: number): numb
  * @throws {ProtocolError} `ipam-ring-invalid` if tokens are unsorted, repeated or out of range, or
  *   an entry reports more free addresses than it covers.
  */
-export function checkRing({ start, end, entries }: RingState): void {
+export function validateIpamRing({ start, end, entries }: RingState): void {
   const fail = (text: string): never => {
     throw new ProtocolError('ipam-ring-invalid', text);
   };
@@ -179,7 +179,7 @@ export class Ring {
    * @throws {ProtocolError} `ipam-ring-invalid` if the entries are invalid.
    */
   install(entries: readonly RingEntry[], seeds: readonly PeerName[]): void {
-    checkRing({ ...this.state, entries, seeds });
+    validateIpamRing({ ...this.state, entries, seeds });
     this.#seeds = seeds;
     this.#replace([...entries]);
     this.#id = computeRingId(this.state);

@@ -83,7 +83,7 @@ export class AllocationTable {
     return this.#anycast.has(address);
   }
 
-  holderOf(address: Ipv4): string | undefined {
+  findOwner(address: Ipv4): string | undefined {
     return this.#ownerByAddress.get(address);
   }
 

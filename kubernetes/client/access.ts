@@ -6,7 +6,7 @@
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { errorText, WeaveError } from '../../core/errors.js';
-import { formatEndpoint, toIp } from '../../core/ip.js';
+import { formatEndpoint, parseIpOrNull } from '../../core/ip.js';
 
 export interface ApiServerConnectionConfig {
   readonly server: URL;
@@ -47,7 +47,7 @@ export function loadApiServerConnectionConfig(
     );
   }
   const port = env['KUBERNETES_SERVICE_PORT'] ?? '443';
-  const ip = toIp(host);
+  const ip = parseIpOrNull(host);
   const hostPort = ip === null ? `${host}:${port}` : formatEndpoint({ ip, port: Number(port) });
   const server = new URL(`https://${hostPort}`);
   return { server, ...loadServiceAccount(SERVICE_ACCOUNT_DIRECTORY) };

@@ -14,11 +14,11 @@
 import type { TimerDeadline } from '../../core/clock.js';
 
 /** The fields that all Kubernetes objects share. */
-export interface ApiObject {
+export interface KubernetesApiObject {
   readonly metadata?: { readonly resourceVersion?: unknown };
 }
 
-export interface ListPage {
+export interface KubernetesListPage {
   readonly items: readonly unknown[];
   readonly resourceVersion: string;
   /** The token for requesting the next page. Empty on the last page. */
@@ -129,7 +129,7 @@ export class Reflector {
     return next;
   }
 
-  handlePage(page: ListPage, nowMs: number): void {
+  handlePage(page: KubernetesListPage, nowMs: number): void {
     for (const item of page.items) this.#pages.push(this.#sink.trim?.(item) ?? item);
     if (this.#pages.length > MAX_OBJECTS) {
       this.handleFailure(
@@ -176,7 +176,7 @@ export class Reflector {
 
   /** Applies a watch event. ERROR events must be passed to `handleFailure` instead. */
   handleEvent(type: string, object: unknown): void {
-    const version = (object as ApiObject | null)?.metadata?.resourceVersion;
+    const version = (object as KubernetesApiObject | null)?.metadata?.resourceVersion;
     if (typeof version === 'string' && version !== '') this.#version = version;
     if (type === 'ADDED' || type === 'MODIFIED') this.#sink.set(object);
     else if (type === 'DELETED') this.#sink.remove(object);

@@ -25,13 +25,13 @@ import {
   addPeerToClusterRecord,
   type ClusterPeer,
   type ClusterRecord,
+  cancelAddressRangeTakeover,
   decodeClusterRecord,
   encodeClusterRecord,
   listReclaimablePeers,
-  releaseRangeTakeover,
   removeFormerPeerFromClusterRecord,
   removePeerFromClusterRecord,
-  reserveRangeTakeover,
+  reserveAddressRangeTakeover,
 } from './cluster-record.js';
 
 export interface StoredClusterRecord {
@@ -346,7 +346,7 @@ export class AddressRangeReclaimer {
       // since been recreated. If the peer's address ranges have already been taken over, finish the
       // removal. Otherwise, cancel it.
       const without =
-        returned?.peer === this.#removed ? removePeerFromClusterRecord : releaseRangeTakeover;
+        returned?.peer === this.#removed ? removePeerFromClusterRecord : cancelAddressRangeTakeover;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
       else this.#removeNext(listReclaimablePeers(this.#record, self, nodes), nowMs);
     }
@@ -381,7 +381,7 @@ export class AddressRangeReclaimer {
             ? { kind: 'look-up', node }
             : isReservedLocally
               ? { kind: 'remove', peer, node }
-              : this.#writeAction(reserveRangeTakeover(this.#record, peer, this.self.peer));
+              : this.#writeAction(reserveAddressRangeTakeover(this.#record, peer, this.self.peer));
       this.#state = { kind: 'ready', action };
       return;
     }

@@ -114,7 +114,7 @@ export const addPeerToClusterRecord = (
   former: new Map([...record.former].filter(([one]) => one !== peer)),
 });
 
-export const reserveRangeTakeover = (
+export const reserveAddressRangeTakeover = (
   record: ClusterRecord,
   removedPeer: string,
   reclaimer: string,
@@ -162,7 +162,10 @@ export function removeFormerPeerFromClusterRecord(
  * Returns a copy of the cluster record in which no node is assigned to reclaim the given peer's
  * address ranges. Another node can then reclaim them.
  */
-export function releaseRangeTakeover(record: ClusterRecord, removedPeer: string): ClusterRecord {
+export function cancelAddressRangeTakeover(
+  record: ClusterRecord,
+  removedPeer: string,
+): ClusterRecord {
   const activeReclaimers = [...record.reclaimers].filter(([peer]) => peer !== removedPeer);
   return { ...record, reclaimers: new Map(activeReclaimers) };
 }

@@ -61,7 +61,7 @@ const listedSchema = z.object({
   record: z.string(),
   cluster: z.string().nullable(),
 });
-export type NodeRegistration = z.infer<typeof listedSchema>;
+export type SavedNodeRegistration = z.infer<typeof listedSchema>;
 
 export interface NodeFileManagerOptions {
   /** The directory under which the host's directories are mounted in this container. */
@@ -133,7 +133,7 @@ export class NodeFileManager {
   readonly #host: HostCommandRunner;
   readonly #plugins: CniPluginDirectory;
   readonly #configDirectory: string;
-  readonly #listed: DurableFile<NodeRegistration>;
+  readonly #listed: DurableFile<SavedNodeRegistration>;
   readonly #bridge: DurableFile<readonly string[]>;
 
   constructor(options: NodeFileManagerOptions) {
@@ -304,11 +304,11 @@ export class NodeFileManager {
    * Reads the peer name and cluster identity that this node saved to disk when it joined the
    * cluster. Returns null if nothing has been saved.
    */
-  async loadRegistration(): Promise<NodeRegistration | null> {
+  async loadRegistration(): Promise<SavedNodeRegistration | null> {
     return this.#listed.load();
   }
 
-  async saveRegistration(listed: NodeRegistration): Promise<void> {
+  async saveRegistration(listed: SavedNodeRegistration): Promise<void> {
     await this.#listed.replace(listed);
   }
 
@@ -386,7 +386,7 @@ export class NodeFileManager {
     configuration.remove();
     // Detach the pods only if Weave Net was the node's primary network. Otherwise their firewall
     // rules belong to another network plugin and must be kept.
-    const errors = isConfigured ? await detachAllPods(this.#host, this.#plugins.folder) : [];
+    const errors = isConfigured ? await detachAllPods(this.#host, this.#plugins.path) : [];
     await rm(this.#configuredPath, { force: true });
     this.#plugins.remove();
     await this.#removeState([]);

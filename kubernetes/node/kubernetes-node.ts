@@ -20,7 +20,7 @@ import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
-import { FAMILIES, type Family, ipFamily, toIp } from '../../core/ip.js';
+import { FAMILIES, type Family, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { StateLock } from '../../host/state-lock.js';
@@ -345,7 +345,7 @@ export class KubernetesNode {
     const { member, processEnv, second } = this.#components;
     if (second !== null) return FAMILIES;
     const nodeFamilies = member.ownNode()?.families ?? [];
-    const service = toIp(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
+    const service = parseIpOrNull(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
     return FAMILIES.filter(
       (family) =>
         nodeFamilies.length === 0 ||

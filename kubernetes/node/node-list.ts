@@ -4,7 +4,7 @@
  * Source: docs/reference/kubernetes.md 6.
  */
 import { z } from 'zod';
-import { FAMILIES, type Family, type Ip, ipFamily, isIpv6, toIp } from '../../core/ip.js';
+import { FAMILIES, type Family, type Ip, ipFamily, isIpv6, parseIpOrNull } from '../../core/ip.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
 import { conditionsSchema } from '../client/object-parts.js';
 import type { ReflectorSink } from '../client/reflector.js';
@@ -218,7 +218,7 @@ export class NodeList implements ReflectorSink {
  */
 function nodeAddresses({ status }: NodeObject, type: 'InternalIP' | 'ExternalIP'): readonly Ip[] {
   const reported = (status?.addresses ?? []).filter((one) => one.type === type);
-  const ips = reported.flatMap(({ address }) => toIp(address) ?? []);
+  const ips = reported.flatMap(({ address }) => parseIpOrNull(address) ?? []);
   return FAMILIES.flatMap((family) => ips.find((ip) => ipFamily(ip) === family) ?? []);
 }
 

@@ -9,7 +9,7 @@ import { basename, dirname, join } from 'node:path';
 import {
   CNI_PLUGIN_FILE_PREFIX,
   CNI_PLUGIN_NAMES,
-  REFERENCE_PLUGIN_PREFIX,
+  CNI_REFERENCE_PLUGIN_FILE_PREFIX,
 } from '../../api/cni-conflist.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';
@@ -22,7 +22,7 @@ const DIGEST_CHARS = 16;
 const BUNDLED_LIBC_SUFFIX = '-libc';
 
 export class CniPluginDirectory {
-  readonly folder: string;
+  readonly path: string;
   readonly #cniBinDirectory: string;
   readonly #pluginPath: string;
   readonly #host: HostCommandRunner;
@@ -40,7 +40,7 @@ export class CniPluginDirectory {
     pluginPath: string,
     host: HostCommandRunner,
   ) {
-    this.folder = folder;
+    this.path = folder;
     this.#cniBinDirectory = cniBinDirectory;
     this.#pluginPath = pluginPath;
     this.#host = host;
@@ -55,21 +55,21 @@ export class CniPluginDirectory {
    * @throws {WeaveError} `plugin-not-executable`
    */
   async install({ withReference } = { withReference: true }): Promise<void> {
-    await mkdir(this.folder, { recursive: true, mode: 0o755 });
+    await mkdir(this.path, { recursive: true, mode: 0o755 });
     const fileName = await this.#copy(
       `${CNI_PLUGIN_FILE_PREFIX}${await shortDigest(this.#pluginPath)}`,
     );
     for (const name of CNI_PLUGIN_NAMES) await this.#link(name, fileName);
     // Delete the binaries of all other versions, including Weave Net 2.
     for (const name of await this.#filesWith(CNI_PLUGIN_FILE_PREFIX)) {
-      if (name !== fileName) await rm(join(this.folder, name), { force: true });
+      if (name !== fileName) await rm(join(this.path, name), { force: true });
     }
     if (withReference) await this.#installReferencePlugins();
   }
 
   /** Returns the Weave Net plugin names that are missing from the directory. */
   missing(): readonly string[] {
-    return CNI_PLUGIN_NAMES.filter((name) => !existsSync(join(this.folder, name)));
+    return CNI_PLUGIN_NAMES.filter((name) => !existsSync(join(this.path, name)));
   }
 
   /**
@@ -78,18 +78,18 @@ export class CniPluginDirectory {
    * `-libc` is appended to its name.
    */
   async #copy(name: string): Promise<string> {
-    if (existsSync(join(this.folder, name))) return name;
+    if (existsSync(join(this.path, name))) return name;
     const content = await readFile(this.#pluginPath);
     const runError = await this.#testRun(this.#pluginPath);
     if (runError === null) {
-      await replaceFile(join(this.folder, name), content, 0o755);
+      await replaceFile(join(this.path, name), content, 0o755);
       return name;
     }
     // The binary does not run with the host's libraries, so switch to the glibc from this image. Do
     // this even if a patched binary is already installed, because the copied libraries may have
     // been deleted.
     const isAdapted = await patchBinaryForBundledLibc(content, this.#cniBinDirectory);
-    const path = join(this.folder, `${name}${BUNDLED_LIBC_SUFFIX}`);
+    const path = join(this.path, `${name}${BUNDLED_LIBC_SUFFIX}`);
     if (isAdapted && !existsSync(path)) await replaceFile(path, content, 0o755);
     const bundledError = isAdapted ? await this.#testRun(path) : 'not available';
     if (bundledError === null) return basename(path);
@@ -123,11 +123,11 @@ export class CniPluginDirectory {
   async #installReferencePlugins(): Promise<void> {
     const source = join(dirname(this.#pluginPath), 'reference');
     for (const name of existsSync(source) ? await readdir(source) : []) {
-      const target = await readlink(join(this.folder, name)).catch(() => null);
-      const isBundled = target?.startsWith(REFERENCE_PLUGIN_PREFIX) ?? false;
-      if (!isBundled && existsSync(join(this.folder, name))) continue;
-      const fileName = `${REFERENCE_PLUGIN_PREFIX}${name}`;
-      const [path, content] = [join(this.folder, fileName), await readFile(join(source, name))];
+      const target = await readlink(join(this.path, name)).catch(() => null);
+      const isBundled = target?.startsWith(CNI_REFERENCE_PLUGIN_FILE_PREFIX) ?? false;
+      if (!isBundled && existsSync(join(this.path, name))) continue;
+      const fileName = `${CNI_REFERENCE_PLUGIN_FILE_PREFIX}${name}`;
+      const [path, content] = [join(this.path, fileName), await readFile(join(source, name))];
       const installed = await readFile(path).catch(() => null);
       if (installed?.equals(content) !== true) await replaceFile(path, content, 0o755);
       await this.#link(name, fileName);
@@ -135,7 +135,7 @@ export class CniPluginDirectory {
   }
 
   async #link(name: string, fileName: string): Promise<void> {
-    const link = join(this.folder, name);
+    const link = join(this.path, name);
     if ((await readlink(link).catch(() => null)) === fileName) return;
     await rm(`${link}.new`, { force: true });
     await symlink(fileName, `${link}.new`);
@@ -143,12 +143,12 @@ export class CniPluginDirectory {
   }
 
   async #filesWith(prefix: string): Promise<readonly string[]> {
-    const names = existsSync(this.folder) ? await readdir(this.folder) : [];
+    const names = existsSync(this.path) ? await readdir(this.path) : [];
     return names.filter((name) => name.startsWith(prefix));
   }
 
   remove(): void {
-    for (const folder of [this.folder, this.#cniBinDirectory])
+    for (const folder of [this.path, this.#cniBinDirectory])
       createCniPluginCleanup(folder).remove();
   }
 }

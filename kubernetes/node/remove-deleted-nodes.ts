@@ -11,7 +11,7 @@ import type { ClusterRecord } from './cluster-record.js';
 const GRACE_PERIOD_MS = 60_000;
 const MIN_REMOVAL_INTERVAL_MS = 10 * 60_000;
 
-export interface ClusterView {
+export interface ClusterMembershipSnapshot {
   readonly record: ClusterRecord;
   /** The names of all nodes in the cluster. */
   readonly nodes: ReadonlySet<string>;
@@ -51,7 +51,7 @@ export class DeletedNodeTracker {
    * name. On all other nodes, the result is empty.
    */
   due(
-    { record, nodes, isReady, isMember }: ClusterView,
+    { record, nodes, isReady, isMember }: ClusterMembershipSnapshot,
     nowMs: number,
   ): readonly DeletedNodePeer[] {
     const known = [

@@ -1,5 +1,12 @@
 /** Detects an overlap between the cluster's Service addresses and the pod address range. */
-import { cidrContains, formatCidr, type Ip, isIpv6, networkOf, toIp } from '../../core/ip.js';
+import {
+  cidrContains,
+  formatCidr,
+  type Ip,
+  isIpv6,
+  networkOf,
+  parseIpOrNull,
+} from '../../core/ip.js';
 import { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 
@@ -18,7 +25,7 @@ export function findServiceRangeOverlap(
   ipam: Pick<IpamConfig, 'defaultSubnet' | 'ipv6Range' | 'allowOverlap'> | null,
   nodeAddresses: readonly Ip[],
 ): string | null {
-  const address = toIp(service ?? '');
+  const address = parseIpOrNull(service ?? '');
   if (address === null || ipam === null || ipam.allowOverlap) return null;
   const networks = new Ipv6Mapping(ipam.ipv6Range).withDerived([networkOf(ipam.defaultSubnet)]);
   const network = networks.find((one) => cidrContains(one, address));

@@ -61,7 +61,7 @@ export const encodeRpcError = (code: number, text: string): Uint8Array =>
  * @param name The plugin name, consisting of letters, digits and `-_.+`.
  * @param index Two digits. Plugins with lower indexes are called first.
  */
-export function encodeRegistration(name: string, index: string): Uint8Array {
+export function encodeNriPluginRegistration(name: string, index: string): Uint8Array {
   const payload = encodeProtobuf([1, name], [2, index]);
   return encodeProtobuf([1, RUNTIME_SERVICE], [2, 'RegisterPlugin'], [3, payload]);
 }
@@ -97,7 +97,7 @@ export const encodeSynchronizeResponse = (isMore: boolean): Uint8Array =>
  * Decodes a pod sandbox from an NRI request. `field` is the number of the protobuf field that
  * contains the sandbox.
  */
-export const decodePod = (payload: Uint8Array, field: number): Sandbox =>
+export const decodeNriPodSandbox = (payload: Uint8Array, field: number): Sandbox =>
   decodeSandbox(new ProtobufMessage(payload).message(field));
 
 function decodeSandbox(pod: ProtobufMessage): Sandbox {

@@ -13,12 +13,12 @@ import type { TimerDeadline } from '../../core/clock.js';
 import { errorText } from '../../core/errors.js';
 import {
   decodeConfigureRequest,
-  decodePod,
+  decodeNriPodSandbox,
   decodeRpcRequest,
   decodeRpcResponse,
   decodeSynchronizeRequest,
   encodeConfigureResponse,
-  encodeRegistration,
+  encodeNriPluginRegistration,
   encodeRpcError,
   encodeRpcResponse,
   encodeSynchronizeResponse,
@@ -108,7 +108,7 @@ export class NriSession {
   /** Starts the session by registering the plugin under the given name. */
   constructor(name: string, nowMs: number) {
     this.#readyByMs = nowMs + REGISTRATION_MS;
-    const data = encodeRegistration(name, INDEX);
+    const data = encodeNriPluginRegistration(name, INDEX);
     this.#send({ stream: FROM_PLUGIN, call: REGISTRATION, type: TtrpcMessageType.request, data });
   }
 
@@ -194,13 +194,13 @@ export class NriSession {
         // Before NRI 0.12, runtimes sent all pod events through the single StateChange method, with
         // the event type in field 1.
         const event = new ProtobufMessage(payload).number(1);
-        this.#handleEvent(call, event, () => decodePod(payload, 2), nowMs);
+        this.#handleEvent(call, event, () => decodeNriPodSandbox(payload, 2), nowMs);
         return;
       }
       default: {
         const event = EVENTS[method];
         if (event !== undefined) {
-          this.#handleEvent(call, event, () => decodePod(payload, 1), nowMs);
+          this.#handleEvent(call, event, () => decodeNriPodSandbox(payload, 1), nowMs);
         } else
           this.#reply(call, encodeRpcError(RpcCode.unimplemented, `no ${method.slice(0, 64)}`));
       }

@@ -5,18 +5,18 @@
  */
 import { WeaveError } from '../../core/errors.js';
 import { type Cidr, cidrsOverlap, formatCidr, parseCidr } from '../../core/ip.js';
-import { canParse } from '../../core/text.js';
+import { createParsePredicate } from '../../core/text.js';
 
 /**
  * The addresses that the cluster uses, as CIDRs or single addresses. Invalid entries are ignored.
  */
-export interface ClusterRanges {
+export interface ClusterAddressRanges {
   readonly nodes: readonly string[];
   readonly pods: readonly string[];
   readonly services: readonly string[];
 }
 
-const OWNERS: { readonly [K in keyof ClusterRanges]: string } = {
+const OWNERS: { readonly [K in keyof ClusterAddressRanges]: string } = {
   nodes: 'the node address',
   pods: "the cluster's pod range",
   services: "the cluster's Service range",
@@ -26,11 +26,11 @@ const OWNERS: { readonly [K in keyof ClusterRanges]: string } = {
  * Checks that `range` does not overlap any node address, pod range or Service range.
  * @throws {WeaveError} `range-taken`
  */
-export function assertNoClusterOverlap(range: Cidr, ranges: ClusterRanges): void {
+export function assertNoClusterOverlap(range: Cidr, ranges: ClusterAddressRanges): void {
   for (const [kind, owner] of Object.entries(OWNERS)) {
-    const taken = ranges[kind as keyof ClusterRanges].find((text) => {
+    const taken = ranges[kind as keyof ClusterAddressRanges].find((text) => {
       const cidr = text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`;
-      return canParse(parseCidr)(cidr) && cidrsOverlap(range, parseCidr(cidr));
+      return createParsePredicate(parseCidr)(cidr) && cidrsOverlap(range, parseCidr(cidr));
     });
     if (taken === undefined) continue;
     throw new WeaveError(

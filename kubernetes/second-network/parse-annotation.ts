@@ -4,7 +4,7 @@
  */
 import { CNI_INTERFACE_NAME_PATTERN } from '../../api/cni.js';
 import { RequestError } from '../../core/errors.js';
-import { toIp } from '../../core/ip.js';
+import { parseIpOrNull } from '../../core/ip.js';
 import { truncateText } from '../../core/text.js';
 
 /**
@@ -46,7 +46,7 @@ export function parseNetworkAnnotation(annotation: string | undefined): PodInter
 }
 
 function classifyToken(token: string): keyof PodInterfaceRequest | null {
-  if (toIp(token) !== null) return 'ip';
+  if (parseIpOrNull(token) !== null) return 'ip';
   if (MAC.test(token)) return 'mac';
   return CNI_INTERFACE_NAME_PATTERN.test(token) && token !== 'lo' ? 'interfaceName' : null;
 }

@@ -100,7 +100,7 @@ const shortHash = (text: string): string =>
  * Returns the `key=value` label that marks a node's EndpointSlices. The node name is hashed because
  * it may be too long for a label value.
  */
-export const formatNodeSliceLabel = (node: string): string =>
+export const formatEndpointSliceNodeLabel = (node: string): string =>
   `${POD_NETWORK_ANNOTATION}-node=${shortHash(node)}`;
 
 /**
@@ -154,7 +154,7 @@ function buildSlice(
   endpoints: ReturnType<typeof buildEndpoint>,
   node: { readonly name: string; readonly uid: string },
 ) {
-  const [label = '', value = ''] = formatNodeSliceLabel(node.name).split('=');
+  const [label = '', value = ''] = formatEndpointSliceNodeLabel(node.name).split('=');
   return {
     apiVersion: 'discovery.k8s.io/v1',
     kind: 'EndpointSlice',

@@ -3,7 +3,7 @@ import { z } from 'zod';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import { runWithConcurrencyLimit } from './in-parallel.js';
 import { MAX_CONCURRENT_API_REQUESTS } from './pod-api.js';
-import { formatNodeSliceLabel, type ServiceEndpointSlice } from './service-slices.js';
+import { formatEndpointSliceNodeLabel, type ServiceEndpointSlice } from './service-slices.js';
 
 const GROUP = '/apis/discovery.k8s.io/v1';
 const NOT_FOUND = 404;
@@ -84,7 +84,7 @@ export class EndpointSliceWriter {
       method: 'GET',
       path: `${GROUP}/endpointslices`,
       permission: 'list endpointslices',
-      query: new URLSearchParams({ labelSelector: formatNodeSliceLabel(this.#nodeName) }),
+      query: new URLSearchParams({ labelSelector: formatEndpointSliceNodeLabel(this.#nodeName) }),
     });
     const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
     this.#written = new Map(paths.map((path) => [path, '']));

@@ -20,7 +20,7 @@ export const MAX_SEEN_PAYLOAD_HASHES = 4096;
  * Maximum total size of the payloads that are merged into one entry of a neighbour's send queue.
  * The oldest payloads are dropped first.
  */
-export const MAX_SURROGATE_PENDING_BYTES = 16 * 1024 * 1024;
+export const MAX_PENDING_RELAY_BYTES = 16 * 1024 * 1024;
 /**
  * Maximum number of payloads that are merged into one entry of a neighbour's send queue. The oldest
  * payloads are dropped first.
@@ -30,7 +30,7 @@ export const MAX_PENDING_RELAY_PAYLOADS = 256;
 /**
  * Gossip payloads that this router relays without parsing. They cannot be merged, so they are kept
  * as a list. The list holds at most MAX_PENDING_RELAY_PAYLOADS payloads and
- * MAX_SURROGATE_PENDING_BYTES bytes.
+ * MAX_PENDING_RELAY_BYTES bytes.
  */
 export class OpaqueGossipData implements GossipData {
   readonly #payloads: Uint8Array[];
@@ -61,7 +61,7 @@ export class OpaqueGossipData implements GossipData {
       merged.#bytes += payload.length;
     }
     const full = (): boolean =>
-      merged.#bytes > MAX_SURROGATE_PENDING_BYTES ||
+      merged.#bytes > MAX_PENDING_RELAY_BYTES ||
       merged.#payloads.length > MAX_PENDING_RELAY_PAYLOADS;
     while (full() && merged.#payloads.length > 1) {
       merged.#bytes -= (merged.#payloads.shift() as Uint8Array).length;

@@ -4,7 +4,7 @@
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { type Ip, isIpv6, toIp } from '../../core/ip.js';
+import { type Ip, isIpv6, parseIpOrNull } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { LocalIpv6Address } from '../../core/stable-ipv6.js';
 import { listInterfaceAddresses } from './own-addresses.js';
@@ -93,7 +93,7 @@ export class LanDiscoverySockets {
     const receiver = createSocket({ type, reuseAddr: true });
     receiver.on('error', (error) => this.#logFailure('multicast discovery socket failed', error));
     receiver.on('message', (bytes: Buffer, { address }) => {
-      const source = toIp(address);
+      const source = parseIpOrNull(address);
       if (source !== null) this.#deps.onDatagram(bytes, source);
     });
     return receiver;

@@ -8,7 +8,7 @@ import {
   parseHostsLineNames,
 } from '../../core/etc-hosts-of-host.js';
 import { readRegularFileOrNull } from '../../core/io/edit-file.js';
-import { type Ip, isIpv6, isLinkLocal, toIp } from '../../core/ip.js';
+import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { ResolvedTarget } from '../peer/configured-peers.js';
 
@@ -100,7 +100,7 @@ async function queryNameServers(host: string): Promise<string[]> {
  * ambiguous without an interface.
  */
 export function sortAddressesForDialling(addresses: readonly string[]): readonly Ip[] {
-  const found = new Set(addresses.map(toIp).filter((ip) => ip !== null));
+  const found = new Set(addresses.map(parseIpOrNull).filter((ip) => ip !== null));
   const usable = [...found].filter((ip) => !isIpv6(ip) || !isLinkLocal({ address: ip })).sort();
   const [ipv6, ipv4] = [usable.filter(isIpv6), usable.filter((ip) => !isIpv6(ip))];
   const turns = Array.from({ length: Math.max(ipv6.length, ipv4.length) }, (_, i) => i);

@@ -12,7 +12,7 @@ import {
   parseEndpoint,
   parseEndpointIp,
   parseIp,
-  toIp,
+  parseIpOrNull,
 } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { IPPROTO_TCP, TCP_MAXSEG, trySetIntOption } from '../../sys/socket.js';
@@ -289,7 +289,7 @@ export class TcpTransport {
   #adopt(socket: Socket, remoteAddr: string): TcpEndpoints {
     const connId = this.#nextConnId++;
     const { localAddress = '', localPort = 0 } = socket;
-    const localIp = toIp(withoutZone(localAddress));
+    const localIp = parseIpOrNull(withoutZone(localAddress));
     // A socket without a local address has already been closed.
     const localAddr = localIp === null ? '' : formatEndpoint({ ip: localIp, port: localPort });
     const session = new TcpSession(

@@ -12,10 +12,10 @@ import { createHash } from 'node:crypto';
 import { encodeUtf8, equalBytes, fromHex, toHex } from '../../core/bytes.js';
 import { digest64 } from '../../core/crypto/digest.js';
 import {
+  ALL_ZERO_HOST_KEY,
   formatFingerprint,
   type HostKey,
   isSignedBy,
-  NO_HOST_KEY,
 } from '../../core/crypto/host-key.js';
 import {
   formatNetworkPassword,
@@ -249,8 +249,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   keyOf(name: PeerName): Uint8Array | null {
-    const key = this.#view.byName.get(name)?.publicKey ?? NO_HOST_KEY;
-    return equalBytes(key, NO_HOST_KEY) ? null : key;
+    const key = this.#view.byName.get(name)?.publicKey ?? ALL_ZERO_HOST_KEY;
+    return equalBytes(key, ALL_ZERO_HOST_KEY) ? null : key;
   }
 
   /**
@@ -521,7 +521,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   admitLegacyPeer(name: PeerName): void {
     if (this.keyOf(name) === null || name === this.#self.name) return;
     const { turn } = this.#view.byName.get(name) as MemberIdentity;
-    this.#admit(createMemberIdentity(name, NO_HOST_KEY, UNKNOWN_PEER, nextGeneration(turn)));
+    this.#admit(createMemberIdentity(name, ALL_ZERO_HOST_KEY, UNKNOWN_PEER, nextGeneration(turn)));
     this.releaseName(name);
     this.onChanged();
   }

@@ -22,7 +22,7 @@
  */
 import { ByteReader, ByteWriter, concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { computeHostId, extractX25519PublicKey } from '../../core/crypto/host-key.js';
-import { KeyPurpose, KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
+import { KeyPurpose, NOISE_KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -316,7 +316,7 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     const { keys, random } = this.#deps;
     const { hostKey } = keys;
     const ids = [computeHostId(this.#self, hostKey.publicKey), computeHostId(peer, peerKey)];
-    return new NoiseHandshake(KK_PATTERN, {
+    return new NoiseHandshake(NOISE_KK_PATTERN, {
       initiator,
       prologue: concatBytes(encodeUtf8('pair'), ...(initiator ? ids : ids.reverse())),
       localStatic: hostKey.agreement,

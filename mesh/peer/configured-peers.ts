@@ -3,7 +3,7 @@
  * to several addresses, usually one per family. Together they form one dial target, which is keyed
  * by the first address.
  */
-import { formatEndpoint, type Ip, parseEndpoint, toIp } from '../../core/ip.js';
+import { formatEndpoint, type Ip, parseEndpoint, parseIpOrNull } from '../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 
 /** A configured peer whose host name has been resolved. */
@@ -60,7 +60,10 @@ export class ConfiguredPeers {
   find(text: string): readonly ResolvedTarget[] {
     const exact = this.#items.get(text);
     if (exact !== undefined) return [exact];
-    const { ip, port } = parseEndpoint(text) ?? { ip: toIp(text), port: DEFAULT_MESH_PORT };
+    const { ip, port } = parseEndpoint(text) ?? {
+      ip: parseIpOrNull(text),
+      port: DEFAULT_MESH_PORT,
+    };
     return this.all().filter(
       (peer) => ip !== null && peer.ips.includes(ip) && (peer.port ?? this.#ownPort) === port,
     );

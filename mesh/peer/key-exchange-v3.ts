@@ -28,9 +28,9 @@ import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
 import { isGuessablePsk } from '../../core/crypto/network-password.js';
 import {
   KeyPurpose,
+  NOISE_XX_FIRST_MESSAGE_BYTES,
+  NOISE_XX_PATTERN,
   NoiseHandshake,
-  XX_FIRST_MESSAGE_BYTES,
-  XX_PATTERN,
 } from '../../core/crypto/noise.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
@@ -125,7 +125,7 @@ export class V3KeyExchange implements KeyExchange {
       this.#noise = this.#begin(input.take(GREETING_BYTES));
     }
     if (this.#awaitsHello) {
-      const hello = this.#takeMessage(input, XX_FIRST_MESSAGE_BYTES + 1);
+      const hello = this.#takeMessage(input, NOISE_XX_FIRST_MESSAGE_BYTES + 1);
       if (hello === null) return null;
       this.#awaitsHello = false;
       this.#respond(this.#noise, hello);
@@ -144,7 +144,7 @@ export class V3KeyExchange implements KeyExchange {
     const { own, theirs } = this.#headers;
     const sent = [own, this.#greeting, theirs, greeting];
     const secret = this.#cpace?.finish(greeting, NOTHING) ?? credentials.door;
-    const noise = new NoiseHandshake(XX_PATTERN, {
+    const noise = new NoiseHandshake(NOISE_XX_PATTERN, {
       initiator: outbound,
       // Both ends must build the same prologue, so the initiator's header and greeting always come
       // first.

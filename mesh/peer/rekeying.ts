@@ -17,7 +17,7 @@ import { ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
 import {
   KeyPurpose,
-  KK_PATTERN,
+  NOISE_KK_PATTERN,
   NoiseHandshake,
   type NoiseOptions,
 } from '../../core/crypto/noise.js';
@@ -150,7 +150,7 @@ export class SessionRekeyer {
 
   #begin(): NoiseHandshake {
     const prologue = concatBytes(encodeUtf8('renew'), this.#binding);
-    this.#noise = new NoiseHandshake(KK_PATTERN, { ...this.#options, prologue });
+    this.#noise = new NoiseHandshake(NOISE_KK_PATTERN, { ...this.#options, prologue });
     return this.#noise;
   }
 

@@ -44,7 +44,7 @@ export interface Session {
    * The error that explains why no data is flowing to the peer. It may be the reason why the
    * previous session with the peer ended. It is null while data can flow.
    */
-  lastFault: { readonly code: string; readonly text: string } | null;
+  lastTransportError: { readonly code: string; readonly text: string } | null;
   /**
    * The source address that the peer sees on this host's datagrams, or null if it has not reported
    * an address.

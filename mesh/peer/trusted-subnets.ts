@@ -2,13 +2,13 @@
  * Implements `--trusted-subnets`, which disables data encryption between hosts in the listed
  * subnets.
  */
-import { type Cidr, cidrContains, parseEndpointIp, toIp } from '../../core/ip.js';
+import { type Cidr, cidrContains, parseEndpointIp, parseIpOrNull } from '../../core/ip.js';
 import type { PeerHandshakeInfo } from './connection.js';
 import type { Session } from './session-table.js';
 
 /** Returns true if the address, given as `ip:port` or a bare IP address, is in a trusted subnet. */
 export function isTrustedAddress(subnets: readonly Cidr[], remoteAddr: string): boolean {
-  const ip = parseEndpointIp(remoteAddr) ?? toIp(remoteAddr);
+  const ip = parseEndpointIp(remoteAddr) ?? parseIpOrNull(remoteAddr);
   return ip !== null && subnets.some((subnet) => cidrContains(subnet, ip));
 }
 

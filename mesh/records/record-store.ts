@@ -11,7 +11,7 @@
 import { strict as assert } from 'node:assert';
 import { equalBytes, toHex } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
-import { isSignedBy, NO_HOST_KEY } from '../../core/crypto/host-key.js';
+import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -333,7 +333,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       this.#enqueue({ record, sender, sinceMs: nowMs });
       return false;
     }
-    const isValid = isRecordSignedBy(key ?? NO_HOST_KEY, record, this.#deps.isSigned ?? isSignedBy);
+    const isValid = isRecordSignedBy(
+      key ?? ALL_ZERO_HOST_KEY,
+      record,
+      this.#deps.isSigned ?? isSignedBy,
+    );
     if (!isValid) this.#deps.count('records-forged');
     return isValid;
   }
@@ -404,7 +408,10 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     origin.goneMs = isPresent(name) ? null : (origin.goneMs ?? nowMs);
     const leftMs = (origin.goneMs ?? Number.NEGATIVE_INFINITY) + GRACE_MS - nowMs;
     if (leftMs > 0) this.#reviewBy(nowMs + leftMs);
-    const hasKeyChanged = !equalBytes(this.#keyOf(name) ?? NO_HOST_KEY, origin.key ?? NO_HOST_KEY);
+    const hasKeyChanged = !equalBytes(
+      this.#keyOf(name) ?? ALL_ZERO_HOST_KEY,
+      origin.key ?? ALL_ZERO_HOST_KEY,
+    );
     const gone = this.#slotsOf(name).filter(
       ({ record }) => hasKeyChanged || (leftMs <= 0 && !this.#isRetainable(record)),
     );
@@ -456,7 +463,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #enqueue(waiting: Waiting): void {
     const { record } = waiting;
-    const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? NO_HOST_KEY)}`;
+    const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? ALL_ZERO_HOST_KEY)}`;
     if (this.#waiting.has(id)) return;
     this.#waiting.set(id, waiting);
     this.#waitingBytes += sizeOf(record);

@@ -38,7 +38,7 @@ const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
 
 /** For each topology entry, the neighbours from which its current version has been received. */
-export type NeighboursByTopologyEntry = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
+export type TopologyEntrySenders = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
 
 /**
  * A topology update that is waiting to be sent. It stores only the names of the affected peers, so
@@ -61,13 +61,13 @@ class TopologyUpdate implements GossipData {
   #encodedRevision = -1;
   /** Whether to send complete entries instead of deltas. */
   #isComplete: boolean;
-  readonly #receivedFrom: NeighboursByTopologyEntry;
+  readonly #receivedFrom: TopologyEntrySenders;
 
   constructor(
     topology: PeerTable,
     names: ReadonlySet<PeerName>,
     isComplete: boolean,
-    receivedFrom: NeighboursByTopologyEntry = new Map(),
+    receivedFrom: TopologyEntrySenders = new Map(),
   ) {
     this.#topology = topology;
     this.#names = names;
@@ -186,7 +186,7 @@ export class TopologyChannel implements GossipChannel {
   /** Returns an update with the recent changes to these peers, or null if `names` is empty. */
   deltaUpdate(
     names: ReadonlySet<PeerName>,
-    receivedFrom?: NeighboursByTopologyEntry,
+    receivedFrom?: TopologyEntrySenders,
   ): GossipData | null {
     return names.size === 0
       ? null

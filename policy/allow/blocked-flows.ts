@@ -3,7 +3,7 @@
  * packets that the kernel logs.
  */
 import type { AllowRulesReport } from '../../api/rules.js';
-import { toUnicastIp } from '../../core/host-cidr.js';
+import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
 import { parseFlow } from '../parse-flow.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
@@ -28,7 +28,7 @@ export class BlockedFlowHistory {
     )
       return;
     const { source, destination, protocol, destinationPort: port } = flow;
-    if (toUnicastIp(destination) === null) return;
+    if (parseUnicastIpOrNull(destination) === null) return;
     const from = evaluator.displayName(source);
     const sender = prefix === SPOOFED_LOG_PREFIX ? `spoofed source ${from}` : from;
     const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;

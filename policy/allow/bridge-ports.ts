@@ -8,8 +8,8 @@ import { isContainerId } from '../../core/containers.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { isWeaveBridgePort, isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { isSelfAssignedName, type RuleEvaluator } from './rule-evaluator.js';
-import type { AllowBridgeState, BridgePort } from './rule-tables.js';
+import { isVmAssignedDnsName, type RuleEvaluator } from './rule-evaluator.js';
+import type { AllowRuleCompilerInput, BridgePort } from './rule-tables.js';
 
 /**
  * How long to wait for a new workload's DNS names to be registered. Allow rules refer to workloads
@@ -26,7 +26,7 @@ export interface BridgePortIdentitySources {
    */
   readonly workloadIds: ReadonlyMap<string, string>;
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
-  readonly machines: readonly WorkloadAttachmentInfo[];
+  readonly vms: readonly WorkloadAttachmentInfo[];
   readonly portOf: (mac: string) => number | null;
   /** Returns the DNS names that are registered for the VM with the given MAC address. */
   readonly namesOf: (mac: string) => readonly string[];
@@ -70,7 +70,7 @@ export class BridgePortTracker {
     sources: BridgePortIdentitySources,
     evaluator: RuleEvaluator,
     nowMs: number,
-  ): Pick<AllowBridgeState, 'ports' | 'machines'> {
+  ): Pick<AllowRuleCompilerInput, 'ports' | 'vms'> {
     const { links, workloadIds: idsByPort, addressesOf } = sources;
     this.#seenMs = new Map(links.map(({ index }) => [index, this.#seenMs.get(index) ?? nowMs]));
     const workloads = links
@@ -87,13 +87,13 @@ export class BridgePortTracker {
         return { index, kind: isNamed ? 'workload' : 'new', addresses, labels: [] };
       });
     const foreign = links.filter(({ name }) => !isWeaveBridgePort(name));
-    const machines = this.#machines(sources, foreign, evaluator);
+    const vms = this.#machines(sources, foreign, evaluator);
     const others = foreign.map(({ index }): BridgePort => {
-      const portVms = machines.filter(({ port }) => port === index);
+      const portVms = vms.filter(({ port }) => port === index);
       const addresses = portVms.flatMap((one) => one.addresses);
       return { index, kind: 'foreign', addresses, labels: portVms.flatMap((one) => one.labels) };
     });
-    return { ports: [...workloads, ...others], machines };
+    return { ports: [...workloads, ...others], vms };
   }
 
   #machines(
@@ -101,21 +101,21 @@ export class BridgePortTracker {
     foreign: readonly LinkState[],
     evaluator: RuleEvaluator,
   ) {
-    const { machines, namesOf, isLocal } = sources;
-    if (machines.length === 0) return [];
+    const { vms, namesOf, isLocal } = sources;
+    if (vms.length === 0) return [];
     const portOf = (nicMac: string): number | undefined =>
       [this.#nicPorts.get(nicMac), sources.portOf(nicMac) ?? undefined].find((at) =>
         foreign.some(({ index }) => index === at),
       );
-    this.#nicPorts = new Map(machines.map(({ mac }) => [mac, portOf(mac)]));
+    this.#nicPorts = new Map(vms.map(({ mac }) => [mac, portOf(mac)]));
     // Collect the addresses of remote workloads that appear as the source of an allow rule. These
     // addresses are never attributed to a local VM. Otherwise a VM could gain a workload's access
     // by using its address.
     const remoteSources = evaluator.rules
       .flatMap(({ from }) => evaluator.entriesOf(from))
-      .filter((entry) => !isSelfAssignedName(entry) && !isLocal(entry.origin));
+      .filter((entry) => !isVmAssignedDnsName(entry) && !isLocal(entry.origin));
     const taken = new Set(evaluator.addressesOf(remoteSources));
-    return machines.map(({ mac, target, cidrs }) => ({
+    return vms.map(({ mac, target, cidrs }) => ({
       port: this.#nicPorts.get(mac),
       labels: [target, ...namesOf(mac)],
       addresses: cidrs.map((cidr) => parseCidr(cidr).address).filter((one) => !taken.has(one)),

@@ -29,7 +29,7 @@ import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { BlockedFlowHistory } from './blocked-flows.js';
 import { BridgePortTracker } from './bridge-ports.js';
 import { type AllowRule, stripDnsDomain } from './rule.js';
-import { type DnsNameLookup, RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
+import { type AllowRuleIdentity, type DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import { type BridgePort, compileAllowTables, RULE_TABLES } from './rule-tables.js';
 
 /**
@@ -59,7 +59,7 @@ export interface EnforcerDeps {
 export interface LocalIdentitySources {
   readonly names: DnsNameLookup & Pick<NameService, 'table' | 'onNamed'>;
   readonly workloads: WorkloadRegistryRunner['registry'];
-  readonly machines: Pick<VmService, 'list' | 'portOf'> | null;
+  readonly vms: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
 }
 
@@ -188,8 +188,8 @@ export class AllowRuleEnforcer {
     this.#conntrackFlusher.close();
   }
 
-  self(): RuleSubject | null {
-    return this.#identities && getLocalHostSubject(this.#deps, this.#identities);
+  self(): AllowRuleIdentity | null {
+    return this.#identities && getLocalHostRuleIdentity(this.#deps, this.#identities);
   }
 
   #createEvaluator(): RuleEvaluator {
@@ -222,8 +222,8 @@ export class AllowRuleEnforcer {
             ...(pods.get(port) ?? []),
           ]),
         ],
-        machines: identities?.machines?.list() ?? [],
-        portOf: (mac) => identities?.machines?.portOf(parseMac(mac)) ?? null,
+        vms: identities?.vms?.list() ?? [],
+        portOf: (mac) => identities?.vms?.portOf(parseMac(mac)) ?? null,
         namesOf: (mac) =>
           entriesOf(vmIdForMac(parseMac(mac))).map(({ hostname }) =>
             stripDnsDomain(hostname, identities?.names.domain ?? '.'),
@@ -255,10 +255,10 @@ export class AllowRuleEnforcer {
  * Returns the addresses and the name by which allow rules can match this host. The name is derived
  * from the host's nickname, so it matches even before it has been registered in DNS.
  */
-export function getLocalHostSubject(
+export function getLocalHostRuleIdentity(
   { host, hostDeps }: EnforcerDeps,
   { nickname }: LocalIdentitySources,
-): RuleSubject {
+): AllowRuleIdentity {
   const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
   const addresses = hostDeps.ipv6Mapping.withDerived(exposed).map(({ address }) => address);
   return { addresses, labels: [toDnsLabel(nickname()) ?? ''] };

@@ -5,7 +5,7 @@
  * Names that root assigns on a host are trusted. A VM chooses its own name and can use any address,
  * so a self-assigned name can make the VM a rule's target but never its source.
  */
-import { type Cidr, cidrContains, type Ip, toIp } from '../../core/ip.js';
+import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
@@ -14,14 +14,14 @@ import { isVmId } from '../../workloads/vms/vm-registry.js';
 import type { ConnectionAttempt } from '../compiler/model.js';
 import {
   type AllowRule,
-  ANY_SOURCE,
-  NOBODY_SOURCE,
+  ANY_SOURCE_KEYWORD,
+  DENY_ALL_SOURCE_KEYWORD,
   parseEndpointCidr,
   stripDnsDomain,
 } from './rule.js';
 
 /** The identity of a workload, VM or host, for matching against rules. */
-export interface RuleSubject {
+export interface AllowRuleIdentity {
   /**
    * The IP addresses that the router assigned to the workload, VM or host. Any other address that
    * it has configured for itself is not included.
@@ -79,7 +79,7 @@ export class RuleEvaluator {
    * address.
    */
   addressesOf(entries: readonly DnsNameEntry[]): Ip[] {
-    const all = entries.flatMap(({ data }) => toIp(data) ?? []);
+    const all = entries.flatMap(({ data }) => parseIpOrNull(data) ?? []);
     const cidrs = this.#derivedIpv6.withDerived(
       all.map((address) => ({ address, prefixLength: 0 })),
     );
@@ -94,7 +94,7 @@ export class RuleEvaluator {
   trustedAddresses(name: string): ReadonlySet<Ip> {
     const addresses =
       this.#trustedAddresses.get(name) ??
-      new Set(this.addressesOf(this.entriesOf(name).filter((one) => !isSelfAssignedName(one))));
+      new Set(this.addressesOf(this.entriesOf(name).filter((one) => !isVmAssignedDnsName(one))));
     this.#trustedAddresses.set(name, addresses);
     return addresses;
   }
@@ -109,7 +109,8 @@ export class RuleEvaluator {
   }
 
   has(endpoint: string, address: Ip): boolean {
-    if (endpoint === ANY_SOURCE || endpoint === NOBODY_SOURCE) return endpoint === ANY_SOURCE;
+    if (endpoint === ANY_SOURCE_KEYWORD || endpoint === DENY_ALL_SOURCE_KEYWORD)
+      return endpoint === ANY_SOURCE_KEYWORD;
     if (!endpoint.includes('/')) return this.trustedAddresses(endpoint).has(address);
     return this.networksOf(endpoint).some((network) => cidrContains(network, address));
   }
@@ -118,7 +119,7 @@ export class RuleEvaluator {
    * Returns the targets of the allow rules that apply to the given workload, VM or host. An empty
    * result means that no rule protects it, so it accepts all incoming traffic.
    */
-  targetsOf({ addresses, labels }: RuleSubject): string[] {
+  targetsOf({ addresses, labels }: AllowRuleIdentity): string[] {
     return this.targets.filter(
       (to) => labels.includes(to) || addresses.some((address) => this.has(to, address)),
     );
@@ -129,7 +130,10 @@ export class RuleEvaluator {
    * that apply to the destination, and `allowing` is the first of them that permits the connection.
    * A destination without any rules accepts every connection.
    */
-  evaluate(destination: RuleSubject, { from, protocol, port }: Omit<ConnectionAttempt, 'to'>) {
+  evaluate(
+    destination: AllowRuleIdentity,
+    { from, protocol, port }: Omit<ConnectionAttempt, 'to'>,
+  ) {
     const targets = this.targetsOf(destination);
     const rules = this.rules.filter(({ to }) => targets.includes(to));
     const allowing = rules.find(
@@ -145,16 +149,16 @@ export class RuleEvaluator {
    * Returns the identity of the workload, VM or host that has the given address, according to the
    * DNS name table.
    */
-  subjectAt(address: Ip): RuleSubject {
+  subjectAt(address: Ip): AllowRuleIdentity {
     const entries = this.#entriesAt(address);
     const siblings = entries
-      .filter((entry) => !isSelfAssignedName(entry) && !entry.containerId.startsWith('weave:'))
+      .filter((entry) => !isVmAssignedDnsName(entry) && !entry.containerId.startsWith('weave:'))
       .flatMap(({ origin, containerId }) =>
         [...this.#names.table.entriesOf(origin)].filter(
           (one) => one.containerId === containerId && one.tombstone === 0,
         ),
       );
-    const selfAssigned = siblings.length > 0 ? [] : entries.filter(isSelfAssignedName);
+    const selfAssigned = siblings.length > 0 ? [] : entries.filter(isVmAssignedDnsName);
     return {
       addresses: [address, ...this.addressesOf(siblings)],
       labels: selfAssigned.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain)),
@@ -183,4 +187,4 @@ export class RuleEvaluator {
  * Reports whether a DNS record contains a name that a VM chose for itself. Such a name is not
  * trusted, because a VM can choose any name.
  */
-export const isSelfAssignedName = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);
+export const isVmAssignedDnsName = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);

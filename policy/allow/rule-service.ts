@@ -14,7 +14,7 @@ import type {
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import { RequestError } from '../../core/errors.js';
-import { type Ip, parseCidr, toIp } from '../../core/ip.js';
+import { type Ip, parseCidr, parseIpOrNull } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { escapeUnprintable, truncateText } from '../../core/text.js';
@@ -27,10 +27,10 @@ import {
   AllowRuleEnforcer,
   type EnforcerDeps,
   type EnforcerOptions,
-  getLocalHostSubject,
+  getLocalHostRuleIdentity,
   type LocalIdentitySources,
 } from './rule-enforcer.js';
-import { RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
+import { type AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
 import { RULE_TABLES } from './rule-tables.js';
 import { AllowRuleReplicator, listActiveRules, type RuleRecord } from './shared-rules.js';
 import type { AllowRulesState } from './state.js';
@@ -248,7 +248,7 @@ export class RuleService {
     // Returns whether this rule change restricts access to a workload or host. Adding the first
     // rule for a target restricts it, because a target without rules accepts all traffic. Removing
     // a rule also restricts the target, unless it was the target's last rule.
-    const isNarrowed = (identity: RuleSubject): boolean =>
+    const isNarrowed = (identity: AllowRuleIdentity): boolean =>
       after.targetsOf(identity).length > 0 &&
       (action === 'add'
         ? before.targetsOf(identity).length === 0
@@ -259,12 +259,12 @@ export class RuleService {
       await Promise.all([this.#enforcerSync, store.flush()]);
       await this.#enforcer?.settle();
       await this.#check();
-      if (store.fault !== null) {
-        const text = `the rule change is in effect, but could not be saved (${store.fault}); it may be lost when this router restarts`;
+      if (store.saveError !== null) {
+        const text = `the rule change is in effect, but could not be saved (${store.saveError}); it may be lost when this router restarts`;
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isLocalHost = getLocalHostSubject(this.#deps, identities).labels.includes(rule.to);
+    const isLocalHost = getLocalHostRuleIdentity(this.#deps, identities).labels.includes(rule.to);
     const unknown = [
       ...(before.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
       ...(isLocalHost || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
@@ -278,19 +278,19 @@ export class RuleService {
   }
 
   /**
-   * Predicts the impact of a rule change, so that the user can be warned. `cutOff` lists the open
+   * Predicts the impact of a rule change, so that the user can be warned. `deniedConnections` lists the open
    * TCP connections to this host and its workloads that the change would block. `restrictedHosts`
    * lists the hosts that would accept less traffic than before.
    */
   async #effect(
-    isNarrowed: (identity: RuleSubject) => boolean,
+    isNarrowed: (identity: AllowRuleIdentity) => boolean,
     after: RuleEvaluator,
     identities: LocalIdentitySources,
   ) {
     const { host, hostDeps } = this.#deps;
     const { table } = identities.names;
-    const self = getLocalHostSubject(this.#deps, identities);
-    const blockedConnections = (path: string | null, identity: RuleSubject): string[] =>
+    const self = getLocalHostRuleIdentity(this.#deps, identities);
+    const blockedConnections = (path: string | null, identity: AllowRuleIdentity): string[] =>
       (isNarrowed(identity) ? listIncomingTcpConnections(path, hostDeps.netns) : [])
         .filter(({ from, to }) => from !== to)
         // Skip connections that don't use the overlay, because the rules don't apply to them.
@@ -313,7 +313,9 @@ export class RuleService {
       .map(({ data }) => ({ name: after.displayName(data as Ip), isThisHost: false }));
     const localResult = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
     return {
-      cutOff: [...new Set([...blockedConnections(null, self), ...blockedWorkloadConnections])],
+      deniedConnections: [
+        ...new Set([...blockedConnections(null, self), ...blockedWorkloadConnections]),
+      ],
       restrictedHosts: [...localResult, ...others],
     };
   }
@@ -352,7 +354,7 @@ export class RuleService {
 
   #addressOf(end: string, identities: LocalIdentitySources): Ip {
     const host = hostEntries(identities).find(({ origin }) => formatPeerName(origin) === end);
-    const address = toIp(host?.data ?? end);
+    const address = parseIpOrNull(host?.data ?? end);
     if (address !== null) return address;
     throw new RequestError(
       'endpoint-invalid',

@@ -23,8 +23,12 @@ import {
 import { hashForNftName } from '../compiler/policy-rules.js';
 import { DROP_NFLOG_GROUP, renderChainRules } from '../compiler/render.js';
 import type { Rule } from '../compiler/ruleset.js';
-import { type AllowRule, ANY_SOURCE, isNamedEndpoint } from './rule.js';
-import { isSelfAssignedName, type RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
+import { type AllowRule, ANY_SOURCE_KEYWORD, isNamedEndpoint } from './rule.js';
+import {
+  type AllowRuleIdentity,
+  isVmAssignedDnsName,
+  type RuleEvaluator,
+} from './rule-evaluator.js';
 
 export const RULE_TABLES = [
   { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
@@ -33,7 +37,7 @@ export const RULE_TABLES = [
 /** The log prefix for packets with a spoofed source address. */
 export const SPOOFED_LOG_PREFIX = 'forged';
 
-export interface BridgePort extends RuleSubject {
+export interface BridgePort extends AllowRuleIdentity {
   /** The interface index. Unlike the interface name, it is not reused. */
   readonly index: number;
   /**
@@ -44,15 +48,15 @@ export interface BridgePort extends RuleSubject {
   readonly kind: 'workload' | 'new' | 'foreign';
 }
 
-export interface AllowBridgeState {
+export interface AllowRuleCompilerInput {
   readonly bridge: string;
   /**
    * The addresses and name by which allow rules match this host. Null while the router is starting.
    */
-  readonly self: RuleSubject | null;
+  readonly self: AllowRuleIdentity | null;
   readonly ports: readonly BridgePort[];
   /** The VMs that have an address from this host, including VMs that are shut down. */
-  readonly machines: readonly RuleSubject[];
+  readonly vms: readonly AllowRuleIdentity[];
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   /** Whether bridged packets pass through conntrack. */
@@ -112,7 +116,7 @@ function addressSets(name: string, all: Iterable<Ip>): Sets {
 
 export function compileAllowTables(
   evaluator: RuleEvaluator,
-  state: AllowBridgeState,
+  state: AllowRuleCompilerInput,
 ): readonly NftTableSpec[] {
   const sources = [...new Set(evaluator.rules.map(({ from }) => from))].filter(isNamedEndpoint);
   const sourceAddresses = sources.flatMap((name) => [...evaluator.trustedAddresses(name)]);
@@ -151,16 +155,16 @@ export function compileAllowTables(
 function addressesOfTarget(
   to: string,
   evaluator: RuleEvaluator,
-  { machines }: AllowBridgeState,
+  { vms }: AllowRuleCompilerInput,
 ): Ip[] {
   const isLocalVmAddress = (address: Ip): boolean =>
-    machines.some((one) => one.addresses.includes(address));
+    vms.some((one) => one.addresses.includes(address));
   return [
     ...evaluator.trustedAddresses(to),
     ...evaluator
-      .addressesOf(evaluator.entriesOf(to).filter(isSelfAssignedName))
+      .addressesOf(evaluator.entriesOf(to).filter(isVmAssignedDnsName))
       .filter((one) => !isLocalVmAddress(one)),
-    ...machines.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
+    ...vms.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
   ];
 }
 
@@ -210,7 +214,7 @@ function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
     ports: ports && [[ports.first, ports.last] as const],
     endpoints: null,
   };
-  if (from === ANY_SOURCE) return [{ family: null, peer: null, ...rest }];
+  if (from === ANY_SOURCE_KEYWORD) return [{ family: null, peer: null, ...rest }];
   if (isNamedEndpoint(from)) {
     const setOf = (family: Family): string => `from-${shortHash(from)}-${family}`;
     return FAMILIES.map((family) => ({
@@ -231,7 +235,12 @@ const filterRules = (targets: readonly string[]): string[] => [
   'goto log-drop',
 ];
 
-function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
+function hostTable(
+  evaluator: RuleEvaluator,
+  state: AllowRuleCompilerInput,
+  sets: Sets,
+  chains: Chains,
+) {
   const { bridge, self, dnsPort } = state;
   const [from, to] = [`iifname "${bridge}"`, `oifname "${bridge}"`];
   const [notFrom, notTo] = [`iifname != "${bridge}"`, `oifname != "${bridge}"`];
@@ -240,7 +249,7 @@ function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
   const ownedAddresses = self?.addresses ?? [];
   const isSource = evaluator.rules.some(
     (rule) =>
-      rule.from !== ANY_SOURCE &&
+      rule.from !== ANY_SOURCE_KEYWORD &&
       ownedAddresses.some((address) => evaluator.has(rule.from, address)),
   );
   const dnsRules = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
@@ -314,7 +323,12 @@ function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
   };
 }
 
-function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
+function portTable(
+  evaluator: RuleEvaluator,
+  state: AllowRuleCompilerInput,
+  sets: Sets,
+  chains: Chains,
+) {
   const { ports, self, tracksBridge } = state;
   const known = ports.filter(({ kind }) => kind !== 'new');
   const filterChains: Record<string, { rules: readonly string[] }> = {};
@@ -342,7 +356,7 @@ function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets
       ...Object.fromEntries(ownedAddresses),
       ...addressSets(
         'vms',
-        state.machines.flatMap(({ addresses }) => addresses),
+        state.vms.flatMap(({ addresses }) => addresses),
       ),
       known: { type: 'iface_index', elements: known.map(({ index }) => `${index}`) },
       ports: { type: 'iface_index : verdict', elements: verdicts },

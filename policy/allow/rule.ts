@@ -5,12 +5,19 @@
 import { parseHostName, ROOT_DOMAIN } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
 import { isUnicastNetwork } from '../../core/host-cidr.js';
-import { addressBits, type Cidr, formatCidr, networkOf, parseCidr, toIp } from '../../core/ip.js';
-import { canParse, truncateForErrorMessage } from '../../core/text.js';
+import {
+  addressBits,
+  type Cidr,
+  formatCidr,
+  networkOf,
+  parseCidr,
+  parseIpOrNull,
+} from '../../core/ip.js';
+import { createParsePredicate, truncateForErrorMessage } from '../../core/text.js';
 import type { Protocol } from '../compiler/objects.js';
 
-export const ANY_SOURCE = 'any';
-export const NOBODY_SOURCE = 'nobody';
+export const ANY_SOURCE_KEYWORD = 'any';
+export const DENY_ALL_SOURCE_KEYWORD = 'nobody';
 /**
  * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
  */
@@ -35,7 +42,9 @@ export interface AllowRule {
 const invalid = (text: string): RequestError => new RequestError('rule-invalid', text);
 
 export const isNamedEndpoint = (endpoint: string): boolean =>
-  !endpoint.includes('/') && endpoint !== ANY_SOURCE && endpoint !== NOBODY_SOURCE;
+  !endpoint.includes('/') &&
+  endpoint !== ANY_SOURCE_KEYWORD &&
+  endpoint !== DENY_ALL_SOURCE_KEYWORD;
 
 /** Parses a rule's source or target as a CIDR. Returns null if it is a name. */
 export const parseEndpointCidr = (endpoint: string): Cidr | null =>
@@ -52,10 +61,10 @@ export function parseRule(source: string, target: string, domain = ROOT_DOMAIN):
   const [, host = target, port] =
     /^\[(.*)\](?::(.*))?$/.exec(target) ?? /^([^:]*):([^:]*)$/.exec(target) ?? [];
   const [from, to] = [parseRuleEndpoint(source, domain), parseRuleEndpoint(host, domain)];
-  if (to === ANY_SOURCE || to === NOBODY_SOURCE) {
+  if (to === ANY_SOURCE_KEYWORD || to === DENY_ALL_SOURCE_KEYWORD) {
     throw invalid(`"${to}" can't be a target: name the workload, host or network to protect`);
   }
-  if (from === NOBODY_SOURCE && port !== undefined) {
+  if (from === DENY_ALL_SOURCE_KEYWORD && port !== undefined) {
     throw invalid(
       `rules cannot block individual ports; allow the ports that ${to} needs, and all others are blocked`,
     );
@@ -64,20 +73,20 @@ export function parseRule(source: string, target: string, domain = ROOT_DOMAIN):
 }
 
 function parseRuleEndpoint(text: string, domain: string): string {
-  const ip = toIp(text);
+  const ip = parseIpOrNull(text);
   const cidr = ip === null ? text : `${ip}/${addressBits(ip)}`;
-  if (cidr.includes('/') && canParse(parseCidr)(cidr)) {
+  if (cidr.includes('/') && createParsePredicate(parseCidr)(cidr)) {
     const network = networkOf(parseCidr(cidr));
     if (!isUnicastNetwork(network))
       throw invalid(`${text} is not a valid unicast address or network`);
     if (network.prefixLength > 0) return formatCidr(network);
     throw invalid(
-      `${text} matches every address; use "${ANY_SOURCE}" as the source, or specify a smaller network`,
+      `${text} matches every address; use "${ANY_SOURCE_KEYWORD}" as the source, or specify a smaller network`,
     );
   }
   const name = stripDnsDomain(text, domain);
   const isValid = name.length <= MAX_NAME_CHARS && /^(?![\d.]+$)\w[\w.-]*$/.test(name);
-  if (!isValid || !canParse(parseHostName)(text)) {
+  if (!isValid || !createParsePredicate(parseHostName)(text)) {
     throw invalid(
       `expected a name, an address or a network, got "${truncateForErrorMessage(text)}"`,
     );
@@ -119,7 +128,9 @@ export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
  */
 export function parseCanonicalRule(text: string): AllowRule | null {
   const [source = '', target = ''] = text.split(' ');
-  const rule = canParse(() => parseRule(source, target))(text) ? parseRule(source, target) : null;
+  const rule = createParsePredicate(() => parseRule(source, target))(text)
+    ? parseRule(source, target)
+    : null;
   return rule !== null && formatCanonicalRule(rule) === text ? rule : null;
 }
 

@@ -50,7 +50,7 @@ const MAX_GONE_POLICIES = 1000;
 const key = ({ namespace = '', name }: Named): string => namespacedName({ namespace, name });
 
 /** The pods and policies in one namespace. */
-export interface NamespaceContent {
+export interface NamespacePodsAndPolicies {
   readonly pods: ReadonlyMap<string, Pod>;
   readonly policies: ReadonlyMap<string, Policy>;
   /** A counter that increases whenever a pod or policy in the namespace changes. */
@@ -113,7 +113,7 @@ export class ClusterState {
    * Pods and policies by namespace name. This includes namespaces whose Namespace object has not
    * been received.
    */
-  get contents(): ReadonlyMap<string, NamespaceContent> {
+  get contents(): ReadonlyMap<string, NamespacePodsAndPolicies> {
     return this.#contents;
   }
 

@@ -8,7 +8,7 @@
  * Source: networking.k8s.io/v1; docs/reference/network-policy.md 8.
  */
 import { FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
-import type { ClusterState, NamespaceContent } from './cluster.js';
+import type { ClusterState, NamespacePodsAndPolicies } from './cluster.js';
 import {
   isSubjectToPolicies,
   type LabelSelector,
@@ -252,7 +252,7 @@ export class PolicyCompiler {
    * namespace may have thousands of pods that change one at a time.
    */
   #result(
-    { pods, policies, revision }: NamespaceContent,
+    { pods, policies, revision }: NamespacePodsAndPolicies,
     before?: NamespaceResult,
   ): NamespaceResult {
     const subjects = new Map([...pods].filter(([, pod]) => isSubjectToPolicies(pod)));

@@ -1,7 +1,7 @@
 /** Result types, errors and schemas that the Kubernetes object parsers share. */
 import { z } from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import { canParse } from '../../core/text.js';
+import { createParsePredicate } from '../../core/text.js';
 import type { LabelRequirement, LabelSelector } from './objects.js';
 
 export type Parsed<T> =
@@ -19,10 +19,10 @@ export type Parsed<T> =
        */
       readonly name: string;
       readonly reason: string;
-      readonly code: ParseCode;
+      readonly code: ObjectParseErrorCode;
     };
 
-export type ParseCode =
+export type ObjectParseErrorCode =
   | 'object-malformed'
   | 'selector-invalid'
   | 'peer-invalid'
@@ -30,9 +30,9 @@ export type ParseCode =
   | 'block-invalid';
 
 export class ObjectParseError extends Error {
-  readonly code: ParseCode;
+  readonly code: ObjectParseErrorCode;
 
-  constructor(code: ParseCode, message: string) {
+  constructor(code: ObjectParseErrorCode, message: string) {
     super(message);
     this.code = code;
   }
@@ -81,7 +81,7 @@ export function tryParseObject<T>(raw: unknown, parse: (warnings: string[]) => T
 
 /** Converts a parse error into a code and a message. Any other kind of error is rethrown. */
 export function describeParseError(error: unknown): {
-  readonly code: ParseCode;
+  readonly code: ObjectParseErrorCode;
   readonly text: string;
 } {
   if (error instanceof ObjectParseError) return { code: error.code, text: error.message };
@@ -98,7 +98,7 @@ function objectName(raw: unknown): string {
 }
 
 export function parseIpBlockCidr(text: string, warnings: string[]): Cidr {
-  if (!canParse(parseCidr)(text)) {
+  if (!createParsePredicate(parseCidr)(text)) {
     throw new ObjectParseError('block-invalid', `"${text.slice(0, 64)}" is not a valid CIDR`);
   }
   const cidr = parseCidr(text);

@@ -3,7 +3,7 @@
  * reason why the object is unusable. Unknown fields are ignored, because newer servers add fields.
  */
 import { z } from 'zod';
-import { addressBits, type Ip, toIp } from '../../core/ip.js';
+import { addressBits, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../kubernetes/client/bridge-address.js';
 import {
@@ -147,7 +147,7 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> 
     const { metadata: meta, status } = nodeSchema.parse(raw);
     const reported = (status?.addresses ?? []).filter(({ type }) => /^(In|Ex)ternalIP$/.test(type));
     const text = meta.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null;
-    const bridge = text === null ? null : toIp(text);
+    const bridge = text === null ? null : parseIpOrNull(text);
     if (text !== null && bridge === null) {
       warnings.push(`invalid bridge address "${text.slice(0, 64)}"`);
     }
@@ -155,7 +155,7 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> 
     return {
       name: meta.name,
       uid: meta.uid ?? '',
-      addresses: reported.flatMap(({ address }) => toIp(address) ?? []),
+      addresses: reported.flatMap(({ address }) => parseIpOrNull(address) ?? []),
       bridges: derivedIpv6.withDerived(bridges).map(({ address }) => address),
     };
   });
@@ -184,7 +184,7 @@ function parsePodWith(
     const addresses = new Set<Ip>();
     for (const address of given) {
       if (address === null || address === undefined || address === '') continue;
-      const ip = toIp(address);
+      const ip = parseIpOrNull(address);
       if (ip === null) warnings.push(`invalid pod address "${address.slice(0, 64)}"`);
       else addresses.add(ip);
     }
@@ -278,15 +278,15 @@ const policyNetworks = (raw: unknown): readonly string[] =>
 /**
  * Reports whether a `MultiNetworkPolicy` applies to the Weave Net network. It also returns true if
  * the policy names no network at all. Such a policy is then reported as invalid by
- * `parseMultiPolicy` instead of being silently ignored.
+ * `parseMultiNetworkPolicy` instead of being silently ignored.
  */
-export function isForSecondNetwork(raw: unknown): boolean {
+export function isPolicyForSecondNetwork(raw: unknown): boolean {
   const networks = policyNetworks(raw);
   return networks.length === 0 || networks.some((name) => name.split('/').at(-1) === NETWORK_NAME);
 }
 
 /** Parses a `MultiNetworkPolicy`, which has the same spec as a `NetworkPolicy`. */
-export function parseMultiPolicy(raw: unknown): Parsed<Policy> {
+export function parseMultiNetworkPolicy(raw: unknown): Parsed<Policy> {
   const parsed = parsePolicy(raw);
   if (!parsed.ok || policyNetworks(raw).length > 0) return parsed;
   const reason = `the policy applies to no network because the annotation ${POLICY_FOR} is missing`;

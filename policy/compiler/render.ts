@@ -16,7 +16,7 @@ import {
   type Chain,
   type Direction,
   EMPTY_RULESET_FIELDS,
-  type LocalPacketMatch,
+  type LocalTrafficMatchMethod,
   type NamedSet,
   type Rule,
   type Ruleset,
@@ -210,7 +210,7 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
   return { ...chains, output: [known, OWN_PACKETS[ruleset.ownPackets], ...filterRules] };
 }
 
-const OWN_PACKETS: { readonly [O in LocalPacketMatch]: string } = {
+const OWN_PACKETS: { readonly [O in LocalTrafficMatchMethod]: string } = {
   addresses: 'fib saddr type local accept',
   // Accept any packet that was sent from a local socket. The comparison is true for every valid
   // UID, and fails only if the packet has no socket.
@@ -222,7 +222,7 @@ const OWN_PACKETS: { readonly [O in LocalPacketMatch]: string } = {
  * identify packets from the node itself. The script changes nothing, and fails if `fib` is
  * unsupported.
  */
-export const FIB_SUPPORT_PROBE = [
+export const NFT_FIB_SUPPORT_TEST_SCRIPT = [
   `add table ${TABLE}-test`,
   `add chain ${TABLE}-test output { type filter hook output priority ${HOOK_PRIORITY}; }`,
   `add rule ${TABLE}-test output ${OWN_PACKETS.addresses}`,

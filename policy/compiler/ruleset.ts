@@ -83,7 +83,7 @@ export interface BridgePortFilterSets {
  * fallback, and checks for a local socket. It does not recognise traffic that the kernel generates,
  * such as NFS.
  */
-export type LocalPacketMatch = 'addresses' | 'sockets';
+export type LocalTrafficMatchMethod = 'addresses' | 'sockets';
 
 export interface Ruleset {
   readonly allowMulticast: boolean;
@@ -95,7 +95,7 @@ export interface Ruleset {
    * instead of the forward hook. `PolicyCompiler` always returns null here, and `PolicyService`
    * fills in the value.
    */
-  readonly ownPackets: LocalPacketMatch | null;
+  readonly ownPackets: LocalTrafficMatchMethod | null;
   /**
    * The name of the bridge on which all new connections to pods are dropped. This is set only
    * during startup, while the policies are not known yet. It is null once they have been loaded
@@ -137,7 +137,7 @@ export const EMPTY_RULESET_FIELDS: Pick<Ruleset, 'sets' | 'chains' | Direction> 
 export function buildStartupRuleset(options: {
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  readonly ownPackets?: LocalPacketMatch | null;
+  readonly ownPackets?: LocalTrafficMatchMethod | null;
 }): Ruleset {
   return {
     ...EMPTY_RULESET_FIELDS,

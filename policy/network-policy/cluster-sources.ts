@@ -6,8 +6,8 @@ import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
 import type { ClusterObjectKind, ClusterObjectTypes } from '../compiler/cluster.js';
 import {
-  isForSecondNetwork,
-  parseMultiPolicy,
+  isPolicyForSecondNetwork,
+  parseMultiNetworkPolicy,
   parseNamespace,
   parseNode,
   parsePod,
@@ -49,7 +49,7 @@ export const SECOND_NETWORK_RESOURCES: WatchedClusterResources = {
   policies: {
     path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
     isOptional: true,
-    parse: parseMultiPolicy,
-    concerns: isForSecondNetwork,
+    parse: parseMultiNetworkPolicy,
+    concerns: isPolicyForSecondNetwork,
   },
 };

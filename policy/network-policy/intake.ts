@@ -11,9 +11,9 @@ import { parseResourceVersion } from '../compiler/parse.js';
 import type { Parsed } from '../compiler/parse-parts.js';
 import type { WatchedClusterResources } from './cluster-sources.js';
 import type { NetworkPolicyCounters } from './counters.js';
-import type { ObjectProblem } from './report.js';
+import type { InvalidKubernetesObjectReport } from './report.js';
 
-export interface ClusterObjectIntakeDeps {
+export interface ClusterObjectLoaderDeps {
   readonly sources: WatchedClusterResources;
   readonly cluster: ClusterState;
   readonly ipv6Mapping: Ipv6Mapping;
@@ -36,20 +36,20 @@ const MAX_PROBLEMS = 1000;
  */
 const MAX_LINES = 50;
 
-export class ClusterObjectIntake {
-  readonly #deps: ClusterObjectIntakeDeps;
+export class ClusterObjectLoader {
+  readonly #deps: ClusterObjectLoaderDeps;
   /**
    * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
    * Holds at most MAX_PROBLEMS entries.
    */
-  readonly #problems = new Map<string, ObjectProblem>();
+  readonly #problems = new Map<string, InvalidKubernetesObjectReport>();
   readonly #failing = new Map<ClusterObjectKind, string>();
 
-  constructor(deps: ClusterObjectIntakeDeps) {
+  constructor(deps: ClusterObjectLoaderDeps) {
     this.#deps = deps;
   }
 
-  problems(): readonly ObjectProblem[] {
+  problems(): readonly InvalidKubernetesObjectReport[] {
     return [...this.#problems.values()];
   }
 
@@ -134,7 +134,7 @@ export class ClusterObjectIntake {
       this.#problems.delete(key);
       return false;
     }
-    const problem: ObjectProblem = {
+    const problem: InvalidKubernetesObjectReport = {
       kind,
       name,
       skipped: !parsed.ok,

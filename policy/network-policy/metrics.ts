@@ -5,9 +5,9 @@
  */
 
 import {
+  buildHistogramSamples,
   counter,
   gauge,
-  histogram,
   type MetricFamily,
   renderMetrics,
   samplesByLabel,
@@ -30,7 +30,7 @@ const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
   gauge(
     'weavenpc_enforcing',
     'Whether network policies are being enforced (1) or not (0).',
-    ({ phase, fault }) => phase === 'enforcing' && fault === null,
+    ({ phase, error: fault }) => phase === 'enforcing' && fault === null,
   ),
   gauge(
     'weavenpc_pods_awaiting_policy',
@@ -87,7 +87,7 @@ const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
     'weavenpc_enforcement_delay_seconds',
     'Time from a cluster change until its nftables rules are applied.',
     ({ rules: { delays } }) =>
-      histogram(ENFORCEMENT_DELAY_BUCKETS_SECONDS, delays.counts, delays.sum),
+      buildHistogramSamples(ENFORCEMENT_DELAY_BUCKETS_SECONDS, delays.counts, delays.sum),
   ],
 ];
 

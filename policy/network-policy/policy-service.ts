@@ -26,19 +26,23 @@ import { DELETE_BRIDGE_TABLE_SCRIPT } from '../compiler/frame-rules.js';
 import type { PodPort as PolicyPort } from '../compiler/objects.js';
 import {
   DROP_NFLOG_GROUP,
-  FIB_SUPPORT_PROBE,
   NETWORK_POLICY_TABLES,
+  NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
   renderRulesetChange,
 } from '../compiler/render.js';
-import { buildStartupRuleset, type LocalPacketMatch, type Ruleset } from '../compiler/ruleset.js';
+import {
+  buildStartupRuleset,
+  type LocalTrafficMatchMethod,
+  type Ruleset,
+} from '../compiler/ruleset.js';
 import { DroppedPacketReader } from '../drop-watch.js';
 import { ConntrackFlusher } from '../flush-conntrack.js';
 import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { PRIMARY_NETWORK_RESOURCES, SECOND_NETWORK_RESOURCES } from './cluster-sources.js';
 import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
-import { ClusterObjectIntake } from './intake.js';
+import { ClusterObjectLoader } from './intake.js';
 import { renderPolicyMetrics } from './metrics.js';
 import {
   explainWhyNotEnforcing,
@@ -88,7 +92,7 @@ export class PolicyService {
   readonly #env: Env;
   readonly #cluster = new ClusterState();
   readonly #counters = new NetworkPolicyCounters();
-  readonly #intake: ClusterObjectIntake;
+  readonly #intake: ClusterObjectLoader;
   readonly #drops: DropLog;
   readonly #dropWatch: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
@@ -101,7 +105,7 @@ export class PolicyService {
    * that is passed to the policy compiler.
    */
   #ports: ReadonlyMap<PodBridgePort, PolicyPort> = new Map();
-  #ownPackets: LocalPacketMatch | null = null;
+  #ownPackets: LocalTrafficMatchMethod | null = null;
   /** Whether the cluster's policies have been applied at least once since `start`. */
   #isEnforcing = false;
   #lastError: string | null = null;
@@ -111,7 +115,7 @@ export class PolicyService {
     this.#options = options;
     this.#env = env;
     const sources = options.isSecond ? SECOND_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
-    this.#intake = new ClusterObjectIntake({
+    this.#intake = new ClusterObjectLoader({
       sources,
       cluster: this.#cluster,
       ipv6Mapping: options.ipv6Mapping,
@@ -281,7 +285,7 @@ export class PolicyService {
     if (hasIpvs === (this.#ownPackets !== null)) return false;
     if (!hasIpvs) this.#ownPackets = null;
     else {
-      const test = network.filter.apply(FIB_SUPPORT_PROBE);
+      const test = network.filter.apply(NFT_FIB_SUPPORT_TEST_SCRIPT);
       this.#ownPackets = await test.then(
         () => 'addresses',
         () => 'sockets',
@@ -297,7 +301,7 @@ export class PolicyService {
     this.#env.health.set('network policy rules', error === null ? null : text);
   }
 
-  #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'fault'> {
+  #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'error'> {
     return {
       phase: this.#isEnforcing
         ? 'enforcing'
@@ -305,7 +309,7 @@ export class PolicyService {
           ? 'starting'
           : 'waiting',
       settled: this.#managedTables?.isSettled ?? false,
-      fault: this.#host?.network.policyProblem ?? null,
+      error: this.#host?.network.policyProblem ?? null,
     };
   }
 

@@ -11,7 +11,7 @@ export interface NetworkPolicyReport {
    * A message that describes a problem on this host which lets some packets bypass the network
    * policies. Null if there is no such problem.
    */
-  readonly fault: string | null;
+  readonly error: string | null;
   /**
    * The number of pods on this node whose bridge port is still blocked. A new pod is blocked until
    * the API server has reported it and its policies have been applied.
@@ -42,7 +42,7 @@ export interface NetworkPolicyReport {
     readonly delays: { readonly counts: readonly number[]; readonly sum: number };
   };
   /** The invalid Kubernetes objects that are currently being skipped or used with corrections. */
-  readonly problems: readonly ObjectProblem[];
+  readonly problems: readonly InvalidKubernetesObjectReport[];
   readonly problemsSinceStart: number;
   readonly blocked: readonly BlockedConnectionCount[];
   /** The number of dropped connections that were not logged because of rate limiting. */
@@ -57,7 +57,7 @@ export interface NetworkPolicyReport {
   };
 }
 
-export interface ObjectProblem {
+export interface InvalidKubernetesObjectReport {
   readonly kind: string;
   /** The object's `namespace/name`. */
   readonly name: string;
@@ -113,9 +113,9 @@ export function formatNetworkPolicyReport(report: NetworkPolicyReport): string {
  */
 export function explainWhyNotEnforcing({
   phase,
-  fault,
+  error: fault,
   lastError,
-}: Pick<NetworkPolicyReport, 'phase' | 'fault'> & Pick<NetworkPolicyReport['rules'], 'lastError'>):
+}: Pick<NetworkPolicyReport, 'phase' | 'error'> & Pick<NetworkPolicyReport['rules'], 'lastError'>):
   | string
   | null {
   if (fault !== null) return fault;
@@ -123,7 +123,7 @@ export function explainWhyNotEnforcing({
   return lastError === null ? null : `the network policy rules could not be applied: ${lastError}`;
 }
 
-function statusText({ phase, settled, fault }: NetworkPolicyReport): string {
+function statusText({ phase, settled, error: fault }: NetworkPolicyReport): string {
   if (fault !== null) return `NOT ENFORCING: ${fault}`;
   if (phase === 'enforcing') return settled ? 'enforcing' : 'enforcing, update pending';
   return 'waiting for the cluster state to sync; the previous rules remain in force';
@@ -138,6 +138,6 @@ function apiText({ server, failing, failures }: NetworkPolicyReport['api']): str
 const sum = (counts: Readonly<Record<string, number>>): number =>
   Object.values(counts).reduce((total, count) => total + count, 0);
 
-function problemText({ kind, name, code, reason, skipped }: ObjectProblem): string {
+function problemText({ kind, name, code, reason, skipped }: InvalidKubernetesObjectReport): string {
   return `${kind} ${name} ${skipped ? 'skipped' : 'corrected'}: ${reason} (${code})\n`;
 }

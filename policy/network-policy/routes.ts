@@ -5,7 +5,7 @@ import { PolicyEndpoints, type PolicyExplanationReply } from '../../api/policies
 import { RequestError } from '../../core/errors.js';
 import { sendResponse } from '../../core/io/http-routes.js';
 import { createGetRoute, type Route, sendText } from '../../core/io/route-helpers.js';
-import { toIp } from '../../core/ip.js';
+import { parseIpOrNull } from '../../core/ip.js';
 
 /** The part of `PolicyService` that the routes call. */
 export interface PolicyControl {
@@ -20,7 +20,9 @@ export type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
 
 export function createPolicyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint): Route[] {
   const podOrAddress = async (end: string): Promise<string> =>
-    end.includes('/') || toIp(end) !== null ? end : ((await findEndpoint(end)).address ?? end);
+    end.includes('/') || parseIpOrNull(end) !== null
+      ? end
+      : ((await findEndpoint(end)).address ?? end);
   return [
     {
       method: 'GET',

@@ -4,7 +4,7 @@
  */
 import { invalidPortError, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
-import { type Ip, ipFamily, toIp } from '../../core/ip.js';
+import { type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { ClusterState } from '../compiler/cluster.js';
 import { explainConnection, type PolicyExplanation } from '../compiler/explain.js';
 import {
@@ -68,7 +68,7 @@ interface Endpoint {
 
 function endpoint(cluster: ClusterState, text: string): Endpoint {
   if (!text.includes('/')) {
-    const ip = toIp(text);
+    const ip = parseIpOrNull(text);
     if (ip !== null) return { pod: podAt(cluster, ip), addresses: [ip] };
     const expected = 'expected NAMESPACE/POD or an address';
     throw new RequestError('endpoint-invalid', `${expected}, got "${text.slice(0, 100)}"`);

@@ -12,7 +12,10 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { Lane } from '../../fastdp/io/lanes/lane.js';
-import { defaultLaneCount, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
+import {
+  defaultExtraThreadCount,
+  startExtraDataPlaneThreads,
+} from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import { TapQueueSteering } from '../../fastdp/io/steering.js';
 import {
@@ -32,7 +35,7 @@ import {
   buildFlowReport,
   collectDataPlaneReportInput,
   type DataPlaneReportInput,
-  type OverlayStatus,
+  type UserspaceDataPlaneStatus,
 } from './report.js';
 import type { DataPlaneState } from './state.js';
 import { updateDataPlaneWarnings } from './warnings.js';
@@ -72,17 +75,17 @@ export interface DataPlaneFeature extends RouterFeature {
    * Returns the status of the forwarding threads, or null if they do not respond. Concurrent calls
    * share a single request to the threads.
    */
-  readonly status: () => Promise<OverlayStatus | null>;
+  readonly status: () => Promise<UserspaceDataPlaneStatus | null>;
   /**
    * Updates the data plane's health warnings from the value returned by `status()`. `mesh` is used
    * to look up peer nicknames.
    */
-  updateWarnings(status: OverlayStatus | null, mesh: MeshStatus): void;
+  updateWarnings(status: UserspaceDataPlaneStatus | null, mesh: MeshStatus): void;
   /**
    * Gathers the data for the data plane's section of the status report. It combines `status`, which
    * must come from `status()`, with the kernel's forwarding counters.
    */
-  reportInput(status: OverlayStatus | null): DataPlaneReportInput;
+  reportInput(status: UserspaceDataPlaneStatus | null): DataPlaneReportInput;
   /**
    * Tests the TAP device by sending a frame through it. Returns true if the data plane received a
    * frame.
@@ -145,7 +148,7 @@ async function startOverlay(
   const { config, hasPassword, shutdown, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
-  const wanted = hasPassword ? (config.lanes ?? defaultLaneCount()) : 0;
+  const wanted = hasPassword ? (config.lanes ?? defaultExtraThreadCount()) : 0;
   const count = Math.min(wanted, config.maxLanes);
   const steering = count === 0 ? null : openSteering(context);
   const options = {
@@ -165,7 +168,13 @@ async function startOverlay(
     health.set('lanes', text);
   };
   const lanes =
-    steering && (await startLanes(count, options, { starting, steering, log, onFault }));
+    steering &&
+    (await startExtraDataPlaneThreads(count, options, {
+      starting,
+      steering,
+      log,
+      onError: onFault,
+    }));
   const overlay = await starting;
   shutdown.add('data plane', () => overlay.close());
   return { overlay, lanes: lanes ?? [] };

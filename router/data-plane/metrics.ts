@@ -1,5 +1,5 @@
 /** The Prometheus metrics of the data plane. Source: docs/reference/metrics.md 4. */
-import type { RouterStatusReport, V3ReportSection } from '../../api/report.js';
+import type { ExtendedStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
   counter,
   gauge,
@@ -93,7 +93,7 @@ export const dataPlaneMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   ),
 ];
 
-type Traffic = NonNullable<V3ReportSection['DataPlane']>['Traffic'][number];
+type Traffic = NonNullable<ExtendedStatusReport['DataPlane']>['Traffic'][number];
 
 function perPeer(read: (traffic: Traffic) => readonly [sent: number, received: number]) {
   return ({ WeaveNet: extras }: RouterStatusReport): MetricSample[] =>

@@ -3,7 +3,7 @@
  * the state of kernel forwarding, and sampled flows.
  */
 
-import type { V3ReportSection } from '../../api/report.js';
+import type { ExtendedStatusReport } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
@@ -15,14 +15,14 @@ import type { ConnectionStatus } from '../../mesh/status.js';
 import type { Flow } from './flow-table.js';
 import type { KernelForwarding } from './kernel-forwarding.js';
 
-export interface KernelReportInput {
+export interface KernelForwardingReportInput {
   /** The reason why kernel forwarding is enabled or disabled. */
   readonly reason: string;
   /** The kernel's counters, or null if kernel forwarding is disabled. */
   readonly status: FastPathCounters | null;
 }
 
-export type OverlayStatus = Awaited<ReturnType<SleeveOverlay['status']>>;
+export type UserspaceDataPlaneStatus = Awaited<ReturnType<SleeveOverlay['status']>>;
 
 export interface DataPlaneReportInput {
   readonly tapName: string;
@@ -36,7 +36,7 @@ export interface DataPlaneReportInput {
    * plane does not respond.
    */
   readonly offloads?: readonly OffloadState[];
-  readonly kernel?: KernelReportInput | null;
+  readonly kernel?: KernelForwardingReportInput | null;
   /**
    * Free-form debugging data, which appears in the status report as
    * `Router.OverlayDiagnostics.sleeve`.
@@ -45,7 +45,7 @@ export interface DataPlaneReportInput {
 }
 
 export function collectDataPlaneReportInput(
-  status: OverlayStatus | null,
+  status: UserspaceDataPlaneStatus | null,
   overlay: SleeveOverlay,
   kernel: KernelForwarding,
 ): DataPlaneReportInput {
@@ -67,7 +67,7 @@ export function buildDataPlaneReport(
   dataPlane: DataPlaneStatus,
   offloads: readonly OffloadState[],
   names: ReadonlyMap<PeerName, string>,
-): V3ReportSection['DataPlane'] {
+): ExtendedStatusReport['DataPlane'] {
   return {
     FramesCaptured: dataPlane.framesCaptured,
     FramesInjected: dataPlane.framesInjected,
@@ -97,7 +97,9 @@ export function buildDataPlaneReport(
   };
 }
 
-export function buildFlowReport(flows: readonly Flow[]): NonNullable<V3ReportSection['Flows']> {
+export function buildFlowReport(
+  flows: readonly Flow[],
+): NonNullable<ExtendedStatusReport['Flows']> {
   return flows.map((flow) => ({
     Source: flow.source,
     Destination: flow.destination,
@@ -107,8 +109,8 @@ export function buildFlowReport(flows: readonly Flow[]): NonNullable<V3ReportSec
 }
 
 export function buildKernelForwardingReport(
-  input: KernelReportInput,
-): NonNullable<V3ReportSection['Fastdp']> {
+  input: KernelForwardingReportInput,
+): NonNullable<ExtendedStatusReport['Fastdp']> {
   const { reason, status } = input;
   return {
     Enabled: status !== null,
@@ -122,12 +124,12 @@ export function buildKernelForwardingReport(
  * Returns null if the connection does use fastdp, or if its transport has not been chosen yet.
  */
 export function explainFastdpUnavailable(
-  { overlay, overlayFault }: ConnectionStatus,
-  kernel: KernelReportInput | null,
+  { overlay, transportError }: ConnectionStatus,
+  kernel: KernelForwardingReportInput | null,
 ): string | null {
   if (overlay === null || overlay === 'fastdp' || kernel === null) return null;
   return escapeUnprintable(
-    (kernel.status === null ? kernel.reason : overlayFault) ?? 'unknown reason',
+    (kernel.status === null ? kernel.reason : transportError) ?? 'unknown reason',
   );
 }
 

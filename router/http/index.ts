@@ -11,13 +11,13 @@ import { lookUpClientUid } from './caller-uid.js';
 import { ApiRejectionCounters } from './counters.js';
 import type { ApiServer } from './server.js';
 
-export interface ApiContext {
+export interface RouterHttpApiContext {
   readonly config: RouterConfig;
   readonly env: Env;
   readonly shutdown: ShutdownCoordinator;
 }
 
-export interface Api {
+export interface RouterHttpApi {
   readonly counters: ApiRejectionCounters;
   /**
    * Checks that the API is still reachable. Returns null if it is, or an error message if, for
@@ -28,7 +28,11 @@ export interface Api {
   start(routes: readonly Route[]): Promise<void>;
 }
 
-export function createApi({ config, env, shutdown }: ApiContext): Api {
+export function createRouterHttpApi({
+  config,
+  env,
+  shutdown,
+}: RouterHttpApiContext): RouterHttpApi {
   const { log } = env;
   const counters = new ApiRejectionCounters();
   let server: ApiServer | null = null;

@@ -10,9 +10,9 @@ import { MAX_BODY_BYTES } from '../../api/limits.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import {
   createRequestListener,
-  type HttpMessage,
   type HttpResponse,
   type HttpRoute,
+  type IncomingHttpMessage,
   type RequestListener,
 } from '../../core/io/http-routes.js';
 import {
@@ -38,7 +38,7 @@ export interface ApiServerDeps {
    * Returns the UID of a TCP client, or null if the client is unknown or on another host. The UID
    * is used to allow changes only by root. If this field is null, any client may make changes.
    */
-  readonly lookUpClientUid: ((socket: HttpMessage['socket']) => number | null) | null;
+  readonly lookUpClientUid: ((socket: IncomingHttpMessage['socket']) => number | null) | null;
   readonly log: Logger;
 }
 
@@ -124,7 +124,7 @@ function parseBody(text: string, type: string): unknown {
 function createRequestFilter(
   { host: checkHost = false, lookUpClientUid = null, socketPath = null }: RequestAccessChecks,
   counters: ApiRejectionCounters,
-): (message: HttpMessage, reply: HttpResponse) => boolean {
+): (message: IncomingHttpMessage, reply: HttpResponse) => boolean {
   // Node encodes header values as Latin-1, so convert the path to one character per UTF-8 byte.
   const socketHeader = socketPath && Buffer.from(socketPath).toString('latin1');
   return (message, reply) => {

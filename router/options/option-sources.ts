@@ -6,7 +6,7 @@
 import { createRequire } from 'node:module';
 import { findClosestWord } from '../../core/did-you-mean.js';
 import { ConfigError } from '../../core/errors.js';
-import type { OptionSetting, Settings } from '../../core/option-spec.js';
+import type { CollectedOptionSettings, OptionSetting } from '../../core/option-spec.js';
 import { type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
 function isSwitch(option: string): boolean | undefined {
@@ -32,7 +32,7 @@ export function suggestSimilarOption(name: string, dashes: '--' | ''): string {
  * single dash. Arguments that are not options, and all arguments after `--`, are peer addresses. If
  * an option is repeated, the last value wins.
  */
-export function parseCommandLineSettings(argv: readonly string[]): Settings {
+export function parseCommandLineSettings(argv: readonly string[]): CollectedOptionSettings {
   const settings: OptionSetting[] = [];
   const peers: string[] = [];
   const errors: ConfigError[] = [];
@@ -103,7 +103,7 @@ export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
  *   options are joined with commas.
  * @param path The file's path, for error messages.
  */
-export function parseConfigFileSettings(text: string, path: string): Settings {
+export function parseConfigFileSettings(text: string, path: string): CollectedOptionSettings {
   const settings: OptionSetting[] = [];
   const errors: ConfigError[] = [];
   let peers: string[] = [];

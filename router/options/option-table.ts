@@ -12,7 +12,7 @@ import {
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
 } from '../../api/defaults.js';
-import { toUnicastIp } from '../../core/host-cidr.js';
+import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import { ipFamily, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
@@ -73,7 +73,7 @@ const localAddresses = createOptionSchema(
   (value) => {
     const texts = value === '' ? [] : value.split(',');
     const addresses = texts
-      .flatMap((one) => toUnicastIp(one.trim()) ?? [])
+      .flatMap((one) => parseUnicastIpOrNull(one.trim()) ?? [])
       .filter((address) => !isIpv6(address) || !isLinkLocal({ address }));
     return new Set(addresses.map(ipFamily)).size === texts.length ? addresses : undefined;
   },

@@ -9,7 +9,7 @@ import { fromUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
 import { formatHelpTable } from '../../core/help-table.js';
 import { isLoopback } from '../../core/listen-address.js';
-import type { OptionSetting, Settings } from '../../core/option-spec.js';
+import type { CollectedOptionSettings, OptionSetting } from '../../core/option-spec.js';
 import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { buildDockerConfig } from '../../docker/options.js';
@@ -238,7 +238,7 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
   return { kind: asked('print-peer-name') ? 'print-peer-name' : 'run', loaded };
 }
 
-function saveRequest(input: ConfigInput, argv: Settings): StartupAction {
+function saveRequest(input: ConfigInput, argv: CollectedOptionSettings): StartupAction {
   const settings = [...readEnvironmentSettings(input.env), ...argv.settings];
   const secret = settings.find(({ option, value }) => option === 'password' && value !== '');
   if (secret !== undefined) {
@@ -259,7 +259,7 @@ function exit(code: number, stdout: string, stderr: string): StartupAction {
 
 function loadConfig(
   input: ConfigInput,
-  argv: Settings,
+  argv: CollectedOptionSettings,
 ): { loaded: LoadedConfig | null; errors: readonly ConfigError[] } {
   const env = readEnvironmentSettings(input.env);
   const file = readConfigFile(input, [...env, ...argv.settings]);
@@ -325,7 +325,12 @@ function loadConfig(
   return { loaded, errors };
 }
 
-function peerError(peer: string, problem: string, argv: Settings, file: Settings): ConfigError {
+function peerError(
+  peer: string,
+  problem: string,
+  argv: CollectedOptionSettings,
+  file: CollectedOptionSettings,
+): ConfigError {
   const isGiven = argv.peers.includes(peer);
   const field = isGiven ? 'peers' : (file.peersField ?? 'peers');
   const hint = isGiven && /[,;]/.test(peer) ? '; separate peers with spaces' : '';
@@ -336,7 +341,10 @@ function peerError(peer: string, problem: string, argv: Settings, file: Settings
  * Reads the configuration file. A missing file is an error only if the user gave its path
  * explicitly. The default file is optional.
  */
-function readConfigFile(input: ConfigInput, settings: readonly OptionSetting[]): Settings {
+function readConfigFile(
+  input: ConfigInput,
+  settings: readonly OptionSetting[],
+): CollectedOptionSettings {
   const none = { settings: [], peers: [], errors: [], unknownFlag: null };
   const { asked, path, reading } = findConfigFile(input, settings);
   if (reading.ok) return parseConfigFileSettings(reading.text, path);
@@ -352,9 +360,9 @@ function findConfigFile({ readFile }: ConfigInput, settings: readonly OptionSett
 
 /** Returns a warning for each setting in the configuration file that another source overrides. */
 function settingsWithoutEffect(
-  file: Settings,
+  file: CollectedOptionSettings,
   given: readonly OptionSetting[],
-  argv: Settings,
+  argv: CollectedOptionSettings,
 ): string[] {
   const overridden = file.settings.flatMap(({ option, value, field }) => {
     const winner = given.findLast((setting) => setting.option === option);

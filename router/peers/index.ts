@@ -16,7 +16,7 @@ import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
 import {
   PeerConnectionService,
   type PeerConnectionServiceDeps,
-  type PeersContext,
+  type PeerManagementContext,
 } from './peering.js';
 import { buildMembersReport } from './report-members.js';
 import { RouterInfoExchange } from './router-info.js';
@@ -29,7 +29,7 @@ import {
 
 const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
-export interface Peers extends RouterFeature {
+export interface PeerManagementFeature extends RouterFeature {
   readonly peering: PeerConnectionService;
   /** The list of hosts that are members of the network, or null if the network has no password. */
   readonly members: NetworkMembership | null;
@@ -46,7 +46,10 @@ export interface Peers extends RouterFeature {
  * Creates the components that connect this router to its peers. No sockets are opened until
  * `peering.start()` is called.
  */
-export function createPeers(context: PeersContext, deps: PeerConnectionServiceDeps): Peers {
+export function createPeerManagementFeature(
+  context: PeerManagementContext,
+  deps: PeerConnectionServiceDeps,
+): PeerManagementFeature {
   const { config, env, store, version } = context;
   const { name, host, hostDeps } = deps;
   const members = context.members.open(name);
@@ -91,8 +94,8 @@ export interface Membership extends RouterFeature {
 
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
-  { env, store, members: { passwordFile } }: PeersContext,
-  { members, peering }: Peers,
+  { env, store, members: { passwordFile } }: PeerManagementContext,
+  { members, peering }: PeerManagementFeature,
   { ipam, nodeOf }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf'>,
 ): Membership | null {
   if (members === null) return null;
@@ -112,8 +115,8 @@ export interface PeerApi extends RouterFeature {
 
 /** Creates the HTTP API routes for `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. */
 export function createPeerApi(
-  { config, store }: PeersContext,
-  { peering: { runner: mesh, unresolved }, join }: Peers,
+  { config, store }: PeerManagementContext,
+  { peering: { runner: mesh, unresolved }, join }: PeerManagementFeature,
   deps: Pick<PeerCommandsDeps, 'host' | 'overlay' | 'probes' | 'ipam' | 'localMacs'>,
 ): PeerApi {
   const commands = new PeerCommands(config.port, { ...deps, store, mesh, unresolved, join });

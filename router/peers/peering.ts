@@ -53,7 +53,7 @@ export function buildHandshakeFeatures({
 }
 
 /** The parts of the router's configuration and shared services that peer management uses. */
-export interface PeersContext {
+export interface PeerManagementContext {
   readonly config: RouterConfig;
   readonly version: string;
   readonly env: Env;
@@ -86,12 +86,12 @@ export class PeerConnectionService {
    * connection attempts have started.
    */
   connected: Promise<void> = Promise.resolve();
-  readonly #context: PeersContext;
+  readonly #context: PeerManagementContext;
   readonly #deps: PeerConnectionServiceDeps;
   #isConnecting = false;
   #heardAtMs = Infinity;
 
-  constructor(context: PeersContext, deps: PeerConnectionServiceDeps) {
+  constructor(context: PeerManagementContext, deps: PeerConnectionServiceDeps) {
     this.#context = context;
     this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();

@@ -5,7 +5,7 @@
 
 import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { canParse } from '../../core/text.js';
+import { createParsePredicate } from '../../core/text.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { AddressService } from '../../workloads/index.js';
@@ -40,7 +40,8 @@ export async function removePeer(
   // address ranges have been transferred.
   const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === nameOrNickname);
   const peer =
-    owner?.peer ?? (canParse(parsePeerName)(nameOrNickname) ? parsePeerName(nameOrNickname) : null);
+    owner?.peer ??
+    (createParsePredicate(parsePeerName)(nameOrNickname) ? parsePeerName(nameOrNickname) : null);
   const addresses = (await ipam?.runner.takeOver(nameOrNickname, options)) ?? 0;
   const wasTarget = peer !== null && mesh.removePeer(peer);
   await store.flush();

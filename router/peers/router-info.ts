@@ -6,7 +6,7 @@
  * time in Unix seconds, as a 6-byte big-endian integer. The rest is UTF-8 text: the version
  * followed by the bridge port names, separated by spaces.
  */
-import type { V3ReportSection } from '../../api/report.js';
+import type { ExtendedStatusReport } from '../../api/report.js';
 import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -62,7 +62,7 @@ export class RouterInfoExchange {
   }
 
   /** Returns the version and uptime of each router, for the report. */
-  report(): NonNullable<V3ReportSection['Routers']> {
+  report(): NonNullable<ExtendedStatusReport['Routers']> {
     const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);
     return [...this.all].map(([peer, { version, startedSeconds }]) => ({
       Peer: formatPeerName(peer),

@@ -74,7 +74,7 @@ export class PeerHostnameResolver {
       attributes: {},
       overlay: null,
       overlayReason: null,
-      overlayFault: null,
+      transportError: null,
       lastError,
       retryAt: this.#retryAtMs,
       protocolVersion: null,

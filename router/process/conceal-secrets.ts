@@ -6,7 +6,7 @@ import { parseCommandLineSettings } from '../options/option-sources.js';
 import { PASSWORD_ENV_VAR_NAME, redactArguments } from '../options/password.js';
 
 /** The original arguments and environment, including secrets. */
-export interface UnredactedInvocation {
+export interface UnredactedArgsAndEnv {
   readonly argv: readonly string[];
   readonly env: Readonly<Record<string, string | undefined>>;
 }
@@ -18,7 +18,7 @@ export interface UnredactedInvocation {
 export function movePasswordToEnvironment({
   argv,
   env,
-}: UnredactedInvocation): UnredactedInvocation {
+}: UnredactedArgsAndEnv): UnredactedArgsAndEnv {
   const { settings } = parseCommandLineSettings(argv);
   const password = settings.findLast(({ option }) => option === 'password')?.value ?? '';
   if (password === '') return { argv, env };
@@ -37,7 +37,7 @@ export function movePasswordToEnvironment({
  * @param title The name that process listings will show, such as `weaver`.
  * @returns The original arguments and environment, which still contain the secrets.
  */
-export function concealSecrets(title: string): UnredactedInvocation {
+export function concealSecrets(title: string): UnredactedArgsAndEnv {
   const given = { argv: process.argv.slice(2), env: { ...process.env } };
   process.title = title;
   process.argv.splice(2, Infinity, ...redactArguments(given.argv));

@@ -14,7 +14,7 @@ import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/readiness.js';
  */
 const ALIVE = 'WATCHDOG=1';
 
-export interface ServiceManagerOptions {
+export interface SystemdNotifierOptions {
   /** The value of NOTIFY_SOCKET. It is undefined or empty if there is no service manager. */
   readonly socketPath: string | undefined;
   /**
@@ -24,18 +24,18 @@ export interface ServiceManagerOptions {
   readonly watchdogMicros: string | undefined;
 }
 
-export interface ServiceManagerDeps {
+export interface SystemdNotifierDeps {
   readonly log: Logger;
   readonly loopAgeMs: () => number;
 }
 
-export class ServiceManager {
-  readonly #options: ServiceManagerOptions;
-  readonly #deps: ServiceManagerDeps;
+export class SystemdNotifier {
+  readonly #options: SystemdNotifierOptions;
+  readonly #deps: SystemdNotifierDeps;
   #timer: NodeJS.Timeout | null = null;
   #isReplaced = false;
 
-  constructor(options: ServiceManagerOptions, deps: ServiceManagerDeps) {
+  constructor(options: SystemdNotifierOptions, deps: SystemdNotifierDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -71,7 +71,7 @@ export class ServiceManager {
   /**
    * Call this before the router restarts within the same process. It stops this object's watchdog
    * messages and suppresses its "stopping" notification. The restarted router creates a new
-   * `ServiceManager`.
+   * `SystemdNotifier`.
    */
   restarting(): void {
     this.#notify(ALIVE);

@@ -9,7 +9,7 @@
  */
 import { type ChildProcess, spawn } from 'node:child_process';
 import type { Logger } from '../../core/log.js';
-import { movePasswordToEnvironment, type UnredactedInvocation } from './conceal-secrets.js';
+import { movePasswordToEnvironment, type UnredactedArgsAndEnv } from './conceal-secrets.js';
 
 export interface ReplacementRouterProcessDeps {
   /**
@@ -17,7 +17,7 @@ export interface ReplacementRouterProcessDeps {
    * path, with the arguments and environment in `given`.
    */
   readonly program: string;
-  readonly given: UnredactedInvocation;
+  readonly given: UnredactedArgsAndEnv;
   readonly running: string;
   /** Returns the currently installed version. */
   readonly installed: () => string;

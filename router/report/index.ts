@@ -6,7 +6,7 @@ import type { RouterFeature } from '../../api/feature.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
 
-export interface Reporting extends RouterFeature {
+export interface StatusReportingFeature extends RouterFeature {
   readonly reporter: Reporter;
   /**
    * Finds the overlay address and host of a target given to a command such as `weave ping`. The
@@ -18,7 +18,7 @@ export interface Reporting extends RouterFeature {
 export async function startReporting(
   context: ReporterContext,
   sources: ReportSources,
-): Promise<Reporting> {
+): Promise<StatusReportingFeature> {
   const reporter = new Reporter(context, sources);
   // Load the status renderers and the template engine lazily, so that they don't delay
   // connecting to peers.

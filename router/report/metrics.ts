@@ -5,7 +5,7 @@
  * alert.
  * Source: docs/reference/metrics.md 2, 4.
  */
-import type { RouterStatusReport, V3ReportSection } from '../../api/report.js';
+import type { ExtendedStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
   counter,
   gauge,
@@ -28,7 +28,7 @@ export interface ProcessStats {
 
 interface Scrape {
   readonly report: RouterStatusReport;
-  readonly extras: Partial<V3ReportSection>;
+  readonly extras: Partial<ExtendedStatusReport>;
   readonly process: ProcessStats;
 }
 
@@ -110,7 +110,7 @@ export function renderRouterMetrics(
   process: ProcessStats,
   featureMetrics: readonly MetricFamily<RouterStatusReport>[] = [],
 ): Promise<string> {
-  const extras: Partial<V3ReportSection> = report.WeaveNet ?? {};
+  const extras: Partial<ExtendedStatusReport> = report.WeaveNet ?? {};
   const families = featureMetrics.map(
     ([kind, name, help, read]): MetricFamily<Scrape> => [kind, name, help, () => read(report)],
   );

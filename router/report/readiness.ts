@@ -14,7 +14,7 @@ export interface HealthProbeResult {
   readonly text: string;
 }
 
-export interface ReadinessDeps {
+export interface HealthProbeHandlerDeps {
   /** Returns whether all components have started. */
   readonly started: () => boolean;
   readonly mesh: () => Pick<MeshStatus, 'name' | 'peers' | 'connections'>;
@@ -28,12 +28,12 @@ export interface ReadinessDeps {
    * Checks that local clients can reach the API socket. Returns null if they can, or otherwise a
    * description of the problem.
    */
-  readonly socketFault: () => string | null;
+  readonly socketError: () => string | null;
   /**
    * Returns a description of an IP address conflict with another host, or null if there is no
    * conflict.
    */
-  readonly addressFault: () => string | null;
+  readonly addressError: () => string | null;
   /** Sends a test frame through the TAP device, and returns whether the data plane received it. */
   readonly probeDevice: () => Promise<boolean>;
 }
@@ -53,15 +53,15 @@ const PASSWORD_MISMATCH: ReadonlySet<FaultCode> = new Set([
 ]);
 const IN_PROGRESS = new Set(['pending', 'connecting', 'waiting']);
 
-export class Readiness {
-  readonly #deps: ReadinessDeps;
+export class HealthProbeHandler {
+  readonly #deps: HealthProbeHandlerDeps;
   /**
    * The result of the TAP device test that is currently running, or null if none is. Concurrent
    * readiness requests share one test.
    */
   #probe: Promise<boolean> | null = null;
 
-  constructor(deps: ReadinessDeps) {
+  constructor(deps: HealthProbeHandlerDeps) {
     this.#deps = deps;
   }
 
@@ -83,7 +83,7 @@ export class Readiness {
     const live = this.live();
     if (!live.ok) return live;
     if (!this.#deps.started()) return { ok: false, text: 'the router is starting' };
-    const missing = this.#deps.socketFault();
+    const missing = this.#deps.socketError();
     if (missing !== null) return { ok: false, text: missing };
     const fault = this.#deps.policyProblem();
     if (fault !== null) return { ok: false, text: `network policies are not enforced: ${fault}` };
@@ -93,7 +93,7 @@ export class Readiness {
   async ready(): Promise<HealthProbeResult> {
     const local = this.checkLocal();
     if (!local.ok) return local;
-    const conflict = this.#deps.addressFault();
+    const conflict = this.#deps.addressError();
     if (conflict !== null) return { ok: false, text: conflict };
     const { name, peers, connections } = this.#deps.mesh();
     const establishedCount = connections.filter(({ state }) => state === 'established').length;

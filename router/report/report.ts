@@ -8,12 +8,12 @@
 import type { ReportSection } from '../../api/feature.js';
 import type {
   ConnectionStatusReport,
+  ExtendedStatusReport,
   MacTableEntryReport,
   MeshRouterReport,
   PeerStatusReport,
   RoundTripTimeReport,
   RouterStatusReport,
-  V3ReportSection,
 } from '../../api/report.js';
 import { preserveEmptyJsonArrays, toGoMap } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
@@ -282,7 +282,7 @@ function roundTripOf(
   };
 }
 
-function buildExtras(input: ReportInput): V3ReportSection {
+function buildExtras(input: ReportInput): ExtendedStatusReport {
   const { mesh, dataPlane } = input;
   const names = nicknames(mesh);
   return {
@@ -291,7 +291,7 @@ function buildExtras(input: ReportInput): V3ReportSection {
       Address: connection.address,
       Overlay: connection.overlay,
       OverlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
-      FastdpFault: explainFastdpUnavailable(connection, input.kernel ?? null),
+      FastdpError: explainFastdpUnavailable(connection, input.kernel ?? null),
       ErrorCode: connection.lastError?.code ?? null,
       ProtocolVersion: connection.protocolVersion,
       Peer: connection.peer === null ? null : formatPeerName(connection.peer.name),
@@ -317,7 +317,7 @@ function buildExtras(input: ReportInput): V3ReportSection {
     Ipam: null,
     Docker: null,
     Hosts: [],
-    OwnAddress: { Address: null, IsPending: false, Fault: null },
+    OwnAddress: { Address: null, IsPending: false, Error: null },
     Process: { Pid: input.pid },
   };
 }

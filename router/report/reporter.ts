@@ -11,11 +11,11 @@ import { singleFlight } from '../../core/io/single-flight.js';
 import type { NetworkPolicies } from '../../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
-import type { Api } from '../http/index.js';
-import type { Peers } from '../peers/index.js';
+import type { RouterHttpApi } from '../http/index.js';
+import type { PeerManagementFeature } from '../peers/index.js';
 import { renderRouterMetrics } from './metrics.js';
 import { startProcessStatsMonitor } from './process-stats.js';
-import { Readiness } from './readiness.js';
+import { HealthProbeHandler } from './readiness.js';
 import { buildReport } from './report.js';
 
 const REVIEW_INTERVAL_MS = 30_000;
@@ -37,10 +37,10 @@ export interface ReportSources {
    * report combine its status with the status of the peer connections.
    */
   readonly dataPlane: DataPlaneFeature;
-  readonly peers: Peers;
+  readonly peers: PeerManagementFeature;
   readonly workloads: Pick<WorkloadsFeature, 'ipam' | 'attachments'>;
   readonly policies: Pick<NetworkPolicies, 'fault' | 'podAddresses'> | null;
-  readonly api: Pick<Api, 'counters' | 'fault'>;
+  readonly api: Pick<RouterHttpApi, 'counters' | 'fault'>;
   /** Returns false while the router is starting or being reset. */
   readonly isReady: () => boolean;
 }
@@ -62,7 +62,7 @@ export class Reporter {
    */
   readonly publicMetrics: () => Promise<string>;
   /** The `/readyz` and `/livez` health probes. */
-  readonly health: Readiness;
+  readonly health: HealthProbeHandler;
   /** Returns false while the router is starting. The status routes then respond with HTTP 503. */
   readonly ready: () => boolean;
 
@@ -76,13 +76,13 @@ export class Reporter {
     // for the router's status.
     scheduler.every(REVIEW_INTERVAL_MS, 'router health', () => this.#review());
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
-    this.health = new Readiness({
+    this.health = new HealthProbeHandler({
       started: isReady,
       mesh: () => peers.peering.runner.status(),
       loopAgeMs: () => dataPlane.overlay.loopAgeMs(),
       policyProblem: () => policies?.fault() ?? null,
-      socketFault: () => api.fault(),
-      addressFault: () => workloads.ipam?.runner.status().conflict ?? null,
+      socketError: () => api.fault(),
+      addressError: () => workloads.ipam?.runner.status().conflict ?? null,
       probeDevice: () => dataPlane.probeDevice(),
     });
   }

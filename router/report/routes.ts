@@ -23,14 +23,14 @@ import {
   sendJsonText,
   sendText,
 } from '../../core/io/route-helpers.js';
-import type { HealthProbeResult, Readiness } from './readiness.js';
+import type { HealthProbeHandler, HealthProbeResult } from './readiness.js';
 import type { Reporter } from './reporter.js';
 import { renderStatus, statusViewRenderers } from './status-views.js';
 import { renderReportTemplate } from './template.js';
 
 export interface ReportProvider
   extends Pick<Reporter, 'ready' | 'report' | 'metrics' | 'publicMetrics'> {
-  readonly health: Pick<Readiness, 'ready' | 'live'>;
+  readonly health: Pick<HealthProbeHandler, 'ready' | 'live'>;
 }
 
 export function createReportRoutes(reporter: ReportProvider): Route[] {

@@ -252,7 +252,7 @@ function renderConnections(report: RouterStatusReport): string {
     // `WeaveNet.Connections` holds additional details for each entry of `Router.Connections`, at
     // the same index.
     const extra = report.WeaveNet?.Connections[index];
-    const fastdpReason = extra?.FastdpFault ?? null;
+    const fastdpReason = extra?.FastdpError ?? null;
     const measured = roundTripText(extra?.RoundTrip ?? null);
     const end = `${measured}${fastdpReason === null ? '' : ` (no fastdp: ${fastdpReason})`}`;
     return `${start} ${info} ${attributes}${end}`;

@@ -111,7 +111,7 @@ export class StateStore implements StoredState<RouterState> {
   }
 
   /** The error from the last write, or null if it succeeded. */
-  get fault(): string | null {
-    return this.#save.fault;
+  get saveError(): string | null {
+    return this.#save.saveError;
   }
 }

@@ -32,7 +32,7 @@ const AEGIS = [
 /**
  * Returns the OpenSSL backend if it passes the self-test, or the node:crypto fallback otherwise.
  */
-export function loadAead(): AeadFactory {
+export function loadAesGcmBackend(): AeadFactory {
   const [aead, portable] = [loadOpensslGcmBackend(), createNodeCryptoGcmBackend()];
   return aead !== null && passesSelfTest(aead, () => sealTestVectors(portable)) ? aead : portable;
 }

@@ -38,7 +38,7 @@ export function injectIngressFrame(interfaceName: string, frame: Uint8Array): vo
 }
 
 /** Sends a complete IP packet through a raw socket. Returns false if the firewall rejected it. */
-export function sendPacket(packet: Uint8Array): boolean {
+export function sendRawIpPacket(packet: Uint8Array): boolean {
   const type = SOCK_RAW | SOCK_CLOEXEC;
   const isIpv6 = (packet[0] as number) >> 4 === 6;
   const domain = isIpv6 ? AF_INET6 : AF_INET;

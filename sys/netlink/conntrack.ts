@@ -11,7 +11,7 @@ import {
   NLM_F_ACK,
   NLM_F_DUMP,
   NLM_F_REQUEST,
-  parseAttributes,
+  parseNetlinkAttributes,
 } from './netlink-message.js';
 
 const SUBSYSTEM = 1;
@@ -52,7 +52,7 @@ export class Conntrack {
         if (done.has(family)) break;
         // Parse entries one at a time, because there may be hundreds of thousands.
         for (const { body } of this.#list(address, direction)) {
-          const entry = parseAttributes(body.subarray(GENERIC_BYTES));
+          const entry = parseNetlinkAttributes(body.subarray(GENERIC_BYTES));
           // If an entry involves none of the requested addresses, the kernel must have ignored the
           // filter, as kernels before Linux 5.8 do. This dump then covers the whole address family,
           // so skip the remaining dumps for that family.
@@ -109,8 +109,8 @@ function isIn(
   entry: Entry,
   direction: (typeof DIRECTIONS)[number],
 ): boolean {
-  const tuple = parseAttributes(entry.get(direction) ?? EMPTY);
-  const ends = parseAttributes(tuple.get(TUPLE_IP) ?? EMPTY);
+  const tuple = parseNetlinkAttributes(entry.get(direction) ?? EMPTY);
+  const ends = parseNetlinkAttributes(tuple.get(TUPLE_IP) ?? EMPTY);
   const source = ends.get(SOURCE[4]) ?? ends.get(SOURCE[6]);
   return source !== undefined && addresses.has(ipFromBytes(source));
 }

@@ -137,7 +137,7 @@ export class NetlinkWriter {
  * Splits a datagram into netlink messages.
  * @throws {DecodeError} `netlink-message` if a length field is invalid.
  */
-export function parseMessages(bytes: Buffer): NetlinkMessage[] {
+export function parseNetlinkMessages(bytes: Buffer): NetlinkMessage[] {
   const messages: NetlinkMessage[] = [];
   for (let at = 0; at < bytes.length; ) {
     const length = at + NETLINK_HEADER_BYTES <= bytes.length ? bytes.readUInt32LE(at) : 0;
@@ -160,7 +160,10 @@ export function parseMessages(bytes: Buffer): NetlinkMessage[] {
  *   per interface.
  * @throws {DecodeError} `netlink-attribute` if a length field is invalid.
  */
-export function parseAttributes(bytes: Buffer, wanted?: ReadonlySet<number>): Map<number, Buffer> {
+export function parseNetlinkAttributes(
+  bytes: Buffer,
+  wanted?: ReadonlySet<number>,
+): Map<number, Buffer> {
   const attributes = new Map<number, Buffer>();
   for (let at = 0; at < bytes.length; ) {
     const fits = at + ATTRIBUTE_HEADER_BYTES <= bytes.length;

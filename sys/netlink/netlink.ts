@@ -24,8 +24,8 @@ import {
   NLM_F_DUMP_INTR,
   NLMSG_DONE,
   NLMSG_ERROR,
-  parseAttributes,
-  parseMessages,
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
 
@@ -158,7 +158,7 @@ export class Netlink {
       bytes = libc.read(this.#fd, received.address, RECEIVE_BYTES);
     }
     checkSyscall(bytes, 'netlink', operation);
-    return parseMessages(Buffer.from(received.bytes.subarray(0, bytes)));
+    return parseNetlinkMessages(Buffer.from(received.bytes.subarray(0, bytes)));
   }
 }
 
@@ -189,7 +189,7 @@ function checkResponses(responses: NetlinkMessage[], operation: string): Netlink
   // attributes.
   const attributesAt = type === NLMSG_DONE ? 4 : ERROR_BYTES;
   const explained = (flags & NLM_F_ACK_TLVS) !== 0 && body.length > attributesAt;
-  const attributes = explained ? parseAttributes(body.subarray(attributesAt)) : null;
+  const attributes = explained ? parseNetlinkAttributes(body.subarray(attributesAt)) : null;
   const detail = parseStringAttribute(attributes?.get(NLMSGERR_ATTR_MSG));
   throw sysError('netlink', detail === '' ? operation : `${operation}: ${detail}`, error);
 }

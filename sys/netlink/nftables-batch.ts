@@ -15,7 +15,7 @@ import {
   NLM_F_CREATE,
   NLM_F_REQUEST,
   NLMSG_ERROR,
-  parseMessages,
+  parseNetlinkMessages,
 } from './netlink-message.js';
 import {
   NFNL_SUBSYS_NFTABLES,
@@ -52,12 +52,12 @@ const VERDICT_REGISTER = 0;
 const REGISTER = 1;
 const INTERFACE_NAME_BYTES = 16;
 
-export interface ChainRef {
+export interface NftChainRef {
   readonly table: string;
   readonly name: string;
 }
 
-export interface BaseChain extends ChainRef {
+export interface NftBaseChain extends NftChainRef {
   /**
    * The number of the netfilter hook to which the chain is attached. Hook numbers depend on the
    * address family; for the bridge family, see linux/netfilter_bridge.h.
@@ -102,7 +102,7 @@ export class NftablesBatch {
   }
 
   /** Adds a base chain with an accept policy, unless it already exists. */
-  addChain({ table, name, hook, priority }: BaseChain): this {
+  addChain({ table, name, hook, priority }: NftBaseChain): this {
     this.add(MESSAGE.newChain, NLM_F_CREATE)
       .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
       .attributeText(NFT_CHAIN_ATTRIBUTES.name, name)
@@ -116,21 +116,21 @@ export class NftablesBatch {
     return this;
   }
 
-  deleteRules({ table, name }: ChainRef): this {
+  deleteRules({ table, name }: NftChainRef): this {
     const writer = this.add(MESSAGE.deleteRules).attributeText(NFT_RULE_ATTRIBUTES.table, table);
     writer.attributeText(NFT_RULE_ATTRIBUTES.chain, name);
     return this;
   }
 
   /** Deletes a chain, which must be empty. */
-  deleteChain({ table, name }: ChainRef): this {
+  deleteChain({ table, name }: NftChainRef): this {
     const writer = this.add(MESSAGE.deleteChain).attributeText(NFT_CHAIN_ATTRIBUTES.table, table);
     writer.attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
     return this;
   }
 
   /** Appends a rule to a chain. */
-  addRule({ table, name }: ChainRef, expressions: readonly Expression[]): this {
+  addRule({ table, name }: NftChainRef, expressions: readonly Expression[]): this {
     this.add(MESSAGE.newRule, NLM_F_CREATE | NLM_F_APPEND)
       .attributeText(NFT_RULE_ATTRIBUTES.table, table)
       .attributeText(NFT_RULE_ATTRIBUTES.chain, name)
@@ -163,7 +163,7 @@ export class NftablesBatch {
         error ||= Errno.ENOBUFS;
         continue;
       }
-      for (const { type, body } of parseMessages(Buffer.from(received))) {
+      for (const { type, body } of parseNetlinkMessages(Buffer.from(received))) {
         if (type === NLMSG_ERROR && body.length >= 4 && error === 0) error = -body.readInt32LE(0);
       }
     }

@@ -7,7 +7,7 @@
  * 4 bytes. Element comments use the same encoding as nft(8).
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
-import type { NftBaseChainSpec, NftSetElementInfo, SetElement } from '../../core/nftables.js';
+import type { NftBaseChainSpec, NftSetElement, NftSetElementInfo } from '../../core/nftables.js';
 import { sysError } from '../libc.js';
 import { NetfilterSocket } from './netfilter-socket.js';
 import {
@@ -19,8 +19,8 @@ import {
   NLMSG_DONE,
   NLMSG_ERROR,
   parseAttributeList,
-  parseAttributes,
-  parseMessages,
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
 import {
@@ -67,8 +67,8 @@ export class NftablesSetClient {
    *   changed.
    */
   change(
-    removed: readonly SetElement[],
-    added: readonly SetElement[],
+    removed: readonly NftSetElement[],
+    added: readonly NftSetElement[],
     hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean },
   ): void {
     const batch = new NftablesBatch(this.#family);
@@ -118,7 +118,7 @@ export class NftablesSetClient {
     for (;;) {
       const received = this.#socket.receive();
       if (!(received instanceof Uint8Array)) return { elements, isInterrupted: true };
-      for (const { type, flags, body } of parseMessages(Buffer.from(received))) {
+      for (const { type, flags, body } of parseNetlinkMessages(Buffer.from(received))) {
         isInterrupted ||= (flags & NLM_F_DUMP_INTR) !== 0;
         if (type === NLMSG_DONE) return { elements, isInterrupted };
         if (type === NLMSG_ERROR) {
@@ -133,7 +133,7 @@ export class NftablesSetClient {
     this.#socket.close();
   }
 
-  #write(message: NetlinkWriter, element: SetElement, isNew: boolean): void {
+  #write(message: NetlinkWriter, element: NftSetElement, isNew: boolean): void {
     const { table, set, key, comment, timeoutMs } = element;
     message
       .attributeText(ATTRIBUTE.table, table)
@@ -151,16 +151,17 @@ export class NftablesSetClient {
 }
 
 function parseElements(body: Buffer): NftSetElementInfo[] {
-  const list = parseAttributes(body.subarray(NFGENMSG_BYTES)).get(ATTRIBUTE.elements);
+  const list = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES)).get(ATTRIBUTE.elements);
   return parseAttributeList(list).map((element) => {
-    const attributes = parseAttributes(element);
+    const attributes = parseNetlinkAttributes(element);
     const key =
-      parseAttributes(attributes.get(ELEMENT.key) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value) ?? EMPTY;
+      parseNetlinkAttributes(attributes.get(ELEMENT.key) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value) ??
+      EMPTY;
     const userdata = attributes.get(ELEMENT.userdata);
-    const expression = parseAttributes(attributes.get(ELEMENT.expression) ?? EMPTY);
-    const counter = parseAttributes(expression.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY).get(
-      COUNTER_PACKETS,
-    );
+    const expression = parseNetlinkAttributes(attributes.get(ELEMENT.expression) ?? EMPTY);
+    const counter = parseNetlinkAttributes(
+      expression.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY,
+    ).get(COUNTER_PACKETS);
     return {
       key,
       comment: userdata === undefined ? '' : parseStringAttribute(userdata.subarray(2)),

@@ -6,8 +6,8 @@ import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
 import {
   NetlinkWriter,
   NLM_F_REQUEST,
-  parseAttributes,
-  parseMessages,
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
 import { NFGENMSG_BYTES, NFNL_SUBSYS_NFTABLES, NFTA_TABLE_NAME } from './nftables-attributes.js';
@@ -35,9 +35,9 @@ const WAIT_MS = 10_000;
 
 /** Extracts the table changes from a datagram. Throws a DecodeError if it is malformed. */
 const parse = (datagram: Buffer): NftablesTableChange[] =>
-  parseMessages(datagram).flatMap(({ type, port, body }) => {
+  parseNetlinkMessages(datagram).flatMap(({ type, port, body }) => {
     if (type >> 8 !== NFNL_SUBSYS_NFTABLES || type === MESSAGE_NEW_GENERATION) return [];
-    const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES), WANTED);
+    const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES), WANTED);
     return [
       {
         family: body.readUInt8(0),

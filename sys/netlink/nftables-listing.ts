@@ -13,7 +13,7 @@ import {
   NLM_F_DUMP,
   NLM_F_REQUEST,
   parseAttributeList,
-  parseAttributes,
+  parseNetlinkAttributes,
   parseStringAttribute,
 } from './netlink-message.js';
 import {
@@ -53,7 +53,7 @@ const VERDICTS = new Map([
 const POLICY_DROP = 0;
 
 /** Returns all nftables chains in the calling thread's network namespace. */
-export function listChains(): NftChainInfo[] {
+export function listNftablesChains(): NftChainInfo[] {
   return dump(() => new NetlinkWriter(MESSAGE_GET_CHAIN, REQUEST).u8(0, 0, 0, 0)).map(parseChain);
 }
 
@@ -63,7 +63,7 @@ export function listChains(): NftChainInfo[] {
  * the contents of dynamic sets. Deleting a rule and adding it again can change the hash, because
  * the rule gets a new handle.
  */
-export function fingerprintTable(family: number, table: string): string {
+export function hashNftablesTable(family: number, table: string): string {
   const netlink = new Netlink(NETLINK_NETFILTER);
   const name = Buffer.from(`${table}\0`);
   const list = (type: number, set?: string): Buffer[] => {
@@ -87,9 +87,9 @@ export function fingerprintTable(family: number, table: string): string {
     const hash = createHash('sha256');
     for (const part of [...tables, ...list(MESSAGE_GET_CHAIN)]) hash.update(part);
     for (const rule of list(MESSAGE_GET_RULE)) {
-      hash.update(rule.includes('counter') ? ruleDigest(parseAttributes(rule)) : rule);
+      hash.update(rule.includes('counter') ? ruleDigest(parseNetlinkAttributes(rule)) : rule);
     }
-    for (const set of list(MESSAGE_GET_SET).map((body) => parseAttributes(body))) {
+    for (const set of list(MESSAGE_GET_SET).map((body) => parseNetlinkAttributes(body))) {
       const flags = set.get(SET.flags)?.readUInt32BE() ?? 0;
       // Skip constant sets, because they cannot be modified.
       if ((flags & SET_CONSTANT) !== 0) continue;
@@ -108,15 +108,15 @@ export function fingerprintTable(family: number, table: string): string {
 }
 
 const permanentElements = (elements: Buffer): Buffer[] =>
-  parseAttributeList(parseAttributes(elements).get(ELEMENTS)).filter(
-    (element) => !parseAttributes(element).has(ELEMENT_TIMEOUT),
+  parseAttributeList(parseNetlinkAttributes(elements).get(ELEMENTS)).filter(
+    (element) => !parseNetlinkAttributes(element).has(ELEMENT_TIMEOUT),
   );
 
 /**
  * Returns the rules of a chain in order. Unlike `nft list chain`, this does not fetch set elements,
  * because a set may have hundreds of thousands.
  */
-export function readRules(family: number, table: string, chain: string): NftRuleInfo[] {
+export function readNftablesRules(family: number, table: string, chain: string): NftRuleInfo[] {
   const rules = dump(() =>
     new NetlinkWriter(MESSAGE_GET_RULE, REQUEST)
       .u8(family, 0, 0, 0)
@@ -124,7 +124,7 @@ export function readRules(family: number, table: string, chain: string): NftRule
       .attributeText(NFT_RULE_ATTRIBUTES.chain, chain),
   );
   return rules.flatMap(({ body }) => {
-    const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
+    const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
     const isOf = (type: number, name: string) =>
       parseStringAttribute(attributes.get(type)) === name;
     return isOf(NFT_RULE_ATTRIBUTES.table, table) && isOf(NFT_RULE_ATTRIBUTES.chain, chain)
@@ -156,22 +156,22 @@ function parseComment(userdata: Buffer): string | null {
 }
 
 function describe(expression: Buffer): string {
-  const parts = parseAttributes(expression);
+  const parts = parseNetlinkAttributes(expression);
   const name = parseStringAttribute(parts.get(NFT_EXPRESSION_ATTRIBUTES.name));
-  const data = parseAttributes(parts.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY);
+  const data = parseNetlinkAttributes(parts.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY);
   const number = (type: number): number | undefined => data.get(type)?.readInt32BE(0);
   if (name === 'match' || name === 'target') return parseStringAttribute(data.get(EXTENSION_NAME));
   if (name === 'meta' && number(NFT_META_ATTRIBUTES.key) === META_OIFNAME) return 'oifname';
   if (name === 'cmp' && number(NFT_CMP_ATTRIBUTES.operation) === NFT_CMP_EQ) {
-    return `== ${parseStringAttribute(parseAttributes(data.get(NFT_CMP_ATTRIBUTES.data) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value))}`;
+    return `== ${parseStringAttribute(parseNetlinkAttributes(data.get(NFT_CMP_ATTRIBUTES.data) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value))}`;
   }
   if (name !== 'immediate') return name;
-  const verdict = parseAttributes(data.get(NFT_IMMEDIATE_ATTRIBUTES.data) ?? EMPTY).get(
+  const verdict = parseNetlinkAttributes(data.get(NFT_IMMEDIATE_ATTRIBUTES.data) ?? EMPTY).get(
     NFT_DATA_ATTRIBUTES.verdict,
   );
   if (verdict === undefined) return name;
   const { code, chain } = NFT_VERDICT_ATTRIBUTES;
-  const values = parseAttributes(verdict);
+  const values = parseNetlinkAttributes(verdict);
   const text = VERDICTS.get((values.get(code)?.readInt32BE(0) ?? 0) as 0) ?? 'verdict';
   const target = values.get(chain);
   return target === undefined ? text : `${text} ${parseStringAttribute(target)}`;
@@ -181,7 +181,7 @@ function describe(expression: Buffer): string {
 function ruleDigest(attributes: ReadonlyMap<number, Buffer>): string {
   const expressions = parseAttributeList(attributes.get(NFT_RULE_ATTRIBUTES.expressions)).flatMap(
     (expression) => {
-      const parts = parseAttributes(expression);
+      const parts = parseNetlinkAttributes(expression);
       const name = parts.get(NFT_EXPRESSION_ATTRIBUTES.name) ?? EMPTY;
       return parseStringAttribute(name) === 'counter'
         ? [name]
@@ -197,9 +197,9 @@ function ruleDigest(attributes: ReadonlyMap<number, Buffer>): string {
 }
 
 function parseChain({ body }: NetlinkMessage): NftChainInfo {
-  const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
+  const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
   const hook = attributes.get(NFT_CHAIN_ATTRIBUTES.hook);
-  const place = hook === undefined ? null : parseAttributes(hook);
+  const place = hook === undefined ? null : parseNetlinkAttributes(hook);
   return {
     family: body.readUInt8(0),
     table: parseStringAttribute(attributes.get(NFT_CHAIN_ATTRIBUTES.table)),

@@ -9,8 +9,8 @@ import {
   NLM_F_ACK,
   NLM_F_REQUEST,
   NLMSG_ERROR,
-  parseAttributes,
-  parseMessages,
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
 
@@ -84,7 +84,7 @@ export class NflogReader {
       response !== 'nothing';
       response = this.#socket.receive()
     ) {
-      const messages = response === 'lost' ? [] : parseMessages(Buffer.from(response));
+      const messages = response === 'lost' ? [] : parseNetlinkMessages(Buffer.from(response));
       const result = messages.find((message) => message.type === NLMSG_ERROR);
       const code = -(result?.body.readInt32LE() ?? 0);
       if (code !== 0) throw sysError('nflog', `log group ${group}`, code);
@@ -95,9 +95,9 @@ export class NflogReader {
 
 /** Parses the packets in an nflog datagram. Exported for tests. */
 export function parseLoggedPackets(datagram: Buffer): LoggedPacket[] {
-  return parseMessages(datagram).flatMap(({ type, body }) => {
+  return parseNetlinkMessages(datagram).flatMap(({ type, body }) => {
     if (type !== MESSAGE_PACKET) return [];
-    const attributes = parseAttributes(body.subarray(GENERIC_BYTES));
+    const attributes = parseNetlinkAttributes(body.subarray(GENERIC_BYTES));
     const payload = attributes.get(PACKET.payload) ?? Buffer.alloc(0);
     return [{ prefix: parseStringAttribute(attributes.get(PACKET.prefix)), payload }];
   });

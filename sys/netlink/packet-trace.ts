@@ -5,7 +5,11 @@
  */
 import type { NftTraceEvent } from '../../core/nftables.js';
 import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
-import { parseAttributes, parseMessages, parseStringAttribute } from './netlink-message.js';
+import {
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
+  parseStringAttribute,
+} from './netlink-message.js';
 import { NFGENMSG_BYTES, NFNL_SUBSYS_NFTABLES } from './nftables-attributes.js';
 
 const GROUP = 9;
@@ -41,7 +45,7 @@ export class NftablesTraceReader {
       const bytes = this.#socket.receive();
       if (bytes === 'nothing') break;
       if (bytes === 'lost') continue;
-      const messages = parseMessages(Buffer.from(bytes));
+      const messages = parseNetlinkMessages(Buffer.from(bytes));
       steps.push(...messages.filter(({ type }) => type === MESSAGE_TRACE).map(parseStep));
     }
     return steps;
@@ -58,10 +62,10 @@ export class NftablesTraceReader {
 }
 
 function parseStep({ body }: { readonly body: Buffer }): NftTraceEvent {
-  const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
+  const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
   const number = (type: number): number | undefined => attributes.get(type)?.readInt32BE(0);
   const isPolicy = number(TRACE.type) === TYPE_POLICY;
-  const verdict = parseAttributes(attributes.get(TRACE.verdict) ?? EMPTY).get(VERDICT_CODE);
+  const verdict = parseNetlinkAttributes(attributes.get(TRACE.verdict) ?? EMPTY).get(VERDICT_CODE);
   const code = isPolicy ? number(TRACE.policy) : verdict?.readInt32BE(0);
   return {
     id: number(TRACE.id) ?? 0,

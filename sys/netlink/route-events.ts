@@ -7,7 +7,11 @@
 import { ipFromBytes, isLinkLocal } from '../../core/ip.js';
 import { NetfilterSocket } from './netfilter-socket.js';
 import { NETLINK_ROUTE } from './netlink.js';
-import { parseAttributes, parseMessages, parseStringAttribute } from './netlink-message.js';
+import {
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
+  parseStringAttribute,
+} from './netlink-message.js';
 
 const RTNLGRP = {
   link: 1,
@@ -59,7 +63,8 @@ export class RouteChangeMonitor {
     for (let count = 0; count < MAX_DATAGRAMS; count++) {
       const received = this.#socket.receive();
       if (received === 'nothing') break;
-      hasChanged ||= received === 'lost' || parseMessages(Buffer.from(received)).some(isRelevant);
+      hasChanged ||=
+        received === 'lost' || parseNetlinkMessages(Buffer.from(received)).some(isRelevant);
     }
     return hasChanged;
   }
@@ -83,14 +88,16 @@ function isRelevant({ type, body }: { readonly type: number; readonly body: Buff
       : isRelevantRoute(body);
   }
   if (type !== RTM_NEWLINK && type !== RTM_DELLINK) return true;
-  const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES));
+  const attributes = parseNetlinkAttributes(body.subarray(LINK_BODY_BYTES));
   if (attributes.has(IFLA_MASTER)) return false;
   // Ignore feature change events. Newer kernels send one for a bridge whenever a port is added or
   // removed.
   if (attributes.get(IFLA_EVENT)?.readUInt32LE() === IFLA_EVENT_FEATURES) return false;
   const info = attributes.get(IFLA_LINKINFO);
   const kind =
-    info === undefined ? '' : parseStringAttribute(parseAttributes(info).get(IFLA_INFO_KIND));
+    info === undefined
+      ? ''
+      : parseStringAttribute(parseNetlinkAttributes(info).get(IFLA_INFO_KIND));
   return kind !== 'veth' || (body.readUInt32LE(8) & IFF_UP) !== 0;
 }
 
@@ -100,7 +107,7 @@ function isRelevant({ type, body }: { readonly type: number; readonly body: Buff
  */
 function isGlobalAddressChange(type: number, body: Buffer): boolean {
   if (body.readUInt8(3) !== RT_SCOPE_UNIVERSE) return false;
-  const times = parseAttributes(body.subarray(ADDRESS_BODY_BYTES)).get(IFA_CACHEINFO);
+  const times = parseNetlinkAttributes(body.subarray(ADDRESS_BODY_BYTES)).get(IFA_CACHEINFO);
   if (type === RTM_DELADDR || times === undefined) return true;
   // The kernel also sends RTM_NEWADDR when an IPv6 router advertisement renews an address's
   // lifetime, which can happen every few seconds. Treat the address as new only if its update time
@@ -115,6 +122,6 @@ function isGlobalAddressChange(type: number, body: Buffer): boolean {
  */
 function isRelevantRoute(body: Buffer): boolean {
   if (body.readUInt8(4) === RT_TABLE_LOCAL) return false;
-  const destination = parseAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_DST);
+  const destination = parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_DST);
   return destination === undefined || !isLinkLocal({ address: ipFromBytes(destination) });
 }

@@ -11,7 +11,7 @@ import {
   ipFamily,
   ipFromBytes,
 } from '../../core/ip.js';
-import { NetlinkWriter, parseAttributes, parseStringAttribute } from './netlink-message.js';
+import { NetlinkWriter, parseNetlinkAttributes, parseStringAttribute } from './netlink-message.js';
 
 /** The AF_INET and AF_INET6 constants, by IP version. */
 export const ADDRESS_FAMILIES = { 4: 2, 6: 10 } as const;
@@ -119,7 +119,7 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Kernel
   // Check the table ID in the header before parsing any attributes. This is a cheap way to skip the
   // routes of the `local` table, which is often large.
   if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return [];
-  const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
+  const attributes = parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES));
   if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
   const destination = cidrOf(family, attributes.get(RTA_DST), body.readUInt8(1));
   const by = (device: number, gateway?: Buffer): KernelRouteEntry => ({
@@ -135,7 +135,9 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Kernel
   // Each next hop is a length-prefixed `struct rtnexthop` followed by its attributes.
   while (nextHops.length >= NEXT_HOP_BYTES) {
     const length = Math.max(nextHops.readUInt16LE(0), NEXT_HOP_BYTES);
-    const gateway = parseAttributes(nextHops.subarray(NEXT_HOP_BYTES, length)).get(RTA_GATEWAY);
+    const gateway = parseNetlinkAttributes(nextHops.subarray(NEXT_HOP_BYTES, length)).get(
+      RTA_GATEWAY,
+    );
     routes.push(by(nextHops.readInt32LE(4), gateway));
     nextHops = nextHops.subarray(length);
   }
@@ -145,7 +147,7 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Kernel
 /** Parses a routing rule. Returns null if it belongs to another family or is not a table lookup. */
 export function parseRoutingRule(body: Buffer, family: Family): RoutingRule | null {
   if (!hasAddressFamily(body, family) || body.readUInt8(7) !== FR_ACT_TO_TBL) return null;
-  const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
+  const attributes = parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES));
   const suppressPrefixLength = attributes.get(FRA.maxIgnoredPrefix)?.readInt32LE(0) ?? -1;
   return {
     priority: attributes.get(FRA.priority)?.readUInt32LE(0) ?? 0,
@@ -180,7 +182,7 @@ export const buildRouteLookupRequest = (type: number, flags: number, address: Ip
 
 /** Returns the output interface index of a route message, or 0 if it has none. */
 export const parseOutputInterface = (body: Buffer): number =>
-  parseAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_OIF)?.readUInt32LE(0) ?? 0;
+  parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_OIF)?.readUInt32LE(0) ?? 0;
 
 export function buildRouteRequest(
   type: number,

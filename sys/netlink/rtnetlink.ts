@@ -20,7 +20,7 @@ import {
   NLM_F_DUMP,
   NLM_F_EXCL,
   NLM_F_REQUEST,
-  parseAttributes,
+  parseNetlinkAttributes,
   parseStringAttribute,
 } from './netlink-message.js';
 import {
@@ -249,7 +249,7 @@ export class RouteNetlink {
   /** Returns the receive counters of each interface, keyed by name. */
   receiveCounters(): ReadonlyMap<string, { readonly frames: number; readonly bytes: number }> {
     const all = this.#dumpLinks(0).flatMap(({ body }) => {
-      const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES));
+      const attributes = parseNetlinkAttributes(body.subarray(LINK_BODY_BYTES));
       const counts = attributes.get(IFLA.statistics);
       if (counts === undefined) return [];
       // `struct rtnl_link_stats64` starts with rx_packets, tx_packets and rx_bytes.
@@ -500,7 +500,7 @@ export class RouteNetlink {
       new NetlinkWriter(RTM_GETADDR, DUMP).u8(number, 0, 0, 0).u32(0);
     return this.#socket.dump(request, 'list addresses').flatMap(({ body }) => {
       if (!hasAddressFamily(body, family)) return [];
-      const attributes = parseAttributes(body.subarray(ADDRESS_BODY_BYTES));
+      const attributes = parseNetlinkAttributes(body.subarray(ADDRESS_BODY_BYTES));
       // Prefer IFA_LOCAL, because on a point-to-point link IFA_ADDRESS is the remote address.
       const bytes = attributes.get(IFA_LOCAL) ?? attributes.get(IFA_ADDRESS);
       if (bytes === undefined) return [];
@@ -612,14 +612,14 @@ const LINK_ATTRIBUTES: ReadonlySet<number> = new Set(Object.values(IFLA));
 const PORT_ATTRIBUTES: ReadonlySet<number> = new Set(Object.values(IFLA_BRIDGE_PORT));
 
 function parseLink({ body }: NetlinkMessage): NetlinkLink {
-  const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES), LINK_ATTRIBUTES);
+  const attributes = parseNetlinkAttributes(body.subarray(LINK_BODY_BYTES), LINK_ATTRIBUTES);
   const number = (type: number): number => attributes.get(type)?.readUInt32LE(0) ?? 0;
   const info = attributes.get(IFLA.linkInfo);
-  const details = info === undefined ? null : parseAttributes(info);
+  const details = info === undefined ? null : parseNetlinkAttributes(info);
   const kind = parseStringAttribute(details?.get(IFLA_INFO_KIND));
   const options = details?.get(IFLA_INFO_DATA);
   const port = details?.get(IFLA_INFO_SLAVE_DATA);
-  const portOptions = port === undefined ? null : parseAttributes(port, PORT_ATTRIBUTES);
+  const portOptions = port === undefined ? null : parseNetlinkAttributes(port, PORT_ATTRIBUTES);
   const portOption = (type: number): number | undefined => portOptions?.get(type)?.[0];
   const mac = attributes.get(IFLA.address);
   return {
@@ -645,7 +645,7 @@ function parseLink({ body }: NetlinkMessage): NetlinkLink {
 }
 
 function parseBridge(data: Buffer): BridgeLinkAttributes {
-  const attributes = parseAttributes(data);
+  const attributes = parseNetlinkAttributes(data);
   const isOn = (type: number): boolean => attributes.get(type)?.some((byte) => byte !== 0) === true;
   return {
     spanningTree: isOn(IFLA_BRIDGE.spanningTree),
@@ -658,14 +658,14 @@ function parseBridge(data: Buffer): BridgeLinkAttributes {
 function remoteOf(kind: string, data: Buffer | undefined): Ip | null {
   const types = REMOTE_ATTRIBUTES[kind];
   if (types === undefined || data === undefined) return null;
-  const attributes = parseAttributes(data);
+  const attributes = parseNetlinkAttributes(data);
   const [bytes] = types.flatMap((type) => attributes.get(type) ?? []);
   return bytes === undefined ? null : ipFromBytes(bytes);
 }
 
 function vxlanPort(data: Buffer | undefined): number {
   if (data === undefined) return 0;
-  return parseAttributes(data).get(IFLA_VXLAN.port)?.readUInt16BE(0) ?? 0;
+  return parseNetlinkAttributes(data).get(IFLA_VXLAN.port)?.readUInt16BE(0) ?? 0;
 }
 
 /** Converts a MAC address in colon notation to bytes. */

@@ -14,7 +14,7 @@ import {
   NLM_F_DUMP,
   NLM_F_EXCL,
   NLM_F_REQUEST,
-  parseAttributes,
+  parseNetlinkAttributes,
   parseStringAttribute,
 } from './netlink-message.js';
 
@@ -154,9 +154,9 @@ function filters(device: number, direction: TcDirection): AttachedProgram[] {
     const request = (): NetlinkWriter =>
       message(RTM_GETTFILTER, flags, device, 0, PARENTS[direction]);
     return socket.dump(request, 'list tc filters').flatMap(({ body }) => {
-      const options = parseAttributes(body.subarray(BODY_BYTES)).get(TCA_OPTIONS);
+      const options = parseNetlinkAttributes(body.subarray(BODY_BYTES)).get(TCA_OPTIONS);
       if (options === undefined) return [];
-      const program = parseAttributes(options);
+      const program = parseNetlinkAttributes(options);
       const id = program.get(TCA_BPF.id)?.readUInt32LE(0);
       return id === undefined
         ? []

@@ -1,7 +1,7 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
 import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../core/bytes.js';
 import type { X25519KeyPair } from '../../core/crypto/agreement-key.js';
-import { KK_PATTERN, NoiseHandshake, XX_PATTERN } from '../../core/crypto/noise.js';
+import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { GobDecoder, gob, type Schema } from '../../core/gob/index.js';
 import { parseIp } from '../../core/ip.js';
@@ -225,7 +225,7 @@ const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agre
   X25519KeyPair,
 ];
 /** Targets that feed a mutated first Noise message to the responder of each handshake pattern. */
-const handshakeTargets = [XX_PATTERN, KK_PATTERN].map((pattern): FuzzTarget => {
+const handshakeTargets = [NOISE_XX_PATTERN, NOISE_KK_PATTERN].map((pattern): FuzzTarget => {
   const begin = (initiator: boolean): NoiseHandshake => {
     const [own, other] = initiator ? [ours, theirs] : [theirs, ours];
     const secret = pattern.knowsKeys

@@ -16,7 +16,10 @@ import {
 } from '../../fastdp/packet/igmp-mld.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { RecordStore } from '../../mesh/records/record-store.js';
-import { encodeGroupRecord, type GroupSubscription } from '../../multicast/group-subscriptions.js';
+import {
+  encodeMulticastSubscriptions,
+  type MulticastSubscription,
+} from '../../multicast/group-subscriptions.js';
 import { LocalMulticastListenerTable } from '../../multicast/local-listeners.js';
 import { MulticastTable } from '../../multicast/multicast-table.js';
 import type { FuzzTarget } from './target.js';
@@ -50,8 +53,8 @@ const frames: FuzzTarget = {
 
 const G = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
 const G6 = readMulticastGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
-const seedOf = (author: PeerName, needs: GroupSubscription): Uint8Array => {
-  const content = encodeGroupRecord({ uid: 5n, needs });
+const seedOf = (author: PeerName, needs: MulticastSubscription): Uint8Array => {
+  const content = encodeMulticastSubscriptions({ uid: 5n, needs });
   const page = {
     origin: author,
     recordType: HOST_RECORD_TYPE.groups,

@@ -8,8 +8,8 @@ import { type Family, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import { writeRecordHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import { writeSealedHeader } from '../../fastdp/packet/sealed-frame.js';
+import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import { writeEncryptedFrameHeader } from '../../fastdp/packet/sealed-frame.js';
 import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
 import type { DataCipher, OverlayConnectionParams } from '../../mesh/overlay.js';
 import { loadVectors } from '../support/vectors.js';
@@ -199,8 +199,8 @@ const gcmSeeds = packetSeeds.map((packet, index) => {
 const relayedSeeds = frameSeeds.map((frame, index) => {
   const sealed = new Uint8Array(6 + 14 + 20 + frame.length + 16);
   writeU48(sealed, 0, REMOTE);
-  const at = writeRecordHeader(sealed, 6, BEHIND, LOCAL, sealed.length - 20);
-  writeSealedHeader(sealed, at, 0);
+  const at = writeEncapsulationHeader(sealed, 6, BEHIND, LOCAL, sealed.length - 20);
+  writeEncryptedFrameHeader(sealed, at, 0);
   sealed[at + 19] = index;
   sealed.set(frame, at + 20);
   return sealed;

@@ -125,7 +125,7 @@ class Fixture {
     machine.address = address;
     const ident = vmIdForMac(clientMac);
     const cidr = { address: toIpv4(address), prefixLength: 20 };
-    if (host.allocator?.holderOf(cidr.address) === null) {
+    if (host.allocator?.findOwner(cidr.address) === null) {
       host.allocator.adopt({ ident, cidr, watched: false }, this.world.nowMs);
       host.workloads.set(cidr.address, { ident, address: cidr.address });
       host.drain();
@@ -137,7 +137,7 @@ class Fixture {
   /** Releases the address on a host that the VM has moved away from. */
   #leave(host: IpamHost, machine: Machine, address: Ipv4): void {
     const ident = vmIdForMac(machine.clientMac);
-    if (host === machine.host || host.allocator?.holderOf(address) !== ident) return;
+    if (host === machine.host || host.allocator?.findOwner(address) !== ident) return;
     host.release({ ident, address });
   }
 

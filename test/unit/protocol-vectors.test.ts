@@ -25,7 +25,7 @@ import { DropReason } from '../../fastdp/drop-reason.js';
 import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
 import { EndToEndKeyring } from '../../fastdp/keys/pair-keys.js';
-import { writeRecordHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
 import { createDigestCompareMessage, respondToDigests } from '../../mesh/gossip/digests.js';
 import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
@@ -44,10 +44,13 @@ import { REKEY_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
 import { PeerStateTracker } from '../../mesh/records/peer-state.js';
 import * as pages from '../../mesh/records/record.js';
 import * as changes from '../../mesh/topology/changes-codec.js';
-import { decodeGroupRecord, encodeGroupRecord } from '../../multicast/group-subscriptions.js';
+import {
+  decodeMulticastSubscriptions,
+  encodeMulticastSubscriptions,
+} from '../../multicast/group-subscriptions.js';
 import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { RouterInfoExchange } from '../../router/peers/router-info.js';
-import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
+import { loadAegis, loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';
 import { loadVectors, projectRoot } from '../support/vectors.js';
@@ -57,7 +60,7 @@ type Input = any;
 
 const FILE = 'protocol-3.json';
 const vectors = loadVectors<Record<string, { input: Input; output?: unknown }[]>>(FILE);
-const ciphers = { aead: loadAead(), aegis: loadAegis() };
+const ciphers = { aead: loadAesGcmBackend(), aegis: loadAegis() };
 
 const keyOf = ({ seed }: Input): HostKey => new HostKey(fromHex(seed));
 const passwordOf = ({ password }: Input) => parseNetworkPassword(encodeUtf8(password));
@@ -248,7 +251,7 @@ function datagram(input: Input): object {
   const plain = new Uint8Array(16 + 14 + frame.length + 16);
   writeU48(plain, 0, sender);
   const [source, destination] = [parsePeerName(input.source), parsePeerName(input.destination)];
-  plain.set(frame, writeRecordHeader(plain, 16, source, destination, frame.length));
+  plain.set(frame, writeEncapsulationHeader(plain, 16, source, destination, frame.length));
   const sealer = new SendKeys(keys(), getAeadFactory(ciphers, cipher));
   let sealed = plain;
   for (let i = 0; i <= counter; i++) {
@@ -390,7 +393,11 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     const read = (hex: string) => readMulticastGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
     const said = { uid: BigInt(uid), needs: reason ?? new Set(groups.map(read)) };
     return {
-      [pages.HOST_RECORD_TYPE.groups]: roundTrip(said, encodeGroupRecord, decodeGroupRecord).bytes,
+      [pages.HOST_RECORD_TYPE.groups]: roundTrip(
+        said,
+        encodeMulticastSubscriptions,
+        decodeMulticastSubscriptions,
+      ).bytes,
     };
   },
   '8.2 rules': ({ records }) => ({

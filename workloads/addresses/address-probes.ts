@@ -49,7 +49,7 @@ const MAX_PROBED = 4096;
 const MAX_OWNERS = 16;
 const WARNING_KEY = 'address probes';
 
-export interface ProbeSocket {
+export interface ArpProbeTransport {
   probe(address: Ip): void;
   receive(): ArpReply[];
   close(): void;
@@ -59,17 +59,17 @@ export interface ArpAddressProberDeps {
   readonly env: Env;
   readonly host: { readonly routes: Pick<HostRouteManager, 'describeUnderlayOwner'> };
   /** Overrides the probe socket in tests. */
-  readonly open?: () => ProbeSocket;
+  readonly open?: () => ArpProbeTransport;
   readonly sleep?: (ms: number) => Promise<void>;
 }
 
 export class ArpAddressProber {
   readonly #deps: ArpAddressProberDeps;
-  readonly #open: () => ProbeSocket;
+  readonly #open: () => ArpProbeTransport;
   readonly #sleep: (ms: number) => Promise<void>;
   /** Yields to the event loop. */
   readonly #yield: () => Promise<void>;
-  #socket: ProbeSocket | null = null;
+  #socket: ArpProbeTransport | null = null;
   /**
    * The time at which each address was last probed, oldest first. Holds at most MAX_PROBED entries.
    */
@@ -245,7 +245,7 @@ export class ArpAddressProber {
    * Calls `use` with the probe socket, reopening it once on failure in case the bridge was
    * recreated. Returns null if both attempts fail.
    */
-  #withSocket<T>(use: (socket: ProbeSocket) => T): T | null {
+  #withSocket<T>(use: (socket: ArpProbeTransport) => T): T | null {
     const { health } = this.#deps.env;
     for (let attempt = 1; ; attempt++) {
       try {

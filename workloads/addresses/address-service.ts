@@ -270,7 +270,7 @@ export class AddressService implements IpamControl {
     const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: toCidr(cidr) }));
     const used = await findConfiguredAddresses(host, hostDeps.ipv6Mapping);
     for (const { ident, address } of findAbandonedAddresses(held, used)) {
-      if (this.runner.holderOf(address) !== ident) continue;
+      if (this.runner.findOwner(address) !== ident) continue;
       log.info('released an address that moved to another host', {
         address,
         holder: ident,

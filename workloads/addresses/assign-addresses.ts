@@ -217,7 +217,7 @@ export class AddressAssigner {
   #assertHeld(ident: string, cidrs: readonly Cidr[]): void {
     const { ipam } = this.#deps;
     const lost = cidrs.find(
-      ({ address }) => ipam !== null && ipam.runner.holderOf(address) !== ident,
+      ({ address }) => ipam !== null && ipam.runner.findOwner(address) !== ident,
     );
     if (lost === undefined) return;
     const text = `address ${formatCidr(lost)} was released by a concurrent request; try again`;
@@ -274,7 +274,7 @@ export class AddressAssigner {
       const subnet = argument.subnet ?? (ipam as AddressService).defaultSubnet;
       const range = cidrToHostRange(toIpv4Cidr(ipv6Mapping.requireIpv4Cidr(subnet)));
       for (const cidr of present) {
-        const isHeld = ipam?.runner.holderOf(cidr.address) != null;
+        const isHeld = ipam?.runner.findOwner(cidr.address) != null;
         const ipv4 = ipv6Mapping.requireIpv4Cidr(cidr);
         if (isHeld && rangeContains(range, toIpv4(ipv4.address)))
           chosen.set(formatCidr(ipv4), cidr);
@@ -311,7 +311,7 @@ export class AddressAssigner {
     const gone = new Set(removed.map(formatCidr));
     const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
     for (const { address } of removed) {
-      const owner = runner?.holderOf(address) ?? null;
+      const owner = runner?.findOwner(address) ?? null;
       const isKept = left.some((cidr) => cidr.address === address);
       if (owner !== null && !isKept) await runner?.free(owner, address);
     }

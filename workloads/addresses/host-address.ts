@@ -26,7 +26,7 @@ const WARNING_KEY = 'host address';
  */
 const IDLE_CHECK_RATIO = 10;
 
-export interface MeshSummary {
+export interface MeshPeerCounts {
   /** The number of peers that this router is configured to connect to. */
   readonly targets: number;
   /** The number of hosts in the mesh, including this one. */
@@ -50,7 +50,7 @@ export type HostAddressAssignmentStep =
 export function decideHostAddressAssignment(
   exposures: readonly ExposedAddressRecord[] | null,
   { universe, defaultSubnet }: Pick<IpamStatus, 'universe' | 'defaultSubnet'>,
-  { targets, hosts, hasLegacyPeers }: MeshSummary,
+  { targets, hosts, hasLegacyPeers }: MeshPeerCounts,
 ): HostAddressAssignmentStep {
   const size = Math.min(cidrSize(universe), cidrSize(defaultSubnet));
   const isCrowded = hosts > size * MAX_HOST_FRACTION;
@@ -62,7 +62,7 @@ export interface HostAddressDeps {
   readonly env: Env;
   readonly exposures: () => readonly ExposedAddressRecord[] | null;
   readonly ipam: () => IpamStatus;
-  readonly mesh: () => MeshSummary;
+  readonly mesh: () => MeshPeerCounts;
   readonly expose: (
     addresses: readonly string[],
     options: ExposeOptions & { readonly signal: AbortSignal },

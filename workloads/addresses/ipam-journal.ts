@@ -17,7 +17,7 @@ import { z } from 'zod';
 import { errorText } from '../../core/errors.js';
 import { STATE_VERSION } from '../../core/io/durable-file.js';
 import { syncDirectory } from '../../core/io/replace-file.js';
-import type { IpamChange, IpamSnapshot } from '../../ipam/interfaces.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../ipam/interfaces.js';
 import {
   allocationSchema,
   type IpamSnapshotHeader,
@@ -61,7 +61,7 @@ export interface JournalReplayResult {
    * The reason why the journal could not be read to its end, or null if there was no error. `torn`
    * means that the last write was interrupted, and `damaged` means any other corruption.
    */
-  readonly fault: 'torn' | 'damaged' | null;
+  readonly error: 'torn' | 'damaged' | null;
   readonly why: string;
 }
 
@@ -85,10 +85,10 @@ export function replayIpamJournal(
   let head: IpamSnapshotHeader = snapshotHead(snapshot);
   let sum = '';
   let changes = 0;
-  const result = (fault: JournalReplayResult['fault'], why: string): JournalReplayResult => ({
+  const result = (fault: JournalReplayResult['error'], why: string): JournalReplayResult => ({
     snapshot: { ...head, owned: [...owned.values()] },
     changes,
-    fault,
+    error: fault,
     why,
   });
   for (const [index, line] of lines.entries()) {
@@ -152,7 +152,7 @@ export class IpamJournal {
   }
 
   /** Appends a change, and resolves once it is on disk. */
-  async append({ head, holders }: IpamChange): Promise<void> {
+  async append({ head, holders }: IpamStateDelta): Promise<void> {
     const set: ParsedAllocation[] = [];
     const gone: string[] = [];
     for (const [ident, allocation] of holders) {

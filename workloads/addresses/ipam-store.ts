@@ -17,7 +17,7 @@ import { errorText, WeaveError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { renameToBackup } from '../../core/io/move-aside.js';
 import type { Logger } from '../../core/log.js';
-import type { IpamChange, IpamSnapshot } from '../../ipam/interfaces.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../ipam/interfaces.js';
 import type { IpamStore } from '../../ipam/io/runner.js';
 import { IpamJournal, replayIpamJournal } from './ipam-journal.js';
 import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
@@ -75,7 +75,7 @@ export class IpamFileStore implements IpamStore {
     const text = readText(this.#journalPath);
     if (text === null) return snapshot;
     const reading = replayIpamJournal(text, id, snapshot);
-    const { fault, why, changes } = reading;
+    const { error: fault, why, changes } = reading;
     if (fault === 'torn') {
       // An incomplete last entry is harmless, because a change only takes effect once it has been
       // written completely.
@@ -97,7 +97,7 @@ export class IpamFileStore implements IpamStore {
    * Writes a change to disk.
    * @throws {WeaveError} `state-unwritable` on failure. The previous state remains intact.
    */
-  async save(change: IpamChange): Promise<void> {
+  async save(change: IpamStateDelta): Promise<void> {
     const journal = this.#journal;
     if (journal === null || journal.bytes > this.#limitBytes) {
       return await this.#replace(change);
@@ -136,7 +136,7 @@ export class IpamFileStore implements IpamStore {
     await journal?.close().catch(() => {});
   }
 
-  async #replace(change: IpamChange): Promise<void> {
+  async #replace(change: IpamStateDelta): Promise<void> {
     await this.close();
     const id = randomUUID();
     const after = this.#id;

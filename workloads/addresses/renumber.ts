@@ -55,7 +55,7 @@ export interface WorkloadRenumbererDeps {
   };
   readonly engines: Pick<ContainerEngines, 'names'>;
   readonly runner: {
-    holderOf(address: Ip): string | null;
+    findOwner(address: Ip): string | null;
     free(ident: string, address: Ip): Promise<void>;
   };
   readonly docker: {
@@ -200,7 +200,7 @@ export class WorkloadRenumberer {
   async #release({ cidr }: StrandedAddressStatus): Promise<void> {
     const address = formatIpv4(cidr.address);
     const { runner } = this.#deps;
-    const holder = runner.holderOf(address);
+    const holder = runner.findOwner(address);
     if (holder !== null) await runner.free(holder, address);
   }
 

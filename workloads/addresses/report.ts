@@ -2,7 +2,7 @@
  * Builds the IPAM sections of the status report. They contain the fields that Weave Net 2 defined
  * and the fields added in version 3.
  */
-import type { IpamStatusReport, V3IpamReport } from '../../api/report.js';
+import type { ExtendedIpamReport, IpamStatusReport } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';
 import { formatIpv4, formatIpv4Cidr } from '../../core/ipv4.js';
 import { formatPeerName } from '../../core/peer-name.js';
@@ -50,7 +50,7 @@ export function buildIpamReport(status: IpamStatus): IpamStatusReport {
   };
 }
 
-export function buildIpamReportExtras(input: IpamReportInput): V3IpamReport {
+export function buildIpamReportExtras(input: IpamReportInput): ExtendedIpamReport {
   const { status, store, counters, renumbered } = input;
   return {
     Summary: status.summary,
@@ -67,8 +67,8 @@ export function buildIpamReportExtras(input: IpamReportInput): V3IpamReport {
     Conflicts: status.conflicts.map((conflict) => ({
       Start: formatIpv4(conflict.start),
       Size: conflict.end - conflict.start,
-      Ours: formatPeerName(conflict.ours),
-      Theirs: formatPeerName(conflict.theirs),
+      Local: formatPeerName(conflict.ours),
+      Remote: formatPeerName(conflict.theirs),
       Seconds: Math.round(conflict.sinceMs / 1000),
       Reason: escapeUnprintable(conflict.reason),
     })),

@@ -9,7 +9,7 @@ export function updateIpamWarnings(
   health: HealthTracker,
   { status, store, findings, renumbered }: IpamReportInput,
 ): void {
-  health.set('IPAM storage', store.fault && formatIpamStoreError(store.fault));
+  health.set('IPAM storage', store.error && formatIpamStoreError(store.error));
   const list = renumbered.map(escapeUnprintable).join(', ');
   health.set(
     'renumbered workloads',

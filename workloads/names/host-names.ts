@@ -10,7 +10,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
-import type { NamedHost } from './report.js';
+import type { HostDnsNameEntry } from './report.js';
 
 const MAX_LABEL_CHARS = 58;
 
@@ -37,7 +37,7 @@ export class HostDnsNameRegistrar {
    * The cached result of `list()`. The cache is valid while the DNS table's revision number equals
    * `revision`.
    */
-  #listed: { readonly revision: number; readonly hosts: readonly NamedHost[] } | null = null;
+  #listed: { readonly revision: number; readonly hosts: readonly HostDnsNameEntry[] } | null = null;
 
   constructor(localPeer: PeerName, deps: HostDnsNameRegistrarDeps) {
     this.#localPeer = localPeer;
@@ -73,11 +73,11 @@ export class HostDnsNameRegistrar {
   /**
    * Returns the hosts in the mesh that have registered a DNS name for themselves, sorted by name.
    */
-  list(): readonly NamedHost[] {
+  list(): readonly HostDnsNameEntry[] {
     const { names } = this.#deps;
     const { revision } = names.table;
     if (this.#listed?.revision === revision) return this.#listed.hosts;
-    const hosts = new Map<PeerName, NamedHost>();
+    const hosts = new Map<PeerName, HostDnsNameEntry>();
     for (const { hostname, containerId, type, data, origin, tombstone } of names.table.all()) {
       if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID || type !== 'A' || tombstone !== 0) continue;
       // Validate the hostname, because a malicious peer could otherwise inject lines into
@@ -118,7 +118,7 @@ export class HostDnsNameRegistrar {
   }
 }
 
-export interface UniqueNameRequest {
+export interface UniqueDnsNameRequest {
   /** The desired name without the domain, for example `web` for `web.weave.local`. */
   readonly label: string;
   /** The DNS name that the requesting host or VM already has, or null if it has none. */
@@ -138,7 +138,7 @@ export interface UniqueNameRequest {
  */
 export function chooseUniqueDnsName(
   names: DnsNameRegistry,
-  { label, present, suffix: end, isOther, hasPriority }: UniqueNameRequest,
+  { label, present, suffix: end, isOther, hasPriority }: UniqueDnsNameRequest,
 ): string {
   const plain = `${label}.${names.domain}`;
   const unique = `${label}-${end}.${names.domain}`;

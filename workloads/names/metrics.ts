@@ -4,9 +4,9 @@
  */
 import type { RouterStatusReport } from '../../api/report.js';
 import {
+  buildHistogramSamples,
   counter,
   gauge,
-  histogram,
   type MetricFamily,
   samplesByLabel,
 } from '../../core/metrics.js';
@@ -58,7 +58,9 @@ export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
     'Time from receiving a DNS query to sending the response.',
     ({ WeaveNet: extras }) => {
       const dns = extras?.Dns;
-      return dns == null ? [] : histogram(dns.DurationBuckets, dns.DurationCounts, dns.DurationSum);
+      return dns == null
+        ? []
+        : buildHistogramSamples(dns.DurationBuckets, dns.DurationCounts, dns.DurationSum);
     },
   ],
 ];

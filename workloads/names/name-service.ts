@@ -21,7 +21,7 @@ import {
   networkOf,
   parseCidr,
   parseIp,
-  toIp,
+  parseIpOrNull,
 } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
@@ -41,9 +41,9 @@ import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
 import { HostDnsNameRegistrar } from './host-names.js';
-import type { AddNameOptions, DnsNameControl } from './names-control.js';
+import type { AddDnsNameOptions, DnsNameControl } from './names-control.js';
 import type { DnsConfig } from './options.js';
-import type { DnsReportInput, NamedHost } from './report.js';
+import type { DnsReportInput, HostDnsNameEntry } from './report.js';
 import { VmDnsNameRegistrar } from './vm-names.js';
 import {
   type PreviousContainerNames,
@@ -162,7 +162,7 @@ export class NameService implements DnsNameControl {
       : null;
   }
 
-  get machines(): VmDnsNameRegistrar {
+  get vms(): VmDnsNameRegistrar {
     return new VmDnsNameRegistrar(this.#names);
   }
 
@@ -233,7 +233,7 @@ export class NameService implements DnsNameControl {
   }
 
   /** The hosts that have a DNS name on the overlay, including this one. */
-  get hosts(): readonly NamedHost[] {
+  get hosts(): readonly HostDnsNameEntry[] {
     return this.#hosts?.list() ?? [];
   }
 
@@ -373,7 +373,7 @@ export class NameService implements DnsNameControl {
     containerId: string,
     record: DnsRecordData,
     name: string | null,
-    { checkAlive }: AddNameOptions,
+    { checkAlive }: AddDnsNameOptions,
   ): Promise<void> {
     const { workloads, workloadStore } = this.#deps;
     const id = checkAlive ? await this.#identify(containerId) : containerId;
@@ -506,7 +506,7 @@ export class NameService implements DnsNameControl {
   }
 
   #isDerivedIpv6(data: string): boolean {
-    const address = toIp(data);
+    const address = parseIpOrNull(data);
     return (
       address !== null &&
       isIpv6(address) &&

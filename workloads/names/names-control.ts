@@ -3,7 +3,7 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsEntryFilter } from '../../dns/names.js';
 import type { DnsRecordData } from '../../dns/record-data.js';
 
-export interface AddNameOptions {
+export interface AddDnsNameOptions {
   /**
    * Whether the ID refers to a container. If so, the ID is expanded to the full container ID, and
    * the name is only added if the container is running.
@@ -30,7 +30,7 @@ export interface DnsNameControl {
     containerId: string,
     record: DnsRecordData,
     name: string | null,
-    options: AddNameOptions,
+    options: AddDnsNameOptions,
   ): Promise<void>;
   /** Removes the matching local records. Idempotent. */
   remove(filter: DnsEntryFilter): Promise<void>;

@@ -5,7 +5,7 @@
 
 import { canonicalizeDomainName, parseHostName } from '../../core/domain-name.js';
 import { parseDuration } from '../../core/duration.js';
-import { formatCidr, toIp } from '../../core/ip.js';
+import { formatCidr, parseIpOrNull } from '../../core/ip.js';
 import { parseListenAddress } from '../../core/listen-address.js';
 import {
   absolutePath,
@@ -62,7 +62,8 @@ const ON_BRIDGES = { host: null, port: 6787, clientPort: 53 };
 function parseDnsListenAddress(text: string): DnsAddress {
   if (text === '') return ON_BRIDGES;
   const address = parseListenAddress(text);
-  const host = address?.kind === 'tcp' && address.host !== null ? toIp(address.host) : null;
+  const host =
+    address?.kind === 'tcp' && address.host !== null ? parseIpOrNull(address.host) : null;
   if (address?.kind !== 'tcp' || address.port === 0 || (host === null && address.host !== null)) {
     const shown = text.slice(0, 64);
     throw new Error(`invalid DNS listen address "${shown}": expected ADDRESS:PORT or [IPV6]:PORT`);

@@ -2,7 +2,7 @@
  * Builds the DNS sections of the status report. They contain the fields that Weave Net 2 defined
  * and the fields added in version 3.
  */
-import type { DnsStatusReport, V3DnsReport } from '../../api/report.js';
+import type { DnsStatusReport, ExtendedDnsReport } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
@@ -15,7 +15,7 @@ import {
 } from '../../dns/name-entry.js';
 
 /** A host that has a DNS name on the overlay. */
-export interface NamedHost {
+export interface HostDnsNameEntry {
   readonly peer: PeerName;
   /** The fully qualified name, with a trailing dot. */
   readonly hostname: string;
@@ -62,7 +62,7 @@ function dataText({ type, data }: DnsNameEntry): string {
   return type === 'A' || type === 'AAAA' ? data : `${type} ${escapeUnprintable(data)}`;
 }
 
-export function buildDnsReportExtras(input: DnsReportInput): V3DnsReport {
+export function buildDnsReportExtras(input: DnsReportInput): ExtendedDnsReport {
   const { counts, addresses } = input.server;
   return {
     Addresses: [...addresses],

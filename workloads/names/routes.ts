@@ -32,7 +32,7 @@ interface Path {
   readonly ip?: string;
 }
 
-export function nameRoutes(names: DnsNameControl): Route[] {
+export function createDnsNameRoutes(names: DnsNameControl): Route[] {
   const text = (path: string, value: () => string): Route => ({
     method: 'GET',
     path,

@@ -31,7 +31,7 @@ export interface ContainerEvent {
   readonly formerName?: string;
 }
 
-export interface EngineRequest {
+export interface ContainerEngineRequest {
   readonly method?: 'GET' | 'POST' | 'DELETE';
   readonly path: string;
   readonly json?: unknown;
@@ -137,7 +137,7 @@ async function get(socketPath: string, path: string): Promise<string | null> {
  */
 export function sendContainerEngineRequest(
   socketPath: string,
-  { method = 'GET', path, json, timeoutMs = TIMEOUT_MS }: EngineRequest,
+  { method = 'GET', path, json, timeoutMs = TIMEOUT_MS }: ContainerEngineRequest,
 ): Promise<{ readonly status: number; readonly body: string }> {
   return new Promise((resolve, reject) => {
     const onResponse = (response: IncomingMessage): void => {

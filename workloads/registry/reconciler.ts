@@ -159,7 +159,7 @@ export class WorkloadReconciler {
     const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
       addresses: exposed.flatMap((cidr) => ipv6Mapping.withDerived([cidr])),
-      forwardsIpv6: host.ipv6Forwarding.isOn,
+      forwardsIpv6: host.ipv6Forwarding.isEnabled,
       resolverForGateway,
     };
   }

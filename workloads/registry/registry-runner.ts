@@ -54,7 +54,7 @@ export interface WorkloadListener {
  * workload registry. Each service is registered through `use` when it starts.
  */
 export interface RegistryActionHandlers {
-  readonly addresses: Pick<IpamRunner, 'cancelRequestsFor' | 'holderOf' | 'workloadGone'>;
+  readonly addresses: Pick<IpamRunner, 'cancelRequestsFor' | 'findOwner' | 'workloadGone'>;
   readonly names: Pick<DnsNameRegistry, 'remove'>;
   /** Reattaches a restarted container. */
   readonly attach: (
@@ -189,7 +189,7 @@ export class WorkloadRegistryRunner {
     const found = await this.#deps.weaveAttach.identify(target);
     const { addresses } = this.#executors;
     const addressOwners = found.addresses.map(
-      ({ address }) => addresses?.holderOf(address) ?? null,
+      ({ address }) => addresses?.findOwner(address) ?? null,
     );
     const first = addressOwners.find((owner) => owner !== null && owner !== EXPOSED_HOST_OWNER_ID);
     return { ...found, id: first ?? found.ident };

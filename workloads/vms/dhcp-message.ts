@@ -8,7 +8,7 @@ import { DecodeError } from '../../core/errors.js';
 import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
-import { foldChecksum, sumWords } from '../../fastdp/packet/checksum.js';
+import { foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
 
 /** The DHCP message types (option 53). */
 export const DhcpMessageType = {
@@ -273,6 +273,6 @@ function toFrame(message: Uint8Array, { from, to, mac, ports }: Endpoints): Uint
     .finish();
   const view = new DataView(frame.buffer);
   const header = ETHERNET_HEADER_BYTES;
-  view.setUint16(header + 10, ~foldChecksum(sumWords(view, header, IP_BYTES)) & 0xffff);
+  view.setUint16(header + 10, ~foldChecksum(onesComplementSum(view, header, IP_BYTES)) & 0xffff);
   return frame;
 }

@@ -37,7 +37,7 @@ export interface DhcpServiceOptions {
 
 export interface DhcpServiceDeps {
   readonly env: Env;
-  readonly machines: Pick<
+  readonly vms: Pick<
     VmService,
     'localVmPorts' | 'admit' | 'isNeeded' | 'note' | 'externalPortNames'
   >;
@@ -116,7 +116,7 @@ export class DhcpService {
 
   /** The DHCP server's state as shown by `weave status`, or null if no local VM needs DHCP. */
   get state(): string | null {
-    const isServed = this.#other !== null && this.#deps.machines.isNeeded;
+    const isServed = this.#other !== null && this.#deps.vms.isNeeded;
     if (!this.#isUsed && !isServed) return null;
     if (this.#other !== null)
       return `off: another DHCP server is running at ${this.#other.address}`;
@@ -133,11 +133,11 @@ export class DhcpService {
   }
 
   #poll(): void {
-    const { machines } = this.#deps;
+    const { vms } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.nowMs();
     const frames = this.#receive();
-    if (frames.length > 0) this.#localVms = machines.localVmPorts();
+    if (frames.length > 0) this.#localVms = vms.localVmPorts();
     for (const frame of frames) {
       try {
         this.#handle(parseDhcp(frame), nowMs);
@@ -164,9 +164,9 @@ export class DhcpService {
       this.#probeForServers(nowMs);
       return;
     }
-    const isDue = nowMs - atMs >= SEARCH_MS && machines.isNeeded;
+    const isDue = nowMs - atMs >= SEARCH_MS && vms.isNeeded;
     const isNew = nowMs < this.#settledMs && this.#other === null;
-    if (isDue || isNew || ports !== machines.externalPortNames) this.#probeForServers(nowMs);
+    if (isDue || isNew || ports !== vms.externalPortNames) this.#probeForServers(nowMs);
   }
 
   /**
@@ -224,14 +224,14 @@ export class DhcpService {
     const number = 1 + randomBelow(this.#deps.env.random, 0xffff_fffe);
     const { reach } = this.#reach();
     if (reach > this.#search.reach) this.#certainMs = nowMs + PROBE_TIMEOUT_MS;
-    this.#search = { number, atMs: nowMs, ports: this.#deps.machines.externalPortNames, reach };
+    this.#search = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames, reach };
     this.#readyMs = Math.min(this.#readyMs, nowMs + PROBE_TIMEOUT_MS);
     this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
     sendFrame(this.#options.bridge, buildDhcpServerProbe(parseMac(this.#bridge().mac), number));
   }
 
   async #perform(action: DhcpAction): Promise<void> {
-    const { runner, machines } = this.#deps;
+    const { runner, vms } = this.#deps;
     if (action.type === 'declined') {
       await runner.free(vmIdForMac(action.clientMac), action.address);
       return;
@@ -239,7 +239,7 @@ export class DhcpService {
     const { message } = action;
     const address = action.type === 'answer' ? action.address : await this.#obtain(action);
     if (address === null && action.type === 'obtain') return;
-    machines.note(message.clientMac, toDnsLabel(message.hostName));
+    vms.note(message.clientMac, toDnsLabel(message.hostName));
     await this.#deps.protect(vmIdForMac(message.clientMac));
     await this.#reply(message, address);
   }
@@ -249,11 +249,11 @@ export class DhcpService {
    * no reply is sent.
    */
   async #obtain({ message, wanted }: DhcpAction & { type: 'obtain' }): Promise<Ip | null> {
-    const { runner, machines } = this.#deps;
+    const { runner, vms } = this.#deps;
     const { clientMac, type } = message;
     const ident = vmIdForMac(clientMac);
     const port = this.#localVms.get(clientMac);
-    if (this.#other !== null || port === undefined || !machines.admit(clientMac, port)) return null;
+    if (this.#other !== null || port === undefined || !vms.admit(clientMac, port)) return null;
     for (const { address } of this.#held(ident)) await runner.free(ident, address);
     const signal = AbortSignal.timeout(OBTAIN_MS);
     if (wanted !== null && (await this.#claim(ident, wanted, signal))) return wanted;

@@ -80,7 +80,7 @@ export const MAX_ADDRESSES_PER_PORT = 32;
 
 /** A read-only view of this host's allocations. */
 export interface VmAllocationView {
-  readonly holderOf: (address: Ip) => string | null;
+  readonly findOwner: (address: Ip) => string | null;
   readonly countOf: (id: string) => number;
 }
 
@@ -206,7 +206,7 @@ export class VmRegistry {
       const portInfo = ports.get(port);
       if (portInfo === undefined || !cidrContains(this.#range, address)) continue;
       const id = vmIdForMac(mac);
-      const owner = this.#allocations.holderOf(address);
+      const owner = this.#allocations.findOwner(address);
       if (owner !== null && owner !== id) actions.push({ type: 'contest', address, mac });
       if (owner !== null || !portInfo.isVm) continue;
       const used = usage.get(portInfo.index) ?? 0;

@@ -89,7 +89,7 @@ export class VmService {
       options.range,
       workloadStore.loaded.machines,
       runner.list().map(({ ident }) => ident),
-      { holderOf: (address) => runner.holderOf(address), countOf: (id) => this.#held(id).length },
+      { findOwner: (address) => runner.findOwner(address), countOf: (id) => this.#held(id).length },
       clock.wallMs(),
     );
     workloadStore.keep('machines', () => [...this.#registry.list()]);

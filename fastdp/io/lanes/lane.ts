@@ -12,7 +12,7 @@ import type {
   OverlayEvent,
   OverlayTransport,
 } from '../../../mesh/overlay.js';
-import { ControlTag } from '../../link/contact-interface.js';
+import { LinkControlMessageType } from '../../link/contact-interface.js';
 import type { SleeveOverlay } from '../sleeve-overlay.js';
 import type { TapQueueSteering } from '../steering.js';
 
@@ -90,7 +90,8 @@ export class Lane implements OverlayTransport {
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array): void {
-    if (subTag === ControlTag.laneState) this.#change(connId, { isUpRemotely: data[0] === 1 });
+    if (subTag === LinkControlMessageType.laneState)
+      this.#change(connId, { isUpRemotely: data[0] === 1 });
     else this.#plane.handleControl(connId, subTag, data);
   }
 
@@ -145,7 +146,7 @@ export class Lane implements OverlayTransport {
   #sendLaneState(connId: number, isUp: boolean): void {
     if ((this.#links.get(connId)?.isUpLocally ?? isUp) === isUp) return;
     const data = Uint8Array.of(isUp ? 1 : 0);
-    this.onEvent({ type: 'control', connId, subTag: ControlTag.laneState, data });
+    this.onEvent({ type: 'control', connId, subTag: LinkControlMessageType.laneState, data });
   }
 
   #handleEvent(event: OverlayEvent): void {

@@ -8,7 +8,7 @@ import { errorText } from '../../../core/errors.js';
 import { MAX_DATA_PLANE_LANES } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
 import { getLaneUdpPort } from '../../../core/ports.js';
-import type { SleeveOptions } from '../messages.js';
+import type { DataPlaneThreadOptions } from '../messages.js';
 import { SleeveOverlay } from '../sleeve-overlay.js';
 import type { TapQueueSteering } from '../steering.js';
 import { Lane } from './lane.js';
@@ -17,12 +17,12 @@ import { Lane } from './lane.js';
  * Returns the default number of lanes (additional data plane threads) for this host's CPU count.
  * Each lane uses about 18 MB and competes with workloads for CPU.
  */
-export function defaultLaneCount(): number {
+export function defaultExtraThreadCount(): number {
   const cores = availableParallelism();
   return cores >= 16 ? MAX_DATA_PLANE_LANES : cores >= 8 ? 1 : 0;
 }
 
-export interface LaneStartupDeps {
+export interface ExtraThreadStartupDeps {
   /**
    * Resolves to the primary data plane once it has started. The primary data plane must use the
    * same options and TAP queue steering as the additional threads.
@@ -34,17 +34,17 @@ export interface LaneStartupDeps {
    * Called when an additional data plane thread fails to start or stops. `running` is the number of
    * additional threads that are still running.
    */
-  readonly onFault: (running: number, reason: string) => void;
+  readonly onError: (running: number, reason: string) => void;
 }
 
 /**
  * Starts up to `count` lanes (additional data plane threads) and returns the lanes that started.
  * Rejects if the primary data plane fails to start.
  */
-export async function startLanes(
+export async function startExtraDataPlaneThreads(
   count: number,
-  options: SleeveOptions,
-  { starting, steering, log, onFault }: LaneStartupDeps,
+  options: DataPlaneThreadOptions,
+  { starting, steering, log, onError: onFault }: ExtraThreadStartupDeps,
 ): Promise<readonly Lane[]> {
   // Do not start additional threads if an offload failed its self-test on the primary thread.
   // Offloads are settings of the shared TAP device, so all threads must use the same offloads.

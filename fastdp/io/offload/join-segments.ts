@@ -9,7 +9,7 @@
  * the checksum of the result. The conditions match those of the kernel's GRO.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { foldChecksum, sumWords } from '../../packet/checksum.js';
+import { foldChecksum, onesComplementSum } from '../../packet/checksum.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from '../../packet/frame.js';
 import { findTransportProtocol, TCP, type TransportProtocol, UDP } from '../../packet/transport.js';
 import {
@@ -48,7 +48,7 @@ export interface CoalescedFrame {
   readonly pieceCount: number;
 }
 
-export interface CoalescerSink {
+export interface CoalescedFrameSink {
   /** Writes a single frame. Returns false if the device rejected it. */
   writeSingle(
     buffer: Uint8Array,
@@ -60,7 +60,7 @@ export interface CoalescerSink {
 }
 
 export class SegmentCoalescer {
-  readonly #sink: CoalescerSink;
+  readonly #sink: CoalescedFrameSink;
   readonly #joinsUdp: boolean;
   readonly #header = new Uint8Array(VNET_HEADER_BYTES + MAX_HEADER_BYTES);
   readonly #headerView = new DataView(this.#header.buffer);
@@ -104,7 +104,7 @@ export class SegmentCoalescer {
   #ipSum = 0;
 
   /** Creates a coalescer. `joinsUdp` must be true only if the device accepts UDP GSO frames. */
-  constructor(sink: CoalescerSink, joinsUdp: boolean) {
+  constructor(sink: CoalescedFrameSink, joinsUdp: boolean) {
     this.#sink = sink;
     this.#joinsUdp = joinsUdp;
   }
@@ -308,7 +308,7 @@ export class SegmentCoalescer {
     if (mayBePartial && checksum === foldChecksum(pseudo)) return true;
     // Do not coalesce UDP datagrams that have no checksum, because coalescing would add a checksum.
     if (checksum === 0 && this.#transport === UDP) return false;
-    return foldChecksum(pseudo + sumWords(view, start, bytes)) === 0xffff;
+    return foldChecksum(pseudo + onesComplementSum(view, start, bytes)) === 0xffff;
   }
 
   /** Precomputes the checksum terms that all segments of the flow share. */
@@ -317,13 +317,18 @@ export class SegmentCoalescer {
     const at = this.#firstAt;
     this.#flowSum = this.#pseudoSum(view, at);
     if (this.#isIpv6) return;
-    this.#ipSum = view.getUint16(at + 14) + sumWords(view, at + 20, 4) + sumWords(view, at + 26, 8);
+    this.#ipSum =
+      view.getUint16(at + 14) +
+      onesComplementSum(view, at + 20, 4) +
+      onesComplementSum(view, at + 26, 8);
   }
 
   /** Returns the pseudo-header sum of the addresses and protocol, excluding the length. */
   #pseudoSum(view: DataView, at: number): number {
     const ip = at + ETHERNET_BYTES;
-    const addresses = this.#isIpv6 ? sumWords(view, ip + 8, 32) : sumWords(view, ip + 12, 8);
+    const addresses = this.#isIpv6
+      ? onesComplementSum(view, ip + 8, 32)
+      : onesComplementSum(view, ip + 12, 8);
     return this.#transport.protocol + addresses;
   }
 
@@ -343,7 +348,7 @@ export class SegmentCoalescer {
     } else {
       view.setUint16(ip + 2, this.#frameBytes - ETHERNET_BYTES);
       view.setUint16(ip + 10, 0);
-      view.setUint16(ip + 10, ~sumWords(view, ip, IPV4_BYTES) & 0xffff);
+      view.setUint16(ip + 10, ~onesComplementSum(view, ip, IPV4_BYTES) & 0xffff);
     }
     let gsoType: number = GSO_UDP;
     if (this.#transport === TCP) {

@@ -31,7 +31,7 @@ export type FrameSink = (buffer: Uint8Array, offset: number, frameBytes: number)
  */
 export type GsoFrameSink = (frame: GsoFrame) => number;
 
-export class FrameSplitter {
+export class GsoFrameSegmenter {
   readonly #gsoFrame = new GsoFrame();
   readonly #partialChecksum = new PartialChecksum();
 

@@ -15,7 +15,7 @@
 import { BpfAssembler, type Register } from '../../../sys/bpf/bpf-assembler.js';
 import { Errno } from '../../../sys/libc.js';
 import { Verdict } from '../../../sys/netlink/traffic-control.js';
-import { MIN_SEGMENT_BYTES } from '../../outbound/segment-limit.js';
+import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/segment-limit.js';
 import {
   ADDRESSES_MAP_LAYOUT,
   ALLOWED_SENDERS_MAP_LAYOUT,
@@ -26,7 +26,7 @@ import {
   type KernelDropReason,
   PUNT_HEADER_BYTES,
   ROUTES_MAP_LAYOUT,
-  SHORT_ID_MAP_ENTRIES,
+  SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
   TunnelFlag,
   VXLAN_PRIORITY,
@@ -248,7 +248,7 @@ function checkSize(code: BpfAssembler): void {
     .label('large')
     // Leave GSO frames with very small segments to user space. No TCP stack sends such segments,
     // and a crafted 64 KiB frame could expand into tens of thousands of packets.
-    .jumpIf(7, '<', MIN_SEGMENT_BYTES, 'router')
+    .jumpIf(7, '<', MIN_TCP_SEGMENT_PAYLOAD_BYTES, 'router')
     .copy(1, 7)
     .addConstant(1, LONGEST_HEADERS)
     .jumpIfRegister(1, '<=', 8, 'fits');
@@ -295,7 +295,7 @@ export function buildIngressProgram(maps: FastPathMapFds, tapIfindex: number): U
   // array, which is fast. If that entry differs, search the hash map of all allowed senders.
   code
     .load(4, 7, 10, Stack.pair + ALLOWED_SENDERS_MAP_LAYOUT.vni)
-    .and(7, SHORT_ID_MAP_ENTRIES - 1)
+    .and(7, SHORT_PEER_ID_COUNT - 1)
     .store(4, 10, Stack.index, 7);
   lookUp(code, maps.senders, Stack.index, 'search');
   for (let at = 0; at < ALLOWED_SENDERS_MAP_LAYOUT.keyBytes; at += 8) {
@@ -424,7 +424,7 @@ export function buildTunnelSourceProbeProgram(): Uint8Array {
 }
 
 /** Assembles the program that redirects frames written to the TAP device into the bridge. */
-export function buildInjectProgram(vxlanIfindex: number): Uint8Array {
+export function buildTapToBridgeBpfProgram(vxlanIfindex: number): Uint8Array {
   return new BpfAssembler()
     .set(1, vxlanIfindex)
     .set(2, BPF_F_INGRESS)

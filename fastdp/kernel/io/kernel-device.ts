@@ -24,13 +24,13 @@ import {
   MAP_LAYOUT_VERSION,
   ROUTES_MAP_LAYOUT,
   SENDERS_MAP_LAYOUT,
-  SHORT_ID_MAP_ENTRIES,
+  SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
 } from '../map-layout.js';
 import {
   buildEgressProgram,
   buildIngressProgram,
-  buildInjectProgram,
+  buildTapToBridgeBpfProgram,
   buildTunnelSourceProbeProgram,
   type FastPathMapFds,
 } from './ebpf-programs.js';
@@ -52,11 +52,11 @@ const array = (valueBytes: number, maxEntries: number): BpfMapSpec => ({
 });
 const SHAPES: Readonly<Record<keyof FastPathMapFds, BpfMapSpec>> = {
   addresses: MAC_ADDRESS_MAP_SPEC,
-  routes: array(ROUTES_MAP_LAYOUT.valueBytes, SHORT_ID_MAP_ENTRIES),
-  senders: array(SENDERS_MAP_LAYOUT.valueBytes, SHORT_ID_MAP_ENTRIES),
+  routes: array(ROUTES_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
+  senders: array(SENDERS_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
   pairs: { type: 'hash', ...pick(ALLOWED_SENDERS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
   heartbeats: { type: 'hash', ...pick(HEARTBEATS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
-  traffic: array(TRAFFIC_MAP_LAYOUT.valueBytes, SHORT_ID_MAP_ENTRIES),
+  traffic: array(TRAFFIC_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
   refused: array(8, KERNEL_DROP_REASONS.length),
 };
 const NAMES = Object.keys(SHAPES) as (keyof FastPathMapFds)[];
@@ -75,7 +75,7 @@ type AttachPoint = readonly [name: string, device: number, direction: TcDirectio
 
 export type FastPathBpfMaps = Readonly<Record<keyof FastPathMapFds, BpfMap>>;
 
-export interface KernelDeviceOptions {
+export interface VxlanFastPathDeviceOptions {
   readonly name: string;
   /** The VXLAN UDP port, which must be the same on all peers. */
   readonly port: number;
@@ -87,7 +87,7 @@ export interface KernelDeviceOptions {
   readonly mayAdopt: boolean;
 }
 
-export class KernelDevice {
+export class VxlanFastPathDevice {
   readonly index: number;
   readonly maps: FastPathBpfMaps;
   /**
@@ -95,7 +95,7 @@ export class KernelDevice {
    * created.
    */
   readonly adopted: boolean;
-  readonly #options: KernelDeviceOptions;
+  readonly #options: VxlanFastPathDeviceOptions;
   #tapIndex = 0;
   /**
    * The device and direction to which each eBPF program should be attached. `repair` compares this
@@ -104,7 +104,7 @@ export class KernelDevice {
   #attachPoints: readonly AttachPoint[] = [];
 
   private constructor(
-    options: KernelDeviceOptions,
+    options: VxlanFastPathDeviceOptions,
     index: number,
     maps: FastPathBpfMaps,
     adopted: boolean,
@@ -120,7 +120,7 @@ export class KernelDevice {
    * add it to a bridge.
    * @throws {WeaveError} If a kernel operation fails. A newly created device is then deleted.
    */
-  static open(options: KernelDeviceOptions, log: Logger): KernelDevice {
+  static open(options: VxlanFastPathDeviceOptions, log: Logger): VxlanFastPathDevice {
     const netlink = new RouteNetlink();
     let createdLink: NetlinkLink | null = null;
     try {
@@ -141,7 +141,7 @@ export class KernelDevice {
       if (link.mtu !== VXLAN_MTU) netlink.setMtu(link.index, VXLAN_MTU);
       disableFaultyChecksumOffload(netlink, options, log);
       const maps = inherited ?? createMaps();
-      const device = new KernelDevice(options, link.index, maps, inherited !== null);
+      const device = new VxlanFastPathDevice(options, link.index, maps, inherited !== null);
       device.bindTap();
       netlink.setUp(link.index);
       return device;
@@ -187,7 +187,7 @@ export class KernelDevice {
     };
     attach(this.index, 'out', 'weave_out', buildEgressProgram(fds, tap));
     attach(this.index, 'in', 'weave_in', buildIngressProgram(fds, tap));
-    attach(tap, 'in', INJECT, buildInjectProgram(this.index));
+    attach(tap, 'in', INJECT, buildTapToBridgeBpfProgram(this.index));
     this.#tapIndex = tap;
     this.#attachPoints = attachPoints;
   }
@@ -287,7 +287,7 @@ function removeLegacyDevice(netlink: RouteNetlink, port: number, log: Logger): v
 function explainPortConflict(
   error: unknown,
   netlink: RouteNetlink,
-  { name, port }: KernelDeviceOptions,
+  { name, port }: VxlanFastPathDeviceOptions,
 ): unknown {
   if (!hasErrno(error, Errno.EEXIST) && !hasErrno(error, Errno.EADDRINUSE)) return error;
   const other = netlink.links().find((link) => link.vxlanPort === port && link.name !== name);

@@ -18,9 +18,13 @@ import {
 import { pathMtu } from '../../../sys/udp/udp-pair.js';
 import type { PeerTraffic } from '../../status.js';
 import { KernelPathManager, type KernelRoute } from '../kernel-paths.js';
-import { getVniSourceShortId, type KernelDropReason } from '../map-layout.js';
-import { KernelDevice, removeKernelDevice, supportsTunnelSourceAddress } from './kernel-device.js';
-import { KernelTables, type KernelTrafficCounters } from './kernel-tables.js';
+import { getSourcePeerIdFromVni, type KernelDropReason } from '../map-layout.js';
+import {
+  removeKernelDevice,
+  supportsTunnelSourceAddress,
+  VxlanFastPathDevice,
+} from './kernel-device.js';
+import { FastPathMapAccessor, type KernelTrafficCounters } from './kernel-tables.js';
 import { VxlanSocket } from './vxlan-socket.js';
 
 /** The standard Ethernet MTU, assumed if the kernel cannot report a path MTU. */
@@ -66,8 +70,8 @@ export class KernelOverlay implements OverlayTransport {
    */
   readonly inheritedShortId: number | null;
   readonly #options: KernelOverlayOptions;
-  readonly #device: KernelDevice;
-  readonly #tables: KernelTables;
+  readonly #device: VxlanFastPathDevice;
+  readonly #tables: FastPathMapAccessor;
   readonly #socket: VxlanSocket;
   readonly #paths: KernelPathManager;
   readonly #log: Logger;
@@ -89,7 +93,7 @@ export class KernelOverlay implements OverlayTransport {
 
   private constructor(
     options: KernelOverlayOptions,
-    device: KernelDevice,
+    device: VxlanFastPathDevice,
     socket: VxlanSocket,
     log: Logger,
   ) {
@@ -97,7 +101,7 @@ export class KernelOverlay implements OverlayTransport {
     this.#log = log;
     this.#device = device;
     this.#socket = socket;
-    this.#tables = new KernelTables(device.maps);
+    this.#tables = new FastPathMapAccessor(device.maps);
     const choosesSource = supportsTunnelSourceAddress();
     this.#paths = new KernelPathManager(options, {
       tables: this.#tables,
@@ -116,7 +120,7 @@ export class KernelOverlay implements OverlayTransport {
     for (const shortId of inherited.keys()) this.#tables.resetTraffic(shortId);
     this.#paths.inherit(inherited, this.#tables.pairs(), performance.now());
     const [first] = inherited.values();
-    this.inheritedShortId = first === undefined ? null : getVniSourceShortId(first.vni);
+    this.inheritedShortId = first === undefined ? null : getSourcePeerIdFromVni(first.vni);
   }
 
   /**
@@ -128,7 +132,7 @@ export class KernelOverlay implements OverlayTransport {
     const { port, deviceName: name, tapName, mayInherit: mayAdopt } = options;
     const socket = new VxlanSocket(port + 1, log);
     try {
-      const device = KernelDevice.open({ name, port: port + 1, tapName, mayAdopt }, log);
+      const device = VxlanFastPathDevice.open({ name, port: port + 1, tapName, mayAdopt }, log);
       return new KernelOverlay(options, device, socket, log);
     } catch (error) {
       socket.close();

@@ -12,13 +12,13 @@ import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,
   BPF_TUNNEL_KEY_LAYOUT,
-  getVniSourceShortId,
+  getSourcePeerIdFromVni,
   HEARTBEATS_MAP_LAYOUT,
   KERNEL_DROP_REASONS,
   type KernelDropReason,
   ROUTES_MAP_LAYOUT,
   SENDERS_MAP_LAYOUT,
-  SHORT_ID_MAP_ENTRIES,
+  SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
   TunnelFlag,
 } from '../map-layout.js';
@@ -39,7 +39,7 @@ export interface KernelTrafficCounters {
  * Reads and writes the eBPF maps. Methods throw `SysError` on failure, for example if a map is
  * full.
  */
-export class KernelTables implements FastPathMapOperations {
+export class FastPathMapAccessor implements FastPathMapOperations {
   readonly #maps: FastPathBpfMaps;
 
   constructor(maps: FastPathBpfMaps) {
@@ -81,7 +81,7 @@ export class KernelTables implements FastPathMapOperations {
   routes(): Map<number, KernelRoute> {
     const found = new Map<number, KernelRoute>();
     const values = this.#maps.routes.values();
-    for (let shortId = 0; shortId < SHORT_ID_MAP_ENTRIES; shortId++) {
+    for (let shortId = 0; shortId < SHORT_PEER_ID_COUNT; shortId++) {
       const at = shortId * ROUTES_MAP_LAYOUT.valueBytes;
       const route = decodeRoute(values.subarray(at, at + ROUTES_MAP_LAYOUT.valueBytes));
       if (route !== null) found.set(shortId, route);
@@ -102,7 +102,7 @@ export class KernelTables implements FastPathMapOperations {
 
   refuse(pair: VxlanSender): void {
     const key = pairKey(pair);
-    const index = encodeU32s(getVniSourceShortId(pair.vni));
+    const index = encodeU32s(getSourcePeerIdFromVni(pair.vni));
     const last = this.#maps.senders.get(index);
     if (last !== null && Buffer.compare(last, key) === 0) {
       this.#maps.senders.set(index, new Uint8Array(SENDERS_MAP_LAYOUT.valueBytes));

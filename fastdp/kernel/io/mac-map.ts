@@ -17,7 +17,7 @@ export const MAC_ADDRESS_MAP_SPEC = {
 } as const;
 
 /** Reads and writes the eBPF map of MAC addresses. Methods throw on any error except a full map. */
-export class KernelAddressTable implements KernelMacMap {
+export class BpfMacAddressMap implements KernelMacMap {
   readonly #map: BpfMap;
 
   constructor(map: BpfMap) {
@@ -25,8 +25,8 @@ export class KernelAddressTable implements KernelMacMap {
   }
 
   /** Wraps a map that another thread opened. That thread must keep the descriptor open. */
-  static fromFd(fd: number): KernelAddressTable {
-    return new KernelAddressTable(BpfMap.adopt(fd, 'addresses', MAC_ADDRESS_MAP_SPEC));
+  static fromFd(fd: number): BpfMacAddressMap {
+    return new BpfMacAddressMap(BpfMap.adopt(fd, 'addresses', MAC_ADDRESS_MAP_SPEC));
   }
 
   setAddress(mac: number, shortId: number): boolean {

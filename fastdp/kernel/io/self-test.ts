@@ -13,9 +13,9 @@ import { Memory } from '../../../sys/memory.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../map-layout.js';
-import { KernelDevice } from './kernel-device.js';
-import { KernelTables } from './kernel-tables.js';
-import { KernelAddressTable } from './mac-map.js';
+import { VxlanFastPathDevice } from './kernel-device.js';
+import { FastPathMapAccessor } from './kernel-tables.js';
+import { BpfMacAddressMap } from './mac-map.js';
 
 const LOOPBACK = parseIp('127.0.0.1');
 const PORT = 6784;
@@ -45,10 +45,10 @@ function test(): string | null {
   try {
     setLinkUp(TAP);
     const options = { name: VXLAN, port: PORT, tapName: TAP, mayAdopt: false };
-    const device = KernelDevice.open(options, silentLogger);
+    const device = VxlanFastPathDevice.open(options, silentLogger);
     try {
-      new KernelAddressTable(device.maps.addresses).setAddress(MAC, SHORT_ID);
-      return sendAround(tap, new KernelTables(device.maps));
+      new BpfMacAddressMap(device.maps.addresses).setAddress(MAC, SHORT_ID);
+      return sendAround(tap, new FastPathMapAccessor(device.maps));
     } finally {
       device.close();
     }
@@ -57,7 +57,7 @@ function test(): string | null {
   }
 }
 
-function sendAround(tap: Tap, tables: KernelTables): string | null {
+function sendAround(tap: Tap, tables: FastPathMapAccessor): string | null {
   const vni = makeVni(SHORT_ID, SHORT_ID);
   tables.setRoute(SHORT_ID, {
     remoteIp: LOOPBACK,

@@ -10,8 +10,8 @@
 import { earliestTimeout, type TimerDeadline } from '../../../core/clock.js';
 import type { SocketAddress, UnderlayPath } from '../../../core/socket-address.js';
 import {
-  ControlTag,
   describeUdpFailure,
+  LinkControlMessageType,
   type ReachabilityAction,
   ReachabilityFrame,
   type ReachabilityMonitor,
@@ -68,7 +68,7 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     this.#path = remote.port === 0 ? null : { remote, source };
   }
 
-  get way(): UnderlayPath | null {
+  get path(): UnderlayPath | null {
     return this.#path;
   }
 
@@ -76,7 +76,7 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     return this.#isInboundWorking && this.#isOutboundWorking;
   }
 
-  get fault(): string {
+  get downReason(): string {
     return describeUdpFailure(
       this.#options.remote,
       this.#path,
@@ -105,14 +105,14 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     this.#isInboundWorking = true;
     this.#quickHeartbeats = 0;
     const data = new Uint8Array(0);
-    this.#actions.push({ type: 'control', subTag: ControlTag.established, data });
+    this.#actions.push({ type: 'control', subTag: LinkControlMessageType.established, data });
   }
 
   handleOtherPort(): void {}
 
   handleControl(subTag: number, _data: Uint8Array, nowMs: number): void {
-    if (subTag === ControlTag.established) this.#recordAck(nowMs);
-    else if (subTag === ControlTag.mtuVerified && this.#firstProbeMs !== null)
+    if (subTag === LinkControlMessageType.established) this.#recordAck(nowMs);
+    else if (subTag === LinkControlMessageType.mtuVerified && this.#firstProbeMs !== null)
       this.#recordAck(nowMs);
   }
 

@@ -9,7 +9,7 @@ import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { RingState } from '../../../ipam/interfaces.js';
 import {
   decodeLegacyAllocations,
-  decodeLegacyTargets,
+  decodeLegacyPeerAddresses,
   decodePeerName,
   decodeStoredRing,
   type LegacyAllocation,
@@ -66,6 +66,6 @@ export function readLegacyRouterState(file: Uint8Array): LegacyRouterState | nul
     peer,
     ring,
     owned: decode('ownedAddresses', decodeLegacyAllocations) ?? [],
-    targets: decode('directPeers', decodeLegacyTargets) ?? [],
+    targets: decode('directPeers', decodeLegacyPeerAddresses) ?? [],
   };
 }

@@ -74,8 +74,8 @@ export async function importLegacyDatabase(
     exposures: [],
   });
   await store.flush();
-  if (store.fault !== null) {
-    throw new WeaveError('state-unwritable', `cannot import ${path}: ${store.fault}`);
+  if (store.saveError !== null) {
+    throw new WeaveError('state-unwritable', `cannot import ${path}: ${store.saveError}`);
   }
   const fields = { file: path, peer, addresses, targets: state.targets.length };
   log.info('imported the Weave Net 2 database', fields);

@@ -78,7 +78,7 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
   assert.deepEqual((await h2.report()).WeaveNet?.OwnAddress, {
     Address: null,
     IsPending: false,
-    Fault: null,
+    Error: null,
   });
   await h1.api('POST', '/stop');
   await h1.router?.ended;

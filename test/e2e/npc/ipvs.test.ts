@@ -13,7 +13,7 @@ import { ClusterState } from '../../../policy/compiler/cluster.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
 import {
-  FIB_SUPPORT_PROBE,
+  NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
   renderRulesetChange,
 } from '../../../policy/compiler/render.js';
@@ -85,7 +85,7 @@ test('network policies apply to packets that IPVS forwards to local pods', async
     await waitFor('a datagram of the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
 
     const withIpvs = { ...plain, ownPackets: 'addresses' } as const;
-    bridges.nft(0, `${FIB_SUPPORT_PROBE}${renderRulesetChange(bySockets, withIpvs)}`);
+    bridges.nft(0, `${NFT_FIB_SUPPORT_TEST_SCRIPT}${renderRulesetChange(bySockets, withIpvs)}`);
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.guest));
     assert.equal(await arrives(PODS.free, PODS.shut), false, 'ingress');
     assert.equal(await arrives(PODS.silent, PODS.guest), false, 'egress');

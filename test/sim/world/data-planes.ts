@@ -12,12 +12,12 @@ import { DataPlane } from '../../../fastdp/data-plane.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/port-interfaces.js';
 import type { DataCipher, ForwardingTables, OverlayAttributes } from '../../../mesh/overlay.js';
-import { loadAead } from '../../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend } from '../../../sys/crypto/load-aead.js';
 import { showBytes } from '../../support/golden.js';
 import { EventQueue } from './event-queue.js';
 import { SeededRandom } from './seeded-random.js';
 
-export const aead = loadAead();
+export const aead = loadAesGcmBackend();
 
 /** In-place secretbox implementation that wraps the control plane's copying functions. */
 export const plainSecretbox: Secretbox = {

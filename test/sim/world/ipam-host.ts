@@ -9,11 +9,11 @@ import { Allocator } from '../../../ipam/allocator.js';
 import type {
   ExistingAllocation,
   IpamAction,
-  IpamChange,
   IpamInitMode,
   IpamMeshView,
   IpamRequestId,
   IpamSnapshot,
+  IpamStateDelta,
   IpamStatus,
   StrandedAddressStatus,
 } from '../../../ipam/interfaces.js';
@@ -295,7 +295,7 @@ export class IpamHost {
 }
 
 /** Returns the persisted state after applying one journal entry. */
-function applied(disk: IpamSnapshot, { head, holders }: IpamChange): IpamSnapshot {
+function applied(disk: IpamSnapshot, { head, holders }: IpamStateDelta): IpamSnapshot {
   const owned = new Map(disk.owned.map((holder) => [holder.ident, holder]));
   for (const [ident, holder] of holders) {
     if (holder === null) owned.delete(ident);

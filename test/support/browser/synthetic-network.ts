@@ -136,7 +136,7 @@ export function syntheticReport(
   const extras = others.map((index) => ({
     Address: addressOf(index),
     OverlayReason: null,
-    FastdpFault: null,
+    FastdpError: null,
     ProtocolVersion: 3,
     Overlay: 'sleeve',
     Peer: nameOf(index),

@@ -2,7 +2,7 @@
  * HTTP servers and clients for cluster tests. Each server responds with its name and the client's
  * address.
  */
-import { type Ip, toIp } from '../../../core/ip.js';
+import { type Ip, parseIpOrNull } from '../../../core/ip.js';
 import type { RunResult } from '../shell.js';
 import { waitFor } from '../wait.js';
 import { type Cluster, isReady, KUBECTL_INTERVAL_MS, type PodView } from './cluster.js';
@@ -94,5 +94,5 @@ export async function queryWebServer(
   const request = `printf 'GET /cgi-bin/who HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 2 ${address} ${port}`;
   const { stdout } = await from(['sh', '-c', request]);
   const match = /\n(\S+) \[?([^\s\]]+)\]?\s*$/.exec(stdout);
-  return { by: match?.[1] ?? '', client: toIp(match?.[2] ?? '') };
+  return { by: match?.[1] ?? '', client: parseIpOrNull(match?.[2] ?? '') };
 }

@@ -6,7 +6,7 @@ import type { DnsStatusReport } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/names.js';
 import type { DnsRecordData } from '../../../dns/record-data.js';
-import type { AddNameOptions, DnsNameControl } from '../../../workloads/names/names-control.js';
+import type { AddDnsNameOptions, DnsNameControl } from '../../../workloads/names/names-control.js';
 import { buildDnsReport } from '../../../workloads/names/report.js';
 
 const NOW_S = 1_795_380_805;
@@ -36,7 +36,7 @@ export class FakeNames implements DnsNameControl {
     containerId: string,
     record: DnsRecordData,
     name: string | null,
-    { checkAlive }: AddNameOptions,
+    { checkAlive }: AddDnsNameOptions,
   ): Promise<void> {
     if (checkAlive) this.checked.push(containerId);
     const hostname = name ?? (checkAlive ? `${containerId}.${this.domain}` : null);

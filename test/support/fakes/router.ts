@@ -63,7 +63,7 @@ export class FakeRouter {
       ...createAllowRuleRoutes({
         change: async ({ from, to, action }) => {
           calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);
-          return { target: to, rules: [], unknown: [], cutOff: [], restrictedHosts: [] };
+          return { target: to, rules: [], unknown: [], deniedConnections: [], restrictedHosts: [] };
         },
         explain: () => null,
       }),

@@ -121,7 +121,7 @@ test('the host health report derives a state, a severity and a reason from each 
   for (const [neighbour, state, level, fault] of cases) {
     const host = evaluateNeighbour(neighbour);
     assert.deepEqual([host.state, host.level], [state, level], JSON.stringify(neighbour));
-    assert.match(host.fault, fault);
+    assert.match(host.problem, fault);
   }
 });
 
@@ -147,7 +147,7 @@ test('the host health report ignores a peer address that points to the local hos
     hosts.map(({ state }) => state),
     ['self'],
   );
-  assert.equal(evaluateNeighbour(own).fault, 'the peer address belongs to this host');
+  assert.equal(evaluateNeighbour(own).problem, 'the peer address belongs to this host');
 });
 
 test('the host health report shows the nickname of an offline member that this router has never connected to', () => {
@@ -213,7 +213,7 @@ test('the health report suggests weave rmpeer for an unreachable host whose nick
     reportOf([former, { nickname: 'two', ...established }]),
   );
   assert.match(
-    `${first?.fault} -> ${first?.fix}`,
+    `${first?.problem} -> ${first?.fix}`,
     /^unreachable for 1 min; another host has the same nickname -> .*'weave rmpeer 82:00:/,
   );
   assert.deepEqual([second?.level, second?.fix], ['ok', null]);
@@ -273,5 +273,5 @@ test('the health report shows a fault when a stopped host comes back with a diff
     Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
     WeaveNet: { ...WeaveNet, Connections: [...(WeaveNet?.Connections ?? []), extra] },
   } as RouterStatusReport);
-  assert.equal(host?.fault, 'unreachable for 5 s: the peer has a different password');
+  assert.equal(host?.problem, 'unreachable for 5 s: the peer has a different password');
 });

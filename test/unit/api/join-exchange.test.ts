@@ -18,7 +18,7 @@ import type { X25519KeyPair } from '../../../core/crypto/agreement-key.js';
 import { deriveKey } from '../../../core/crypto/cpace.js';
 import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
 import { KEM_PUBLIC_KEY_BYTES } from '../../../core/crypto/ml-kem.js';
-import { KeyPurpose, NoiseHandshake, XX_PATTERN } from '../../../core/crypto/noise.js';
+import { KeyPurpose, NOISE_XX_PATTERN, NoiseHandshake } from '../../../core/crypto/noise.js';
 import { ProtocolError } from '../../../core/errors.js';
 import { peerNameFromNumber } from '../../../core/peer-name.js';
 import { systemRandom } from '../../../sys/random.js';
@@ -124,7 +124,7 @@ test('rejects a host that has the token secret but sends an invalid ML-KEM key',
   const own = { publicKey: new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff) } as X25519KeyPair;
   const psks = [deriveKey(TOKEN.secret, KeyPurpose.join)];
   const hello = new NoiseHandshake(
-    { ...XX_PATTERN, messages: ['psk e s'] },
+    { ...NOISE_XX_PATTERN, messages: ['psk e s'] },
     { initiator: true, prologue: head, localStatic: own, psks, random: systemRandom },
   ).write();
   const responder = router();

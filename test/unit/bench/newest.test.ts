@@ -4,9 +4,9 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type BuildCommandRunner, prepareCompetitorRelease } from '../../../bench/newest.js';
-import { appendVersionToLabel, formatRelease } from '../../../bench/report/table.js';
-import { describeOffloads, nebula } from '../../../bench/systems/nebula.js';
+import { type BuildCommandRunner, buildNewestCompetitorRelease } from '../../../bench/newest.js';
+import { appendVersionToLabel, formatCompetitorRelease } from '../../../bench/report/table.js';
+import { describeNebulaOffloads, nebula } from '../../../bench/systems/nebula.js';
 
 interface FakeHost {
   readonly go: 'current' | 'old' | 'offline' | 'incomplete' | 'broken' | 'missing';
@@ -47,7 +47,7 @@ function prepareNebula(t: TestContext, { go, cached }: FakeHost) {
     install(version);
     return ok();
   };
-  return prepareCompetitorRelease(nebula, cache, run);
+  return buildNewestCompetitorRelease(nebula, cache, run);
 }
 
 const NEWEST = 'nebula 1.12.0: the newest release, built from source';
@@ -84,7 +84,7 @@ const CASES: readonly (readonly [string, FakeHost, string])[] = [
 for (const [title, host, expected] of CASES) {
   test(title, (t) => {
     const release = prepareNebula(t, host);
-    assert.equal(formatRelease('nebula', release), expected);
+    assert.equal(formatCompetitorRelease('nebula', release), expected);
     assert.equal(
       appendVersionToLabel('Nebula', release).endsWith('(fallback)'),
       expected !== NEWEST,
@@ -96,7 +96,7 @@ test('the benchmark reports a Nebula offload as enabled only if both hosts have 
   const log = (uso: boolean): string =>
     `level=INFO msg="TUN offload status" tso=true uso=${uso}\nlevel=INFO msg="udp: GSO enabled"\n`;
   assert.equal(
-    describeOffloads([log(true), log(false)]),
+    describeNebulaOffloads([log(true), log(false)]),
     'offloads: TUN TSO on, TUN USO off, UDP GSO on, UDP GRO off',
   );
 });

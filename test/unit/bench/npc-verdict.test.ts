@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PolicyChurnResult } from '../../../bench/npc/churn.js';
-import { evaluateChurnResult } from '../../../bench/soak/npc-verdict.js';
+import { evaluatePolicyChurnResult } from '../../../bench/soak/npc-verdict.js';
 
 const HEALTHY: PolicyChurnResult = {
   changes: 1000,
@@ -20,7 +20,7 @@ const HEALTHY: PolicyChurnResult = {
 };
 
 const failed = (change: Partial<PolicyChurnResult>): string[] =>
-  evaluateChurnResult({ ...HEALTHY, ...change })
+  evaluatePolicyChurnResult({ ...HEALTHY, ...change })
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 

@@ -99,7 +99,7 @@ test('weave bugreport produces a report whether or not a router is running', asy
 
 test("weave bugreport redacts secrets from the router's last exit reason", async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.inspector = { ...host.inspector, lastFault: () => 'bad value s3cret/K7MDENG9 in line' };
+  host.inspector = { ...host.inspector, lastExitReason: () => 'bad value s3cret/K7MDENG9 in line' };
   const { stdout } = await weave(['bugreport', '--file', '-']);
   assert.ok(stdout.includes(`bad value ${REDACTED} in line`), stdout);
   assert.doesNotMatch(stdout, /s3cret/);

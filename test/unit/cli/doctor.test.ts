@@ -15,7 +15,7 @@ const ROUTER = { IPAM: {}, DNS: { Domain: 'weave.local.', Address: '10.2.1.1:53'
 
 const HEALTHY: DoctorDataSources = {
   hasTun: () => true,
-  lastFault: () => null,
+  lastExitReason: () => null,
   bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
   isMeshPortInUse: () => false,
   disabledForwardingSysctl: () => null,
@@ -85,7 +85,7 @@ test('weave doctor reports a duplicate address once, with a fix', async () => {
     notReadyReason: async () => `${conflict}\n`,
     allocator: async () => [{ ...createFaultFinding('addresses', text), fix }],
   });
-  assert.deepEqual([problem.about, problem.fix], ['addresses', fix]);
+  assert.deepEqual([problem.subject, problem.fix], ['addresses', fix]);
 });
 
 test('weave doctor finds no faults on a healthy host', async () => {
@@ -132,7 +132,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
   const down = { exists: true, isUp: false, mtu: 1376 };
   assert.match((await problemIn({ bridge: () => down })).text, /down; the router will repair it/);
   const none = { report: async () => null };
-  const stopped = await problemIn({ ...none, lastFault: () => 'no space left' });
+  const stopped = await problemIn({ ...none, lastExitReason: () => 'no space left' });
   assert.match(stopped.text, /no router is running on this host; .* no space left/);
   assert.equal(stopped.fix, 'weave launch');
   const taken = await problemIn({ ...none, isMeshPortInUse: () => true });
@@ -149,7 +149,7 @@ test('weave doctor explains how to enable IP forwarding, but does not report dis
     { ...HEALTHY, disabledForwardingSysctl: () => 'net.ipv4.ip_forward' },
     ...([null, true] as const),
   );
-  const [finding] = findings.filter(({ about }) => about === 'forwarding');
+  const [finding] = findings.filter(({ subject }) => subject === 'forwarding');
   assert.deepEqual([finding?.state, finding?.fix], ['ok', 'sysctl -w net.ipv4.ip_forward=1']);
 });
 

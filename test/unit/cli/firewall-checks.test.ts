@@ -86,7 +86,7 @@ test('weave doctor checks whether the firewall blocks peers, local services, ext
 test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
   const inKernel = {
     ...report,
-    WeaveNet: { Connections: [{ FastdpFault: 'no heartbeat for 5 s' }] },
+    WeaveNet: { Connections: [{ FastdpError: 'no heartbeat for 5 s' }] },
   };
   const trials = buildFirewallProbes({
     ...FACTS,

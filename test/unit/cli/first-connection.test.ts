@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../api/report.js';
 import { RouterUnreachableError } from '../../../api/transport.js';
 import type { CommandContext } from '../../../cli/command-interface.js';
-import { awaitConnection } from '../../../cli/first-connection.js';
+import { waitForFirstPeerConnection } from '../../../cli/first-connection.js';
 
 function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   let nowMs = 0;
@@ -30,10 +30,10 @@ test('the wait for the first peer connection survives a router restart, but fail
     if (nowMs < 1000) throw away;
     return report;
   });
-  assert.equal(await awaitConnection(context, 5000), null);
+  assert.equal(await waitForFirstPeerConnection(context, 5000), null);
   assert.match(notes.join(), /^Connected to host7/);
   const dead = hostWhere(() => {
     throw away;
   });
-  await assert.rejects(awaitConnection(dead.context, 5000), away);
+  await assert.rejects(waitForFirstPeerConnection(dead.context, 5000), away);
 });

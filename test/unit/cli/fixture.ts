@@ -164,7 +164,7 @@ export class FakeHost implements HostActions {
 
   inspector: HostInspector = {
     hasTun: () => true,
-    lastFault: () => null,
+    lastExitReason: () => null,
     bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
     isMeshPortInUse: () => false,
     disabledForwardingSysctl: () => null,

@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { isWeaveRouterUnit } from '../../../api/host-resources.js';
 import {
   checkPathsAccessibleToService,
-  listInheritedSettings,
+  listSettingsOnlyInConfigFile,
   stripLaunchSettings,
 } from '../../../cli/launch-settings.js';
 import { mergeSettingsIntoYaml } from '../../../router/options/save-settings.js';
@@ -26,15 +26,15 @@ test('weave launch lists the saved settings that were not given on its command l
     settings: [setting('dns-ttl', '7')],
     peers: ['192.0.2.1'],
   });
-  assert.deepEqual(listInheritedSettings(text, ['--dns-ttl=7']), ['mtu: 1400']);
-  assert.deepEqual(listInheritedSettings(text, ['192.0.2.1']), ['mtu: 1400', 'dns-ttl: 7']);
+  assert.deepEqual(listSettingsOnlyInConfigFile(text, ['--dns-ttl=7']), ['mtu: 1400']);
+  assert.deepEqual(listSettingsOnlyInConfigFile(text, ['192.0.2.1']), ['mtu: 1400', 'dns-ttl: 7']);
   const joined = mergeSettingsIntoYaml('', { settings: [setting('port', '6783')], peers: [] });
-  assert.deepEqual(listInheritedSettings(joined, []), []);
+  assert.deepEqual(listSettingsOnlyInConfigFile(joined, []), []);
   const open = mergeSettingsIntoYaml('', { settings: [setting('password', '')], peers: [] });
-  assert.deepEqual(listInheritedSettings(open, ['192.0.2.1']), [
+  assert.deepEqual(listSettingsOnlyInConfigFile(open, ['192.0.2.1']), [
     'no password, so traffic is not encrypted',
   ]);
-  assert.deepEqual(listInheritedSettings(open, ['--password=']), []);
+  assert.deepEqual(listSettingsOnlyInConfigFile(open, ['--password=']), []);
 });
 
 test('weave launch rejects files in home directories because the systemd service cannot read them', () => {

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { ChangeMembersReply } from '../../../api/members.js';
-import type { MembershipReport, V3ReportSection } from '../../../api/report.js';
+import type { ExtendedStatusReport, MembershipReport } from '../../../api/report.js';
 import { EXIT_CODES } from '../../../cli/exit.js';
 import { fixture } from './fixture.js';
 
@@ -38,7 +38,7 @@ async function network(t: TestContext, letInBy: number | null = null) {
   };
   control.reporter.base = {
     ...control.reporter.base,
-    WeaveNet: { Members } as unknown as V3ReportSection,
+    WeaveNet: { Members } as unknown as ExtendedStatusReport,
   };
   return {
     ...made,
@@ -76,7 +76,7 @@ test('weave remove asks before keeping hosts that may have joined with stolen cr
   const { Members } = control.reporter.base.WeaveNet as { Members: MembershipReport };
   const NewSince = new Date(2026, 1, 1, 21, 4).toISOString();
   const Hosts = [...Members.Hosts, { ...member(4), NewSince }];
-  const WeaveNet = { Members: { ...Members, Hosts } } as unknown as V3ReportSection;
+  const WeaveNet = { Members: { ...Members, Hosts } } as unknown as ExtendedStatusReport;
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   const unsure = await weave(['remove', '--yes', 'host2']);
   assert.equal(unsure.code, EXIT_CODES.failed);
@@ -122,7 +122,7 @@ test('weave remove --undo HOST readmits the hosts that HOST had removed from the
   const { control, weave, asked } = await network(t);
   const Members = control.reporter.base.WeaveNet?.Members as MembershipReport;
   const Removed = [4, 5, 6].map((index) => ({ ...member(index), RemovedBy: name(index - 2) }));
-  const WeaveNet = { Members: { ...Members, Removed } } as unknown as V3ReportSection;
+  const WeaveNet = { Members: { ...Members, Removed } } as unknown as ExtendedStatusReport;
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   await weave(['remove', '--yes', 'host3']);
   assert.deepEqual(control.members.broughtBack, []);
@@ -147,7 +147,10 @@ test('weave remove changes nothing for an unknown or ambiguous name', async (t) 
   const Members = control.reporter.base.WeaveNet?.Members as MembershipReport;
   const Hosts = Members.Hosts.map((one) => ({ ...one, NickName: 'localhost' }));
   const named = [{ Peer: name(2), Hostname: 'localhost-2.weave.local.', Address: '10.32.0.2' }];
-  const WeaveNet = { Members: { ...Members, Hosts }, Hosts: named } as unknown as V3ReportSection;
+  const WeaveNet = {
+    Members: { ...Members, Hosts },
+    Hosts: named,
+  } as unknown as ExtendedStatusReport;
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   const { stderr } = await weave(['remove', '--yes', 'localhost']);
   assert.match(stderr, /several hosts are named localhost; choose one: .*00:02 \(10\.32\.0\.2\), /);

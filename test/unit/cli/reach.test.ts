@@ -37,7 +37,7 @@ function meshReport(): RouterStatusReport {
     Address,
     Overlay: 'sleeve',
     OverlayReason: null,
-    FastdpFault: null,
+    FastdpError: null,
     ErrorCode: null,
     ProtocolVersion: 3,
     Peer: H2,

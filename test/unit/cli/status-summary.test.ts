@@ -99,7 +99,7 @@ test('weave status reports an unhealthy router as a fault, and exits with 1 whil
 
 test('weave status reports address and rule problems in its headline', async () => {
   const finding = {
-    about: 'addresses',
+    subject: 'addresses',
     state: 'fault',
     text: 'the range is full',
     fix: 'free some',

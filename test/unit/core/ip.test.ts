@@ -17,7 +17,7 @@ import {
   parseCidr,
   parseEndpoint,
   parseIp,
-  toIp,
+  parseIpOrNull,
 } from '../../../core/ip.js';
 
 test('parseIp normalises an address to its canonical form', () => {
@@ -43,12 +43,12 @@ test('IP address validation agrees with isIPv4 and isIPv6 in Node', () => {
     fc.property(text, fc.constantFrom('', ':', '.'), (parts, separator) => {
       const address = parts.join(separator);
       if (address.length > 60) return;
-      assert.equal(toIp(address) !== null, isIPv4(address) || isIPv6(address), address);
+      assert.equal(parseIpOrNull(address) !== null, isIPv4(address) || isIPv6(address), address);
     }),
     { numRuns: 3000 },
   );
   for (const wrong of ['010.0.0.1', ' 10.0.0.1', 'fe80::1%eth0', '1.2.3.4::']) {
-    assert.equal(toIp(wrong), null, wrong);
+    assert.equal(parseIpOrNull(wrong), null, wrong);
   }
   assert.throws(() => parseIp('10.0.0.256'), { code: 'ip-invalid' });
 });

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { RequestError } from '../../../core/errors.js';
-import { toUnicastIp } from '../../../core/host-cidr.js';
+import { parseUnicastIpOrNull } from '../../../core/host-cidr.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
 import { normalizeTargetAddress, parseTargetAddress } from '../../../core/target-address.js';
 
@@ -57,7 +57,10 @@ test('the error for an invalid peer address shows the expected format', () => {
 test('ambiguous and link-local IPv6 peer addresses are rejected with an explanation', () => {
   assert.throws(
     () => parseTargetAddress('2001:db8::1:6783'),
-    /: use \[2001:db8::1\]:6783 if 6783 is a port, or \[2001:db8::1:6783\] if it is part of the IPv6 address$/,
+    new RegExp(
+      ': use \\[2001:db8::1\\]:6783 if 6783 is a port, ' +
+        'or \\[2001:db8::1:6783\\] if it is part of the IPv6 address$',
+    ),
   );
   assert.equal(parseTargetAddress('[2001:db8::1:6783]').ip, '2001:db8::1:6783');
   for (const text of ['fe80::1', '[fe80::1]:6783', 'fe80::1%eth0', '[fe80::1%eth0]:1']) {
@@ -66,7 +69,8 @@ test('ambiguous and link-local IPv6 peer addresses are rejected with an explanat
 });
 
 test('any formatted endpoint parses as a peer address', () => {
-  const isHost = (text: string): boolean => toUnicastIp(text) !== null && !/^(0|::)/.test(text);
+  const isHost = (text: string): boolean =>
+    parseUnicastIpOrNull(text) !== null && !/^(0|::)/.test(text);
   const ip = fc.oneof(fc.ipV4(), fc.ipV6()).filter(isHost).map(parseIp);
   fc.assert(
     fc.property(ip, fc.integer({ min: 1, max: 65535 }), (address, port) => {

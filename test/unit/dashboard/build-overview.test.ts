@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { HostHealth } from '../../../api/host-health.js';
-import { MAX_OVERVIEW_LINKS, OverviewLinkState } from '../../../api/overview.js';
+import { MAX_HEALTHY_LINKS_IN_OVERVIEW, OverviewLinkState } from '../../../api/overview.js';
 import { buildDashboardOverview } from '../../../dashboard/build-overview.js';
 import { findNetworkProblems, summarizeHealth } from '../../../dashboard/find-problems.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
@@ -11,9 +11,9 @@ const HOSTS: Readonly<Record<string, Partial<HostHealth>>> = {
   self: { state: 'self' },
   good: { state: 'connected' },
   off: { state: 'stopped' },
-  new: { state: 'connecting', level: 'warning', fault: 'not connected yet' },
-  poor: { state: 'lossy', level: 'warning', fault: '7 % packet loss' },
-  dead: { state: 'unreachable', level: 'fault', fault: 'no answer' },
+  new: { state: 'connecting', level: 'warning', problem: 'not connected yet' },
+  poor: { state: 'lossy', level: 'warning', problem: '7 % packet loss' },
+  dead: { state: 'unreachable', level: 'fault', problem: 'no answer' },
 };
 
 const hostsOf = (kinds: string): HostHealth[] =>
@@ -23,7 +23,7 @@ const hostsOf = (kinds: string): HostHealth[] =>
     connection: null,
     state: 'connected',
     level: 'ok',
-    fault: '',
+    problem: '',
     fix: null,
     ...HOSTS[kind],
   }));
@@ -84,7 +84,7 @@ test('the dashboard of a large network omits healthy links but shows the address
   const small = buildDashboardOverview(syntheticReport(20, { oneWay: [3, 5] }), [], null);
   assert.equal(small.links.length / 3, (20 * 19) / 2);
   const large = buildDashboardOverview(syntheticReport(60, { oneWay: [3, 5] }), [], null);
-  assert.ok((60 * 59) / 2 > MAX_OVERVIEW_LINKS);
+  assert.ok((60 * 59) / 2 > MAX_HEALTHY_LINKS_IN_OVERVIEW);
   const [from, to, state] = large.links;
   assert.deepEqual([large.links.length, state], [3, OverviewLinkState.oneWay]);
   const names = [from, to].map((index) => large.hosts[index ?? -1]?.nickname);

@@ -67,7 +67,7 @@ test('the event log records that a host joined once it has exchanged data, even 
     for (const wasInTopology of [false, true]) {
       const events = new NetworkEventLog(EMPTY_RECORD, 0);
       if (wasInTopology) events.noteDeparture(other.name);
-      const hosts = [self, { ...other, state, level: 'warning', fault: state }];
+      const hosts = [self, { ...other, state, level: 'warning', problem: state }];
       const [first] = watcher(events)(2, {}, 2, { hosts });
       const expected = isPresent[state] || wasInTopology ? `${one} has joined` : undefined;
       assert.equal(first, expected, `${state}, was in the topology: ${wasInTopology}`);

@@ -9,9 +9,9 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import {
-  findLegacyFilesScript,
   LEAVE_NETWORK_SCRIPT,
   POST_INSTALL_SCRIPT,
+  renderLegacyFileCheckScript,
 } from '../../../deploy/package/maintainer-scripts.js';
 import { requireNetns } from '../../support/requirements.js';
 
@@ -21,7 +21,7 @@ test('package installation reports Weave Net 2 files that would shadow the new o
   const command = join(root, 'usr/local/bin/weave');
   const unit = join(root, 'etc/systemd/system/weave.service');
   const found = (): string => {
-    const script = `set -e\n${findLegacyFilesScript(root)}echo $original`;
+    const script = `set -e\n${renderLegacyFileCheckScript(root)}echo $original`;
     return execFileSync('sh', ['-c', script], { encoding: 'utf8' }).trim();
   };
   const write = (path: string, text: string): void => {

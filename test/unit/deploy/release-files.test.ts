@@ -18,9 +18,9 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import {
   extractReleaseNotes,
-  packChart,
+  packHelmChart,
   ReleaseKey,
-  signFiles,
+  writeSignedChecksums,
 } from '../../../deploy/package/release-files.js';
 import { REPOSITORY_TOOLS, writeRepository } from '../../support/package-repository.js';
 import { newReleaseKey } from '../../support/release-key.js';
@@ -39,7 +39,7 @@ function folderOf(t: TestContext): string {
 test('the verification commands in the release notes accept signed files and reject modified ones', async (t) => {
   if (!requireTool(t, 'gpg')) return;
   const out = folderOf(t);
-  packChart(projectRoot, out, version);
+  packHelmChart(projectRoot, out, version);
   const chart = join(out, `weave-net-${version}.tgz`);
   assert.match(await runOk(['tar', '-tzf', chart]), /^weave-net\/Chart\.yaml$/m);
   const notes = extractReleaseNotes(
@@ -48,7 +48,7 @@ test('the verification commands in the release notes accept signed files and rej
   );
   writeFileSync(join(out, 'release-notes.md'), notes);
   const key = newReleaseKey(t);
-  signFiles(out, key);
+  writeSignedChecksums(out, key);
 
   const commands = notes.match(/^ {4}.*/gm) ?? [];
   assert.ok(commands.length > 0);
@@ -57,7 +57,7 @@ test('the verification commands in the release notes accept signed files and rej
   assert.equal(await verify(), 0);
   appendFileSync(chart, 'x');
   assert.notEqual(await verify(), 0);
-  signFiles(out, key);
+  writeSignedChecksums(out, key);
   assert.equal(await verify(), 0);
   appendFileSync(join(out, 'SHA256SUMS'), '\n');
   assert.notEqual(await verify(), 0);

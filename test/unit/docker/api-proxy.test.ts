@@ -14,7 +14,7 @@ import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { RequestError } from '../../../core/errors.js';
 import { silentLogger } from '../../../core/log.js';
-import { ApiProxy, type ContainerCreateHook } from '../../../docker/api-proxy.js';
+import { type ContainerCreateHook, DockerApiProxy } from '../../../docker/api-proxy.js';
 
 const ID = 'ab'.repeat(32);
 const LARGE_BYTES = 3 * 1024 * 1024;
@@ -68,7 +68,7 @@ async function start(t: TestContext, beforeCreate = UNCHANGED) {
     });
   });
   await new Promise<void>((resolve) => engine.listen(engineSocket, resolve));
-  const proxy = new ApiProxy(engineSocket, beforeCreate, silentLogger);
+  const proxy = new DockerApiProxy(engineSocket, beforeCreate, silentLogger);
   await proxy.listen(socketPath);
   t.after(async () => {
     await proxy.close();

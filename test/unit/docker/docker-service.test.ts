@@ -29,7 +29,7 @@ function makeService({
 }) {
   const kept = new Map<string, () => unknown>();
   const runner = {
-    holderOf: (address: Ip) => held.get(address) ?? null,
+    findOwner: (address: Ip) => held.get(address) ?? null,
     free: async (_: string, address: Ip) => void held.delete(address),
   };
   const service = new DockerService(
@@ -67,7 +67,7 @@ test("a stopped container's address is released if another host is using the sam
   const lease: StoredLease = {
     cidr: `${ADDRESS}/16`,
     isReleased: true,
-    isForeign: false,
+    isExternal: false,
     endpoint: null,
     container: { id: 'c'.repeat(64), name: 'web', engine: '/run/docker.sock' },
   };

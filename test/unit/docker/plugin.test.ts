@@ -12,7 +12,7 @@ import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../core/log.js';
 import { type DockerAddressAllocator, IpamDriver } from '../../../docker/ipam-driver.js';
 import { DockerLeases } from '../../../docker/leases.js';
-import { NetworkDriver, type NetworkSettings } from '../../../docker/network-driver.js';
+import { type DockerNetworkSettings, NetworkDriver } from '../../../docker/network-driver.js';
 import { createPluginListener } from '../../../docker/plugin-app.js';
 import { cidrToHostRange } from '../../../ipam/space/range.js';
 import { testEnv } from '../../support/env.js';
@@ -48,7 +48,7 @@ class FakeAddresses implements DockerAddressAllocator {
       return true;
     },
     free: async (_ident, address) => void this.held.delete(address),
-    holderOf: (address) => this.held.get(address) ?? null,
+    findOwner: (address) => this.held.get(address) ?? null,
     explain: () => [{ code: null, text: 'all addresses are in use', subject: '' }],
   };
 }
@@ -85,7 +85,7 @@ class PluginRig {
       env: testEnv(),
     });
     const { ipam } = this;
-    const networks = new Map<string, NetworkSettings>();
+    const networks = new Map<string, DockerNetworkSettings>();
     const network = new NetworkDriver({
       leases: this.leases,
       ipam,

@@ -4,7 +4,7 @@ import { chmodSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { ProxyService } from '../../../docker/proxy-service.js';
+import { DockerProxyService } from '../../../docker/proxy-service.js';
 import { testEnv } from '../../support/env.js';
 
 test("the proxy socket copies the Docker socket's permissions when Docker starts after the router", async (t) => {
@@ -13,8 +13,8 @@ test("the proxy socket copies the Docker socket's permissions when Docker starts
   const [engine, path] = [join(folder, 'engine'), join(folder, 'proxy')];
   const config = { socketPath: path, isDefault: true };
   // The other dependencies are only needed to handle requests.
-  const deps = { env: testEnv() } as ConstructorParameters<typeof ProxyService>[2];
-  const service = new ProxyService(config, engine, deps);
+  const deps = { env: testEnv() } as ConstructorParameters<typeof DockerProxyService>[2];
+  const service = new DockerProxyService(config, engine, deps);
   await service.start();
   t.after(() => service.stop());
   const mode = (): number => statSync(path).mode & 0o777;

@@ -9,7 +9,11 @@ import { parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { DROP_REASON_NAMES } from '../../../fastdp/drop-reason.js';
 import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.js';
-import { writeRecordHeader, writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
+import {
+  writeEncapsulationHeader,
+  writeU16,
+  writeU48,
+} from '../../../fastdp/packet/datagram-layout.js';
 import {
   DataPlaneNetwork,
   type DataPlaneNode,
@@ -306,7 +310,7 @@ test('the handling of valid, misaddressed and truncated datagrams matches the go
       const datagram = new Uint8Array(6 + 14 + frame.length + change);
       writeU48(datagram, 0, NAME_A);
       const [from, to] = [source as PeerName, destination as PeerName];
-      writeRecordHeader(datagram, 6, from, to, frame.length);
+      writeEncapsulationHeader(datagram, 6, from, to, frame.length);
       datagram.set(frame.subarray(0, frame.length + Math.min(change, 0)), 20);
       const before = network.drops(b);
       network.journal.length = 0;
@@ -350,7 +354,7 @@ test('the flow cache never applies a cached decision to a frame with different h
    */
   const receive = (at: number, ip = a.ip, waitMs = 0): void => {
     const record = new Uint8Array(14 + frame.length);
-    writeRecordHeader(record, 0, a.name, b.name, frame.length);
+    writeEncapsulationHeader(record, 0, a.name, b.name, frame.length);
     record.set(frame, 14);
     const changed = record.slice();
     if (at >= 0) changed[at] = (changed[at] as number) ^ 0x10;

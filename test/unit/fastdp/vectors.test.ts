@@ -13,8 +13,8 @@ import { DropReason } from '../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../fastdp/inbound/open.js';
 import { Link } from '../../../fastdp/link/link.js';
 import { fragmentFrame } from '../../../fastdp/outbound/fragment.js';
-import { DatagramSealer } from '../../../fastdp/outbound/seal.js';
-import { splitRecords } from '../../../fastdp/packet/datagram-layout.js';
+import { OutboundDatagramBuilder } from '../../../fastdp/outbound/seal.js';
+import { forEachEncapsulatedFrame } from '../../../fastdp/packet/datagram-layout.js';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.js';
 import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../../fastdp/packet/icmp.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.js';
@@ -63,7 +63,7 @@ function build(shape: Shape): Uint8Array {
   const datagrams = new FakeDatagrams();
   const counters = new DataPlaneCounters();
   const deps = { datagrams, secretbox: plainSecretbox, counters };
-  const sealer = new DatagramSealer({ localPeer: nameFromHex(shape.sender) }, deps);
+  const sealer = new OutboundDatagramBuilder({ localPeer: nameFromHex(shape.sender) }, deps);
   const link = linkFor(shape.senderIsOutbound, shape.key, true);
   link.nextDf = shape.sequence;
   link.nextNonDf = shape.sequence;
@@ -97,7 +97,7 @@ function open(shape: Shape, datagram: Uint8Array): Uint8Array[] {
   assert.equal(reason, DropReason.none);
   const frames: Uint8Array[] = [];
   const at = 11 + link.overheadBytes;
-  const split = splitRecords(buffer, at, buffer.length - at, {
+  const split = forEachEncapsulatedFrame(buffer, at, buffer.length - at, {
     handleRecord: (bytes, offset, count) => frames.push(bytes.slice(offset, offset + count)),
   });
   assert.equal(split, DropReason.none);
@@ -248,7 +248,9 @@ test('the valid frames at the start of a malformed datagram are delivered, as in
   for (const { name, body_hex, frames_delivered, error } of sleeveVectors.malformed) {
     let count = 0;
     const body = fromHex(body_hex);
-    const reason = splitRecords(body, 0, body.length, { handleRecord: () => void count++ });
+    const reason = forEachEncapsulatedFrame(body, 0, body.length, {
+      handleRecord: () => void count++,
+    });
     assert.equal(count, frames_delivered, name);
     assert.equal(reason !== DropReason.none, error !== '', name);
   }

@@ -1,7 +1,7 @@
 /** Tests merging IPAM changes that are waiting to be written to disk. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamChange, IpamSnapshot, StoredAllocation } from '../../../ipam/interfaces.js';
+import type { IpamSnapshot, IpamStateDelta, StoredAllocation } from '../../../ipam/interfaces.js';
 import { mergeIpamChanges } from '../../../ipam/snapshot.js';
 
 const holder = (ident: string, watched = false): StoredAllocation => ({
@@ -14,7 +14,7 @@ const holder = (ident: string, watched = false): StoredAllocation => ({
 function change(
   holders: readonly (readonly [string, StoredAllocation | null])[],
   uid = '',
-): IpamChange {
+): IpamStateDelta {
   const head = uid === '' ? null : ({ uid } as IpamSnapshot);
   return { head, holders: new Map(holders), snapshot: () => ({ uid }) as IpamSnapshot };
 }

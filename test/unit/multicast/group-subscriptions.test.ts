@@ -8,10 +8,10 @@ import { type MulticastGroup, readMulticastGroup } from '../../../core/multicast
 import type { PeerName } from '../../../core/peer-name.js';
 import type { RecordSubscriber } from '../../../mesh/records/record.js';
 import {
-  decodeGroupRecord,
-  encodeGroupRecord,
-  type GroupSubscription,
+  decodeMulticastSubscriptions,
+  encodeMulticastSubscriptions,
   GroupSubscriptionTable,
+  type MulticastSubscription,
 } from '../../../multicast/group-subscriptions.js';
 
 const B = 2 as PeerName;
@@ -28,7 +28,7 @@ test("a host's multicast subscriptions are ignored if their UID differs from the
     },
   };
   const needs = new GroupSubscriptionTable({ records, uidOf: () => uid });
-  const changes: (GroupSubscription | null)[] = [];
+  const changes: (MulticastSubscription | null)[] = [];
   needs.onNeeds = (_host, now) => changes.push(now);
   reader?.onRecords(B, [{ uid: 20n, needs: new Set([G]) }]);
   uid = 21n;
@@ -42,15 +42,22 @@ test("a host's multicast subscriptions are ignored if their UID differs from the
 });
 
 test('multicast subscription records survive a round trip unless they are oversized or malformed', () => {
-  const all: readonly GroupSubscription[] = [new Set(), new Set([G]), new Set([G, G6]), 'why not'];
-  const encode = (needs: GroupSubscription): Uint8Array => encodeGroupRecord({ uid: 5n, needs });
-  for (const needs of all) assert.deepEqual(decodeGroupRecord(encode(needs)), { uid: 5n, needs });
+  const all: readonly MulticastSubscription[] = [
+    new Set(),
+    new Set([G]),
+    new Set([G, G6]),
+    'why not',
+  ];
+  const encode = (needs: MulticastSubscription): Uint8Array =>
+    encodeMulticastSubscriptions({ uid: 5n, needs });
+  for (const needs of all)
+    assert.deepEqual(decodeMulticastSubscriptions(encode(needs)), { uid: 5n, needs });
   assert.equal(encode(new Set([G])).length, 15);
   const many = Array.from({ length: 1_025 }, (_, i) =>
     String.fromCharCode(239, i >> 8, i & 255, 1),
   );
   assert.throws(
-    () => decodeGroupRecord(encode(new Set(many as MulticastGroup[]))),
+    () => decodeMulticastSubscriptions(encode(new Set(many as MulticastGroup[]))),
     /more than 1024 multicast groups/,
   );
   for (const rest of [
@@ -58,7 +65,7 @@ test('multicast subscription records survive a round trip unless they are oversi
     [0, 1],
   ]) {
     assert.throws(
-      () => decodeGroupRecord(Uint8Array.of(...Array(8).fill(0), 0, 0, ...rest)),
+      () => decodeMulticastSubscriptions(Uint8Array.of(...Array(8).fill(0), 0, 0, ...rest)),
       /expected/,
     );
   }

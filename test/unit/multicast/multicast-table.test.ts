@@ -8,7 +8,7 @@ import {
   readMulticastGroup,
 } from '../../../core/multicast-group.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { decodeGroupRecord } from '../../../multicast/group-subscriptions.js';
+import { decodeMulticastSubscriptions } from '../../../multicast/group-subscriptions.js';
 import { MulticastTable } from '../../../multicast/multicast-table.js';
 
 const [LOCAL, OTHER] = [1, 2] as [PeerName, PeerName];
@@ -23,7 +23,7 @@ class Host {
 
   constructor() {
     const write = (_subject: number, _number: number, content: Uint8Array): void => {
-      const { needs } = decodeGroupRecord(content);
+      const { needs } = decodeMulticastSubscriptions(content);
       const text =
         typeof needs === 'string' ? needs : [...needs].map(formatMulticastGroup).join(' ');
       this.published.push(`${this.nowMs} ${text}`);

@@ -104,7 +104,7 @@ test('weave doctor names the workload, group and rate when multicast frames are 
     const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
     const report = buildReport(sampleReportInput(reportInput([stream(changed), slower], dropped)));
     const findings = diagnoseMulticastDrops(report);
-    return findings.filter(({ about }) => about === 'camera').map(({ text }) => text);
+    return findings.filter(({ subject }) => subject === 'camera').map(({ text }) => text);
   };
   const sends = 'sends 25000 frames per second to 239.1.2.3';
   const tooMany = [{ Port: 'vethwepl1', Reason: 'multicast-limit', Frames: 7 }] as const;

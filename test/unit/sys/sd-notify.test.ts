@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../core/log.js';
-import { ServiceManager } from '../../../router/process/service-manager.js';
+import { SystemdNotifier } from '../../../router/process/service-manager.js';
 import { libc } from '../../../sys/libc.js';
 import { Memory } from '../../../sys/memory.js';
 import { sdNotify } from '../../../sys/sd-notify.js';
@@ -35,13 +35,13 @@ test('sdNotify sends to an abstract socket and fails if nothing is listening', (
 test('the router pings the systemd watchdog on handover, on restart and when it becomes ready', (t) => {
   const options = { socketPath: `@weave-watchdog-${process.pid}`, watchdogMicros: '30000000' };
   const next = listen(t, options.socketPath);
-  const steps: ((manager: ServiceManager) => void)[] = [
+  const steps: ((manager: SystemdNotifier) => void)[] = [
     (manager) => manager.replacedBy(2),
     (manager) => manager.restarting(),
     (manager) => manager.ready('up'),
   ];
   for (const step of steps) {
-    step(new ServiceManager(options, { log: silentLogger, loopAgeMs: () => 0 }));
+    step(new SystemdNotifier(options, { log: silentLogger, loopAgeMs: () => 0 }));
     assert.match(next(), /^WATCHDOG=1$/m);
   }
 });

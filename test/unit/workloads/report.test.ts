@@ -159,7 +159,7 @@ const ipamStatus: IpamStatus = {
 };
 
 test('allocator status appears in the report, warnings and metrics', async () => {
-  const store = { saves: 7, failures: 2, fault: 'disk full' };
+  const store = { saves: 7, failures: 2, error: 'disk full' };
   const ipam = {
     status: ipamStatus,
     findings: [{ code: 'used-twice', text: '10.32.0.200 is in use twice', subject: '' }] as const,

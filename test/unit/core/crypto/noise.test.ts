@@ -9,12 +9,12 @@ import { encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import { X25519KeyPair } from '../../../../core/crypto/agreement-key.js';
 import {
   KeyPurpose,
-  KK_PATTERN,
   type MessageCipher,
+  NOISE_KK_PATTERN,
+  NOISE_XX_PATTERN,
   NoiseHandshake,
   type NoiseOptions,
   type NoisePattern,
-  XX_PATTERN,
 } from '../../../../core/crypto/noise.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { systemRandom } from '../../../../sys/random.js';
@@ -104,7 +104,7 @@ test('Noise handshake and transport messages match test vectors from other imple
   }
 });
 
-for (const [name, pattern] of Object.entries({ MEET: XX_PATTERN, RENEW: KK_PATTERN })) {
+for (const [name, pattern] of Object.entries({ MEET: NOISE_XX_PATTERN, RENEW: NOISE_KK_PATTERN })) {
   test(`the ${name} handshake produces the same bytes as an independent Noise implementation`, () => {
     const { prologue, payloads, random_fills: fills } = ours;
     const fill = (value: unknown, bytes = 32): Uint8Array =>
@@ -145,7 +145,12 @@ const renew = (
   prologue = PROLOGUE,
 ): NoiseHandshake => {
   const keys = { localStatic: own as X25519KeyPair, remoteStatic: theirs.publicKey };
-  return new NoiseHandshake(KK_PATTERN, { initiator, prologue, ...keys, random: systemRandom });
+  return new NoiseHandshake(NOISE_KK_PATTERN, {
+    initiator,
+    prologue,
+    ...keys,
+    random: systemRandom,
+  });
 };
 
 test('a Noise handshake still accepts the genuine message after rejecting forged ones', () => {
@@ -203,7 +208,7 @@ test("knowing the pre-shared key does not let a man in the middle claim another 
       prologue: PROLOGUE,
       random: systemRandom,
     };
-    return new NoiseHandshake(XX_PATTERN, { ...options, psks: [new Uint8Array(32).fill(7)] });
+    return new NoiseHandshake(NOISE_XX_PATTERN, { ...options, psks: [new Uint8Array(32).fill(7)] });
   };
   const [a, b, middle] = [newKey(), newKey(), newKey()];
   const [caller, called] = [meet(true, a), meet(false, b)];

@@ -12,7 +12,7 @@ import { createHttpTransport } from '../../../../api/io/http-transport.js';
 import {
   bindServer,
   listen,
-  MAX_CONNECTIONS,
+  MAX_HTTP_CONNECTIONS_PER_LISTENER,
   REQUEST_TIMEOUT_MS,
 } from '../../../../core/io/listen.js';
 import { requireNetns } from '../../../support/requirements.js';
@@ -34,7 +34,7 @@ test('when the HTTP server reaches its connection limit, it closes only idle con
   await waitFor('request', 5_000, () => waiting.length === 1);
   const silent: Socket[] = [];
   t.after(() => silent.map((socket) => socket.destroy()));
-  for (let i = 0; i < MAX_CONNECTIONS; i++) {
+  for (let i = 0; i < MAX_HTTP_CONNECTIONS_PER_LISTENER; i++) {
     const socket = connect({ host: '127.0.0.1', port }).on('error', () => undefined);
     silent.push(socket);
     await once(socket, 'connect');

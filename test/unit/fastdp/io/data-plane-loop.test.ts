@@ -8,14 +8,14 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { DataPlaneLoop } from '../../../../fastdp/io/data-plane-loop.js';
 import type {
   DataPlaneCommand,
-  DataPlaneReport,
+  DataPlaneThreadMessage,
   SleeveStatus,
 } from '../../../../fastdp/io/messages.js';
 import { Offloads } from '../../../../fastdp/io/offloads.js';
 import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/mac-map.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfMap } from '../../../../sys/bpf/bpf.js';
-import { loadAead } from '../../../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend } from '../../../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../../../sys/crypto/secretbox.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { EventFd } from '../../../../sys/eventfd.js';
@@ -41,7 +41,7 @@ interface SteppedLoop {
 async function openLoop(t: TestContext): Promise<SteppedLoop> {
   const netns = addNetns(t, 'l');
   const commands: DataPlaneCommand[] = [];
-  const reports: DataPlaneReport[] = [];
+  const reports: DataPlaneThreadMessage[] = [];
   const wake = EventFd.create();
   t.after(() => wake.close());
   const secretbox = await loadSecretbox();
@@ -52,7 +52,7 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
       offloads: new Offloads(),
       wake,
       secretbox,
-      aead: loadAead(),
+      aead: loadAesGcmBackend(),
       log: silentLogger,
       nowMs: () => Math.floor(performance.now()),
       nextCommand: () => commands.shift(),

@@ -11,7 +11,7 @@ import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { DeviceEvent } from '../../../../fastdp/io/messages.js';
+import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/messages.js';
 import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offloads.js';
 import { SleeveOverlay } from '../../../../fastdp/io/sleeve-overlay.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
@@ -209,7 +209,7 @@ test('if the TAP device is deleted, the router reports it, recreates the device 
 }, async (t) => {
   if (!hasPrerequisites(t)) return;
   const [a, b] = await addPair(t, new Uint8Array(32).fill(5), 'aes-256-gcm');
-  const seen: DeviceEvent[] = [];
+  const seen: DataPlaneDeviceEvent[] = [];
   a.overlay.onDeviceEvent = (event) => {
     seen.push(event);
     if (event.type === 'tap-opened') attachToBridge(a.host, event.name);

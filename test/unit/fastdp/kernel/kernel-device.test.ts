@@ -20,9 +20,12 @@ import {
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
 } from '../../../../fastdp/io/offload/vnet-header.js';
-import { KernelDevice, removeKernelDevice } from '../../../../fastdp/kernel/io/kernel-device.js';
-import { KernelTables } from '../../../../fastdp/kernel/io/kernel-tables.js';
-import { KernelAddressTable } from '../../../../fastdp/kernel/io/mac-map.js';
+import {
+  removeKernelDevice,
+  VxlanFastPathDevice,
+} from '../../../../fastdp/kernel/io/kernel-device.js';
+import { FastPathMapAccessor } from '../../../../fastdp/kernel/io/kernel-tables.js';
+import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/mac-map.js';
 import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
 import type { KernelRoute } from '../../../../fastdp/kernel/kernel-paths.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
@@ -61,9 +64,9 @@ interface Side {
   readonly host: TestNetns;
   readonly pod: TestNetns;
   readonly tap: Tap;
-  readonly device: KernelDevice;
-  readonly tables: KernelTables;
-  readonly addresses: KernelAddressTable;
+  readonly device: VxlanFastPathDevice;
+  readonly tables: FastPathMapAccessor;
+  readonly addresses: BpfMacAddressMap;
   readonly mac: number;
   readonly ip: Ip;
 }
@@ -82,7 +85,7 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
     const made = Tap.open({ name: 'vethwe-tap' });
     host.ip('link', 'set', 'vethwe-tap', 'mtu', '65521', 'up');
     const options = { name: 'vethwe-vxlan', port: PORT, tapName: 'vethwe-tap', mayAdopt: true };
-    return { tap: made, device: KernelDevice.open(options, silentLogger) };
+    return { tap: made, device: VxlanFastPathDevice.open(options, silentLogger) };
   });
   for (const port of ['pod', 'vethwe-vxlan']) host.ip('link', 'set', port, 'master', 'weave');
   host.ip('link', 'set', 'weave', 'up');
@@ -90,8 +93,8 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
     tap.close();
     device.close();
   });
-  const tables = new KernelTables(device.maps);
-  const addresses = KernelAddressTable.fromFd(device.maps.addresses.fd);
+  const tables = new FastPathMapAccessor(device.maps);
+  const addresses = BpfMacAddressMap.fromFd(device.maps.addresses.fd);
   const macNumber = Number.parseInt(mac.replaceAll(':', ''), 16);
   const ip = parseIp(`${UNDERLAYS[family]}${number}`);
   return { host, pod, tap, device, tables, addresses, mac: macNumber, ip };
@@ -430,13 +433,13 @@ test('the VXLAN device, eBPF programs and eBPF maps stay in the kernel across a 
   withNetns(a.host.path, () => {
     const tap = Tap.open({ name: 'vethwe-tap' });
     t.after(() => tap.close());
-    const next = KernelDevice.open(options, silentLogger);
+    const next = VxlanFastPathDevice.open(options, silentLogger);
     t.after(() => next.close());
     assert.ok(next.adopted);
     assert.equal(next.index, a.device.index);
-    assert.equal(new KernelTables(next.maps).route(SHORT_B)?.remoteIp, b.ip);
+    assert.equal(new FastPathMapAccessor(next.maps).route(SHORT_B)?.remoteIp, b.ip);
     assert.equal(pings(a, 2), 3);
-    const fresh = KernelDevice.open({ ...options, mayAdopt: false }, silentLogger);
+    const fresh = VxlanFastPathDevice.open({ ...options, mayAdopt: false }, silentLogger);
     t.after(() => fresh.close());
     assert.ok(!fresh.adopted);
     assert.equal(pings(a, 2), 0);
@@ -516,10 +519,10 @@ test('an existing VXLAN device on the same UDP port is replaced only if Weave Ne
     host.ip('link', 'add', name, ...type);
     host.ip('link', 'set', name, 'up');
   };
-  const open = (): KernelDevice =>
+  const open = (): VxlanFastPathDevice =>
     withNetns(host.path, () => {
       const options = { name: 'vethwe-vxlan', port: PORT, tapName: 'vethwe-tap', mayAdopt: true };
-      return KernelDevice.open(options, silentLogger);
+      return VxlanFastPathDevice.open(options, silentLogger);
     });
   const tap = withNetns(host.path, () => Tap.open({ name: 'vethwe-tap' }));
   t.after(() => tap.close());

@@ -11,9 +11,9 @@ import {
   type FrameCounts,
   KernelPathManager,
   type KernelRoute,
-  PATH_LINGER_MS,
-  PATH_REPLACE_DELAY_MS,
   type RecordedHeartbeats,
+  STALE_VXLAN_ROUTE_TIMEOUT_MS,
+  VXLAN_ROUTE_REPLACEMENT_DELAY_MS,
   type VxlanSender,
 } from '../../../../fastdp/kernel/kernel-paths.js';
 import { makeVni } from '../../../../fastdp/kernel/map-layout.js';
@@ -422,12 +422,12 @@ test('the kernel data path keeps working when the control connection drops and t
   a.paths.stop(first, network.nowMs);
   b.paths = network.makePaths(b);
   b.paths.inherit(new Map(b.tables.routes), [{ remoteIp: ipOf(C), vni: 7 }], network.nowMs);
-  network.run(PATH_REPLACE_DELAY_MS * 2);
+  network.run(VXLAN_ROUTE_REPLACEMENT_DELAY_MS * 2);
   assert.ok(routeTo(a), 'nothing else leads there');
   assert.deepEqual(routeTo(b), before);
   network.connect();
   assert.ok(routeTo(a));
-  network.run(PATH_LINGER_MS * 2);
+  network.run(STALE_VXLAN_ROUTE_TIMEOUT_MS * 2);
   assert.ok(routeTo(a));
   assert.ok(routeTo(b));
 });
@@ -452,12 +452,12 @@ test('after its control connection closes, a kernel data path is kept until it t
   network.run(1_000);
   network.stop(second);
   network.learn(a, [[B, C]]);
-  network.run(PATH_REPLACE_DELAY_MS - 2_000);
+  network.run(VXLAN_ROUTE_REPLACEMENT_DELAY_MS - 2_000);
   assert.ok(routeTo(a), 'the other end may be back in a moment');
   network.run(4_000);
   assert.equal(routeTo(a), undefined);
   assert.ok(routeTo(b));
-  network.run(PATH_LINGER_MS + 10_000);
+  network.run(STALE_VXLAN_ROUTE_TIMEOUT_MS + 10_000);
   assert.equal(b.tables.routes.size, 0);
   assert.equal(b.tables.pairs.size, 0);
   assert.equal(b.paths.nextTimeout(), null);

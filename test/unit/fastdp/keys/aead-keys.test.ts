@@ -11,11 +11,11 @@ import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.js';
 import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
 import { readU16, writeU16, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
-import { loadAead } from '../../../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend } from '../../../../sys/crypto/load-aead.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';
 
-const aead = loadAead();
+const aead = loadAesGcmBackend();
 const direction: KeyDerivationContext = {
   cipher: 'aes-256-gcm',
   lane: 0,

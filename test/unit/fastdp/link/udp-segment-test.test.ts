@@ -1,7 +1,7 @@
 /** Tests that loss caused by broken UDP GSO is distinguished from ordinary packet loss. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { GSO_PROBE_COUNT, UdpSegmentTest } from '../../../../fastdp/link/udp-segment-test.js';
+import { GSO_PROBE_COUNT, UdpGsoLossDetector } from '../../../../fastdp/link/udp-segment-test.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
 /**
@@ -9,7 +9,7 @@ import { SeededRandom } from '../../../sim/world/seeded-random.js';
  * time at which UDP GSO was declared broken, or null if it never was.
  */
 function run(days: number, isLost: (isGrouped: boolean, place: number) => boolean): number | null {
-  const groups = new UdpSegmentTest();
+  const groups = new UdpGsoLossDetector();
   for (let nowMs = 0; nowMs < days * 86_400_000; ) {
     groups.noteLargeTraffic();
     const probes = groups.handleTimeout(nowMs);

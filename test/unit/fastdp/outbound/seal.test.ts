@@ -10,8 +10,8 @@ import { DataPlaneCounters } from '../../../../fastdp/counters.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../../fastdp/inbound/open.js';
 import { Link } from '../../../../fastdp/link/link.js';
-import { DatagramSealer } from '../../../../fastdp/outbound/seal.js';
-import { splitRecords } from '../../../../fastdp/packet/datagram-layout.js';
+import { OutboundDatagramBuilder } from '../../../../fastdp/outbound/seal.js';
+import { forEachEncapsulatedFrame } from '../../../../fastdp/packet/datagram-layout.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
@@ -78,7 +78,7 @@ test('frames of any size arrive intact and in order for each combination of next
     fc.property(frames, fc.constantFrom(...ALL_CIPHERS), fc.boolean(), (list, cipher, known) => {
       const datagrams = new FakeDatagrams();
       const counters = new DataPlaneCounters();
-      const sealer = new DatagramSealer(
+      const sealer = new OutboundDatagramBuilder(
         { localPeer: LOCAL },
         { datagrams, secretbox: plainSecretbox, counters },
       );
@@ -113,7 +113,7 @@ test('frames of any size arrive intact and in order for each combination of next
           DropReason.none,
         );
         const lane = `${datagram.connId} ${datagram.df}`;
-        splitRecords(bytes, link.headerBytes, bytes.length - link.overheadBytes, {
+        forEachEncapsulatedFrame(bytes, link.headerBytes, bytes.length - link.overheadBytes, {
           handleRecord: (buffer, offset, count) => {
             const frame = buffer.slice(offset, offset + count);
             arrived.set(lane, [...(arrived.get(lane) ?? []), frame]);
@@ -130,7 +130,7 @@ test('frames of any size arrive intact and in order for each combination of next
 test('small frames share a datagram, with separate sequence numbers for DF and non-DF frames', () => {
   const datagrams = new FakeDatagrams();
   const counters = new DataPlaneCounters();
-  const sealer = new DatagramSealer(
+  const sealer = new OutboundDatagramBuilder(
     { localPeer: LOCAL },
     { datagrams, secretbox: plainSecretbox, counters },
   );
@@ -159,7 +159,7 @@ test('small frames share a datagram, with separate sequence numbers for DF and n
 test('discard() drops only the frames queued for the given link', () => {
   const datagrams = new FakeDatagrams();
   const counters = new DataPlaneCounters();
-  const sealer = new DatagramSealer(
+  const sealer = new OutboundDatagramBuilder(
     { localPeer: LOCAL },
     { datagrams, secretbox: plainSecretbox, counters },
   );

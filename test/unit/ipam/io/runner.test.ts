@@ -12,7 +12,7 @@ import { toIpv4 } from '../../../../core/ipv4.js';
 import { type Logger, silentLogger } from '../../../../core/log.js';
 import type { Mac } from '../../../../core/mac.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { IpamChange, IpamSnapshot } from '../../../../ipam/interfaces.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/interfaces.js';
 import { IpamRunner, type IpamStore } from '../../../../ipam/io/runner.js';
 import type { ClockReadings } from '../../../../ipam/io/stall-detection.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
@@ -30,7 +30,7 @@ class SlowStore implements IpamStore {
     return null;
   }
 
-  async save(change: IpamChange): Promise<void> {
+  async save(change: IpamStateDelta): Promise<void> {
     const snapshot = change.snapshot();
     if (this.failures > 0) {
       this.failures -= 1;
@@ -169,7 +169,7 @@ test('a pending allocation fails with the disk error after repeated write failur
   });
   await waitFor('another attempt', 10_000, () => store.isWriting);
   await store.finishWrite();
-  assert.equal(runner.storeStatus().fault, null);
+  assert.equal(runner.storeStatus().error, null);
 });
 
 test('freeing an address completes only after the change is saved', async () => {
@@ -242,7 +242,7 @@ test('an address that answers an ARP probe is not allocated', async () => {
   const second = nextIp(used);
   await waitFor('second question', 1000, () => answers.get(second), 1);
   assert.deepEqual(machine.noted, [toIpv4(used)]);
-  assert.equal(runner.holderOf(used), null, 'given back');
+  assert.equal(runner.findOwner(used), null, 'given back');
   answers.get(second)?.();
   assert.equal((await granted).cidr.address, second);
   assert.deepEqual(asked, [used, second, second, nextIp(used, 2)]);
@@ -250,7 +250,7 @@ test('an address that answers an ARP probe is not allocated', async () => {
   const cidr = { address: parseIp('10.32.7.7'), prefixLength: 12 };
   const request = { ident: 'c2', cidr, watched: true, optimistic: true };
   await assert.rejects(runner.claim(request, { isUnused: true }), { code: 'address-in-use' });
-  assert.equal(runner.holderOf(cidr.address), null);
+  assert.equal(runner.findOwner(cidr.address), null);
   assert.ok(await runner.claim(request));
   // A late ARP reply is recorded only if the address is allocated on this host.
   runner.recordUnmanaged({ address: second, mac });
@@ -282,7 +282,7 @@ test('an IP allocation made just before the host was suspended is redone after t
   if (store.isWriting) await store.finishWrite();
   assert.equal((await granted).cidr.address, parseIp('10.32.0.2'));
   assert.deepEqual(machine.events, ['stall']);
-  assert.equal(runner.holderOf(parseIp('10.32.0.1')), null);
+  assert.equal(runner.findOwner(parseIp('10.32.0.1')), null);
 });
 
 test('an unusable IPAM state file is renamed to a backup at startup', () => {

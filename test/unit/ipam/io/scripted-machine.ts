@@ -6,8 +6,8 @@ import { RequestError } from '../../../../core/errors.js';
 import type { Ipv4, NumericIpv4Cidr } from '../../../../core/ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type {
-  AllocateRequest,
-  ClaimRequest,
+  AllocateAddressRequest,
+  ClaimAddressRequest,
   IpamAction,
   IpamGauges,
   IpamSnapshot,
@@ -58,12 +58,12 @@ export class ScriptedAllocator implements IpamStateMachine {
     this.events.push('stall');
   }
 
-  holderOf(address: Ipv4): string | null {
+  findOwner(address: Ipv4): string | null {
     const isHeld = ({ cidrs }: OwnedAddresses) => cidrs.some((cidr) => cidr.address === address);
     return this.#owned.find(isHeld)?.ident ?? null;
   }
 
-  allocate({ ident, watched }: AllocateRequest): number {
+  allocate({ ident, watched }: AllocateAddressRequest): number {
     const id = this.#nextId++;
     if (this.holdBack) return id;
     const cidr = { address: this.#nextAddress++ as Ipv4, prefixLength: 12 };
@@ -74,7 +74,7 @@ export class ScriptedAllocator implements IpamStateMachine {
     return id;
   }
 
-  claim({ ident, cidr, watched }: ClaimRequest): number {
+  claim({ ident, cidr, watched }: ClaimAddressRequest): number {
     const id = this.#nextId++;
     this.#owned.push({ ident, watched, cidrs: [cidr] });
     this.#persist();

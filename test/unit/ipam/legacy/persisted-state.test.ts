@@ -6,7 +6,7 @@ import { formatIpv4Cidr } from '../../../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import {
   decodeLegacyAllocations,
-  decodeLegacyTargets,
+  decodeLegacyPeerAddresses,
   decodePeerName,
   decodeStoredRing,
   legacyStateToSnapshot,
@@ -37,7 +37,7 @@ const READERS: Readonly<Record<string, (bytes: Uint8Array, decoded: unknown) => 
     assert.deepEqual(Object.fromEntries(holders), decoded);
   },
   'persisted:directPeers': (bytes, decoded) =>
-    assert.deepEqual({ peers: decodeLegacyTargets(bytes) }, decoded),
+    assert.deepEqual({ peers: decodeLegacyPeerAddresses(bytes) }, decoded),
 };
 
 test('every kind of value in a Weave Net 2 database is decoded', () => {

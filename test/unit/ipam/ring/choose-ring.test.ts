@@ -2,17 +2,17 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { chooseRing } from '../../../../ipam/ring/choose-ring.js';
+import { chooseIpamRingToKeep } from '../../../../ipam/ring/choose-ring.js';
 
 const NONE: ReadonlySet<bigint> = new Set();
 
 test('when IPAM rings conflict, the winner is chosen by the presence of legacy peers, then peer count, then ID', () => {
-  assert.equal(chooseRing([0n, 0n], NONE), null);
-  assert.equal(chooseRing([0n, 4n], NONE), 4n);
-  assert.equal(chooseRing([4n, 9n], NONE), 9n);
-  assert.equal(chooseRing([4n, 9n, 4n], NONE), 4n);
-  assert.equal(chooseRing([3n, 4n, 9n, 4n], new Set([3n])), 3n);
-  assert.equal(chooseRing([3n, 5n, 4n, 4n], new Set([3n, 5n])), 5n);
+  assert.equal(chooseIpamRingToKeep([0n, 0n], NONE), null);
+  assert.equal(chooseIpamRingToKeep([0n, 4n], NONE), 4n);
+  assert.equal(chooseIpamRingToKeep([4n, 9n], NONE), 9n);
+  assert.equal(chooseIpamRingToKeep([4n, 9n, 4n], NONE), 4n);
+  assert.equal(chooseIpamRingToKeep([3n, 4n, 9n, 4n], new Set([3n])), 3n);
+  assert.equal(chooseIpamRingToKeep([3n, 5n, 4n, 4n], new Set([3n, 5n])), 5n);
 });
 
 test('the choice between competing IPAM rings does not depend on the order in which they were seen', () => {
@@ -27,7 +27,10 @@ test('the choice between competing IPAM rings does not depend on the order in wh
   fc.assert(
     fc.property(world, ([all, shuffled, originals]) => {
       const withOriginals = new Set(originals);
-      assert.equal(chooseRing(all, withOriginals), chooseRing(shuffled, withOriginals));
+      assert.equal(
+        chooseIpamRingToKeep(all, withOriginals),
+        chooseIpamRingToKeep(shuffled, withOriginals),
+      );
     }),
   );
 });

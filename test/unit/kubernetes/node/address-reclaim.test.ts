@@ -14,7 +14,7 @@ import {
   encodeClusterRecord,
   listReclaimablePeers,
   removePeerFromClusterRecord,
-  reserveRangeTakeover,
+  reserveAddressRangeTakeover,
 } from '../../../../kubernetes/node/cluster-record.js';
 
 const A = '7a:00:00:00:00:0a';
@@ -94,7 +94,7 @@ describe('the peer list in the ConfigMap', () => {
       other: 'x',
     });
     const back = addPeerToClusterRecord(decodeClusterRecord(removed), { peer: B, node: 'node-b' });
-    assert.deepEqual(encodeClusterRecord(removed, reserveRangeTakeover(back, B, A)), stored);
+    assert.deepEqual(encodeClusterRecord(removed, reserveAddressRangeTakeover(back, B, A)), stored);
   });
 
   it('a node records in the ConfigMap that the cluster uses a password', () => {
@@ -124,7 +124,7 @@ describe('the peer list in the ConfigMap', () => {
       annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }),
     );
     assert.equal(removePeerFromClusterRecord(record, C).reclaimers.size, 0);
-    assert.equal(reserveRangeTakeover(record, B, A).reclaimers.get(B), A);
+    assert.equal(reserveAddressRangeTakeover(record, B, A).reclaimers.get(B), A);
   });
 
   it("a peer's addresses can be reclaimed if its Kubernetes node was deleted or this router has replaced it on that node", () => {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  type ClusterView,
+  type ClusterMembershipSnapshot,
   DeletedNodeTracker,
 } from '../../../../kubernetes/node/remove-deleted-nodes.js';
 
@@ -11,7 +11,7 @@ const MINUTE = 60_000;
 const view = (
   nodes: readonly string[],
   { former = [], members = ['a', 'b', 'c', 'd'], ready = nodes }: Record<string, readonly string[]>,
-): ClusterView => ({
+): ClusterMembershipSnapshot => ({
   record: {
     peers: ['a', 'b', 'c', 'd']
       .filter((peer) => !former.includes(peer))

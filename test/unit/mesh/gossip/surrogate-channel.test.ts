@@ -6,9 +6,9 @@ import { test } from 'node:test';
 import { encodeUtf8, toHex } from '../../../../core/bytes.js';
 import { UNKNOWN_PEER } from '../../../../core/peer-name.js';
 import {
+  MAX_PENDING_RELAY_BYTES,
   MAX_PENDING_RELAY_PAYLOADS,
   MAX_SEEN_PAYLOAD_HASHES,
-  MAX_SURROGATE_PENDING_BYTES,
   OpaqueGossipData,
   RELAY_DEDUP_WINDOW_MS,
   RelayOnlyGossipChannel,
@@ -49,10 +49,10 @@ test('merging gossip for an unknown channel concatenates a limited number of pay
   let many = merged;
   for (let i = 0; i < 2 * MAX_PENDING_RELAY_PAYLOADS; i++) many = many.merge(b);
   assert.equal(many.encode().length, MAX_PENDING_RELAY_PAYLOADS);
-  const large = new OpaqueGossipData(new Uint8Array(MAX_SURROGATE_PENDING_BYTES / 2));
+  const large = new OpaqueGossipData(new Uint8Array(MAX_PENDING_RELAY_BYTES / 2));
   const three = large.merge(large).merge(large).merge(a);
   assert.deepEqual(
     three.encode().map((payload) => payload.length),
-    [MAX_SURROGATE_PENDING_BYTES / 2, 1],
+    [MAX_PENDING_RELAY_BYTES / 2, 1],
   );
 });

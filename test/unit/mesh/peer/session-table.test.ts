@@ -23,7 +23,7 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
     openedMs: 0,
     established: false,
     establishedMs: null,
-    lastFault: null,
+    lastTransportError: null,
     observedEndpoint: null,
     blocked: false,
     heldBytes: 0,

@@ -17,7 +17,7 @@ import {
   SECOND_NETWORK_RESOURCES,
 } from '../../../../policy/network-policy/cluster-sources.js';
 import { NetworkPolicyCounters } from '../../../../policy/network-policy/counters.js';
-import { ClusterObjectIntake } from '../../../../policy/network-policy/intake.js';
+import { ClusterObjectLoader } from '../../../../policy/network-policy/intake.js';
 import { testEnv } from '../../../support/env.js';
 
 test('pod fields that network policies do not need are discarded when pods are listed', () => {
@@ -29,7 +29,7 @@ test('pod fields that network policies do not need are discarded when pods are l
     counters: new NetworkPolicyCounters(),
     env: testEnv(),
   };
-  const intake = new ClusterObjectIntake({ ...deps, onChange: () => {} });
+  const intake = new ClusterObjectLoader({ ...deps, onChange: () => {} });
   const sink = intake.sink('pods');
   const kept: unknown[] = [];
   const replaceAll = (pods: readonly unknown[]): void => {
@@ -63,7 +63,7 @@ test("network policies with the policy-for annotation are enforced on the pods' 
     counters: new NetworkPolicyCounters(),
     ipv6Mapping: new Ipv6Mapping(null),
   };
-  const intake = new ClusterObjectIntake({
+  const intake = new ClusterObjectLoader({
     ...deps,
     sources: SECOND_NETWORK_RESOURCES,
     env: testEnv(),

@@ -15,7 +15,7 @@ const REPORT: NetworkPolicyReport = {
   node: 'n1',
   phase: 'enforcing',
   settled: true,
-  fault: null,
+  error: null,
   closedPorts: 0,
   objects: { pods: 5, localPods: 2, namespaces: 3, policies: 4 },
   api: { server: 'https://10.96.0.1', failing: [], failures: 1 },

@@ -2,19 +2,19 @@
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { ServiceManager } from '../../../../router/process/service-manager.js';
+import { SystemdNotifier } from '../../../../router/process/service-manager.js';
 
 test('systemd notifications are skipped if no socket is configured, and a missing socket causes only a warning', () => {
   const warnings: string[] = [];
   const log = { ...silentLogger, warn: (text: string) => warnings.push(text) };
-  const none = new ServiceManager(
+  const none = new SystemdNotifier(
     { socketPath: undefined, watchdogMicros: undefined },
     { log, loopAgeMs: () => 0 },
   );
   none.ready('peer');
   none.stopping();
   assert.deepEqual(warnings, []);
-  const wrong = new ServiceManager(
+  const wrong = new SystemdNotifier(
     { socketPath: '/nonexistent/notify', watchdogMicros: undefined },
     { log, loopAgeMs: () => 0 },
   );
@@ -34,7 +34,7 @@ test('the router pings the systemd watchdog twice per watchdog interval, and sto
       failures += 1;
     },
   };
-  const service = new ServiceManager(
+  const service = new SystemdNotifier(
     { socketPath: '/nonexistent/notify', watchdogMicros: '2000000' },
     { log, loopAgeMs: () => ageMs },
   );

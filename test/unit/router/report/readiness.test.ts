@@ -7,7 +7,7 @@ import type {
   ConnectionStatusState,
   PeerStatus,
 } from '../../../../mesh/status.js';
-import { Readiness } from '../../../../router/report/readiness.js';
+import { HealthProbeHandler } from '../../../../router/report/readiness.js';
 
 const SELF = parsePeerName('7a:00:00:00:00:01');
 const OTHER = parsePeerName('7a:00:00:00:00:02');
@@ -26,7 +26,7 @@ interface Scenario {
 }
 
 function readiness(scenario: Scenario): {
-  readonly subject: Readiness;
+  readonly subject: HealthProbeHandler;
   readonly probes: () => number;
 } {
   let probes = 0;
@@ -36,13 +36,13 @@ function readiness(scenario: Scenario): {
     (state) =>
       ({ state, outbound: true, address: '192.0.2.2:6783', lastError }) as ConnectionStatus,
   );
-  const subject = new Readiness({
+  const subject = new HealthProbeHandler({
     started: () => scenario.started ?? true,
     mesh: () => ({ name: SELF, peers, connections }),
     loopAgeMs: () => scenario.loopAgeMs ?? 3,
     policyProblem: () => scenario.policyProblem ?? null,
-    addressFault: () => scenario.addressFault ?? null,
-    socketFault: () => scenario.socketFault ?? null,
+    addressError: () => scenario.addressFault ?? null,
+    socketError: () => scenario.socketFault ?? null,
     probeDevice: async () => {
       probes += 1;
       return scenario.comesThrough ?? true;

@@ -22,7 +22,7 @@ export function connection(changed: Partial<ConnectionStatus>): ConnectionStatus
     encrypted: true,
     overlay: 'sleeve',
     overlayReason: 'the only one both ends have',
-    overlayFault: null,
+    transportError: null,
     attributes: { mtu: 1414, encrypted: true },
     lastError: null,
     retryAt: null,

@@ -35,7 +35,7 @@ test('the status output has a line format for every connection state', () => {
     peer: null,
     overlay: null,
     overlayReason: null,
-    overlayFault: null,
+    transportError: null,
     attributes: {},
   };
   const error = { code: 'refused', text: 'connection refused' };

@@ -11,7 +11,7 @@ import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import { loadAegisBackend } from '../../../../sys/crypto/aegis.js';
 import { NativeCallBatch } from '../../../../sys/crypto/call-list.js';
 import { loadOpensslGcmBackend } from '../../../../sys/crypto/libcrypto.js';
-import { loadAead } from '../../../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend } from '../../../../sys/crypto/load-aead.js';
 import { createNodeCryptoGcmBackend } from '../../../../sys/crypto/node-crypto.js';
 import { openAegis } from './libaegis.js';
 
@@ -64,7 +64,7 @@ function reference(sealed: Uint8Array, library: string): Uint8Array {
 
 test('the OpenSSL library bundled with Node can be called directly through FFI', () => {
   assert.match(loadOpensslGcmBackend()?.library ?? '', /^OpenSSL 3/);
-  assert.notEqual(loadAead().library, 'node:crypto');
+  assert.notEqual(loadAesGcmBackend().library, 'node:crypto');
 });
 
 test('encrypting and decrypting a batch gives the same result as processing each datagram separately', () => {

@@ -7,8 +7,8 @@ import {
   NetlinkWriter,
   NLM_F_ACK,
   NLM_F_REQUEST,
-  parseAttributes,
-  parseMessages,
+  parseNetlinkAttributes,
+  parseNetlinkMessages,
   parseStringAttribute,
 } from '../../../../sys/netlink/netlink-message.js';
 
@@ -35,12 +35,12 @@ test('netlink messages and attributes survive a round trip', () => {
     fc.property(values, (attributes) => {
       const writer = new NetlinkWriter(16, 5);
       for (const [type, value] of attributes) writer.attribute(type, value);
-      const [message, ...more] = parseMessages(writer.finish(3));
+      const [message, ...more] = parseNetlinkMessages(writer.finish(3));
       assert.deepEqual([more, message?.type, message?.flags, message?.sequence], [[], 16, 5, 3]);
-      const read = parseAttributes(message?.body as Buffer);
+      const read = parseNetlinkAttributes(message?.body as Buffer);
       for (const [type, value] of new Map(attributes)) {
         assert.deepEqual(new Uint8Array(read.get(type) as Buffer), value);
-        const only = parseAttributes(message?.body as Buffer, new Set([type]));
+        const only = parseNetlinkAttributes(message?.body as Buffer, new Set([type]));
         assert.deepEqual([...only], [[type, read.get(type)]]);
       }
     }),
@@ -51,7 +51,7 @@ test('netlink messages and attributes survive a round trip', () => {
 test('the netlink parsers throw only DecodeError on random input', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
-      for (const parse of [parseMessages, parseAttributes]) {
+      for (const parse of [parseNetlinkMessages, parseNetlinkAttributes]) {
         try {
           parse(Buffer.from(bytes));
         } catch (error) {

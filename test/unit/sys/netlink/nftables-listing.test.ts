@@ -6,9 +6,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  fingerprintTable,
-  listChains,
-  readRules,
+  hashNftablesTable,
+  listNftablesChains,
+  readNftablesRules,
 } from '../../../../sys/netlink/nftables-listing.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { Lab } from '../../../support/lab/lab.js';
@@ -37,10 +37,10 @@ test("an nftables table's fingerprint changes only when its configuration change
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');
   const path = `/run/netns/${netns}`;
-  const read = () => withNetns(path, () => fingerprintTable(IPV4, 't'));
+  const read = () => withNetns(path, () => hashNftablesTable(IPV4, 't'));
   assert.equal(read(), '');
   lab.nft(netns, RULES);
-  assert.deepEqual(withNetns(path, listChains), [
+  assert.deepEqual(withNetns(path, listNftablesChains), [
     {
       family: 2,
       table: 't',
@@ -99,7 +99,9 @@ test('rules created by nft and by iptables-nft are listed with their matches and
     assert.equal(code, 0, stderr);
   }
   lab.nft(netns, 'insert rule ip filter FORWARD iifname "weave" accept comment "of ours"');
-  const rules = withNetns(`/run/netns/${netns}`, () => readRules(IPV4, 'filter', 'FORWARD'));
+  const rules = withNetns(`/run/netns/${netns}`, () =>
+    readNftablesRules(IPV4, 'filter', 'FORWARD'),
+  );
   assert.deepEqual(
     rules.map(({ comment, steps }) => [comment, ...steps]),
     [
@@ -111,7 +113,7 @@ test('rules created by nft and by iptables-nft are listed with their matches and
   );
   lab.nft(netns, `delete rule ip filter FORWARD handle ${rules[0]?.handle}`);
   assert.equal(
-    withNetns(`/run/netns/${netns}`, () => readRules(IPV4, 'filter', 'FORWARD')).length,
+    withNetns(`/run/netns/${netns}`, () => readNftablesRules(IPV4, 'filter', 'FORWARD')).length,
     3,
   );
 });

@@ -11,7 +11,7 @@ import type { Mac } from '../../../../core/mac.js';
 import type { ArpReply } from '../../../../sys/ethernet/arp-probe.js';
 import {
   ArpAddressProber,
-  type ProbeSocket,
+  type ArpProbeTransport,
 } from '../../../../workloads/addresses/address-probes.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { nextIp } from '../../../support/next-ip.js';
@@ -28,7 +28,7 @@ function rig() {
   const fail = (): void => {
     if (state.isBroken) throw new Error('ENXIO');
   };
-  const open = (): ProbeSocket => {
+  const open = (): ArpProbeTransport => {
     state.opened++;
     return {
       probe: (address) => {

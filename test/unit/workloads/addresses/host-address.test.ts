@@ -4,17 +4,17 @@ import { test } from 'node:test';
 import { parseIpv4Cidr } from '../../../../core/ipv4.js';
 import {
   decideHostAddressAssignment,
-  type MeshSummary,
+  type MeshPeerCounts,
 } from '../../../../workloads/addresses/host-address.js';
 
 const ipam = (range: string, subnet = range) => ({
   universe: parseIpv4Cidr(range),
   defaultSubnet: parseIpv4Cidr(subnet),
 });
-const ALONE: MeshSummary = { targets: 0, hosts: 1, hasLegacyPeers: false };
+const ALONE: MeshPeerCounts = { targets: 0, hosts: 1, hasLegacyPeers: false };
 
 test('a new host gets an overlay address unless legacy peers are present or the range is too small', () => {
-  const kind = (facts: Partial<MeshSummary>, range = '10.32.0.0/12', subnet = range): string =>
+  const kind = (facts: Partial<MeshPeerCounts>, range = '10.32.0.0/12', subnet = range): string =>
     decideHostAddressAssignment(null, ipam(range, subnet), { ...ALONE, ...facts }).kind;
   assert.equal(kind({}), 'take');
   // Wait for a connection, because another peer may own the whole range.

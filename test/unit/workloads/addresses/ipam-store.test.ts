@@ -16,7 +16,7 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import fc from 'fast-check';
 import { type Logger, silentLogger } from '../../../../core/log.js';
-import type { IpamChange, IpamSnapshot } from '../../../../ipam/interfaces.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/interfaces.js';
 import { IpamJournal } from '../../../../workloads/addresses/ipam-journal.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 
@@ -81,7 +81,7 @@ class Rig {
   }
 
   /** Builds the change that the allocator would report for the given owners. */
-  change(...idents: string[]): IpamChange {
+  change(...idents: string[]): IpamStateDelta {
     const { owned: _, ...head } = this.state();
     const holders = new Map(
       idents.map((ident) => [ident, this.allocationState.get(ident) ?? null]),

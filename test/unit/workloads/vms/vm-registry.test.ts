@@ -28,9 +28,9 @@ class Fixture {
   restart(): VmRegistry {
     const stored = this.machines?.list() ?? [];
     const holders = [...new Set(this.held.values())];
-    const holderOf = (address: Ip) => this.held.get(address) ?? null;
+    const findOwner = (address: Ip) => this.held.get(address) ?? null;
     const countOf = (id: string) => [...this.held.values()].filter((one) => one === id).length;
-    this.machines = new VmRegistry(RANGE, stored, holders, { holderOf, countOf }, 0);
+    this.machines = new VmRegistry(RANGE, stored, holders, { findOwner: findOwner, countOf }, 0);
     return this.machines;
   }
 

@@ -7,10 +7,10 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import {
   type CoalescedFrame,
-  type CoalescerSink,
+  type CoalescedFrameSink,
   SegmentCoalescer,
 } from '../../../../../fastdp/io/offload/join-segments.js';
-import { FrameSplitter } from '../../../../../fastdp/io/offload/split-segments.js';
+import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/split-segments.js';
 import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
 import { buildIpFrame, hexList, type IpFrameSpec, transportChecksum } from './frames.js';
 
@@ -35,7 +35,7 @@ function join(
   const buffer = new Uint8Array(inputs.reduce((sum, frame) => sum + frame.length + 7, 0));
   const frames: Uint8Array[] = [];
   const writes: number[] = [];
-  const sink: CoalescerSink = {
+  const sink: CoalescedFrameSink = {
     writeSingle(from, offset, bytes) {
       frames.push(from.slice(offset, offset + bytes));
       writes.push(1);
@@ -67,12 +67,17 @@ function resegment(from: Uint8Array, joined: CoalescedFrame, frames: Uint8Array[
   }
   const whole = new Uint8Array(Buffer.concat(parts));
   const view = new DataView(whole.buffer);
-  const count = new FrameSplitter().split(whole, view, whole.length, (buffer, offset, bytes) => {
-    const frame = buffer.slice(offset, offset + bytes);
-    new PartialChecksum().complete(frame, 0, bytes);
-    frames.push(frame);
-    return true;
-  });
+  const count = new GsoFrameSegmenter().split(
+    whole,
+    view,
+    whole.length,
+    (buffer, offset, bytes) => {
+      const frame = buffer.slice(offset, offset + bytes);
+      new PartialChecksum().complete(frame, 0, bytes);
+      frames.push(frame);
+      return true;
+    },
+  );
   assert.equal(count, joined.pieceCount);
   return count;
 }

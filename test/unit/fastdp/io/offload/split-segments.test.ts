@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { FrameSplitter } from '../../../../../fastdp/io/offload/split-segments.js';
-import { sumWords } from '../../../../../fastdp/packet/checksum.js';
+import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/split-segments.js';
+import { onesComplementSum } from '../../../../../fastdp/packet/checksum.js';
 import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
 import {
   buildIpFrame,
@@ -35,13 +35,19 @@ function withHeader(vnet: Vnet, frame: Uint8Array): Uint8Array {
 function split(input: Uint8Array, wanted = Number.POSITIVE_INFINITY) {
   const frames: Uint8Array[] = [];
   const view = new DataView(input.buffer, input.byteOffset, input.byteLength);
-  const count = new FrameSplitter().split(input, view, input.length, (buffer, offset, bytes) => {
-    const frame = buffer.slice(offset, offset + bytes);
-    // Complete the checksum, as the data plane does for a peer or device without checksum offload.
-    new PartialChecksum().complete(frame, 0, bytes);
-    frames.push(frame);
-    return frames.length < wanted;
-  });
+  const count = new GsoFrameSegmenter().split(
+    input,
+    view,
+    input.length,
+    (buffer, offset, bytes) => {
+      const frame = buffer.slice(offset, offset + bytes);
+      // Complete the checksum, as the data plane does for a peer or device without checksum
+      // offload.
+      new PartialChecksum().complete(frame, 0, bytes);
+      frames.push(frame);
+      return frames.length < wanted;
+    },
+  );
   return { count, frames };
 }
 
@@ -52,12 +58,12 @@ test('sumWords matches the reference checksum for any alignment and length', () 
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(9), (bytes, lead) => {
       const buffer = new Uint8Array(lead + bytes.length + 3).fill(0xee);
       buffer.set(bytes, lead);
-      const sum = sumWords(new DataView(buffer.buffer), lead, bytes.length);
+      const sum = onesComplementSum(new DataView(buffer.buffer), lead, bytes.length);
       assert.equal(sum, referenceOnesComplementSum(bytes));
     }),
   );
   const full = new Uint8Array(65536).fill(0xff);
-  assert.equal(sumWords(new DataView(full.buffer), 0, 65536), 0xffff);
+  assert.equal(onesComplementSum(new DataView(full.buffer), 0, 65536), 0xffff);
 });
 
 test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags and checksums', () => {
