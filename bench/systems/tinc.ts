@@ -12,14 +12,14 @@ import type { BenchmarkedSystem } from '../system.js';
 const DEVICE = 'tinc0';
 const nodeName = (host: BenchHost): string => `bench${host.index}`;
 const configDir = (network: BenchNetwork, host: BenchHost): string =>
-  join(network.keepFolder, 'tinc', nodeName(host));
+  join(network.keepDirectory, 'tinc', nodeName(host));
 
 /**
  * Creates each host's tinc configuration and keys. They are reused across rounds, because key
  * generation is slow.
  */
 function createConfigDirs(network: BenchNetwork): void {
-  if (existsSync(join(network.keepFolder, 'tinc'))) return;
+  if (existsSync(join(network.keepDirectory, 'tinc'))) return;
   for (const host of network.hosts) {
     const folder = configDir(network, host);
     mkdirSync(join(folder, 'hosts'), { recursive: true, mode: 0o700 });

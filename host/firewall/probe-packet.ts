@@ -33,15 +33,16 @@ const TABLES: Readonly<Record<Family, { family: string; ttl: string; id: string 
 
 export function renderFirewallProbeRules(ipFamily: Family): string {
   const { family, ttl, id } = TABLES[ipFamily];
+  const { stops, leaves } = PROBE_PACKET_IP_IDS;
   return `${renderFirewallProbeCleanupScript(ipFamily)}
 table ${family} ${FIREWALL_PROBE_NFT_TABLE} {
   chain prerouting {
     type filter hook prerouting priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${PROBE_PACKET_IP_IDS.stops}, ${PROBE_PACKET_IP_IDS.leaves} } meta nftrace set 1
+    ${ttl} ${TTL} ${id} { ${stops}, ${leaves} } meta nftrace set 1
   }
   chain output {
     type filter hook output priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${PROBE_PACKET_IP_IDS.stops}, ${PROBE_PACKET_IP_IDS.leaves} } meta nftrace set 1
+    ${ttl} ${TTL} ${id} { ${stops}, ${leaves} } meta nftrace set 1
   }
   chain input {
     type filter hook input priority ${LAST}; policy accept;
