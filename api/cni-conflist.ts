@@ -5,8 +5,8 @@
  */
 export const CONFLIST_FILE = '10-weave.conflist';
 /**
- * The temporary file name of the CNI configuration while the router cannot serve pods. Container
- * runtimes ignore files with this extension.
+ * The name to which the conflist is renamed while the router cannot serve pods. Container runtimes
+ * ignore files that end in `.suspended`.
  */
 export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
 /**

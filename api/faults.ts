@@ -237,8 +237,8 @@ export function toFaultCode(error: string | null | undefined): FaultCode | null 
 export const describeFault = (code: FaultCode): FaultDescription => FAULTS[code];
 
 /**
- * The connection error codes that mean that every peer in the network will reject this host. If one
- * of these errors occurs, any other connection failures are assumed to have the same cause.
+ * Connection error codes that show that the whole network rejects this host, not just one peer. If
+ * one of these errors occurs, any other connection failures are assumed to have the same cause.
  */
 const NETWORK_REJECTION_CODES: readonly string[] = [
   'removed',
@@ -271,7 +271,8 @@ const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<FaultCode>([
 
 /**
  * Describes why a connection is not working, and suggests a fix.
- * @param extra The connection's entry in `WeaveNet.Connections`. Weave Net 2 routers have none.
+ * @param extra The connection's entry in `WeaveNet.Connections`. Undefined if the report comes from
+ *   a Weave Net 2 router.
  */
 export function explainConnectionFault(
   { Address, State, Info, Outbound }: ConnectionStatusReport,

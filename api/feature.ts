@@ -15,7 +15,8 @@ export interface RouterFeature {
   /** Returns the feature's part of `GET /report`. */
   report?(): ReportSection | Promise<ReportSection>;
   /**
-   * The feature's Prometheus metrics. On each scrape, their values are read from a single report.
+   * The feature's Prometheus metrics. Each scrape builds one status report and reads all metric
+   * values from it.
    */
   readonly metrics?: readonly MetricFamily<RouterStatusReport>[];
   /**

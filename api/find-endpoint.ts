@@ -28,8 +28,8 @@ export interface ResolvedEndpoint {
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 export const SHORT_CONTAINER_ID_LENGTH = 12;
 /**
- * Matches a container ID prefix of at least four digits. Docker also accepts shorter prefixes if
- * they are unique.
+ * Matches a container ID prefix. At least four hex digits are required, although Docker itself
+ * accepts any unique prefix.
  */
 const ID_PREFIX = /^[0-9a-f]{4,64}$/;
 
@@ -41,9 +41,10 @@ export const isPod = ({ container }: WorkloadAttachmentInfo): boolean =>
   container?.name?.includes('/') === true;
 
 /**
- * Returns the name to display for a workload. For a pod, this is the pod name, and for another
- * container, the short container ID. For any other workload, it is the target that was given to
- * `weave attach`.
+ * Returns the name to display for a workload:
+ * - Pod: the pod name.
+ * - Other container: the short container ID.
+ * - Any other workload: the target that was given to `weave attach`.
  */
 export function workloadDisplayName(item: WorkloadAttachmentInfo): string {
   const { target, container } = item;

@@ -40,7 +40,7 @@ export const createSkippedFinding = finding('unknown');
  * faults.ts.
  */
 interface FaultDetails {
-  /** Text to prepend to the fault description. The `after` field holds text to append. */
+  /** Text to prepend to the fault description. */
   readonly before?: string;
   readonly after?: string;
   /**

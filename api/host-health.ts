@@ -111,9 +111,9 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
       .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer))
       .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
         const host = assess(Peer, NickName, UnreachableSeconds);
-        // If the host announced a clean shutdown, report it as stopped. The exception is a host
-        // that has since responded to a connection attempt, even with a rejection, because its
-        // router must be running again.
+        // If the host announced a clean shutdown, report it as stopped. If it has responded to a
+        // connection attempt since then, its router must be running again, so keep the state that
+        // was determined above. A rejected connection also counts as a response.
         const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
         return isStopped ? { ...host, ...ok('stopped') } : host;
       }),
@@ -229,9 +229,9 @@ class Connections {
   }
 
   /**
-   * Returns the health of each address that this router dials but that does not belong to a peer in
-   * `hosts`. Typically such an address has never responded. Inbound connection attempts are
-   * ignored, because any host can make them, even one that was removed from the network.
+   * Returns the health of dial targets that do not match any peer in `hosts`. Typically such a
+   * target has never responded. Inbound connection attempts are ignored, because any host can make
+   * them, even one that was removed from the network.
    */
   assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
     return this.#connections.flatMap(({ Outbound, Address }, connection) => {

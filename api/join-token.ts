@@ -1,8 +1,8 @@
 /**
  * Formats and parses join tokens. A token is `weave-` followed by 40 bytes in base64url:
- * - 8 bytes: the token ID, which the issuing router uses to look it up.
+ * - 8 bytes: the token ID, by which the issuing router looks up the token.
  * - 16 bytes: the secret, which is never sent over the network.
- * - 16 bytes: the ID of the issuing router's key, which the new host uses to authenticate it.
+ * - 16 bytes: the issuing router's host ID, which lets the new host authenticate that router.
  */
 import { concatBytes } from '../core/bytes.js';
 import { HOST_ID_BYTES } from '../core/crypto/host-key.js';

@@ -11,8 +11,8 @@ export const MAX_PEERS_PER_REQUEST = 1000;
 /** Maximum length of a workload reference (a namespace, path, PID or container). */
 export const MAX_ATTACH_TARGET_LENGTH = 4096;
 /**
- * Maximum number of API requests that may be waiting for an IP address at the same time, per
- * listening socket. The value is below the socket's connection limit (core/io/listen.ts), so that
+ * Maximum number of API requests on one listening socket that may be blocked waiting for an IP
+ * address. The value is below the socket's connection limit (core/io/listen.ts), so that
  * connections remain available for status requests.
  */
 export const MAX_BLOCKED_API_REQUESTS = 192;

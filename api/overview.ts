@@ -87,7 +87,7 @@ export interface HostStatusSummary {
   readonly uptimeSeconds: number | null;
   /** Number of IPAM addresses allocated on the host, or null if unknown. */
   readonly addressesInUse: number | null;
-  /** Number of direct connections between this host and other hosts. */
+  /** Number of direct connections that the listed host has to other hosts. */
   readonly linkCount: number;
   /** The local router's connection to the host, or null if none is established. */
   readonly path: PeerConnectionSummary | null;
@@ -190,9 +190,8 @@ export interface MulticastGroupSummary {
   /** Local workloads that send to the group, with their rates. */
   readonly from: readonly string[];
   /**
-   * A description of each host that receives the multicast group. For the local host, the
-   * description lists the workloads that are listening. For a host that receives all multicast
-   * traffic, it gives the reason.
+   * One line of text for each host that receives the group's traffic. The line for the local host
+   * lists the listening workloads. If a host receives all multicast traffic, its line says why.
    */
   readonly to: readonly string[];
 }

@@ -338,13 +338,13 @@ export interface MulticastStatusReport {
       /** Number of copies of the workload's multicast frames that were sent to other hosts. */
       readonly Copies: number;
       /**
-       * The number of extra frame copies sent to hosts that have no listener for this group but
-       * receive all multicast traffic anyway.
+       * Number of frame copies that were flooded to hosts with no listener for this group. These
+       * are the hosts that receive all multicast traffic (see `FloodedHosts`).
        */
       readonly FloodedCopies: number;
       /**
-       * Some hosts receive all multicast traffic, and the frames sent to them are rate-limited.
-       * This is the number of frame copies that were dropped by that limit.
+       * Number of frame copies that were dropped by the rate limit on flooding. That limit applies
+       * to traffic for the hosts in `FloodedHosts`.
        */
       readonly DroppedCopies: number;
       /**

@@ -157,9 +157,9 @@ export class RouterClient {
   }
 
   /**
-   * Stops the router from dialling the given peers. The returned text has one line for each listed
-   * peer that the router was not configured to dial. A Weave Net 2 router always returns an empty
-   * string.
+   * Stops the router from dialling the given peers. Returns a message with one line for each of
+   * these peers that was not in the router's peer list. A Weave Net 2 router always returns an
+   * empty string.
    */
   async forget(peers: readonly string[]): Promise<string> {
     return await this.#change({ method: 'POST', path: ApiPath.forget, form: peerPairs(peers) });

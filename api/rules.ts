@@ -46,8 +46,8 @@ export interface AllowRuleChangeReply {
    */
   readonly deniedConnections: readonly string[];
   /**
-   * The hosts that are unrestricted now, but that after this change will only accept overlay
-   * traffic that matches an allow rule.
+   * The hosts that this change would restrict for the first time. A restricted host only accepts
+   * overlay traffic that matches an allow rule.
    */
   readonly restrictedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
 }

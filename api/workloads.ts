@@ -141,8 +141,8 @@ export interface WorkloadAttachmentInfo {
    */
   readonly target: string;
   /**
-   * The container's ID and name, or null if the workload is not a container. `name` is null if no
-   * container engine knows the container.
+   * The container's ID and name, or null if the workload is not a container. `name` is null if the
+   * container was not found in any container engine, such as Docker.
    */
   readonly container: { readonly id: string; readonly name: string | null } | null;
   /**

@@ -113,8 +113,8 @@ async function measureSpeed(lanes: number): Promise<Measurements> {
 
 /**
  * Measures how long TCP streams stall in two situations: when a workload moves to another host, and
- * when a firewall blocks the UDP ports of the additional data plane threads. Each result includes
- * about 0.2 s for detecting that the streams have resumed.
+ * when a firewall blocks the UDP ports of the additional data plane threads. The benchmark takes
+ * about 0.2 s to notice that the streams have resumed, and that time is included in each result.
  */
 async function measureFaults(lanes: number): Promise<Measurements> {
   const lab = new Lab();

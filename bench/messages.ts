@@ -147,9 +147,9 @@ const cpuMs = (): number => {
 };
 
 /**
- * Measures the CPU time that a simulated host's mesh state machine spends on each event (received
- * bytes or a timeout), including the polling of the resulting actions. Returns a function that
- * reports the longest such time so far, in milliseconds.
+ * Instruments a simulated host's mesh state machine to measure its CPU time per event. An event is
+ * either received bytes or a timeout. The time includes the `pollAction` calls that follow the
+ * event. Returns a function that reports the longest time so far, in milliseconds.
  */
 function watch({ node: { mesh } }: FullHost): () => number {
   let [stepMs, longestMs] = [0, 0];

@@ -61,9 +61,9 @@ function buildWithGo(
   const { module, programs = [], rename } = source;
   const bin = dirname(path);
   const install = (version: string): string | null => {
-    // Skip the build if the cached binary already has this version. Rebuilding it could fail if the
-    // binary was built with a newer Go toolchain, and the benchmark would then use an older
-    // release.
+    // Skip the build if the cached binary already has this version. The binary may have been built
+    // with a newer Go toolchain than the one that is installed now. A rebuild could then fail, and
+    // the benchmark would fall back to an older release.
     if (goModuleVersion(path, run) === version) return null;
     const packages = programs.map((program) => `${module}${program}@${version}`);
     const { error } = run(['go', 'install', ...packages], { GOBIN: bin });

@@ -36,7 +36,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Network policies', [npc]],
 ];
 
-/** The commands that `weave help` lists, in the order in which a new user needs them. */
+/** The commands that `weave help` lists, in the order in which a new user typically runs them. */
 export const COMMON_COMMANDS: readonly Command[] = [
   launch,
   joinToken,

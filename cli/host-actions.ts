@@ -122,8 +122,8 @@ export interface HostActions {
    */
   probePeer(peer: string): Promise<FaultCode | null>;
   /**
-   * Finds a container's /etc/hosts file. Returns null if no container engine on this host knows the
-   * container.
+   * Finds a container's /etc/hosts file. Returns null if the container is not found in any
+   * container engine on this host.
    * @param dockerHost The value of DOCKER_HOST.
    */
   containerHosts(

@@ -39,7 +39,7 @@ export function stripLaunchSettings(configText: string): string | null {
 
 /**
  * Returns the settings that come from the config file rather than from the current command line.
- * `weave launch` prints them to remind the user that they still apply.
+ * `weave launch` prints them as a reminder that these settings still apply.
  */
 export function listSettingsOnlyInConfigFile(
   configText: string,

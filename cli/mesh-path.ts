@@ -133,8 +133,8 @@ export function getLinkDetails(
  * encrypted end to end to host3`. Returns null for a direct path.
  *
  * Relayed frames are encrypted end to end if both ends have host keys (fastdp/relayed-pairs.ts).
- * This does not stop another host from claiming the workload's MAC address and receiving its
- * frames.
+ * The encryption does not protect against MAC spoofing: another host can still receive a workload's
+ * frames by claiming the workload's MAC address.
  */
 export function describeRelays(hops: readonly string[], report: RouterStatusReport): string | null {
   const relays = hops.slice(1, -1).map((peer) => formatHostLabel(peer, report));

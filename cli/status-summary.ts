@@ -28,7 +28,7 @@ const LABELS: Readonly<Record<HealthLevel, string>> = {
 };
 
 /**
- * A problem with a host or with one of the router's services. `about` names the host or service.
+ * A problem with a host or with one of the router's services. `subject` names the host or service.
  */
 interface Problem extends Pick<DiagnosticFinding, 'subject' | 'text' | 'fix'> {
   readonly level: HealthLevel;

@@ -61,8 +61,8 @@ export class CniService {
   readonly #workloadStore: WorkloadStoreSectionAccessor<CniState>;
   /**
    * The ID of the host's current boot, used to detect reboots. It combines the kernel's boot ID
-   * with the inode of the host's network namespace. The inode detects a restart when the host is
-   * itself a container.
+   * with the inode number of the host's network namespace. The inode number is needed if the host
+   * is itself a container, because restarting a container does not change the kernel's boot ID.
    */
   readonly #boot: string;
   readonly #env: Env;
@@ -171,8 +171,9 @@ export class CniService {
   }
 
   /**
-   * Deletes a pod's interface and releases its IP address. This resolves an address conflict with
-   * another workload. The pod has no network until the container runtime recreates it.
+   * Deletes a pod's interface and releases its IP address. This is used when the pod's address
+   * conflicts with that of another workload. The pod has no network until the container runtime
+   * recreates the pod.
    */
   async discard(ident: string): Promise<void> {
     await this.#commands.discard(ident);

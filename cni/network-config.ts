@@ -124,7 +124,8 @@ const UNSUPPORTED_FIELDS: Readonly<Record<string, string>> = {
 };
 /**
  * The top-level configuration fields that the `weave-ipam` plugin reads. An IPAM plugin receives
- * the whole network configuration, and the other fields belong to the plugin that invoked it.
+ * the whole network configuration, but all other fields are meant for the main CNI plugin that
+ * invoked the IPAM plugin.
  */
 const IPAM_FIELDS: ReadonlySet<string> = new Set([
   ...['cniVersion', 'name', 'dns', 'runtimeConfig', 'args', 'prevResult'],
@@ -242,7 +243,7 @@ export interface RequestedPodAddress {
   readonly prefixLength: number | null;
 }
 
-/** The static addresses and MAC address requested for a pod. */
+/** The static IP addresses and the MAC address that were requested for a pod. */
 export interface RequestedPodAddressing {
   /**
    * The static IP addresses requested for the pod. This is either a single address, or an IPv4

@@ -80,10 +80,10 @@ export function buildCniResultFromDelegatedIpam(
 }
 
 /**
- * Adds gateways and routes to a CNI result. If no routes are configured, IPv4 and IPv6 each get a
- * default route. As an exception, if a gateway was specified for only one IP family, then only that
- * family gets a default route.
- * @param gatewayFor Returns the gateway to use for a pod address that has none.
+ * Adds gateways and routes to a CNI result. If no routes are configured, default routes are added:
+ * - If any address already has a gateway, only the IP families with a gateway get a default route.
+ * - Otherwise, each of the pod's IP families gets a default route.
+ * @param gatewayFor Returns the gateway to use for a pod address that has no gateway yet.
  */
 export async function addRoutes(
   result: CniAttachmentResult,

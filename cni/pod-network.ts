@@ -103,7 +103,8 @@ export class PodNetwork {
 
   /**
    * Creates the pod's veth pair. If an earlier call with the same `ident` already created the pair,
-   * this finishes configuring it. On failure, any newly created interface is removed.
+   * only the remaining configuration is applied. On failure, any newly created interface is
+   * removed.
    * @throws {CniError} If the network namespace is invalid.
    */
   async attach({

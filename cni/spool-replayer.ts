@@ -56,8 +56,8 @@ export class CniSpoolReplayer {
   async start(): Promise<void> {
     await this.drain();
     const { scheduler } = this.#deps.env;
-    // Keep polling the spool directory after startup. A CNI plugin process may have failed to reach
-    // the router just before it started, and may still be writing its request to disk.
+    // Keep polling the spool directory after startup. A CNI plugin process may have failed to
+    // connect just before the router started, and may still be writing its request to disk.
     this.#stopPolling = scheduler.every(5000, 'replay spooled CNI requests', () => this.drain());
   }
 

@@ -291,9 +291,9 @@ export class CniCommandHandler {
   }
 
   /**
-   * Returns the gateway for a pod, which is always an address of the bridge. An address in the
+   * Returns the gateway for a pod, which is always one of the bridge's addresses. An address in the
    * pod's subnet is preferred. The fallback is the bridge's first address in the same IP family. If
-   * the bridge has no address in that family, it is assigned one first.
+   * the bridge has no address in that family, this method first tries to assign one to the bridge.
    */
   async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
     const { network } = this.#deps;

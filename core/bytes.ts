@@ -44,8 +44,8 @@ export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 /**
- * The threshold for `compactBytes`, which copies a small view out of a large buffer. It makes a
- * copy if the rest of the buffer is larger than the view by more than this many bytes.
+ * The threshold for `compactBytes`. A view is copied if the unused bytes in its underlying buffer
+ * exceed the view's length plus this value.
  */
 const MAX_WASTED_BYTES = 4096;
 

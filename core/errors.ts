@@ -55,8 +55,8 @@ export class ConfigError extends WeaveError {
 }
 
 /**
- * Thrown for an invalid CLI or API request. It results in exit code 2 or, by default, HTTP status
- * 400.
+ * Thrown for an invalid CLI or API request. The CLI exits with code 2. The API responds with
+ * `httpStatus`, which defaults to 400.
  */
 export class RequestError extends WeaveError {
   readonly httpStatus: number;

@@ -1,7 +1,9 @@
 /**
- * Serialises the status report to JSON exactly as Weave Net 2 does: 64-bit integers are not
- * rounded, map keys are sorted, `<`, `>` and `&` are escaped, and an empty list becomes `null`
- * unless it has been marked to stay `[]`.
+ * Serialises the status report to JSON exactly as Weave Net 2 does:
+ * - 64-bit integers are not rounded.
+ * - Map keys are sorted.
+ * - `<`, `>` and `&` are escaped.
+ * - Empty lists are written as `null`. Use `preserveEmptyJsonArrays` to get `[]` instead.
  * Source: docs/reference/http-api.md 8, test/vectors/data/status-pages.json.
  */
 

@@ -134,9 +134,8 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Takes a list of CIDR strings, and returns it with the derived IPv6 address of each IPv4 address
-   * added. Entries that start with `net:` ask IPAM for an address, and are passed through
-   * unchanged.
+   * Like `withDerived`, but for CIDR strings. Entries that start with `net:` are allocation
+   * requests rather than addresses, so they are passed through unchanged.
    */
   withDerivedStrings(cidrs: readonly string[]): readonly string[] {
     const all = cidrs.flatMap((text) =>

@@ -38,8 +38,8 @@ export type MulticastSnoopingEvent =
 export interface MulticastMembershipReport {
   readonly group: MulticastGroup;
   /**
-   * Whether the report suggests that the sender has left the multicast group. The sender may still
-   * be a member, because the same kind of report is used to unsubscribe from a single source.
+   * Whether the sender may have left the multicast group. This is not certain, because the same
+   * kind of report is sent when a member unsubscribes from only one of the group's sources.
    */
   readonly isLeaving: boolean;
 }

@@ -47,8 +47,8 @@ export type ParsedOptions<Group extends Readonly<Record<string, OptionSpec>>> = 
 };
 
 /**
- * Returns an option's row in `--help`: its syntax, and its description with the default and
- * environment variable.
+ * Returns the two columns of an option's row in `--help`. The first is the option's syntax. The
+ * second is its description, including its default value and environment variable.
  */
 export function formatOptionHelp(name: string, spec: OptionSpec): readonly [string, string] {
   const typed = `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`;

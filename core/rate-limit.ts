@@ -8,7 +8,7 @@ export interface TokenBucketOptions {
 /**
  * The token count at which the bucket is considered to hold one full token. The value is slightly
  * below 1 to allow for floating-point rounding errors. Without this tolerance, `tryTake` could fail
- * at the time that `nextTokenMs` promised a token.
+ * when it is called at exactly the time that `nextTokenMs` returned.
  */
 const FULL_TOKEN_THRESHOLD = 1 - 1e-9;
 

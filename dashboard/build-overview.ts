@@ -224,9 +224,9 @@ function linksOf(
   const working: number[] = [];
   const failing: number[] = [];
   /**
-   * A lookup table for the current iteration of the loop below. For each other host, it holds the
-   * state of the connection from `host` to that host: 0 for none, 1 for pending and 2 for
-   * established.
+   * The state of each outgoing connection of `host` (the loop variable below), indexed by the
+   * remote host: 0 for none, 1 for pending and 2 for established. The array is cleared after each
+   * iteration.
    */
   const reported = new Uint8Array(counts.length);
   for (const host of counts.keys()) {

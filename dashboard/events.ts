@@ -51,8 +51,8 @@ interface KnownHost {
   /** The host's state at the last poll, or empty if it was healthy. */
   readonly state: string;
   /**
-   * The host's state according to the most recent event that was logged for it. Null if the host is
-   * only known from the saved state and no event has been logged since the router started.
+   * The state that was last written to the event log for this host. Null if the host was loaded
+   * from disk at startup and no event has been logged for it since then.
    */
   readonly loggedState: string | null;
   /** The host's router version, or null if it is unknown. */

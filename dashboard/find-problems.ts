@@ -119,9 +119,10 @@ function summarizeNetwork(
 }
 
 /**
- * Returns the links between two remote hosts that work in only one direction. Links of the local
- * host are left out, because their problems are reported separately for each host. Links that are
- * down in both directions are left out too, because other hosts relay that traffic.
+ * Returns the links between two remote hosts that work in only one direction. The local host's
+ * links are left out, because their problems are already reported as problems of the host at the
+ * other end. Links that are down in both directions are left out too, because other hosts relay
+ * that traffic.
  */
 function oneWayLinks(links: readonly number[]): (readonly [from: number, to: number])[] {
   const found: [number, number][] = [];

@@ -25,8 +25,8 @@ export interface HistoryRecorderDeps {
   readonly roundTrips: RttMeasurementExchange;
   readonly report: () => Promise<RouterStatusReport>;
   /**
-   * Returns an ID that changes whenever the network password changes. The ID is passed separately
-   * from the router's status report, because any local user can read that report.
+   * Returns an ID that changes whenever the network password changes. The ID is deliberately kept
+   * out of the router's status report, because any local user can read that report.
    */
   readonly passwordId: () => string;
 }

@@ -1,8 +1,8 @@
 /**
  * Checks which user is listening on the control API's TCP port. While the router is down, any local
- * user could bind that port and send forged responses to `weave` commands that root runs. A forged
- * response could make the command write the password to another file, or inject code into the
- * output of `weave env`.
+ * user could bind that port. If root then runs a `weave` command, that user could send it a forged
+ * response. Such a response could make the command write the password to another file, or inject
+ * code into the output of `weave env`.
  * Source: proc_pid_net(5), `/proc/net/tcp`.
  */
 import { readFileSync } from 'node:fs';

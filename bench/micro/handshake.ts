@@ -37,8 +37,8 @@ const cost: HandshakeCost = {
     const responder = start(false).feed(HEADER);
     const share = responder.writes.at(-1) as Uint8Array;
     // Simulate a peer that has the wrong password, without the cost of a real key exchange. The
-    // responder accepts any 32 bytes as a key share, so send its own key share back with some bits
-    // flipped.
+    // responder accepts any 32 bytes as a key share, so reply with a copy of the responder's share
+    // in which some bits are flipped.
     responder.feed(share.map((byte, at) => (at === 0 ? byte : byte ^ 1)));
     responder.feed(new Uint8Array(TAG_BYTES));
     if (responder.reason?.code !== 'wrong-password')

@@ -73,8 +73,8 @@ export class InMemoryDatagramPort implements DatagramPort {
   readonly arena: Uint8Array;
   readonly scratch: Uint8Array;
   /**
-   * The buffer that holds a frame as if it had been read from the TAP device. As in the real I/O
-   * loop, it is in the same memory block as the send buffer.
+   * The buffer that holds frames for simulated reads from the TAP device. It shares a memory block
+   * with the send buffer, as it does in the real I/O loop.
    */
   readonly capture: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};

@@ -38,7 +38,8 @@ export interface PolicyChurnOptions {
   readonly policies: number;
   readonly changesPerSecond: number;
   /**
-   * How long to apply changes before comparing the kernel's rules with the expected rules again.
+   * The interval between comparisons of the kernel's rules with the expected rules. Changes are
+   * applied during this interval.
    */
   readonly compareIntervalSeconds: number;
   readonly seconds: number;

@@ -164,8 +164,8 @@ class ScaleSimulation {
 
   /**
    * Calls `act` to change the network, and runs the simulation until `isKnown` returns true.
-   * Returns the time that this took, and the bytes sent per host in addition to normal idle
-   * traffic.
+   * Returns the elapsed time and the extra bytes that the change caused each host to send. Normal
+   * idle traffic is subtracted from the byte count.
    */
   change(act: () => void, isKnown: () => boolean): { ms: number; bytes: number } {
     const startMs = this.network.nowMs;

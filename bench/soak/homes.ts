@@ -69,7 +69,10 @@ async function measureTrafficRate(hosts: readonly Host[], forSeconds: number): P
   return ((await total()) - before) / forSeconds / hosts.length;
 }
 
-/** Pings the next `peerCount` workloads from each workload. Returns the number of lost pings. */
+/**
+ * Makes each workload ping the `peerCount` workloads that follow it in the list. Returns the number
+ * of lost pings.
+ */
 async function pingPairs(workloads: readonly Workload[]): Promise<number> {
   const pingFrom = async (from: Workload, others: readonly Workload[]): Promise<number> => {
     const pings = others.map(({ address }) => `ping -n -q -c 1 -W 2 ${address} || echo lost`);

@@ -64,7 +64,8 @@ export function evaluateSoakSamples(samples: readonly SoakSample[]): SoakCheckRe
 
 /**
  * Checks for a memory leak. The check passes if memory growth is within the statistical noise or
- * within `allowedGrowthMb`. Pass at least three samples, all taken after the warm-up.
+ * within `allowedGrowthMb`.
+ * @param samples At least three samples, all taken after the warm-up.
  */
 export function checkMemoryGrowth(
   samples: readonly Pick<SoakSample, 'seconds' | 'residentMb'>[],

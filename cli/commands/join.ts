@@ -154,8 +154,8 @@ async function redeemToken(
   context: CommandContext,
 ): Promise<string[]> {
   const { host, note } = context;
-  // Leave out --password-file for now. The options are validated before the join, but the password
-  // file is only written after the join.
+  // Leave out --password-file for now, because the file may not exist yet. It is written after the
+  // join, whereas the options are validated before the join.
   const known = [...removeOptionFromArgs('password-file', given), peer];
   const request = parseLaunchRequest(known, { ...context, note: () => {} });
   const { password, options } = await host.askToJoin(peer, token, request);
@@ -173,8 +173,9 @@ async function redeemToken(
   const args = Object.entries(options)
     .filter(([name]) => findOptionValue(name, given) === null)
     .map(([name, value]) => `--${name}=${value}`);
-  // By default, a router assumes that its peers listen on the same port as it does. If the user
-  // chose a different local port with --port, add the peer's real port to the peer's address.
+  // By default, a router dials its peers on its own listening port. If the user chose a different
+  // local port with --port, that default would be wrong, so add an explicit port to the peer's
+  // address.
   const needsPort =
     findOptionValue('port', given) !== null && parseTargetAddress(peer).port === null;
   args.push(

@@ -124,8 +124,8 @@ export async function launchRouter(
     context.stdout(`${formatCommandHelp(launch)}\n${host.checkOptions(request).stdout}`);
     return EXIT_CODES.ok;
   }
-  // Check for root first. The next step tests whether a router is already running, and that test is
-  // only reliable for root.
+  // Check that the user is root before checking whether a router is already running, because the
+  // second check is only reliable when it runs as root.
   if (!host.isRoot) {
     throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
   }

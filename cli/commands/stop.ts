@@ -63,8 +63,8 @@ export const reset: Command = {
       if (!context.host.isRoot) {
         throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
       }
-      // No router is running. Require --force only if there is something to clean up, because
-      // scripts often run `weave reset` on a host that is already clean.
+      // No router is running. If the host is already clean, succeed without --force, because
+      // scripts often run `weave reset` on such a host.
       if (!switches.has('force') && context.host.findLeftovers().length > 0) {
         throw new CommandFailure(
           EXIT_CODES.failed,

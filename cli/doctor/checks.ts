@@ -54,8 +54,8 @@ function explainMissingRouter(sources: DoctorDataSources): DiagnosticFinding {
  */
 function checkLeftovers(sources: DoctorDataSources): DiagnosticFinding[] {
   const kinds = [...new Set(sources.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
-  // Report leftovers as harmless. Advising `weave reset` would be dangerous, because it removes the
-  // network interface of every workload.
+  // Report leftovers as harmless. Do not advise the user to run `weave reset`, because that command
+  // removes the network interface of every workload.
   return kinds === ''
     ? []
     : [
@@ -211,8 +211,9 @@ async function checkPeer(
   const subject = `host ${name}`;
   const target = parseTargetAddress(name);
   const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
-  // A name such as host2.weave.local resolves to an overlay address. Routers do not accept peer
-  // connections on overlay addresses, so a connection test would wrongly fail.
+  // A name such as host2.weave.local resolves to an overlay address. Skip the connection test for
+  // such an address. Routers do not accept peer connections on overlay addresses, so the test would
+  // fail even if the host is healthy.
   if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
     return [createOkFinding(subject, 'the host is a member of this network')];
   }

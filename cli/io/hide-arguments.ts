@@ -1,9 +1,9 @@
 /**
- * Hides secrets in the arguments of `weave`, which all local users can read. This file imports no
- * project modules, so that it runs as early as possible.
+ * Hides secrets on the command line of `weave`, because all local users can read command lines.
+ * This file imports no project modules, so that it runs as early as possible.
  *
- * Parent processes such as sudo and npx have the same secrets in their own arguments while they
- * wait for this process. When running as root, the secrets are overwritten in their memory too.
+ * Parent processes such as sudo and npx have the same secrets on their own command lines. If
+ * `weave` runs as root, it also overwrites the secrets in the memory of those processes.
  * Source: proc(5), `/proc/pid/mem` and fields 4, 48 and 49 of `/proc/pid/stat`.
  */
 import { closeSync, openSync, readFileSync, readlinkSync, readSync, writeSync } from 'node:fs';
@@ -18,9 +18,9 @@ const SECRET = /weave\d?-[\w-]{32,}/g;
 const WRAPPERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
 
 export function hideSecretsInProcessArguments(): void {
-  // Always scan the parent processes for `weave join`, even if `argv` contains no token. The
+  // If the command is `weave join`, scan the parent processes even if `argv` contains no token. The
   // package's wrapper script removes the token from `argv`, but a parent process such as sudo may
-  // still have it on its command line.
+  // still have the token on its command line.
   const mayHaveSecret = process.argv.some((arg) => arg === 'join' || arg.search(SECRET) >= 0);
   process.title = 'weave';
   if (!mayHaveSecret) return;

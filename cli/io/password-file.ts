@@ -24,9 +24,9 @@ export function savePassword(password: string, path: string): void {
 }
 
 /**
- * Throws if the password contains a line break. Such a password cannot be stored in the password
- * file, because trailing line breaks are stripped when the file is read. This typically affects
- * passwords from a Kubernetes Secret that was created from a file.
+ * Checks that the password can be stored in the password file. Line breaks are not allowed, because
+ * trailing line breaks are stripped when the file is read. A password typically has a line break if
+ * it comes from a Kubernetes Secret that was created from a file.
  * @throws {CommandFailure} If the password contains a line break.
  */
 export function assertPasswordIsSingleLine(password: string): void {

@@ -48,8 +48,8 @@ export interface AeadSealer {
    */
   seal(buffer: Uint8Array, offset: number, plaintextBytes: number): void;
   /**
-   * Seals a batch of plaintexts that are `stride` bytes apart. All have the same length, except
-   * that the last may be shorter.
+   * Encrypts a batch of plaintexts whose start offsets are `stride` bytes apart. The last plaintext
+   * may be shorter than the others, which all have the same length.
    * @param count The batch size, from 1 to MAX_BATCH_DATAGRAMS.
    */
   sealBatch(

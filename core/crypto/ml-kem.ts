@@ -1,7 +1,8 @@
 /**
- * Wraps ML-KEM-768 (FIPS 203), a post-quantum key encapsulation mechanism that is always combined
- * with X25519. Unlike `node:crypto`, this library accepts an external random source, which makes
- * handshakes reproducible in simulations.
+ * Wraps ML-KEM-768 (FIPS 203), a post-quantum key encapsulation mechanism. Weave Net always uses it
+ * together with X25519. The implementation comes from @noble/post-quantum rather than
+ * `node:crypto`, because noble accepts an external random source. That makes handshakes
+ * reproducible in simulations.
  */
 import { ml_kem768 } from '@noble/post-quantum/ml-kem.js';
 import { DecodeError, errorText } from '../errors.js';

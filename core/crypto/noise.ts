@@ -89,8 +89,8 @@ export interface NoiseOptions {
 }
 
 /**
- * The state of a Noise handshake. The byte arrays in it are never modified while a message is
- * processed, only replaced. A shallow copy is therefore enough to restore the state after an
+ * The state of a Noise handshake. Processing a message replaces the byte arrays in this object, but
+ * never modifies their contents. A shallow copy is therefore enough to restore the state after an
  * invalid message.
  */
 interface State {

@@ -150,8 +150,8 @@ export class GobEncoder {
    */
   #writeDefinition(body: ByteWriter, node: DefinedNode, id: number): void {
     // Go's `wireType` struct has one field for each kind of type: 0 for an array, 1 for a slice, 2
-    // for a struct and 3 for a map. The first field of a struct is encoded as its field number plus
-    // one.
+    // for a struct and 3 for a map. Field deltas start from -1, so the delta of the first field
+    // that is written is its field number plus one.
     const kind = { array: 0, slice: 1, struct: 2, map: 3 }[node.kind];
     body.u8(kind + 1).u8(1);
     if (node.name === '') {

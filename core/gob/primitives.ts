@@ -21,9 +21,9 @@ export const MIN_DEFINABLE_TYPE_ID = 64;
 export const FIRST_USER_TYPE_ID = 65;
 
 /**
- * Limits how many list and map elements a gob message may contain. The limit is FREE_ELEMENTS plus
- * the message size in bytes divided by this constant. The value is based on an encoded peer name,
- * which takes six or seven bytes.
+ * The number of message bytes that each list or map element is assumed to need. A gob message may
+ * contain at most `FREE_ELEMENTS + messageBytes / BYTES_PER_ELEMENT` elements. The value is based
+ * on the size of an encoded peer name, which is six or seven bytes.
  */
 const BYTES_PER_ELEMENT = 6;
 /**

@@ -112,8 +112,9 @@ export function struct<F extends Readonly<Record<string, Schema<unknown>>>>(
 
 /**
  * Creates a slice schema.
- * @param name The Go type name, such as `[]string` for a struct field, or empty at top level.
- *   Decoders ignore it; it only keeps the encoding identical to that of Weave Net 2.
+ * @param name The Go type name, such as `[]string`. Pass it if the slice is a struct field, and
+ *   leave it empty if the slice is a top-level value. Decoders ignore the name. It is sent only to
+ *   keep the encoding identical to that of Weave Net 2.
  */
 export function slice<T>(
   element: Schema<T>,

@@ -1,16 +1,16 @@
 /**
  * Saves state asynchronously shortly after it changes, coalescing many changes into one write. A
- * slow disk never blocks the program. Use this only for state that can tolerate losing its latest
- * changes in a power failure.
+ * slow disk never blocks the program. The latest changes can be lost in a power failure, so use
+ * this only where that is acceptable.
  */
 
 import { errorText } from '../errors.js';
 import type { HealthTracker } from '../health.js';
 
 /**
- * Minimum delay before a change is written to disk. The actual delay is the duration of the
- * previous write times SAVE_DELAY_FACTOR, limited to between this minimum and MAX_SAVE_DELAY_MS. As
- * a result, writing normally takes at most 10% of the time.
+ * Minimum delay before a change is written to disk. The actual delay is SAVE_DELAY_FACTOR times the
+ * duration of the previous write, clamped between MIN_SAVE_DELAY_MS and MAX_SAVE_DELAY_MS. As a
+ * result, the saver normally spends at most 10% of the time writing.
  */
 const MIN_SAVE_DELAY_MS = 5;
 const SAVE_DELAY_FACTOR = 9;

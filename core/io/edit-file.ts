@@ -38,7 +38,8 @@ export interface EditFileOptions {
 }
 
 /**
- * Edits a file in place, so that bind mounts keep working and readers never see an empty file.
+ * Edits a file in place, so that bind mounts keep working. The file is not truncated before it is
+ * written, so readers never see an empty file.
  * @throws {Error} On file system errors, or if the path is a symlink.
  */
 export function editFile(

@@ -72,9 +72,9 @@ export async function listen(
   };
   server.on('clientError', ({ code = 'unknown' }: Error & { code?: string }, socket) => {
     if (code !== 'ERR_HTTP_REQUEST_TIMEOUT') return refuse(socket, code, '400 Bad Request');
-    // The timeout may be spurious. If this process was stalled, Node checks timeouts before it
-    // reads the data that arrived in the meantime. Wait for one event loop iteration, and send the
-    // 408 response only if no new request has been completed by then.
+    // The timeout may be spurious. After this process has been stalled, Node checks for timeouts
+    // before it reads the data that arrived during the stall. Wait for one event loop iteration,
+    // and send the 408 response only if no complete request has arrived by then.
     const before = lastReceived(socket);
     setImmediate(() => {
       if (lastReceived(socket) === before) refuse(socket, code, '408 Request Timeout');

@@ -65,9 +65,9 @@ export function findHostRootForNetns(netnsInode: number): string | null {
 }
 
 /**
- * Returns the path through which this process can open the host's file `path`, given that the
- * host's file system is visible at `root`. The function follows symlinks itself, because the kernel
- * would resolve an absolute symlink outside `root`.
+ * Translates a path on the host into a path that this process can open. `root` is the directory in
+ * which the host's file system is visible. Symlinks are followed manually, because the kernel would
+ * resolve an absolute symlink against this process's root directory instead of `root`.
  */
 export function resolveHostPath(root: string, path: string): string {
   let at = path;

@@ -1,6 +1,6 @@
 /**
- * Replaces files atomically and durably, so that concurrent readers and power failures never see
- * partial content.
+ * Replaces files atomically and durably. Concurrent readers never see partial content, and a power
+ * failure never leaves a partially written file.
  */
 import {
   closeSync,
@@ -25,7 +25,10 @@ function allowUnsynced(error: unknown): void {
 
 const UNSUPPORTED: ReadonlySet<string> = new Set(['EINVAL', 'ENOSYS', 'ENOTSUP', 'EOPNOTSUPP']);
 
-/** Calls fsync on a file or directory descriptor, ignoring file systems that do not support it. */
+/**
+ * Calls fsync on a file or directory descriptor. Does nothing if the file system does not support
+ * fsync.
+ */
 export function fsyncIfSupported(file: number): void {
   try {
     fsyncSync(file);

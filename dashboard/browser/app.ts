@@ -317,8 +317,8 @@ async function refresh(): Promise<void> {
     const nowMs = performance.now();
     const [, ...others] = next.hosts;
     const isNew = others.some(({ name }) => name !== null && !(name in history.hosts));
-    // The per-minute history can be large, so fetch it only once a minute. Fetch it every ten
-    // seconds while a host has no history yet.
+    // The history can be large, so it is normally fetched only once a minute. If any host is
+    // missing from the history, it is fetched every ten seconds instead.
     if (overview === null || nowMs - historyMs > HISTORY_INTERVAL_MS / (isNew ? 6 : 1)) {
       history = await fetchJson(OverviewEndpoints.history);
       historyMs = nowMs;

@@ -9,8 +9,8 @@ import { truncateToWidth } from './map.js';
 import type { RttTable } from './rtt-table.js';
 
 /**
- * In networks with more hosts than this, the matrix labels only the local host and any unhealthy or
- * slow hosts.
+ * The largest network in which the matrix labels every host. In larger networks, it labels only the
+ * local host and any unhealthy or slow hosts.
  */
 const MAX_NAMED = 50;
 const MAX_HIGHLIGHTED = 12;

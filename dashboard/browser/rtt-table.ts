@@ -9,9 +9,10 @@ import {
 } from '../../api/overview.js';
 
 /**
- * The thresholds for marking a host as slow. Each host's median RTT to the other hosts is computed
- * first. A host is slow if its median is above SLOW_FROM_MS and is also more than SLOW_FACTOR times
- * the 90th percentile of all the medians.
+ * The thresholds for marking a host as slow. They apply to the host's median RTT to all other
+ * hosts. A host is slow if both conditions hold:
+ * - Its median is above SLOW_FROM_MS.
+ * - Its median is above SLOW_FACTOR times the 90th percentile of all hosts' medians.
  */
 const SLOW_FACTOR = 2;
 const SLOW_FROM_MS = 10;
