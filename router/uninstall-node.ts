@@ -1,7 +1,7 @@
 /**
  * Uninstalls Weave Net from a Kubernetes node. It removes the CNI plugin and its configuration, the
- * rules that other CNI plugins created for Weave Net pods, and all state. `weave reset --force`
- * removes the rest.
+ * rules that other CNI plugins created for Weave Net pods, and all state. The bridge and the
+ * router's own firewall rules are removed separately, by `weave reset --force`.
  */
 import { systemClock } from '../core/clock.js';
 import { createLogger } from '../core/io/log-lines.js';

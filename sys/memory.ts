@@ -17,8 +17,8 @@ const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**
  * The address range in which `Memory.low` allocates buffers. The range ends below 2^31, because V8
- * represents numbers below that limit without allocating. It starts above the usual location of the
- * C heap.
+ * stores smaller integers without a heap allocation. The range starts above the usual location of
+ * the C heap.
  */
 const LOW_END = 0x7fff_0000;
 const LOW_START = 0x4000_0000;

@@ -119,8 +119,8 @@ interface LaterFeatures extends Pick<WorkloadRenumbererDeps, 'docker' | 'cni'> {
 
 export interface WorkloadsFeature extends RouterFeature, WorkloadParts {
   /**
-   * Starts three periodic checks: of the workloads' gateways, for bridge loops, and for IPAM and
-   * DNS warnings.
+   * Starts three periodic tasks: checking the workloads' gateways, detecting bridge loops, and
+   * updating the IPAM and DNS warnings.
    */
   watch(loops: BridgeLoopListener): void;
   /**

@@ -1,7 +1,8 @@
 /**
- * The router's HTTP server. It has up to five listeners: the control API on TCP and on a root-only
- * Unix socket, read-only status, metrics, and network policy metrics. Request size and duration are
- * limited, and malformed requests are counted. The handlers are in request-handler.ts.
+ * The router's HTTP server. It has up to five listeners. Two serve the control API: one on TCP and
+ * one on a root-only Unix socket. The other three are read-only, and serve the status, the router's
+ * metrics and the network policy metrics. Request size and duration are limited, and malformed
+ * requests are counted. The handlers are in request-handler.ts.
  * Source: docs/reference/http-api.md 1, 9.
  */
 

@@ -50,8 +50,8 @@ export function findListenerConflicts(values: RouterOptionValues): ConfigError[]
 
 /**
  * Returns the maximum number of extra forwarding threads (lanes) that the port settings allow. Each
- * thread needs its own UDP port, which is derived from `--port`. That port must not be the DNS
- * server's port and must not exceed 65535.
+ * thread needs its own UDP port, which is derived from `--port`. The derived port must not be the
+ * DNS server's port and must not exceed 65535.
  */
 export function countAvailableDataPlaneThreadPorts(values: RouterOptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;

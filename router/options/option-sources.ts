@@ -99,8 +99,8 @@ export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
 
 /**
  * Parses the configuration file.
- * @param text A YAML mapping from option names to values. `peers` is a list, and lists for other
- *   options are joined with commas.
+ * @param text A YAML mapping from option names to values. The value of `peers` is a list. If any
+ *   other option has a list as its value, the items are joined into a comma-separated string.
  * @param path The file's path, for error messages.
  */
 export function parseConfigFileSettings(text: string, path: string): CollectedOptionSettings {

@@ -1,7 +1,7 @@
 /**
  * Makes a rough, conservative estimate of a password's entropy, without using a dictionary.
- * Consecutive letters are assumed to form a word, and consecutive digits a date or number, so both
- * count for little. The passwords that the router generates are rated as strong.
+ * Consecutive letters are assumed to form a word, and consecutive digits a date or number, so such
+ * sequences add little entropy. The passwords that the router generates are rated as strong.
  */
 
 /**

@@ -2,13 +2,14 @@
  * Reads the network password and keeps it secret. The sources, in order of precedence, are
  * `--password`, `--password-file`, WEAVE_PASSWORD, WEAVE_PASSWORD_FILE, password-file in the
  * configuration file, the systemd credential `weave-password`, and finally /etc/weave/password if
- * it exists. That default ensures that a forgotten option does not disable encryption.
+ * it exists. Because that file is read by default, forgetting the password option does not disable
+ * encryption.
  *
  * A password on the command line is visible to every user in /proc/PID/cmdline. At startup,
  * router/process/conceal-secrets.ts therefore sets the process title, which on Linux overwrites all
  * arguments. `weave launch` never passes the password as an argument. The initial environment
- * (/proc/PID/environ) cannot be overwritten, but only root and the process owner can read it. The
- * variable is deleted so that child processes do not inherit it.
+ * (/proc/PID/environ) cannot be overwritten, but only root and the process owner can read it.
+ * WEAVE_PASSWORD is deleted from `process.env` so that child processes do not inherit it.
  */
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { encodeUtf8 } from '../../core/bytes.js';
@@ -58,9 +59,9 @@ const VISIBLE =
 /**
  * Reads and validates the network password.
  * @param source The setting that supplies the password, or null if none was given.
- * @throws {ConfigError} If the password is invalid, or if its file is missing or empty. These are
- *   errors so that the router never falls back to running unencrypted. As an exception, the default
- *   password file may be empty, because the router then generates a password.
+ * @throws {ConfigError} If the password is invalid, or if its file is missing or empty. Throwing
+ *   prevents the router from falling back to running unencrypted. An empty /etc/weave/password is
+ *   not an error: it tells the router to generate a password.
  */
 export function readPassword(source: PasswordSource | null, readFile: FileReader): LoadedPassword {
   if (source === null) return { password: null, file: null, warnings: [] };

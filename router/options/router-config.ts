@@ -1,7 +1,7 @@
 /**
  * Builds and validates the router's configuration from the command line, the environment and the
- * configuration file, in that order of precedence. The password is kept separately, so that the
- * configuration is safe to log.
+ * configuration file, in that order of precedence. The password is not part of the configuration
+ * object, so that the configuration is safe to log.
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';

@@ -31,7 +31,8 @@ export function chooseInitialPeers(input: InitialPeerSelectionInput): readonly s
 /**
  * Returns whether to reconnect to the peers that were saved when the router last stopped. They are
  * reused if `--resume` is set or the configured peers are unchanged. A changed configuration may
- * mean that the host was moved to another network, so the old peers must not be contacted.
+ * mean that the host was moved to another network, in which case the old peers must not be
+ * contacted.
  */
 export function shouldReuseStoredPeers({
   given,

@@ -1,7 +1,7 @@
 /**
  * Generates the password for a new network. The package installs an empty password file, and the
- * router fills it in on its first start. Generating the password this late ensures that hosts
- * created from the same disk image get different passwords.
+ * router fills it in on its first start. Generating the password at first start rather than at
+ * installation ensures that hosts created from the same disk image get different passwords.
  */
 import { existsSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';

@@ -1,5 +1,6 @@
 /**
- * Implements `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`, and leaving the network.
+ * Implements the commands `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. It also
+ * implements the operation with which this host leaves the network.
  */
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';

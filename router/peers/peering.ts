@@ -1,6 +1,6 @@
 /**
- * Keeps this router connected to its peers. It runs the mesh on real sockets, dials and resolves
- * the initial targets, starts LAN discovery, and reacts to changes in the host's network, hostname
+ * Keeps this router connected to its peers. It runs the mesh on real sockets, resolves and dials
+ * the initial peers, starts LAN discovery, and reacts to changes in the host's network, hostname
  * and clock.
  */
 
@@ -117,8 +117,8 @@ export class PeerConnectionService {
 
   /**
    * Returns whether the router has waited long enough after startup to have received the network's
-   * current state from its peers. The answer is based on timeouts only. If the router has no peers
-   * to connect to, there is no wait.
+   * current state from its peers. The result depends only on elapsed time, not on which state has
+   * actually arrived. If the router has no peers to connect to, there is no wait.
    */
   isInitialSyncDone(): boolean {
     const nowMs = this.#context.env.clock.nowMs();

@@ -19,8 +19,8 @@ const LOOKUP_WAIT_MS = 500;
 export interface PeerHostnameResolverDeps {
   readonly log: Logger;
   /**
-   * Called with a peer's IP addresses if its hostname resolves only after `add` has returned. It is
-   * called again whenever those addresses change.
+   * Called with a peer's IP addresses when a slow hostname lookup succeeds after `add` has already
+   * returned. It is called again whenever those addresses change.
    */
   readonly onResolved: (item: ResolvedTarget) => void;
   /** Resolves a peer's `host[:port]` to IP addresses. By default, the system resolver is used. */

@@ -8,8 +8,8 @@
  * - The system clock jumps ahead when a guest agent or NTP corrects it.
  *
  * The clock detectors also fire after any other long suspension, by which time the peers have
- * closed their connections anyway. A jump is ignored if a clock only returns to an earlier offset
- * or is set from the other clock.
+ * closed their connections anyway. Two kinds of forward jump are ignored: a jump that undoes an
+ * earlier backward jump, and a jump of the hardware clock that makes it match the system clock.
  */
 
 import { readFileSync } from 'node:fs';
@@ -185,9 +185,9 @@ export class VmCloneDetector {
 
 /**
  * Returns whether another detector has already reported this VM pause. A change of the VM
- * generation ID (`pauseMs` is Infinity) is always reported again. Any keys generated before that
- * event may be identical in both copies of the VM, because the kernel had not yet reseeded its
- * random number generator.
+ * generation ID (`pauseMs` is Infinity) never counts as already reported. Any keys generated before
+ * the kernel noticed the change may be identical in both copies of the VM, because the kernel had
+ * not yet reseeded its random number generator.
  */
 const isAlreadyReported = ({ awaitedMs }: Detector, pauseMs: number): boolean =>
   pauseMs < Number.POSITIVE_INFINITY &&

@@ -1,7 +1,8 @@
 /**
- * Saves the reason why the router last exited in a file, so that `weave doctor` does not have to
+ * Writes the reason for the router's last exit to a file, so that `weave doctor` does not have to
  * find and parse the log. At startup, the router writes "killed or crashed" as the reason, because
- * it could not write anything after a crash. A controlled exit replaces this with the real reason.
+ * it would have no chance to write a reason during a crash. A controlled exit replaces this with
+ * the real reason.
  */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';

@@ -1,6 +1,7 @@
 /**
- * Notifies systemd of readiness and shutdown. It also pings the watchdog twice per period, as long
- * as the main thread and the data plane threads are making progress.
+ * Notifies systemd of readiness and shutdown. It also resets systemd's watchdog timer, at intervals
+ * of half the watchdog timeout, as long as the main thread and the data plane threads are making
+ * progress.
  * Source: sd_notify(3), sd_watchdog_enabled(3).
  */
 import { errorCode } from '../../core/errors.js';

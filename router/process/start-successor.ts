@@ -1,7 +1,7 @@
 /**
  * Applies an upgrade or a configuration change with minimal downtime, by starting a new router
- * process (the successor) with `--take-over`. This happens on reload, if another version has been
- * installed or a changed setting requires a restart.
+ * process (the successor) with `--take-over`. A reload starts a successor in two cases: a different
+ * version has been installed, or a changed setting requires a restart.
  *
  * When the successor asks to take over, this process tells systemd the successor's PID. If the
  * successor fails to start, this process keeps running.

@@ -104,18 +104,18 @@ export class RouterHandover {
   }
 
   /**
-   * Acquires the lock on the state files. Call this before reading any state. With `--take-over`,
-   * it returns without the lock if the running router still holds it, and `finish` acquires it
-   * later.
+   * Acquires the lock on the state files. Call this before reading any state. If `--take-over` is
+   * set and the running router still holds the lock, this method returns without waiting. `finish`
+   * then acquires the lock later.
    * @throws {WeaveError} With code `state-in-use` if another process holds the lock,
    *   `state-elsewhere` if a router with a different state directory is running, or
    *   `state-unwritable` if the lock file cannot be created.
    */
   async begin(): Promise<void> {
     const hasLock = this.#lock.tryAcquire();
-    // Even though the lock was free, a router with a different state directory may be running. Ask
-    // on the control socket. Only a valid status report counts, because the socket could belong to
-    // an unrelated program.
+    // Even though the lock was free, a router with a different state directory may be running. To
+    // find out, request a status report on the control socket. Ignore any other response, because
+    // the socket could belong to an unrelated program.
     const other = hasLock ? await this.#running?.report().catch(() => null) : null;
     if (other?.Router !== undefined) {
       const text =

@@ -1,8 +1,8 @@
 /**
- * Raises the scheduling priority of the router's main (control) thread, and of the whole router
- * relative to other processes. The main thread does little work, but it handles heartbeats and API
- * calls, so busy forwarding threads must not starve it. On a loaded host, the higher priority also
- * makes startup four times faster.
+ * Raises two scheduling priorities: that of the router's main (control) thread, and that of the
+ * whole router process relative to other processes. The main thread does little work, but it
+ * handles heartbeats and API calls, so busy forwarding threads must not starve it. On a loaded
+ * host, the higher priority also makes startup four times faster.
  */
 import type { Logger } from '../../core/log.js';
 import { setAutogroupNice, setThreadNice } from '../../sys/scheduling.js';

@@ -1,8 +1,8 @@
 /**
  * Implements the `/readyz` and `/livez` health probes. Readiness requires evidence that frames can
- * be forwarded. One established peer connection is enough, because a connection is only established
- * while heartbeats pass over the data path. A host without peers sends a test frame through its TAP
- * device instead.
+ * be forwarded. One established peer connection is enough, because a connection stays in the
+ * `established` state only as long as heartbeats pass over the data path. A host without peers
+ * sends a test frame through its TAP device instead.
  */
 import { describeFault, type FaultCode, toFaultCode } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';

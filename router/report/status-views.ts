@@ -3,7 +3,7 @@
  * deliberate differences:
  *
  * - Connection attributes are separated by spaces (`encrypted=true mtu=1414`).
- * - Each connection also shows its RTT, its loss and the reason if it doesn't use fastdp.
+ * - Each connection also shows its RTT, its packet loss and any reason for not using fastdp.
  * - Peers without a direct connection are listed after the connections.
  * - The main view ends with the hosts and the warnings.
  *

@@ -1,7 +1,8 @@
 /**
  * Attaches eBPF programs to interfaces with TCX (Linux 6.6 and later), which has less per-packet
- * overhead than tc filters. Programs stay attached after this process exits. TCX is used only with
- * CAP_SYS_ADMIN, which is needed to identify the programs that are already attached.
+ * overhead than tc filters. Programs stay attached after this process exits. TCX is used only if
+ * this process has CAP_SYS_ADMIN, because that capability is needed to identify the programs that
+ * are already attached.
  * Source: linux/bpf.h, kernel/bpf/tcx.c.
  */
 import { Errno, errno, libc } from '../libc.js';

@@ -1,7 +1,7 @@
 /**
  * Shared code for the AEAD (authenticated encryption) backends in this directory, which encrypt and
- * decrypt datagrams in place. A backend only has to implement batches, because a single datagram is
- * processed as a batch of one.
+ * decrypt datagrams in place. A backend only has to implement batch encryption and decryption,
+ * because a single datagram is processed as a batch of one.
  *
  * An encrypted datagram consists of an 8-byte big-endian nonce counter, the ciphertext, and a
  * 16-byte authentication tag.

@@ -114,8 +114,8 @@ export class NativeCallBatch {
   );
   readonly #address = this.#memory.address;
   /**
-   * The ID of the last user of each entry in the call list. If the same user needs the entry again,
-   * it can leave its constant arguments in place.
+   * For each entry in the call list, the ID of the caller that used it last. If the same caller
+   * uses the entry again, that caller does not have to rewrite its constant arguments.
    */
   readonly #owners = new Float64Array(MAX_NATIVE_CALLS_PER_BATCH);
   #ownerCount = 0;
@@ -137,7 +137,7 @@ export class NativeCallBatch {
 
   /**
    * Marks entry `call` of the call list as used by `owner`. Returns true if a different caller used
-   * the entry last. In that case, the new owner must write all of its arguments again.
+   * the entry last. In that case, the current caller must write all of its arguments again.
    */
   claim(call: number, owner: number): boolean {
     if (this.#owners[call] === owner) return false;
@@ -146,7 +146,7 @@ export class NativeCallBatch {
   }
 
   /**
-   * Sets one word of a call slot.
+   * Sets one 8-byte word of entry `call` in the call list.
    * @param word 0 for the function address, or 1 to 10 for an argument.
    * @param value A non-negative integer or address.
    */

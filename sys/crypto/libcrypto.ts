@@ -3,8 +3,8 @@
  *
  * OpenSSL's TLS record mode processes a datagram in two calls: one sets the associated data, and
  * the other encrypts or decrypts in place. The explicit nonce is the datagram's counter, which
- * OpenSSL increments itself when sealing. The first call passes an OSSL_PARAM array prepared once
- * per key, which is 80 ns faster than EVP_CIPHER_CTX_ctrl.
+ * OpenSSL increments itself when sealing. The associated data is passed in an OSSL_PARAM array that
+ * is prepared once per key. This is 80 ns faster than calling EVP_CIPHER_CTX_ctrl.
  * Source: EVP_EncryptInit(3), "AEAD INTERFACE" and "tlsaad"; OSSL_PARAM(3); RFC 5288 section 3.
  */
 import koffi from 'koffi';

@@ -37,8 +37,9 @@ const NAME_LIMIT = 15;
 const SIOCSIFTXQLEN = 0x8943;
 /**
  * Length of the TAP device's transmit queue, in frames. The kernel's default of 500 drops frames
- * during large bursts, such as an uncompressed camera image of 700 to 4,000 frames. On small hosts,
- * the length is reduced so that a full queue uses at most 1/16 of RAM.
+ * during large bursts, for example when one uncompressed camera image is sent as 700 to 4,000
+ * Ethernet frames. On small hosts, the length is reduced so that a full queue uses at most 1/16 of
+ * RAM.
  */
 const QUEUED_FRAMES = Math.max(500, Math.min(4096, Math.floor(totalmem() / 2 ** 20)));
 
@@ -131,8 +132,8 @@ export class Tap {
       `failed to attach the eBPF queue steering program to TAP device ${this.name}`,
     );
     libc.ioctl(this.fd, TUNGETIFF, request.address);
-    // The caller wanted to add a queue to an existing persistent device. A device that is not
-    // persistent means that the original was deleted, and that `open` has created a new device by
+    // The caller wanted to add a queue to an existing persistent device. If the opened device is
+    // not persistent, then the original was deleted and `open` has created a new device by
     // accident.
     if ((request.getShort(FLAGS_OFFSET) & IFF_PERSIST) !== 0) return;
     throw new WeaveError('tap-missing', `interface ${this.name} has disappeared`);

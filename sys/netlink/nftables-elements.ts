@@ -61,8 +61,8 @@ export class NftablesSetClient {
   /**
    * Removes and adds set elements in one transaction. Removing an absent element is not an error.
    * @param hooks Base chains to create (if `isHooked` is true) or delete in the same transaction.
-   *   Each base chain has a single `goto` rule that sends all packets to the chain named in its
-   *   spec.
+   *   Each base chain has a single `goto` rule that sends all packets to the regular chain named by
+   *   its `chain` field.
    * @throws {SysError} `ENOENT` if a table, set or chain is missing. In that case, nothing has
    *   changed.
    */

@@ -28,8 +28,8 @@ export interface NftablesTableChange {
 }
 
 /**
- * Maximum duration of one wait for events. A pending wait occupies the thread pool and would delay
- * process exit.
+ * Maximum duration of one wait for events. The duration is limited because a pending wait occupies
+ * a thread of the thread pool and can delay process exit.
  */
 const WAIT_MS = 10_000;
 

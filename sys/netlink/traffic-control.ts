@@ -1,7 +1,7 @@
 /**
  * Attaches eBPF programs to the ingress or egress of an interface. They stay attached after this
  * process exits. TCX is used where available (../bpf/tcx.ts). Otherwise programs are attached as tc
- * filters on a clsact qdisc, which runs after TCX.
+ * filters on a clsact qdisc. The kernel runs tc filters after any TCX programs.
  * Source: tc(8), tc-bpf(8), linux/pkt_sched.h, linux/pkt_cls.h.
  */
 import { attachTcx, detachTcx, listTcxPrograms } from '../bpf/tcx.js';
@@ -61,7 +61,8 @@ interface LoadedProgram {
  * Attaches a program, atomically replacing the previous one. Returns true if it was attached with
  * TCX, or false if it is a tc filter.
  * @param device The interface index.
- * @throws {SysError} `ENODEV`, or `EOPNOTSUPP` or `ENOENT` if the kernel lacks clsact or cls_bpf.
+ * @throws {SysError} `ENODEV` if the interface does not exist. If the kernel lacks clsact or
+ *   cls_bpf, the code is `EOPNOTSUPP` or `ENOENT`.
  */
 export function attachProgram(
   device: number,

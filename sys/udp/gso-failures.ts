@@ -1,7 +1,7 @@
 /**
- * Tracks destinations for which UDP GSO (UDP_SEGMENT) fails although single datagrams work, because
- * the route or NIC cannot segment. GSO is disabled for such a destination and retried after a
- * while, since routes can change.
+ * Tracks destinations for which UDP GSO (UDP_SEGMENT) fails although single datagrams can be sent.
+ * This happens if the route or NIC does not support segmentation. GSO is disabled for such a
+ * destination and retried after a while, since routes can change.
  */
 
 import type { Ip } from '../../core/ip.js';

@@ -82,8 +82,8 @@ export class ReceiveBatch {
 
   /**
    * Calls recvmmsg once and passes each received datagram to `onDatagram`. Returns the number of
-   * slots that were filled. If that is less than the number of slots, the socket has no more data.
-   * On failure, returns a negative errno, except that EAGAIN and EINTR return 0.
+   * slots that were filled. If some slots remain empty, the socket has no more data. Returns 0 if
+   * the call fails with EAGAIN or EINTR, and a negative errno on any other failure.
    */
   receive(onDatagram: DatagramHandler, onGroup: GroBatchHandler | null = null): number {
     const count = libc.recvmmsg(this.#fd, this.#memory.address, this.#slots, MSG_DONTWAIT, 0);

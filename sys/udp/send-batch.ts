@@ -136,8 +136,9 @@ export class SendBatch {
   }
 
   /**
-   * Queues one datagram, or up to MAX_SEGMENTS datagrams of `segmentBytes` each, of which the last
-   * may be shorter. The queue must not be full, and the payload must stay unchanged until `flush`.
+   * Queues a payload for sending. A payload longer than `segmentBytes` is split into datagrams of
+   * that size, and the last datagram may be shorter. One payload may contain at most MAX_SEGMENTS
+   * datagrams. The queue must not be full, and the payload must stay unchanged until `flush`.
    * @param address The native address of the payload.
    * @param path The underlay path. Datagrams are combined only if they use the same path object.
    */

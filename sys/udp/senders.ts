@@ -1,6 +1,7 @@
 /**
  * A direct-mapped cache of recent source addresses, so that a neighbour's address is parsed and
- * formatted only once. Its size is fixed, so traffic from unknown senders can only evict entries.
+ * formatted only once. The cache has a fixed size, so traffic from unknown senders can evict
+ * entries but cannot increase memory use.
  */
 import type { SocketAddress } from '../../core/socket-address.js';
 import type { Memory } from '../memory.js';

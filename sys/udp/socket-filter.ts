@@ -31,8 +31,9 @@ export type ClassicBpfInstruction = readonly [
 ];
 
 /**
- * Attaches a classic BPF program to a socket. By default, it applies to the whole SO_REUSEPORT
- * group and returns the index of the receiving socket, in bind order.
+ * Attaches a classic BPF program to a socket. By default, the program applies to the whole
+ * SO_REUSEPORT group and returns the index of the socket that should receive the packet. Sockets
+ * are numbered in the order in which they were bound.
  * @param option With `SO_ATTACH_FILTER`, the program applies only to this socket and returns the
  *   number of bytes to keep, or 0 to drop the packet.
  */

@@ -1,6 +1,6 @@
 /**
- * Checks with ARP probes whether an address is in use on the overlay before it is allocated. The
- * allocator does not know about addresses that were configured manually or that a peer has
+ * Sends ARP probes before an address is allocated, to check that nothing on the overlay is using
+ * it. The allocator does not know about addresses that were configured manually or that a peer has
  * forgotten. An address counts as free if there is no reply within a short timeout. The next
  * candidates are probed in advance, so most allocations do not have to wait.
  */

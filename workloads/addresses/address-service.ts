@@ -259,8 +259,8 @@ export class AddressService implements IpamControl {
 
   /**
    * Releases duplicate addresses that are no longer configured on this host. This handles floating
-   * addresses, such as VRRP addresses, which the router may have claimed at startup and which have
-   * since moved to another host.
+   * addresses, such as VRRP addresses. The router may have claimed such an address at startup,
+   * before the address moved to another host.
    */
   async #releaseMoved(): Promise<void> {
     const { duplicates } = this.runner.status();

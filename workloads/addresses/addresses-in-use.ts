@@ -47,8 +47,9 @@ export const getStoredAddressOwners = (
  * can mark them as allocated.
  *
  * A workload could configure extra addresses to steal another workload's address or to exhaust the
- * range. For a pod, only the addresses that port security allows are therefore returned. For any
- * workload, at most `MAX_WORKLOAD_ADDRESSES` previously unknown addresses are returned.
+ * range. Two limits prevent this. A pod's address is returned only if port security allows it. In
+ * addition, at most `MAX_WORKLOAD_ADDRESSES` addresses without a stored owner are returned for each
+ * workload.
  * @param storedOwners The stored owner of each address. It takes precedence over the owner found on
  *   the host.
  */

@@ -1,6 +1,7 @@
 /**
- * Assigns the requested addresses when a workload is attached or the host is exposed. This involves
- * both the allocator and the host network. If one step fails, the other is rolled back.
+ * Assigns the requested addresses when a workload is attached or the host is exposed. This takes
+ * two steps: allocating the addresses, and configuring them on an interface. If the second step
+ * fails, the newly allocated addresses are released.
  *
  *    attach, expose: identify workload ─> allocate or claim ─> interface
  *    detach, hide:   identify workload ─> interface ─> release
@@ -62,8 +63,8 @@ type ObtainOptions = IpamRequestOptions & { readonly anycast?: boolean };
 export class AddressAssigner {
   readonly #deps: AddressAssignerDeps;
   /**
-   * Serialises attach and detach operations per workload. The size is limited by the number of API
-   * connections.
+   * Serialises attach and detach operations per workload. The number of queued operations is
+   * bounded by the number of API connections.
    */
   readonly #queue = new SerialQueue();
 

@@ -70,8 +70,9 @@ export interface JournalReplayResult {
  * ignored.
  * @param text The contents of the journal.
  * @param base The ID of `snapshot`.
- * @param link The field of the journal's header that must contain that ID. Pass `after` if the
- *   journal's own snapshot is lost and `snapshot` is the one before it.
+ * @param link The field of the journal's header that must contain that ID. Normally this is `base`.
+ *   Pass `after` to apply the journal to the preceding snapshot, when the snapshot that the journal
+ *   was written for has been lost.
  */
 export function replayIpamJournal(
   text: string,

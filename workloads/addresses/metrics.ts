@@ -90,7 +90,10 @@ export const ipamMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   ),
 ];
 
-/** Returns the number of unreachable range owners and the fraction of the range that they own. */
+/**
+ * Returns the number of unreachable peers that own addresses, and the fraction of the whole
+ * allocation range that those peers own.
+ */
 function unreachable({ IPAM: ipam }: RouterStatusReport) {
   if (ipam == null) return null;
   const lost = (ipam.Entries ?? []).filter((entry) => !entry.IsKnownPeer);

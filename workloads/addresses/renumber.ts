@@ -5,8 +5,8 @@
  *
  *    this host           A new address is added to the bridge, and the old one is removed.
  *    Docker endpoint     The engine disconnects and reconnects the container.
- *    pod                 Pods cannot change address, so the interface is deleted on a conflict.
- *    attached workload   A new address takes over the DNS names, and the old one is removed.
+ *    pod                 Its interface is deleted if another host is also using the address.
+ *    attached workload   Its DNS names move to a new address, and the old address is removed.
  *    no known interface  The address is left alone, and both hosts report any conflict.
  */
 

@@ -1,7 +1,7 @@
 /**
- * Prevents the allocation range from changing while workloads use it. The range must be the same on
- * all hosts, and pods and Docker networks cannot be renumbered, so a change would split the
- * network.
+ * Prevents the allocation range from changing while workloads use it. A change would split the
+ * network, for two reasons: all hosts must use the same range, and existing pods and Docker
+ * networks cannot be moved to a new range.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { formatCidr, parseCidr } from '../../core/ip.js';

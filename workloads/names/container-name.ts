@@ -19,9 +19,9 @@ const SHORT_ID = /^[0-9a-f]{12}$/;
 /**
  * Returns a container's fully qualified DNS name, or null if the name would be invalid or too long.
  *
- * The name comes from the configured label, a custom hostname or the container name, whichever
- * exists first. A fully qualified hostname is used unchanged. Any other name is rewritten with
- * `--hostname-match` and gets the overlay's domain appended.
+ * The name comes from the first of these sources that is set: the configured container label, a
+ * custom hostname, or the container name. A fully qualified hostname is used unchanged. Any other
+ * name is rewritten with `--hostname-match` and gets the overlay's domain appended.
  */
 export function deriveContainerFqdn(
   container: ContainerInfo,

@@ -1,6 +1,7 @@
 /**
  * Connects the DNS service (dns/) to the rest of the router. Stored names are restored before the
- * mesh starts, because neighbours immediately send back their copies of this peer's entries.
+ * mesh starts, because neighbours send their copies of this peer's DNS entries as soon as they
+ * connect.
  *
  *    mesh ── gossip ──> names <── control API, attach, workload registry
  *                         └──> DNS server ── external names ──> upstream resolvers

@@ -1,7 +1,7 @@
 /**
- * Writes the names of the overlay's hosts to this host's /etc/hosts. This works regardless of
- * whether systemd-resolved, NetworkManager or another tool manages the resolver, and does not
- * affect other lookups.
+ * Writes the names of the overlay's hosts to this host's /etc/hosts. Using /etc/hosts works with
+ * any tool that manages the resolver, such as systemd-resolved or NetworkManager. Lookups of other
+ * names are not affected.
  */
 import { statSync } from 'node:fs';
 import { hostname } from 'node:os';

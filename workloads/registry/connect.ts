@@ -113,7 +113,8 @@ export class WorkloadConnector {
   readonly #deps: WorkloadConnectorDeps;
   /**
    * A queue that starts at most one attach per event loop iteration, so that a burst of attaches
-   * does not block the router. The size is limited by the number of calls in progress.
+   * does not block the router. The queue's length is bounded by the number of `attach` calls in
+   * progress.
    */
   readonly #attachQueue = new SerialQueue();
 
@@ -419,8 +420,8 @@ const portNameFor = (alias: string, netns: NetnsHandle): string =>
 
 /**
  * Returns whether a bridge port belongs to the workload that has the given interface alias. For a
- * pod, the port's name must be derived from the alias. For any other workload, every port that does
- * not belong to a pod matches.
+ * pod, the port's name must be derived from the alias. For any other workload, the result is true
+ * unless the port belongs to a pod.
  */
 const ownsPort = (alias: string, port: LinkState): boolean =>
   isPodAlias(alias) ? port.name === derivePodVethName(alias) : !isPodAlias(port.alias);

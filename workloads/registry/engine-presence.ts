@@ -1,8 +1,8 @@
 /**
  * Checks whether a container engine is running, without triggering socket activation. systemd keeps
  * Docker's socket open while the engine is stopped, so connecting would restart an engine that the
- * administrator stopped on purpose. Podman is exempt, because it is designed to be
- * socket-activated.
+ * administrator stopped on purpose. This precaution does not apply to Podman, which is designed to
+ * be started by socket activation.
  * Source: systemd.socket(5), docker.socket.
  */
 import { execFile } from 'node:child_process';

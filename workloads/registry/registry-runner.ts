@@ -182,7 +182,7 @@ export class WorkloadRegistryRunner {
   /**
    * Looks up the workload for a container, network namespace or PID. If the workload already has
    * addresses, the returned `id` is the ID under which they were allocated. A workload therefore
-   * keeps one ID, however the user refers to it.
+   * has the same ID whether the user specifies it by name, path or PID.
    * @throws {RequestError} If the target is not a workload.
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
@@ -301,8 +301,8 @@ export class WorkloadRegistryRunner {
       case 'ended':
         names?.remove({ containerId: action.id });
         // Cancel the exited workload's pending address requests, unless it is a pod. The container
-        // runtime may already be recreating the pod under the same ID, and cancels its own requests
-        // when necessary.
+        // runtime may already be recreating the pod under the same ID. The runtime cancels a pod's
+        // requests itself when necessary.
         if (!action.id.startsWith(CNI_ATTACHMENT_ID_PREFIX))
           addresses?.cancelRequestsFor(action.id);
         return;

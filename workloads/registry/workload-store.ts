@@ -1,7 +1,7 @@
 /**
- * Persists the workload state that must survive a restart of a workload, its engine or the router:
- * registry entries, DNS names and addresses leased to container engines. The allocator stores its
- * own state separately (workloads/addresses/ipam-store.ts).
+ * Persists the workload registry's entries, the DNS names, and the addresses that are leased to
+ * container engines. This state must survive a restart of a workload, a container engine or the
+ * router. The allocator stores its own state separately (workloads/addresses/ipam-store.ts).
  */
 
 import { z } from 'zod';

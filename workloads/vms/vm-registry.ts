@@ -3,9 +3,9 @@
  * addresses that each VM sends from. The allocator then reserves those addresses, and keeps them
  * reserved while the VM is shut down.
  *
- * A stopped VM's addresses are released after 30 days, when the VM appears on another host, or when
- * the user runs `weave detach`. The addresses themselves are stored only in the allocator.
- * `VmService` drives this class.
+ * A stopped VM's addresses are released in any of three cases: the VM has been stopped for 30 days,
+ * the VM appears on another host, or the user runs `weave detach`. The addresses themselves are
+ * stored only in the allocator. `VmService` drives this class.
  */
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
