@@ -49,7 +49,7 @@ const mergeNetworks: FixBuilder = (host, port, membership) =>
       `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
       `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${host}' here instead`,
     'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
-    connected: `${rejoinRemoteHost(host, port, membership)}. If it runs Weave Net 2, launch it with this network's password instead`,
+    connected: `${rejoinRemoteHost(host, port, membership)}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
   })[membership];
 
 const rejoinThisHost: FixBuilder = () =>
@@ -87,7 +87,7 @@ const FAULTS = {
     fix: (_host, mtu) => `ip link set ${BRIDGE} mtu ${mtu}`,
   },
   'tcp-econnrefused': {
-    text: 'no router is running there',
+    text: 'no router is running on that host',
     // The advice covers two cases that look the same from here: the remote router is stopped, or
     // the remote host was reset or reinstalled.
     fix: () =>
@@ -119,7 +119,7 @@ const FAULTS = {
     fix: () => 'send fewer, larger packets, or spread the traffic across several workloads',
   },
   'multicast-copies': {
-    text: 'frame copies addressed to hosts that receive all multicast groups were dropped',
+    text: 'frames were dropped while being flooded to hosts that receive all multicast groups',
     fix: () => "run 'weave status multicast' to see which hosts receive all groups, and why",
   },
   'other-program': {
@@ -134,7 +134,7 @@ const FAULTS = {
   namesake: {
     text: 'another host has the same nickname',
     fix: (peer) =>
-      `if this host was reinstalled, run 'weave rmpeer ${peer}' five minutes after it was last seen`,
+      `if the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${peer}'`,
   },
   'data-path-lost': {
     text: 'traffic has stopped flowing over this connection',
@@ -184,7 +184,10 @@ const FAULTS = {
     text: 'the two hosts have no protocol version in common',
     fix: () => 'launch both hosts with the same --min-protocol-version, or omit the option',
   },
-  'connected-to-self': { text: 'the peer address belongs to this host', fix: checkRoute },
+  'connected-to-self': {
+    text: 'the peer address is a local address of this host',
+    fix: checkRoute,
+  },
 } as const satisfies Readonly<Record<string, FaultDescription>>;
 
 export type FaultCode = keyof typeof FAULTS;

@@ -35,7 +35,7 @@ const ROWS = {
   gbits: 'TCP throughput, Gbit/s',
   cost: 'data plane CPU time, s/GB (target ratio: at most 1.15)',
   resent: 'retransmitted TCP segments, %',
-  share: 'load on least busy thread / mean (target: at least 0.25)',
+  share: 'load on the least busy thread, relative to the mean (target: at least 0.25)',
   alone: 'UDP send rate, Gbit/s (target ratio: at least 1.2)',
   closed: 'TCP stall after extra UDP ports are blocked, s (target: 3)',
   move: 'TCP stall after a workload moves, s (target ratio: 1)',

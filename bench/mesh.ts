@@ -116,7 +116,7 @@ async function measure(contender: Contender, sealed: boolean, seconds: number): 
     const [w1, w2] = hosts.map((host, index) =>
       Workload.plug(host, `w${index + 1}`, `10.40.0.${index + 1}/16`, WORKLOAD_MTU),
     ) as [Workload, Workload];
-    await waitFor('the first ping reply', 10_000, () => w1.reaches(w2.address));
+    await waitFor('ping reply', 10_000, () => w1.reaches(w2.address));
     const cpuBefore = h1.cpuSeconds() + h2.cpuSeconds();
     const { megabits, retransmits } = await transfer(w1, w2, seconds);
     const routerCpus = (h1.cpuSeconds() + h2.cpuSeconds() - cpuBefore) / (seconds + 1);

@@ -126,7 +126,7 @@ async function soak(lab: Lab): Promise<boolean> {
   const { hosts, workloads } = await setUp(lab);
   const [w1, w2] = workloads;
   const v3Hosts = hosts.filter((host) => host.kind === ownRouter);
-  await waitFor('the first ping reply', 10_000, () => w1.reaches(w2.address));
+  await waitFor('ping reply', 10_000, () => w1.reaches(w2.address));
   const load = new MixedTrafficGenerator(w1, w2, {
     tcpOnly: values.tcp,
     megabits: values.megabits === '' ? null : Number(values.megabits),

@@ -11,7 +11,7 @@ import { UsageFailure } from './exit.js';
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
 export const ADDRESS_HELP = [
   'ADDRESS',
-  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate an address); an IPv6 address or subnet assigns IPv6 only',
+  'an address such as 10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate an address). If you give only IPv6 addresses or subnets, no IPv4 address is assigned',
 ] as const;
 
 /** Help text for the ADDRESS argument of the commands that remove IP addresses (detach, hide). */

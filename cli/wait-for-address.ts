@@ -22,7 +22,7 @@ export async function awaitAddressAllocation<T>(
   const explain = async (): Promise<void> => {
     const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     if (findings.length === 0) return;
-    context.note("Waiting for an address (run 'weave ipam check' to see this again):");
+    context.note("Waiting for an address (run 'weave ipam check' for the current status):");
     for (const finding of findings) context.note(`  ${formatFinding(finding)}`);
   };
   const cancel = context.host.after(EXPLAIN_AFTER_MS, () => {

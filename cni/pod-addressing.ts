@@ -55,7 +55,7 @@ export function buildCniResultFromAllocator(
   if (cidrs.length === 0) {
     throw new CniError(
       CniErrorCode.failed,
-      `pods on this node need IPv${families.join()} addresses to match the node, but the router can only assign ${granted.map(formatCidr).join(' and ')}`,
+      `this node uses IPv${families.join()}, so its pods need IPv${families.join()} addresses, but the router can only assign ${granted.map(formatCidr).join(' and ')}`,
       'check --ipalloc-range6, and that IPv6 is enabled on the host (net.ipv6.conf.all.disable_ipv6)',
     );
   }

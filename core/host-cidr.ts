@@ -53,7 +53,7 @@ export function describeReservedOverlap(network: Cidr): string | null {
   const [part, what] = RESERVED.find(([reserved]) => cidrsOverlap(reserved, network)) ?? [];
   return part === undefined
     ? null
-    : `the network contains ${what}, because it overlaps ${formatCidr(part)}`;
+    : `the network overlaps ${formatCidr(part)} and therefore contains ${what}`;
 }
 
 /**

@@ -9,7 +9,10 @@ export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
   'frame-too-long': ['frames longer than 65,535 bytes', false],
   'spanning-tree': ['spanning-tree frames, which are never forwarded', true],
   'local-destination': ['frames already delivered locally by the bridge', true],
-  'mac-reflected': ['frames that the bridge sent back to the overlay', true],
+  'mac-reflected': [
+    'frames from remote workloads that the local bridge reflected back to the router',
+    true,
+  ],
   'no-route': ['no route to host', false],
   'no-connection': ['frames for a host whose connection was not established', false],
   'no-address': ['frames for a host whose underlay address was not yet known', false],
@@ -25,7 +28,10 @@ export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
     'frames that would have been relayed back to the peer that sent them',
     true,
   ],
-  'source-is-self': ['frames from this host that another host sent back', true],
+  'source-is-self': [
+    'frames that originated on this host and looped back through another host',
+    true,
+  ],
   'unknown-peer': ['frames from hosts that are not in the mesh', false],
   'unknown-sender': [
     'datagrams from a router that is not connected, for example after a restart',

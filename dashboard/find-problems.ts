@@ -104,7 +104,7 @@ function summarizeNetwork(
           : `${oneWay} connections between other hosts work in one direction only`,
     };
   }
-  if (count === 1) return { level: 'ok', text: 'Ready for a second host' };
+  if (count === 1) return { level: 'ok', text: 'Ready; no other hosts have joined yet' };
   // A host in the `stopped` state was shut down deliberately, so it does not count as a problem.
   const stopped = others.filter(({ state }) => state === 'stopped').length;
   const running = count - stopped;

@@ -85,7 +85,7 @@ async function joinInstructions(): Promise<string> {
       context,
     );
     return (
-      'To add a host, run this as root in a checkout on that host (the secret token works once, for an hour):' +
+      'To add a host, run this as root in a checkout on that host (the token is secret, single-use and valid for an hour):' +
       `\n\n    ${line}`
     );
   } catch (error) {

@@ -131,7 +131,7 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
     if (count > MAX_NAMES_PER_RECORD || isTooLong || version > MAX_NAME_ENTRY_VERSION) {
       throw new DecodeError(
         'names-invalid',
-        'a signed DNS record from a peer has too many names, an overlong name or container ID, or a version number that is too high',
+        'DNS update from a peer exceeds a limit (number of names, name length, container ID length or version number)',
       );
     }
     const record = parseForeign(type, data);

@@ -140,7 +140,7 @@ export class NetworkDriver {
     const { leases, ipam, links, networks, ipv6Mapping } = this.#deps;
     if (wanted === null) {
       const text =
-        'Interface is missing from the request: the network needs an IPAM driver, such as weavemesh';
+        'the request has no Interface field; create the network with an IPAM driver, such as weavemesh';
       throw new RequestError('interface-missing', text);
     }
     const cidr = wanted.Address === '' ? null : parseCidr(wanted.Address);

@@ -342,7 +342,9 @@ export class HostNetwork {
    * value.
    */
   get floodMulticastReason(): string | null {
-    return this.#snooping.hasLegacyContainers ? 'it has containers attached by Weave Net 2' : null;
+    return this.#snooping.hasLegacyContainers
+      ? 'the host has containers that were attached by Weave Net 2'
+      : null;
   }
 
   /**

@@ -306,13 +306,13 @@ export class Allocator implements IpamStateMachine {
     if (isCredible) {
       this.#outbox.log(
         'warn',
-        'address is in use by a device that Weave Net did not assign it to',
+        'address is in use by a device that Weave Net does not manage',
         fields,
       );
     } else
       this.#outbox.log(
         'debug',
-        'ignoring ARP reply: too many addresses are already recorded as used by unknown devices',
+        'ignoring ARP reply: the table of addresses used by unmanaged devices is full',
         fields,
       );
     return isCredible;

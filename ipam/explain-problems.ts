@@ -217,7 +217,7 @@ function explainRefusals(
     const who = escapeUnprintable(peers.describe(peer));
     const since = formatDuration(nowMs - sinceMs);
     return finding(
-      `unable to share the allocation range with ${who} for ${since}: ${escapeUnprintable(text)}`,
+      `unable to synchronise IPAM state with ${who} for ${since}: ${escapeUnprintable(text)}`,
       'ranges-differ',
       who,
     );
@@ -232,7 +232,7 @@ function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): IpamF
     const who = escapeUnprintable(peers.describe(owner));
     if (owner === 0) {
       return finding(
-        `address ${address} of ${escapeUnprintable(ident)} is unconfirmed until the allocation range is divided among peers`,
+        `address ${address} of ${escapeUnprintable(ident)} cannot be confirmed until the allocation range has been divided among peers`,
       );
     }
     return finding(

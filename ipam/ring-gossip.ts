@@ -330,7 +330,7 @@ export class RingGossip {
     count('ipam-rings-adopted');
     outbox.log(
       'warn',
-      'allocation range was initialised twice; adopting the ring of another peer',
+      'IPAM was initialised independently on two groups of peers; adopting the IPAM ring of the other group',
       {
         peer: peers.describe(writer),
         kept: `${allocationState.owned.addressCount}`,

@@ -518,7 +518,8 @@ function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string
   if (better.length > 0) {
     return `${name} is in use because the preferred transport, ${better.join(', ')}, is not working yet${suffix}.`;
   }
-  if (connection.oldStyle) return `${name} works; the peer announces no other transport${suffix}.`;
+  if (connection.oldStyle)
+    return `${name} works, and is the only transport that the peer offers${suffix}.`;
   if (connection.candidates.length === 1)
     return `${name} is the only transport that both ends support.`;
   return `${name} is the best working transport${suffix}.`;

@@ -113,7 +113,7 @@ export class SessionGossipAdapter {
       error: errorText(error),
     };
     const text =
-      'dropped an invalid gossip message; the neighbour that sent it may have relayed it from another peer';
+      'dropped an invalid gossip message received from a neighbour (it may have originated on another peer)';
     log.warn(text, text, fields, nowMs);
   }
 

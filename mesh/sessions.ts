@@ -67,7 +67,7 @@ const MACHINE_CLONED = createLocalCloseReason(
 
 const INPUT_MEMORY = createLocalCloseReason(
   'input-memory',
-  'buffer limit for incomplete messages exceeded; closing the connection with the largest buffer',
+  'partially received messages are using too much memory; closing the connection that uses the most',
 );
 
 export interface SessionManagerDeps {

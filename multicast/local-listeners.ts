@@ -119,7 +119,7 @@ export class LocalMulticastListenerTable {
    * if the list is complete.
    */
   get incompleteReason(): string | null {
-    return this.hasRouter ? 'it has a multicast router' : this.#incompleteReason;
+    return this.hasRouter ? 'the host has a multicast router' : this.#incompleteReason;
   }
 
   get groups(): Iterable<MulticastGroup> {
@@ -160,7 +160,11 @@ export class LocalMulticastListenerTable {
         }
         return;
       case 'missed':
-        this.#reset('its workloads join and leave groups too often', nowMs, nowMs + OVERFLOW_MS);
+        this.#reset(
+          'workloads on the host join and leave multicast groups too often',
+          nowMs,
+          nowMs + OVERFLOW_MS,
+        );
     }
   }
 
@@ -176,7 +180,7 @@ export class LocalMulticastListenerTable {
 
   handleTimeout(nowMs: number): void {
     if (nowMs - this.#sweepAtMs > STALL_MS)
-      this.#reset('its router process was stalled', nowMs, nowMs);
+      this.#reset('the router process on the host was stalled', nowMs, nowMs);
     if (nowMs >= this.#sweepAtMs) this.#sweep(nowMs);
     if (nowMs >= this.#queryAtMs) this.#sendGeneralQuery(nowMs);
     for (const [group, { search }] of this.#groups) {
@@ -216,7 +220,11 @@ export class LocalMulticastListenerTable {
     }
     const isFull = known === undefined && this.#groups.size >= MAX_MULTICAST_GROUPS;
     if (isFull || (!hasListened && this.#listenerCount >= MAX_LISTENERS)) {
-      this.#reset('its workloads listen to too many groups', nowMs, nowMs + OVERFLOW_MS);
+      this.#reset(
+        'workloads on the host have joined too many multicast groups',
+        nowMs,
+        nowMs + OVERFLOW_MS,
+      );
       return;
     }
     const membership = known ?? { listeners: new Map(), search: null };

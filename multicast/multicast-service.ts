@@ -54,7 +54,7 @@ export class MulticastService {
   /**
    * Requests that this host receive every multicast group, or withdraws the request if `reason` is
    * null. Each component's request is tracked separately.
-   * @param reason A clause for status output, such as `it has a multicast router`.
+   * @param reason A clause for status output, such as `the host has a multicast router`.
    */
   needEverything(component: string, reason: string | null): void {
     this.#run(() => this.#table.needEverything(component, reason, this.#deps.env.clock.nowMs()));

@@ -216,7 +216,7 @@ export class MulticastTable {
         this.#publishAtMs = this.#budget.nextTokenMs(nowMs);
         return;
       }
-      needs = 'its groups change too often';
+      needs = 'multicast group membership on the host changes too often';
       this.#backoffUntilMs = nowMs + BACKOFF_MS;
       this.#publishAtMs = this.#backoffUntilMs;
     }

@@ -23,7 +23,7 @@ export async function waitReachable(
 ): Promise<void> {
   const argv = ['ping', '-n', '-q', '-c', '1', '-W', '1', to.address];
   await waitFor(
-    'a ping reply over the overlay',
+    'ping reply over the overlay',
     FIRST_ANSWER_MS,
     async () => (await lab.exec(from.netns, argv)).code === 0,
   );

@@ -68,7 +68,7 @@ export async function measureUdp(
     },
   );
   const printed = (): string => readFileSync(counter.logPath, 'utf8');
-  await waitFor('the UDP receiver to start', READY_DEADLINE_MS, () =>
+  await waitFor('ready message from the UDP receiver', READY_DEADLINE_MS, () =>
     printed().startsWith('ready'),
   );
   const load = [payloadBytes, seconds, Math.floor(rate), group].map(String);

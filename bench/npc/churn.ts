@@ -156,7 +156,7 @@ export class PolicyChurnTest {
       await this.#changeFor(Math.min(compareIntervalSeconds * 1000, endMs - performance.now()));
       found.push(...(await this.#compare()));
       comparisons += 1;
-      onProgress(`${this.#changes} changes, ${this.#tries} probes, ${found.length} differences`);
+      onProgress(`${this.#changes} changes, ${this.#tries} probes, ${found.length} mismatches`);
     }
     this.#ended = true;
     await Promise.all(probes);

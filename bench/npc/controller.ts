@@ -31,7 +31,7 @@ export class PolicyControllerHarness {
 
   /** Waits until the controller has no pending or in-progress updates. */
   async settle(limitMs: number): Promise<void> {
-    await waitFor('network policies to be enforced', limitMs, async () => {
+    await waitFor('confirmation that network policies are enforced', limitMs, async () => {
       const { phase, settled } = await this.report();
       return phase === 'enforcing' && settled;
     });

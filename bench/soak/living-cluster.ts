@@ -196,7 +196,7 @@ export class ClusterSoakTest {
     if (duplicates.length > 0)
       faults.push(`multiple pods have the same IP address: ${duplicates.join(' ')}`);
     try {
-      await waitFor('unused IP addresses to be released', RELEASE_MS, async () => {
+      await waitFor('release of unused IP addresses', RELEASE_MS, async () => {
         const held = await this.#allocatedAddresses();
         if (held.join() === addresses.join()) return true;
         const leaked = held.filter((address) => !addresses.includes(address));
@@ -209,7 +209,7 @@ export class ClusterSoakTest {
       faults.push((error as Error).message);
     }
     try {
-      await waitFor('IP ranges to be reclaimed', RELEASE_MS, async () => {
+      await waitFor('takeover of orphaned IP ranges', RELEASE_MS, async () => {
         const { stdout } = await this.#apiGet(this.cluster.nodes[0], 'status/ipam');
         if (!stdout.includes('unreachable')) return true;
         throw new Error(`an unreachable peer still owns IP ranges: ${stdout}`);

@@ -69,7 +69,7 @@ async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> 
   const password = sealed ? { password: PASSWORD } : {};
   await startMesh(hosts, { ...password, args: [...args, ...(ENGINES[engine] ?? [])] });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
-  await waitFor('the first ping reply', 60_000, () => w1.reaches(w2.address));
+  await waitFor('ping reply', 60_000, () => w1.reaches(w2.address));
   const options = { port: PORT, bytes, limitMs: transferLimitMs(bytes) };
   const streams = await Promise.all([transfer(w1, w2, options), transfer(w2, w1, options)]);
   const faults: string[] = [];

@@ -79,7 +79,7 @@ export function checkMemoryGrowth(
   return {
     what: 'memory usage is stable',
     ok: growth <= Math.max(noise, allowedGrowthMb),
-    detail: `${growth.toFixed(1)} MB (noise ${noise.toFixed(1)}) in ${span.toFixed(0)} s, ${rate} MB/h`,
+    detail: `memory grew by ${growth.toFixed(1)} MB in ${span.toFixed(0)} s (${rate} MB/h; noise: ${noise.toFixed(1)} MB)`,
   };
 }
 
@@ -106,7 +106,7 @@ function checkProgress(samples: readonly SoakSample[]): SoakCheckResult {
     }
   }
   const last = samples.at(-1) as SoakSample;
-  const detail = `${last.rounds} rounds, ${last.tapReads} reads, ${last.tapWrites} writes`;
+  const detail = `${last.rounds} loop iterations, ${last.tapReads} TAP reads, ${last.tapWrites} TAP writes`;
   return { what: 'no data plane stalls', ok: true, detail };
 }
 

@@ -54,7 +54,7 @@ export const wireguardGo: BenchmarkedSystem = {
         return true;
       };
       // The control socket is created shortly after the device, so retry.
-      await waitFor('the wireguard-go control socket', CONTROL_DEADLINE_MS, configure);
+      await waitFor('wireguard-go control socket', CONTROL_DEADLINE_MS, configure);
       ends.push(network.routed(host));
       network.lab.ip(host.netns, [
         `link set ${device} mtu ${network.workloadMtu}`,

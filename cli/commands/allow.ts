@@ -57,8 +57,8 @@ export const allow: Command = {
     const lines = [
       rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only:`,
       ...indented(rules),
-      ...listed('No workload or host has this name yet', isNew ? unknown : []),
-      ...listed('Currently connected, but denied from now on', deniedConnections),
+      ...listed('Names that do not match any workload or host yet', isNew ? unknown : []),
+      ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
     ];
     const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
@@ -84,7 +84,7 @@ function enforcementGaps(report: RouterStatusReport): string[] {
   return [
     ...listed('Not enforced on', report.WeaveNet?.Rules?.Unenforced ?? []),
     ...listed(
-      'Unreachable hosts, which keep the previous rules until they reconnect',
+      'These hosts are unreachable and will keep the previous rules until they reconnect',
       absent.map(({ nickname }) => nickname),
     ),
   ];

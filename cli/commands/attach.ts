@@ -23,7 +23,7 @@ import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
-const WORKLOAD = 'a network namespace, path, process id or container';
+const WORKLOAD = 'a network namespace (name or path), a process id or a container';
 const WORKLOAD_HELP = [
   'WORKLOAD',
   'network namespace (name or path), process id, or container (id or name)',

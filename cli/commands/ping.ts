@@ -144,7 +144,7 @@ class PingSession {
     if (peer === null && address !== null)
       ({ peer } = await router.call(PING_ENDPOINT, { address }));
     if (peer === null) {
-      const text = `cannot test packet sizes: ${this.#target.label} does not reply, so the host that it runs on is unknown`;
+      const text = `cannot test packet sizes: unable to find the host of ${this.#target.label}, which is not replying`;
       throw new CommandFailure(EXIT_CODES.failed, text);
     }
     const neighbour = this.#nextHop(peer);
@@ -246,8 +246,8 @@ class PingSession {
       buildPingQuery({ peer: next, packetBytes: 64 }),
     );
     return milliseconds === null
-      ? `${address} is on ${name}, which is not responding either; run 'weave doctor'`
-      : `${address} is on ${name}, which is responding; run 'weave ps' on that host to check that the workload is still running`;
+      ? `${address} did not reply, and neither did its host, ${name}; run 'weave doctor'`
+      : `${address} did not reply, but its host, ${name}, is up; run 'weave ps' on that host to check that the workload is still running`;
   }
 }
 

@@ -103,7 +103,7 @@ async function warnAboutContainers(context: CommandContext): Promise<void> {
   const are = containers.length === 1 ? 'is' : 'are';
   context.note(
     `Warning: ${containers.join(', ')} ${are} attached to a Weave Net Docker network. ` +
-      'Until the router is running again, Docker cannot start such containers and is slow to stop them.',
+      'Until the router is running again, containers on Weave Net networks cannot start and will be slow to stop.',
   );
 }
 

@@ -405,6 +405,6 @@ function explainDrop(
       ? `${rule ?? 'the chain policy'} (${chain})`
       : firewall === 'strict-routes'
         ? "the kernel's strict reverse-path filter"
-        : 'something other than nftables, such as iptables-legacy';
+        : 'a filter outside nftables, such as iptables-legacy';
   return [by, firewall && ALLOW_COMMANDS[firewall](to, refusal)];
 }

@@ -45,7 +45,7 @@ function serviceIsInstalled(): boolean {
   if (isWeaveRouterUnit(readFileSync(path, 'utf8'))) return true;
   throw new CommandFailure(
     EXIT_CODES.failed,
-    `${path} belongs to another version, such as Weave Net 2. ` +
+    `${path} was installed by another version of Weave Net, such as Weave Net 2. ` +
       "Remove it, run 'systemctl daemon-reload', and try again",
   );
 }

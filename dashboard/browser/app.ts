@@ -123,7 +123,10 @@ function render(): void {
   const shown = workloads.filter(({ name, address, host }) =>
     matches(name, address, hosts[host ?? -1]?.nickname ?? null),
   );
-  const none = wanted === '' ? 'No workloads on this host or in DNS' : 'No matching workloads';
+  const none =
+    wanted === ''
+      ? 'No workloads are attached to this host or registered in DNS'
+      : 'No matching workloads';
   renderTableRows('workloads', shown, (one) => renderWorkloadRow(one, hosts), none);
   requireElementById('flows-section').hidden = flows === null;
   const busy = (flows ?? []).filter(({ from, to, service }) => matches(from, to, service));

@@ -100,7 +100,7 @@ install_with_apt() {
     link=$work/sources/$count.\${file##*.}
     ln -s "$file" "$link"
     if ! apt-get "$@" indextargets --no-release-info > /dev/null 2>&1; then
-      echo "Ignoring $file, which apt rejects. Correct it, or this host will get no updates." >&2
+      echo "Skipping $file because apt cannot parse it. Fix that file, or this host will not receive updates." >&2
       rm "$link"
     fi
   done

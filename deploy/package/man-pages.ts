@@ -82,7 +82,7 @@ export function renderWeaverManPage(version: string): string {
     (name, spec) => `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`,
   );
   return (
-    `${page('weaver', 8, 'router of an encrypted Ethernet overlay', version)}.SH SYNOPSIS\n` +
+    `${page('weaver', 8, 'router for an encrypted Ethernet overlay network', version)}.SH SYNOPSIS\n` +
     '.B weaver\n[OPTION...] [PEER...]\n.SH DESCRIPTION\n' +
     'Connects this host to the overlay network and serves the control API that\n.BR weave (8)\nuses. ' +
     'Options on the command line override environment variables, and these override\n' +

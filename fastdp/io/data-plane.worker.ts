@@ -66,7 +66,8 @@ function testOffloads(offloads: Offloads): () => void {
   }
   const end = runOffloadSelfTest(offloads);
   for (const { name, reason, failed } of offloads.status()) {
-    if (failed) log.warn('offload failed the self-test and is disabled', { offload: name, reason });
+    if (failed)
+      log.warn('disabling an offload feature that failed its self-test', { offload: name, reason });
   }
   return end;
 }

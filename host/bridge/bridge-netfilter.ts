@@ -47,7 +47,7 @@ export class BridgeNetfilter {
       if (bridge === null || bridge.filtersPackets) return false;
       ip.change(netns.host, [{ setBridge: this.#bridge, filtersPackets: true }]);
       if (!wasEnabled) return false;
-      const text = 'netfilter was disabled on the bridge; re-enabled it';
+      const text = 're-enabled netfilter on the bridge after another program disabled it';
       log.warn(text, { bridge: this.#bridge });
       return true;
     } catch (error) {

@@ -343,7 +343,8 @@ export class NftRuleEnforcer<State> {
 
   #takeInFlight(): Run<State> | Reading {
     const flight = this.#inFlight;
-    if (flight === null) throw new Error('no nftables action is in flight');
+    if (flight === null)
+      throw new Error('internal error: got an nftables result, but no operation was in progress');
     this.#inFlight = null;
     return flight;
   }

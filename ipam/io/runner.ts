@@ -630,7 +630,7 @@ export class IpamRunner {
       try {
         await store.save(change);
         this.#saves += 1;
-        if (this.#saveError !== null) log.info('saving IPAM state succeeded again');
+        if (this.#saveError !== null) log.info('saved IPAM state after earlier failures');
         this.#saveError = null;
         return true;
       } catch (error) {

@@ -244,7 +244,7 @@ export class RangeTakeover {
     const missing = others.filter((peer) => !peers.known.has(peer));
     if (2 * missing.length < others.length || others.length === 0) return null;
     const names = missing.slice(0, 8).map((peer) => peers.describe(peer));
-    return `most other range owners are unreachable (${names.join(', ')}) and may still be connected to the peer or take over its ranges themselves; if they are also dead, retry with --force`;
+    return `most other range owners are unreachable (${names.join(', ')}) and might still be connected to the peer being removed; if those owners are also permanently down, retry with --force`;
   }
 
   #decide(target: PeerName): void {

@@ -82,7 +82,7 @@ export async function setUpNode(
 ): Promise<readonly string[]> {
   const { router, host, cluster, log } = deps;
   await waitUntilSafeToAllocate(deps);
-  const exposed = await retryStep('give the bridge an address', deps, () =>
+  const exposed = await retryStep('assign an address to the bridge', deps, () =>
     router.expose(options.exposeCidr),
   );
   log.info('assigned an address to the bridge', { addresses: exposed.join(' ') });
@@ -121,7 +121,7 @@ export async function setUpSecondNetwork(
 export function explainMissingQuorum(ipam: IpamStatusReport | null): string | null {
   const election = ipam?.Paxos ?? null;
   if (election === null || election.KnownNodes >= election.Quorum) return null;
-  return `cannot allocate addresses until Weave Net runs on ${election.Quorum} nodes, a majority of the cluster; it runs on ${election.KnownNodes}. If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
+  return `cannot allocate addresses until Weave Net is running on a majority of nodes (${election.KnownNodes} running, ${election.Quorum} required). If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
 }
 
 /** Waits until it is safe for the router to allocate addresses to pods. */

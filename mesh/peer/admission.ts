@@ -142,7 +142,7 @@ export function decideAdmission(
 
 const LOST = createLocalCloseReason(
   'lost-by-peer',
-  'the peer lost this connection and reconnected',
+  'the peer has opened a new connection that replaces this one',
 );
 
 /** Returns the close reason for a duplicate connection. */

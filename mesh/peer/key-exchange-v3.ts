@@ -171,7 +171,7 @@ export class V3KeyExchange implements KeyExchange {
     }
     this.#write(noise, this.#encodeIntroduction());
     if (requestType === REQUEST_TYPE.trial) {
-      const text = 'probe connection: the client only checked whether it would be accepted';
+      const text = 'closing a probe connection: the client was only testing whether it can connect';
       throw new ProtocolError('trial', text);
     }
   }

@@ -358,7 +358,7 @@ export class RuleService {
     if (address !== null) return address;
     throw new RequestError(
       'endpoint-invalid',
-      `${truncateText(end, 100)} has no name on the overlay`,
+      `cannot find an overlay address for ${truncateText(end, 100)}`,
     );
   }
 

@@ -34,7 +34,7 @@ export function explainConnection(
   const evaluate = (direction: Direction, pod: Pod | null): boolean => {
     if (pod === null) {
       lines.push(
-        `${direction}: not filtered, because the address does not belong to a pod that policies apply to`,
+        `${direction}: not filtered, because the address is not a pod that is subject to network policies`,
       );
       return true;
     }
@@ -81,7 +81,9 @@ function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   if (peer === null) parts.push('any peer');
   else if (peer.kind === 'set')
     parts.push(
-      peer.set.startsWith(NODE_SET_NAME_PREFIX) ? 'a node in an ipBlock' : 'a selected pod',
+      peer.set.startsWith(NODE_SET_NAME_PREFIX)
+        ? 'a node whose address matches an ipBlock'
+        : 'a selected pod',
     );
   else {
     const except =

@@ -289,7 +289,7 @@ export function isPolicyForSecondNetwork(raw: unknown): boolean {
 export function parseMultiNetworkPolicy(raw: unknown): Parsed<Policy> {
   const parsed = parsePolicy(raw);
   if (!parsed.ok || policyNetworks(raw).length > 0) return parsed;
-  const reason = `the policy applies to no network because the annotation ${POLICY_FOR} is missing`;
+  const reason = `the policy does not apply to any network because the annotation ${POLICY_FOR} is missing`;
   const name = `${parsed.value.namespace}/${parsed.value.name}`;
   return { ok: false, name, code: 'object-malformed', reason };
 }

@@ -48,7 +48,7 @@ export function explainConnectionBetweenEndpoints(
   const node = nodeAt(cluster, pair.source);
   const target = podAt(cluster, pair.target);
   if (node !== null && target?.node === node.name) {
-    const line = `${node.name} hosts ${namespacedName(target)}, so it can always reach that pod`;
+    const line = `${namespacedName(target)} runs on ${node.name}, and a node can always reach its own pods`;
     return { allowed: true, lines: [line, ...notes] };
   }
   const bridge = node?.bridges.find((one) => ipFamily(one) === ipFamily(pair.source));

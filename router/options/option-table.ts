@@ -144,7 +144,7 @@ const hosts = {
   ),
   eager: valueOption(
     integerInRange(0, 100_000),
-    'maximum number of hosts for a full mesh; in larger networks, hosts connect on demand',
+    'connect all hosts in a full mesh up to this many hosts; in larger networks, hosts connect on demand',
     String(DEFAULT_FULL_MESH_LIMIT),
   ),
   'conn-limit': valueOption(
@@ -208,7 +208,7 @@ const operation = {
   ),
   'http-changes': valueOption(
     oneOf(['root', 'any']),
-    'who may make changes through the TCP control API: root (root on this host only) or any (any client)',
+    'clients allowed to make changes through the TCP control API: "root" for the local root user only, or "any" for all clients',
     'root',
     'WEAVE_HTTP_CHANGES',
   ),
@@ -337,7 +337,7 @@ export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Ma
     'tlskey',
   ]),
   ...warnOn(
-    "the option has no effect; 'docker inspect' shows the address under Networks",
+    "the option has no effect; 'docker inspect' already shows the overlay address in its Networks section",
     ['rewrite-inspect'],
     true,
   ),

@@ -516,6 +516,6 @@ function helpText(): string {
   });
   return (
     `Usage: weaver [OPTION...] [PEER...]\n${groups.join('')}\n` +
-    `${optionSpecs.config.default} takes the same options without dashes, and a list of peers.\n`
+    `${optionSpecs.config.default} accepts a list of peers and the same options, without the leading dashes.\n`
   );
 }

@@ -41,7 +41,7 @@ export function assertNoPeerNameConflict(
   if (configuredName === null || lost?.name !== formatPeerName(configuredName)) return;
   throw new WeaveError(
     'name-taken',
-    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.holder}. Remove the option to let this host choose its own name. If this host permanently replaces that host, run 'weave reset --force' and start again`,
+    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.holder}. Remove the option to let this host choose its own name. If this host is a permanent replacement for the other one, run 'weave reset --force' and start again`,
   );
 }
 

@@ -31,7 +31,7 @@ const joinTokenRequest = z.strictObject({
     .min(1, 'expected at least 1 second')
     .max(MAX_JOIN_TOKEN_TTL_SECONDS, 'expected at most a year'),
   uses: z
-    .int('expected a number of hosts, or null')
+    .int('expected a number of hosts, or null for no limit')
     .min(1, 'expected at least 1 host')
     .max(1_000_000)
     .nullable(),

@@ -8,7 +8,7 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { type RouterExitRecord, StateFileName } from '../../api/host-resources.js';
 
-const KILLED = 'it was killed or crashed, or the host lost power';
+const KILLED = 'the process was killed or crashed, or the host lost power';
 /**
  * The zero-based index of `starttime` in /proc/PID/stat, counting from the first field after the
  * process name. Source: proc_pid_stat(5).

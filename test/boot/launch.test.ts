@@ -27,7 +27,10 @@ test('weave launch configures the systemd service, and the settings persist acro
     echo a-long-password-of-the-tests-5e1d > /srv/files/pw
     systemctl daemon-reload`);
   const foreign = await machine.sh('weave launch');
-  assert.match(foreign.stderr, /belongs to another version, such as Weave Net 2/);
+  assert.match(
+    foreign.stderr,
+    /was installed by another version of Weave Net, such as Weave Net 2/,
+  );
 
   await machine.ok(`cp /opt/weave-net/deploy/weave.service ${UNIT}; systemctl daemon-reload`);
   await machine.ok(

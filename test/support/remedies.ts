@@ -158,7 +158,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   'no-such-host': {
     inject: ({ here, target }) =>
       here.ok(`echo ${target} gone >> /etc/hosts; weave connect gone:7000`),
-    expectedFinding: /no router is running there/,
+    expectedFinding: /no router is running on that host/,
     isOtherCase: true,
     isCheap: true,
   },
@@ -235,7 +235,7 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   'range-disputed': 'it takes a router of Weave Net 2',
   'ranges-differ': {
     inject: relaunch(`${PASSWORD} --ipalloc-range=10.50.0.0/16`, PASSWORD),
-    expectedFinding: /unable to share the allocation range with/,
+    expectedFinding: /unable to synchronise IPAM state with/,
   },
   'used-twice': 'it takes a division; e2e/ipam/mesh has the fault',
   stranger: 'it is for people who know their workloads',

@@ -54,7 +54,7 @@ export const ipamMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   ),
   gauge(
     'weave_ipam_stranded',
-    "Number of IP addresses in use on this peer that are in another peer's range.",
+    "Number of locally used IP addresses that belong to another peer's range.",
     ({ WeaveNet: extras }) => extras?.Ipam?.Stranded.length,
   ),
   gauge(

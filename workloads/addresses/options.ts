@@ -124,7 +124,7 @@ export const ipamOptions = {
   ),
   'ipalloc-range6': valueOption(
     createOptionSchemaWithErrors(parseIpv6Range),
-    'IPv6 prefix (/96 or shorter) to which the IPv4 address of each workload is appended to form its IPv6 address; must match on all hosts; auto generates a private prefix; empty disables IPv6',
+    'IPv6 prefix for workloads (/96 or shorter), which must match on all hosts. A workload gets this prefix followed by its IPv4 address. "auto" generates a private prefix, and an empty value disables IPv6',
     'auto',
     'WEAVE_IPALLOC_RANGE6',
   ),

@@ -229,6 +229,6 @@ export const formatRenumberedWorkload = ({
 }: RenumberedWorkload): string => {
   const addressIn = (cidr: string): string => cidr.replace(/\/.*/, '');
   return after === null
-    ? `${workload}: ${addressIn(before)} -> none, because another host uses the address; restart the workload`
+    ? `${workload}: ${addressIn(before)} -> none (another host uses this address, and no replacement was assigned); restart the workload`
     : `${workload}: ${addressIn(before)} -> ${addressIn(after)}`;
 };

@@ -79,7 +79,7 @@ e2e(
     await browser.waitFor('verdict', `/^1 of 3 hosts can't be reached/.test(${summary})`);
     await browser.waitFor(
       'reason',
-      `/^host3: .*no router is running there/.test(${textOf('problems')})`,
+      `/^host3: .*no router is running on that host/.test(${textOf('problems')})`,
     );
     await browser.waitFor('event', `/host3: .*no router/.test(${textOf('events')})`);
     assert.match(await h1.weaveOk('events'), /host3 has joined\n.*\n?.* host3: .*no router/);
@@ -89,7 +89,7 @@ e2e(
     );
     assert.match(
       (await h1.weave('doctor')).stdout,
-      /^FAULT +to host3: .*no router is running there$/m,
+      /^FAULT +to host3: .*no router is running on that host$/m,
     );
     const metrics = (await h1.api('GET', '/metrics')).body;
     assert.match(metrics, /^weave_hosts\{state="stopped"\} 1$/m);
@@ -205,7 +205,7 @@ test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in lig
     if (count > 1) continue;
     const invitation = "document.getElementById('add').innerText";
     assert.match(await browser.evaluate(invitation), /weave join-token/);
-    assert.equal(await browser.evaluate(summary), 'Ready for a second host');
+    assert.equal(await browser.evaluate(summary), 'Ready; no other hosts have joined yet');
   }
   assert.deepEqual(browser.errors, []);
 });

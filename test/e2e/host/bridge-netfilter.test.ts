@@ -58,7 +58,7 @@ test('the router loads br_netfilter without modprobe and re-enables nf_call_ipta
   const said = (await uml.run(script(uml.modules), TIMEOUT_MS)).replaceAll('\r', '');
   assert.match(said, /before: .*No such file/);
   const whole = 'repaired: false fault: null\n';
-  const repair = 'netfilter was disabled on the bridge; re-enabled it\n';
+  const repair = 're-enabled netfilter on the bridge after another program disabled it\n';
   assert.ok(said.includes(`${whole.repeat(3)}${repair}repaired: true fault: null\n`), said);
   assert.match(said, /after: 1/, said);
 });

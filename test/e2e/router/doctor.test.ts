@@ -109,10 +109,10 @@ e2e(
     const options = { args: ['--no-discovery'], peers: [h1.address] };
     await expectFault(h2, /no router is running on this host/, /weave launch/);
     await h2.startRouter({ ...options, peers: [h1.address, 'no-such-host.invalid'] });
-    await expectFault(h2, /no router is running there/, /weave launch/);
+    await expectFault(h2, /no router is running on that host/, /weave launch/);
     await expectFault(h2, /the hostname does not resolve/, /weave forget/);
     const peer = await h2.weave('doctor', h1.address);
-    assert.match(peer.stdout, /no router is running there/);
+    assert.match(peer.stdout, /no router is running on that host/);
     const run = async (host: Host, ...argv: string[]): Promise<void> => {
       const { code, stderr } = await lab.exec(host.netns, argv);
       assert.equal(code, 0, stderr);
@@ -258,7 +258,7 @@ e2e(
     // A second router that fails to start must not overwrite the first one's exit record.
     await lab.start(h1.netns, kind.argv(h1, { args }), { label: 'second' }).ended;
     await h1.stopRouter('SIGKILL');
-    assert.match(await problem(), /the last router exited because: it was killed/);
+    assert.match(await problem(), /the last router exited because: the process was killed/);
     await h1.startRouter({ args });
     await h1.stopRouter();
     assert.equal(await problem(), missing);

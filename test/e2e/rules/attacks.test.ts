@@ -100,7 +100,7 @@ e2eWithSharedFixture<Fixture>(
         const text = await hosts[1].weaveOk('allow', 'web', `db:${DB}`);
         assert.equal(
           text,
-          `db now accepts only:\n  web -> db tcp/${DB}\nCurrently connected, but denied from now on: evil (port ${DB})\n`,
+          `db now accepts only:\n  web -> db tcp/${DB}\nExisting connections that are now denied: evil (port ${DB})\n`,
         );
         await changeRule(hosts[0], `web db:${DB}/udp`);
         for (const socket of db.accepted) socket.write('news ');

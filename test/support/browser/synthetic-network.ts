@@ -55,7 +55,7 @@ export function syntheticHistory(
     return [nameOf(host), history];
   });
   const events: readonly (readonly [minutes: number, HealthLevel, host: string, text: string])[] = [
-    [5, 'fault', nicknameOf(faults.stopped ?? 2), 'unreachable: no router is running there'],
+    [5, 'fault', nicknameOf(faults.stopped ?? 2), 'unreachable: no router is running on that host'],
     [11, 'warning', nicknameOf(faults.lossy ?? 1), '12 % packet loss'],
     [29, 'ok', nicknameOf(away), 'has recovered'],
     [30, 'fault', nicknameOf(away), 'unreachable: connection timed out'],

@@ -147,7 +147,7 @@ test('the host health report ignores a peer address that points to the local hos
     hosts.map(({ state }) => state),
     ['self'],
   );
-  assert.equal(evaluateNeighbour(own).problem, 'the peer address belongs to this host');
+  assert.equal(evaluateNeighbour(own).problem, 'the peer address is a local address of this host');
 });
 
 test('the host health report shows the nickname of an offline member that this router has never connected to', () => {

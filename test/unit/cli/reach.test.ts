@@ -117,12 +117,12 @@ test('weave ping distinguishes an unresponsive workload from an unresponsive hos
   assert.equal(gone.code, 1);
   assert.match(
     gone.stdout,
-    /no reply\n1 probe, 100 % loss\n[\d.]+ is on host3, which is not responding/,
+    /no reply\n1 probe, 100 % loss\n[\d.]+ did not reply, and neither did its host, host3/,
   );
   control.peers.pings.set(`${H2} 64`, answer(0.3, H2));
   assert.match(
     (await weave(['ping', '10.32.0.9'])).stdout,
-    /10\.32\.0\.9 is on host3, which is responding; run 'weave ps' on that host/,
+    /10\.32\.0\.9 did not reply, but its host, host3, is up; run 'weave ps' on that host/,
   );
   control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['ping', 'web', '--count', '1']);

@@ -30,7 +30,7 @@ const hostsOf = (kinds: string): HostHealth[] =>
 
 test('the dashboard headline shows only the most severe problem', () => {
   const cases: readonly (readonly [hosts: string, text: string, level: string])[] = [
-    ['self', 'Ready for a second host', 'ok'],
+    ['self', 'Ready; no other hosts have joined yet', 'ok'],
     ['self good', 'Both hosts are connected', 'ok'],
     ['self good good', 'All 3 hosts are connected', 'ok'],
     ['self good off', '2 of 3 hosts are running and connected', 'ok'],

@@ -42,7 +42,10 @@ test('the event log records one event whenever a host joins, fails, recovers or 
   assert.deepEqual(see(3, { lossy: 1 }, 5), [`${one}: 12 % packet loss`]);
   assert.deepEqual(see(3), [`${one} has recovered`]);
   const [stopped] = see(3, { stopped: 2 });
-  assert.match(stopped ?? '', new RegExp(`^${two}: unreachable .*no router is running there$`));
+  assert.match(
+    stopped ?? '',
+    new RegExp(`^${two}: unreachable .*no router is running on that host$`),
+  );
   assert.deepEqual(see(4), [`${three} has joined`, `${two} has recovered`]);
   assert.deepEqual(see(3, {}, 11), [], 'it may come back');
   assert.deepEqual(see(3, {}, 3), [`${three} has left`]);
@@ -82,7 +85,7 @@ test('the event log records both a join and a failure for a host that joins and 
   events.noteDeparture('7a:00:00:00:00:03');
   assert.match(
     see(3, { stopped: 2 }).join('\n'),
-    new RegExp(`^${two} has joined\n${two}: unreachable .*no router is running there$`),
+    new RegExp(`^${two} has joined\n${two}: unreachable .*no router is running on that host$`),
   );
 });
 

@@ -358,7 +358,7 @@ test('the Docker drivers reject malformed requests with a descriptive error', as
     ['NetworkDriver.Join', '{', /not valid JSON/],
     ['NetworkDriver.Join', '[]', /expected/],
     ['NetworkDriver.Join', '{"NetworkID":7}', /NetworkID: expected a network ID/],
-    ['NetworkDriver.CreateEndpoint', JSON.stringify(ids), /Interface is missing/],
+    ['NetworkDriver.CreateEndpoint', JSON.stringify(ids), /the request has no Interface field/],
     [
       'NetworkDriver.CreateEndpoint',
       JSON.stringify({ ...ids, Interface: { Address: '10.36.0.1/16', MacAddress: 'x' } }),

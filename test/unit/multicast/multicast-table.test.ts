@@ -90,7 +90,10 @@ test('a host that joins multicast groups faster than it may announce them subscr
   assert.equal(host.published.length, 20);
   host.report(false, 21);
   host.run(10);
-  assert.match(host.published.at(-1) ?? '', /its groups change too often$/);
+  assert.match(
+    host.published.at(-1) ?? '',
+    /multicast group membership on the host changes too often$/,
+  );
   for (let i = 22; i < 60; i++) host.report(false, i);
   host.run(59_900);
   assert.equal(host.published.length, 21);

@@ -113,6 +113,6 @@ test('weave doctor names the workload, group and rate when multicast frames are 
     `${sends}; 7 frames were dropped by the multicast rate limit`,
   ]);
   assert.deepEqual(lossesIn({ droppedCopies: 9 }), [
-    `${sends}, and 9 frame copies addressed to hosts that receive all multicast groups were dropped`,
+    `${sends}, and 9 frames were dropped while being flooded to hosts that receive all multicast groups`,
   ]);
 });

@@ -77,14 +77,14 @@ test("an ipBlock that contains a node's IP address also allows traffic from that
 
   const { allowed, lines } = explainConnectionBetweenEndpoints(cluster, '192.0.2.2', 'x/web', '80');
   assert.ok(allowed);
-  assert.match(lines.join('\n'), /allows it: a node in an ipBlock/);
+  assert.match(lines.join('\n'), /allows it: a node whose address matches an ipBlock/);
   assert.equal(lines.at(-1), 'n2 reaches pods on other nodes from its bridge address, 10.36.0.1');
   assert.equal(
     explainConnectionBetweenEndpoints(cluster, '192.0.2.130', 'x/web', '80').allowed,
     false,
   );
   assert.deepEqual(explainConnectionBetweenEndpoints(cluster, '192.0.2.1', 'x/web', '80').lines, [
-    'n1 hosts x/web, so it can always reach that pod',
+    'x/web runs on n1, and a node can always reach its own pods',
   ]);
   const flow = { source: '10.40.0.1', destination: '10.32.5.5' } as never;
   assert.equal(explainDrop(cluster, flow, 'ingress').from, 'n3');

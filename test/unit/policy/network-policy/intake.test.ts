@@ -119,7 +119,7 @@ test("network policies with the policy-for annotation are enforced on the pods' 
     [
       [
         'x/nobodys',
-        'the policy applies to no network because the annotation k8s.v1.cni.cncf.io/policy-for is missing',
+        'the policy does not apply to any network because the annotation k8s.v1.cni.cncf.io/policy-for is missing',
       ],
     ],
   );
