@@ -217,8 +217,8 @@ export class HostNetwork {
 
   /**
    * Assigns an overlay address to the host's bridge (`weave expose`). `automatic` is true if the
-   * router chose the address, and false if the user did. If the host already has the address, a
-   * user's request updates its options and an automatic request does nothing.
+   * router chose the address, and false if the user did. If the host already has the address, the
+   * call updates the address's options, or does nothing if `automatic` is true.
    * @throws {RequestError} `network-taken` if the address's subnet conflicts with a host route.
    */
   expose(
@@ -264,8 +264,8 @@ export class HostNetwork {
   }
 
   /**
-   * Sets the underlay addresses of the other hosts. The firewall drops ICMP errors that workloads
-   * send about these addresses.
+   * Sets the underlay addresses of the other hosts. The firewall prevents workloads from sending
+   * ICMP errors about the paths to these addresses.
    */
   setNeighbours(addresses: readonly Ip[]): void {
     this.#exposures.setNeighbours(addresses);

@@ -16,10 +16,10 @@ export const hostStateSchema = z.object({
 export type StoredHostState = z.infer<typeof hostStateSchema>;
 
 /**
- * Returns the stored state without any addresses that cannot be parsed, for example after a manual
- * edit.
- * @param isReadable Runs a validation function. If the function throws, it logs a warning and
- *   returns false.
+ * Returns a copy of the stored state that omits invalid addresses, which a manual edit may have
+ * introduced.
+ * @param isReadable Runs a validation function. If validation throws, `isReadable` logs a warning
+ *   and returns false.
  */
 export function sanitizeHostState(
   { exposures }: StoredHostState,

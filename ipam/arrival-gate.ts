@@ -2,10 +2,12 @@
  * Blocks data traffic from a previously isolated host until its addresses have been checked for
  * conflicts.
  *
- * While a host is alone, other hosts may allocate the same addresses, either because they have a
- * separate ring or because they took over its ranges. When the host connects, it therefore compares
- * addresses first, and replaces those that it uses but does not own before it sends any frame.
- * Hosts that are already connected keep their addresses, and both sides report the conflict.
+ * While a host is isolated, other hosts may allocate the addresses that it is using. They may have
+ * created a separate IPAM ring, or taken over the isolated host's ranges.
+ *
+ * When the host connects, it checks for such conflicts before it sends any frames. It replaces
+ * every local address that another peer owns (a "stray"). If a conflict is found between hosts that
+ * are already connected, no addresses are replaced, and both hosts report the conflict.
  *
  *    alone ── peer connects ──> meeting ── one ring, ranges confirmed, strays resolved ──> joined
  *      ^                                                                                    │
@@ -20,8 +22,8 @@ import type { TimerDeadline } from '../core/clock.js';
 const CONFIRM_TIMEOUT_MS = 1_000;
 /**
  * How long to wait for another peer to transfer ownership of addresses that this host is using.
- * That peer does not reply if a different host also uses the addresses. When the timeout expires,
- * the local workloads are given new addresses, so the timeout is deliberately long.
+ * That peer does not reply if a different host also uses the addresses. The timeout is deliberately
+ * long, because the affected workloads are given new addresses when it expires.
  */
 const TRANSFER_TIMEOUT_MS = 5_000;
 /**

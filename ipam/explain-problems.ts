@@ -103,8 +103,8 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatu
 }
 
 /**
- * Reports range owners that are unreachable. An owner that has only been unreachable briefly is not
- * reported, because it is likely to return.
+ * Reports unreachable peers that own address ranges. A peer that has only been unreachable briefly
+ * is not reported, because it is likely to return.
  */
 function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): IpamFinding[] {
   const { peers, allocationState } = inputs;

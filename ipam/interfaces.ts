@@ -5,8 +5,8 @@
  * The caller provides the clock, storage and sockets. After every input, including gossip, it must
  * call `pollAction` until that returns null, and finish each action before polling the next. A
  * `persist` action precedes every action that depends on it, so a crash between two actions can
- * never leave an address allocated twice. Error and status texts match those of Weave Net 2 where
- * it has them.
+ * never leave an address allocated twice. Error and status messages use the same wording as their
+ * Weave Net 2 equivalents.
  * Source: docs/reference/ipam.md 7, 8, 10 to 13, 16, 17.
  */
 import type { TimerDeadline } from '../core/clock.js';
@@ -131,9 +131,8 @@ export interface PeerRemovalOptions {
   /** Whether to proceed without agreement from a majority of range owners. */
   readonly force: boolean;
   /**
-   * Whether an orchestrator such as Kubernetes has deleted the host. Normally, a peer can only be
-   * removed after it has been unreachable for several minutes. A deleted host can be removed
-   * without that wait.
+   * Whether an orchestrator such as Kubernetes has deleted the host. If so, the peer can be removed
+   * immediately. Otherwise, it must first have been unreachable for several minutes.
    */
   readonly isDeleted?: boolean;
 }
@@ -193,8 +192,8 @@ export type IpamResult =
       readonly cidr: NumericIpv4Cidr;
       /**
        * Whether this request allocated a new address, rather than returning one that the workload
-       * already had. The caller must free a new address if the API client has disconnected in the
-       * meantime.
+       * already had. If this is true and the API client has disconnected in the meantime, the
+       * caller must release the address.
        */
       readonly fresh: boolean;
     }

@@ -1,8 +1,8 @@
 /**
- * Decides whether allocation is paused, and why. The local ring alone does not prove ownership: it
- * may be stale after a restart or a stall, and a newly connected peer may claim the same ranges.
- * Allocation therefore pauses until all connected peers have confirmed the local ranges
- * (range-handshake.ts). It also pauses in these states:
+ * Decides whether allocation is paused, and why. This peer cannot rely on its own copy of the IPAM
+ * ring to know which ranges it owns. The copy may be stale after a restart or a stall, and a newly
+ * connected peer may claim the same ranges. Allocation therefore pauses until all connected peers
+ * have confirmed the local ranges (range-handshake.ts). It also pauses in these states:
  *
  *    starting   The ring was restored from disk or the process stalled. Lasts until another owner
  *               confirms the ranges, or until a timeout if no owner is reachable.

@@ -240,7 +240,7 @@ export class RingGossip {
     peers.learnNicknames(state.nicknames);
     if (state.v3 === null && delivery !== 'broadcast') peers.markLegacy(sender);
     if (state.v3 !== null) {
-      // The author of a broadcast state is unknown, because each peer that relays a broadcast
+      // For a broadcast, the sender did not necessarily write the payload, because a relaying peer
       // replaces the payload with its own state.
       const speaker = delivery === 'broadcast' ? null : sender;
       const isNew = peers.learnV3Peers(state.v3.v3Peers, speaker);

@@ -187,9 +187,11 @@ const listDuplicates = (inputs: IpamStatusInputs): DuplicateAddressStatus[] =>
   listShared(inputs).filter((one) => !isMigration(one, inputs));
 
 /**
- * Returns whether a duplicate address is only the result of a VM migrating between two hosts. This
- * is assumed if the address belongs to a VM on this host, and the other host either reports the
- * same VM or is a v3 peer that has not yet said which workload has the address.
+ * Returns whether a duplicate address is only the result of a VM migrating between two hosts. A
+ * migration is assumed if the address belongs to a VM on this host, and one of the following is
+ * true:
+ * - The other host reports that the same VM has the address.
+ * - The other host is a v3 peer and has not yet reported which workload has the address.
  */
 const isMigration = (
   { ident, peer, peerIdent }: DuplicateAddressStatus,
@@ -231,8 +233,8 @@ function listUnmanaged({
 }
 
 /**
- * Describes the other user of a duplicate address. `peerLabel` is the display name of the other
- * peer.
+ * Describes the remote workload or device that is also using a duplicate address. `peerLabel` is
+ * the display name of the other peer.
  */
 export function formatDuplicateOwner(
   { peer, peerIdent }: DuplicateAddressStatus,

@@ -1,6 +1,6 @@
 /**
  * Implements the `--kubernetes` option, which reads the same environment variables as the Weave Net
- * 2 manifest. Most of them map to router options, and the rest configure node setup
+ * 2 manifest. Most of the variables map to router options, and the rest configure node setup
  * (kubernetes/node/).
  * Source: docs/reference/kubernetes.md 4, 5.
  */
@@ -74,8 +74,8 @@ const isSecond = (env: Environment): boolean => /^(1|true)$/i.test(env['SECOND_N
 
 /**
  * The router options that `--kubernetes` sets implicitly. DNS and Docker support are disabled
- * because Kubernetes has its own DNS and container runtime. The bridge gets no address
- * automatically, because node setup assigns one.
+ * because Kubernetes has its own DNS and container runtime. Automatic assignment of a bridge
+ * address is disabled, because node setup assigns the address.
  */
 const IMPLIED_OPTIONS = {
   'take-over': 'true',

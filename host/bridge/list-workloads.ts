@@ -59,11 +59,11 @@ export class AttachedWorkloadScanner {
   }
 
   /**
-   * Updates the MTU of workload interfaces after the bridge's MTU has changed. Only interfaces that
-   * still have the old MTU are updated.
+   * Updates the MTU of workload interfaces after the bridge's MTU has changed. An interface is
+   * updated if it still has the bridge's previous MTU.
    *
-   * This also fixes interfaces on which Weave Net 2 set an MTU of 65,535. The TAP device would
-   * silently drop packets of that size.
+   * Interfaces on which Weave Net 2 set an MTU of 65,535 are updated too, because the TAP device
+   * would silently drop packets of that size.
    * @param previousMtu The bridge's previous MTU, or null if it has not changed.
    */
   async syncMtu(previousMtu: number | null): Promise<void> {
@@ -143,9 +143,9 @@ export class AttachedWorkloadScanner {
   }
 
   /**
-   * Runs `work` with the namespace open. Most errors are only logged, because a workload may exit
-   * during the scan.
-   * @returns False if the path no longer refers to the namespace.
+   * Opens the network namespace and calls `work` with its handle. Most errors are only logged,
+   * because a workload may exit during the scan.
+   * @returns False if the namespace can no longer be opened at the path where it was discovered.
    */
   async #inside(
     discovered: DiscoveredNetns,

@@ -84,9 +84,9 @@ export const planNeighbourTableLimitIncrease = (read: (key: string) => string | 
 /**
  * Returns the sysctl values that restore the original size limits of the kernel's neighbour table.
  *
- * The original limits are not saved anywhere. Instead, the router always raises a limit by an odd
- * number, whereas administrators normally choose even numbers. An odd limit is therefore assumed to
- * have been raised by the router, and the increase is subtracted from it.
+ * The original limits are not saved anywhere, so they are inferred from the current values.
+ * Administrators normally choose even numbers, and the router raises a limit by an odd amount. If a
+ * limit is odd, this function assumes that the router raised it, and subtracts that amount.
  */
 export const planNeighbourTableLimitRestore = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>

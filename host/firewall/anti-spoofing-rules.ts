@@ -14,9 +14,12 @@
  *                    indicates a loop. These ports are matched by name, because some kernels
  *                    cannot match on the bridge.
  *
- * Ports are stored as set elements, so the rules do not change when ports come and go. The element
- * comments in `pods` identify each pod for the next run of the router. The chains for closed ports
- * are hooked only while a port is closed, because every packet has to traverse them.
+ * Ports are stored as set elements, so the rules do not change when ports come and go. Each element
+ * of the `pods` set has a comment that identifies its pod, which the router reads back after a
+ * restart.
+ *
+ * A "closed" port is one whose traffic is blocked. The chains that block this traffic slow down
+ * every packet, so they are only attached to netfilter hooks while at least one port is closed.
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
 import { BRIDGE_PORT_NFT_TABLE, INTERFACE_PREFIX } from '../../api/host-resources.js';
@@ -93,9 +96,9 @@ const IPV6_EXTENSION_HEADERS = '{ 0, 43, 44, 50, 51, 60, 135, 139, 140 }';
 const VALID_ARP = 'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 meta length <= 46';
 
 /**
- * An nftables expression that matches the ICMPv6 type (protocol 58). The protocol is stated
- * explicitly, because `nft` would otherwise add an EtherType check. Frames with a VLAN 0 priority
- * tag would fail that check and bypass the rule.
+ * An nftables expression that matches the ICMPv6 type (protocol 58). The expression names the
+ * protocol explicitly, because `nft` would otherwise add its own check of the EtherType. That check
+ * does not match frames with a VLAN 0 priority tag, so such frames would bypass the rule.
  */
 const ICMPV6_TYPE = 'meta l4proto 58 icmpv6 type';
 
@@ -138,7 +141,8 @@ const HIDE_QUERIES = 'meta pkttype 2 jump queries';
 
 /**
  * An nftables expression that matches all packets except ICMP (protocol 1) and DHCP server replies
- * (source port 67). For the matching packets, it is enough to validate the source address.
+ * (source port 67). Matching packets only need their source addresses checked, whereas ICMP and
+ * DHCP need further inspection.
  */
 const IS_PLAIN = 'meta l4proto != 1 th sport != 67';
 const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
@@ -217,8 +221,8 @@ const buildChains = (
   'check-ipv6': [
     'icmpv6 type { nd-router-advert, nd-redirect } goto unknown',
     // Drop neighbour discovery messages that have an IPv6 extension header, such as a fragment
-    // header. A pod would normally reject fragmented neighbour discovery itself. It cannot do so
-    // here, because the host reassembles the fragments before delivering them.
+    // header. The receiving pod would normally reject a fragmented neighbour discovery message.
+    // Here it cannot, because the host reassembles the fragments before the pod sees them.
     'ip6 nexthdr != icmpv6 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto unknown',
     `frag nexthdr ${IPV6_EXTENSION_HEADERS} goto unknown`,
     'icmpv6 type nd-neighbor-advert iifname . ether saddr . @th,64,128 != @targets goto unknown',
@@ -257,7 +261,8 @@ const buildChains = (
   enter: [
     ...(allowsRouters ? [] : ['meta protocol != ip jump not-ipv4']),
     // Fast path for the most common frames: traffic from other hosts, and unicast from workloads
-    // that needs no further inspection. These rules come first because name comparisons are slow.
+    // that needs no further inspection. These rules come first, because the later rules compare
+    // interface names, which is slow.
     `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
     ...(isForPods ? [`meta pkttype other ${IS_PLAIN} ${OWN_IPV4} accept`] : []),
     `meta iifgroup ${WORKLOAD_INTERFACE_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
@@ -457,8 +462,8 @@ export function diffPortSecurityRules(
   const ruleInputs = ({ bridge, isOldNft }: PortSecurityRuleState) =>
     `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
   if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
-  // A port that has not changed is the same object in both states. Skip those ports, and compare
-  // only the rest.
+  // Port objects are immutable, so an unchanged port is the same object in `before` and `after`.
+  // Only the remaining ports need to be compared.
   const [oldPorts, newPorts] = [new Set(before.ports), new Set(after.ports)];
   const old = keyed({ ...before, ports: before.ports.filter((port) => !newPorts.has(port)) });
   const fresh = keyed({ ...after, ports: after.ports.filter((port) => !oldPorts.has(port)) });

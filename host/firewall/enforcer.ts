@@ -7,13 +7,15 @@
  *
  * - waiting: The complete state is not known yet. Tables from a previous run are left in place. If
  *   there are none, the startup rules are applied.
- * - enforcing: At most one action is in flight. Changes are batched for a few milliseconds, counted
- *   from the first change, so a steady stream of changes cannot delay a transaction.
+ * - enforcing: At most one action is in flight. Changes are batched for a few milliseconds. The
+ *   delay starts at the first change, so a steady stream of changes cannot postpone a transaction.
  *
- * Transactions are atomic. After a failed transaction or an external change, the next transaction
- * replaces the tables completely. External changes are detected by comparing a fingerprint of the
- * tables, which is recorded at the first check after each transaction. Until it has been recorded,
- * any change notification triggers a repair.
+ * Transactions are atomic. If a transaction fails, or another program changes the tables, the next
+ * transaction replaces the tables completely.
+ *
+ * To detect changes by other programs, the enforcer compares the tables with a saved fingerprint
+ * (hash). The fingerprint is saved when the tables are first read after a transaction. While there
+ * is no saved fingerprint, every change notification triggers a repair.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
@@ -44,7 +46,8 @@ export interface NftRuleCompiler<State> {
 export interface NftRuleObserver<State> {
   /**
    * Called when the kernel's tables match `run.state`.
-   * @param run.full Whether the tables were replaced completely, or null if no change was needed.
+   * @param run.full True if the tables were replaced completely, false if they were updated
+   *   incrementally, and null if no change was needed.
    * @param run.waitedMs The time from the first change in the batch to the kernel's reply.
    */
   applied?(run: {
@@ -240,8 +243,8 @@ export class NftRuleEnforcer<State> {
     const { noticedMs } = this.#takeInFlight() as Reading;
     this.#checkMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
-      // No repair is needed if the hash of the tables is unchanged. Also skip the repair if this
-      // process has not applied any rules yet, because there is nothing to compare the tables with.
+      // Skip the repair if the tables' fingerprint is unchanged, or if the enforcer does not know
+      // what the tables should currently contain.
       if (this.#kernel === null || fingerprint === this.#fingerprint) return;
       if (this.#fingerprint === null) {
         if (this.#touchedMs === null) this.#fingerprint = fingerprint;

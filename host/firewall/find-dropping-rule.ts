@@ -102,9 +102,9 @@ async function probe(
   // packet.
   if (entry === null) return { refusal: null, source: null };
   const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
-  // In three cases, the probe must be discarded after it has passed the firewall: if its
-  // destination is local, if it will not be routed, or if it is a UDP probe from this host. The
-  // remote Weave router would treat such a UDP probe as an invalid datagram.
+  // Discard the probe after the last firewall chain if it is bridged, is addressed to this host, or
+  // has no route. Also discard a UDP probe from this host, because the remote Weave router would
+  // treat it as an invalid datagram.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
     const passage = await follow(
       entry,

@@ -138,8 +138,8 @@ export class ManagedNftTables<State> {
 
   /**
    * Resolves once the kernel's tables match the current desired state.
-   * @throws {WeaveError} If the kernel rejects the rules, or `stopping` if the tables are not being
-   *   maintained.
+   * @throws {WeaveError} The kernel's error if it rejects the rules, or `stopping` if this object
+   *   has not been started or has been stopped.
    */
   async settle(): Promise<void> {
     if (!this.#isRunning) throw stopping();

@@ -98,9 +98,10 @@ export function selectThirdPartyFilterChains(
 }
 
 /**
- * Returns whether another program's chain would drop workload traffic that it has no rule for. An
- * input or forward chain does so if its policy or its last rule drops everything. A prerouting
- * chain does so if it performs reverse path filtering, as firewalld's `IPv6_rpfilter` does.
+ * Returns whether another program's chain would drop workload traffic that it has no rule for. This
+ * is true for an input or forward chain whose policy or last rule drops all packets. It is also
+ * true for a prerouting chain that performs reverse path filtering, such as firewalld's with
+ * `IPv6_rpfilter`.
  */
 export function chainDropsByDefault(
   chain: ThirdPartyNftChain,
@@ -117,8 +118,8 @@ function refusesAll({ steps }: NftRuleInfo): boolean {
 }
 
 /**
- * Returns whether the chain does reverse path filtering. With br_netfilter, this drops bridged
- * packets from workloads to which the host has no route.
+ * Returns whether the chain does reverse path filtering. If br_netfilter is loaded, such a chain
+ * also sees bridged packets, and drops them if the host has no route back to the sending workload.
  */
 function filtersReversePath(chain: ThirdPartyNftChain, rules: readonly NftRuleInfo[]): boolean {
   const fibRules = rules.filter(({ steps }) => steps.includes('fib'));
@@ -264,8 +265,8 @@ function acceptRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): strin
 }
 
 /**
- * Returns whether the router must add accept rules to another program's chain that drops packets by
- * default. An input chain only needs them if DNS queries from workloads pass through it.
+ * Given another program's default-drop chain, returns whether the router must add accept rules to
+ * it. An input chain needs accept rules only if it filters DNS queries from workloads.
  */
 export function needsAcceptRules(
   { hook, family }: ThirdPartyNftChain,

@@ -2,11 +2,13 @@
  * Maintains accept rules for the overlay in other programs' default-drop chains, such as the
  * iptables-nft `FORWARD` and `INPUT` chains of Docker and ufw, and firewalld's chains. In nftables
  * a packet must be accepted by every base chain on a hook, so an accept in the router's own table
- * is not enough. Input chains are only opened for DNS queries from workloads.
+ * is not enough. For input chains, the accept rules only allow what workloads need in order to
+ * reach the DNS server.
  *
- * The accept rules live in separate chains (`getAcceptChainRef`). iptables-legacy tables are never
- * modified; if they drop workload traffic, `weave status` shows a warning. The methods are not
- * reentrant, so `HostNetwork` calls them through its queue.
+ * The accept rules are kept in helper chains, to which the other programs' chains jump (see
+ * `getAcceptChainRef`). iptables-legacy tables are never modified; if they drop workload traffic,
+ * `weave status` shows a warning. The methods are not reentrant, so `HostNetwork` calls them
+ * through its queue.
  * Source: docs/reference/host-network.md 6, 7; nft(8).
  */
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';

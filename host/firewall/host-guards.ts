@@ -47,8 +47,9 @@ export function renderForgedIcmpDropRules(
  * address. Without these rules, an unprivileged user or a masqueraded container could inject
  * overlay frames.
  *
- * Packets that the kernel encapsulates in VXLAN keep the UID of their original sender. The rules
- * recognise those packets by a priority value that unprivileged users cannot set.
+ * The router's own VXLAN packets must be exempt, but they keep the UID of the process that sent the
+ * inner packet. The rules therefore recognise them by their packet priority (`meta priority`),
+ * which has a value that unprivileged users cannot set.
  */
 export function renderTrustedSubnetEgressRules(
   ip: string,

@@ -119,8 +119,9 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
-  // Determine whether other software on this host uses NAT. Docker networks are assumed to do so.
-  // If NAT is in use, conntrack is already active, so the router's conntrack rules add no overhead.
+  // Determine whether other software on this host uses NAT. Assume that it does if any Docker
+  // network exists. If NAT is in use, conntrack is already active, so the router's conntrack rules
+  // add no overhead.
   const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
   const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
   const isTracking =
@@ -185,8 +186,8 @@ function renderTable(family: Family, input: HostRulesetInput): string {
 /**
  * Returns the chain that filters external packets addressed to 127.0.0.0/8. Without this chain,
  * hosts on the same link could reach the API, and workloads could reach any service bound to
- * loopback. Packets with a loopback source address are allowed, because replies through a published
- * container port can have such an address.
+ * loopback. Workloads may still send to other ports if the source address is also in 127.0.0.0/8,
+ * because replies through a published container port can have such a source address.
  */
 const loopbackChain = (
   apiPorts: readonly number[],
@@ -202,9 +203,9 @@ const loopbackChain = (
 ];
 
 /**
- * Returns an nftables rule that accepts VXLAN packets from the underlay interface early, which
- * skips the slower rules that compare interface names. The rule matches by interface index. It
- * cannot match workload traffic by mistake, because the kernel does not reuse interface indexes.
+ * Returns an nftables rule that accepts VXLAN packets from the underlay interface, so that they
+ * skip the slower rules that compare interface names. The rule identifies the interface by its
+ * index. The kernel does not reuse indexes, so the rule can never match a workload's interface.
  */
 function fastVxlan(
   family: Family,
@@ -287,8 +288,8 @@ function dnsRedirectChains(ip: string, server: DnsRedirect | null): string[] {
 
 /**
  * Returns an nftables chain that stops other programs' rules from masquerading bridged traffic. The
- * chain translates the source address to itself. Once a connection has been translated, the kernel
- * skips all later source NAT chains.
+ * chain applies a no-op SNAT, which leaves the source address unchanged. Once a connection has been
+ * translated, the kernel skips all later source NAT chains.
  */
 const preserveSourceChain = (ip: string): string[] => [
   'chain preserve-source {',

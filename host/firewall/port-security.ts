@@ -207,8 +207,8 @@ export class PortSecurity {
 
   /**
    * Returns the names of the workload bridge ports that exceed the traffic limits and should be
-   * blocked temporarily. Ports that are already blocked while they wait for network policies are
-   * omitted, because the end of a temporary block would unblock them.
+   * blocked temporarily. A port is omitted if it is already blocked until its network policies are
+   * applied. Otherwise, the port would be unblocked too early when the temporary block expires.
    */
   #findFlooding(present: ReadonlySet<string>): string[] {
     const { netns } = this.#deps;

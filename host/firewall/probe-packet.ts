@@ -1,6 +1,6 @@
 /**
- * Builds the probe packets used to test the host's firewall, and a temporary nftables table that
- * traces them and drops them after the last chain.
+ * Builds the probe packets that are used to test the host's firewall. Also builds a temporary
+ * nftables table, which traces the probes and drops them after the last chain.
  * Source: nft(8), RFC 791, RFC 8200.
  *
  *    prerouting, output: trace ── all other chains ── input, postrouting: drop

@@ -1,7 +1,7 @@
 /**
- * Describes nftables tables as data, and computes the transaction between two versions. Unchanged
- * objects are left alone, because a packet can miss both the old and the new chain while a base
- * chain is being replaced.
+ * Describes nftables tables as data, and computes the transaction that turns one version of the
+ * tables into another. Unchanged chains and sets are not recreated, because a packet that arrives
+ * while a base chain is being replaced can bypass both the old and the new chain.
  */
 import type { NftTableName } from '../linux/host-deps.js';
 

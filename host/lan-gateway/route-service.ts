@@ -52,8 +52,8 @@ const MIN_PREFIX_BITS = 8;
  */
 const LINK_LOCAL = parseCidr('169.254.0.0/16');
 /**
- * The source address (0.0.0.0) that a routing rule must match in order to apply to new outgoing
- * connections. The kernel looks up their route before it chooses their source address.
+ * A routing rule with this source (0.0.0.0) matches new outgoing connections, because the kernel
+ * looks up a connection's route before it chooses a source address.
  */
 const NO_SOURCE = parseCidr('0.0.0.0/32');
 
@@ -263,8 +263,7 @@ export class LanRouteService {
     const name = formatCidr(network);
     if (this.#overlapsOverlay(network)) return `${name} overlaps the overlay network`;
     if (this.#exposed().length === 0) return "this host has no overlay address; run 'weave expose'";
-    // A default route does not count as a route to the network, because packets could loop between
-    // two gateways.
+    // Ignore default routes. Otherwise, two gateways could forward packets to each other in a loop.
     const reachesNetwork = (route: RouteState): boolean =>
       covers([route], network) &&
       !['', this.#options.bridge].includes(route.device) &&
@@ -295,8 +294,8 @@ export class LanRouteService {
 }
 
 /**
- * Returns whether any route contains the network. /1 routes are ignored, because VPNs use a pair of
- * them as a default route.
+ * Returns whether the network is covered by one of the routes. Default routes do not count. Neither
+ * do routes with a prefix length of 1, because VPNs use a pair of them as a default route.
  */
 const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr): boolean =>
   routes.some(

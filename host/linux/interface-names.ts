@@ -1,7 +1,7 @@
 /**
  * Names of the router's host interfaces. Names shared with other components are in
- * api/host-resources.ts. The `vethwe` prefix is the same as in Weave Net 2, so that either
- * version's `weave reset` removes the other's interfaces.
+ * api/host-resources.ts. The `vethwe` prefix is the same as in Weave Net 2, so that `weave reset`
+ * removes the interfaces no matter which version created them.
  * Source: docs/reference/host-network.md 3.
  */
 import { createHash } from 'node:crypto';

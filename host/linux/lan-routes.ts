@@ -1,7 +1,7 @@
 /**
- * Maintains a separate routing table for the LANs behind other hosts (`weave route`). The table is
- * not used for replies from this host's underlay address. An administrator who connects to that
- * address from one of the LANs therefore stays connected.
+ * Maintains a separate routing table for the LANs behind other hosts (`weave route`). Packets that
+ * this host sends from its underlay address do not use the table. This way, adding a route does not
+ * disconnect an administrator who is logged in from one of those LANs.
  */
 import { LAN_ROUTING_TABLE, ROUTING_RULE_PROTOCOL_ID } from '../../api/host-resources.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';

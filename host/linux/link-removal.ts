@@ -1,7 +1,7 @@
 /**
- * Deletes interfaces in batches without blocking the event loop. A deletion takes the kernel
- * several milliseconds regardless of the number of interfaces, so requests that arrive during one
- * deletion are combined into the next.
+ * Deletes interfaces in batches without blocking the event loop. The kernel needs several
+ * milliseconds for each batch, regardless of its size. Requests that arrive while one batch is
+ * being deleted are therefore collected into the next batch.
  */
 import { randomInt } from 'node:crypto';
 import { Errno } from '../../sys/libc.js';

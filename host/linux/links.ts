@@ -91,8 +91,8 @@ export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[]
 
 /**
  * Sets a bridge's MTU, and stops the kernel from deriving the MTU from the bridge's ports. The
- * kernel only treats the MTU as fixed after it has been changed, so this function sets a different
- * value first (see `br_change_mtu`).
+ * kernel only stops doing so once the MTU has been explicitly changed to a different value, so this
+ * function first sets a temporary value (see `br_change_mtu`).
  * @throws {SysError} If the netlink request fails.
  */
 export const pinMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): void =>

@@ -23,8 +23,8 @@ import { withNetlink } from './with-netlink.js';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
 /**
- * Returns the directories that contain named namespaces. From inside a container, the host's
- * directory is reached through the root of the host's PID 1.
+ * Returns the directories that contain named namespaces. If the router runs in a container, it
+ * reaches the host's /run/netns through `1/root` in the host's procfs.
  */
 const namedDirsOf = (procPath: string): readonly string[] =>
   procPath === '/proc' ? NAMED_DIRS : [...NAMED_DIRS, `${procPath}/1/root/run/netns`];
@@ -202,7 +202,8 @@ function containerOf(cgroupFile: string): string | null {
 }
 
 /**
- * Returns the ID (nsid) of a namespace. IDs are relative, so this must run in the host's namespace.
+ * Returns the ID (nsid) of a namespace. Each namespace has its own IDs for the other namespaces, so
+ * this function must be called from the host's namespace.
  */
 function idOf(netns: NetnsHandle): number | null {
   if (netns.path === null) return null;

@@ -3,8 +3,9 @@
  * the host has an overlay address, it routes the whole range to the bridge. Replies to those
  * clients would be lost, which could lock out an administrator.
  *
- * These rules send only new connections and packets from the overlay address to the bridge. All
- * other replies use a copy of the default route:
+ * With the routing rules below, the host uses the bridge only for connections that it initiates and
+ * for packets from its overlay address. Replies from its other addresses use a separate table,
+ * which holds a copy of the default route:
  *
  *    from 0.0.0.0 to RANGE            main      locally initiated connections
  *    from OVERLAY_ADDRESS to RANGE    main
@@ -96,9 +97,9 @@ function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
 }
 
 /**
- * Returns the routing rules that this module installed, out of all of the host's rules. Normally
- * they are recognised by their protocol number. A tool that saves and restores rules may lose that
- * number, so they are also recognised by their table and destination.
+ * Filters the host's routing rules, and returns the ones that this module installed. These rules
+ * are normally recognised by their `protocol` attribute. They are also recognised by their table
+ * and destination, because tools that save and restore rules may drop that attribute.
  */
 export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
   const ranges = rules

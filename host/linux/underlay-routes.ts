@@ -106,8 +106,8 @@ export class UnderlayRouteManager {
       isDiverted && plan !== null ? rulesFor(family, plan, localAddresses, Math.max(first, 1)) : [];
     setRules(netlink, family, rules);
     if (isDiverted) return wanted.filter((route) => route.device !== 0);
-    // Keep remembering a default route after it is deleted. Users typically delete the default
-    // route before they add a new one over the overlay.
+    // Remember the underlay's default route even after it has been deleted, because users typically
+    // delete it just before they add a default route over the overlay.
     return unique([...others, ...kept.filter(({ destination }) => destination.prefixLength === 0)]);
   }
 }

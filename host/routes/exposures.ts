@@ -170,7 +170,7 @@ export class ExposedAddressManager {
 
   /**
    * Restores the host's saved overlay addresses on the bridge at startup. Addresses that were added
-   * by other programs, such as keepalived, are left alone. If no addresses have been saved yet, the
+   * by keepalived or other programs are left alone. If no addresses have been saved yet, the
    * bridge's current addresses are saved.
    * @param isLegacyBridge Whether Weave Net 2 last used the bridge. If so, the bridge's current
    *   addresses replace the saved ones.

@@ -152,8 +152,7 @@ export class HostRouteManager {
     } catch (error) {
       warning = `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`;
     }
-    // Only warn if the rules are needed. If they are not needed, a failure to update them is
-    // harmless.
+    // Only warn if the rules should be installed. A failure to remove unneeded rules is harmless.
     health.set('reply routes', local === undefined ? null : warning);
   }
 

@@ -183,9 +183,10 @@ export class AllocationState {
    * Corrects the IPAM ring of a newly joined host when two live peers claim the same addresses.
    * Returns whether the local ring changed.
    *
-   * Normally, a host accepts the first ownership claim that it receives, but that claim may be
-   * false. A new host therefore switches to the owner that most of its neighbours report. A host
-   * that already owns ranges never switches, because other peers rely on its vote.
+   * A new host initially trusts the first IPAM ring that it receives, which may name the wrong
+   * owner. If most of the host's neighbours name a different owner, the host updates its ring to
+   * match theirs. A host that already owns ranges never does this, because it has a vote in
+   * ownership disputes.
    */
   #settleDisputes(received: ReceivedRing): boolean {
     const { isHeldBy, noteCopy, isMisled } = this.#deps;
@@ -381,8 +382,8 @@ export class AllocationState {
       return resolution;
     }
     // A `newer` conflict means that a Weave Net 2 peer took over the range while this peer was
-    // unreachable. That peer will allocate from the range in any case, so give the range up.
-    // Addresses that are still in use on this host are later requested back one by one.
+    // unreachable. That peer will allocate from the range in any case, so give the range up. This
+    // peer later asks it to return each address that is still in use on this host.
     if (conflict.kind === 'newer') {
       count('ipam-conflicts-resolved');
       warn('IP range was taken over by a Weave Net 2 peer; giving it up', {

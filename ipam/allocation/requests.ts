@@ -220,9 +220,9 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Asks other peers to transfer ownership of addresses that are in use on this host but are in
-   * those peers' ranges. A v3 peer is sent a single handshake message that lists the addresses. A
-   * Weave Net 2 peer is sent one request per address.
+   * Handles addresses that are in use on this host but are owned by other peers, by asking each
+   * owner to transfer them to this peer. A v3 peer is sent a single handshake message that lists
+   * the addresses. A Weave Net 2 peer is sent one request per address.
    */
   claimStranded(nowMs: number): void {
     const { allocationState, peers, handshakes } = this.#deps;
@@ -361,12 +361,13 @@ export class PendingAddressRequests {
   }
 
   /**
-   * Handles a claim for an address that is already allocated on this host. The claim succeeds if it
-   * comes from the workload that has the address, and fails otherwise. Returns true if the claim
-   * was completed in either way.
+   * Handles a claim for an address that is already allocated on this host. The claim is granted if
+   * it comes from the workload that already has the address, or if it names no workload. Otherwise
+   * it is rejected. Returns true if the claim was granted or rejected.
    *
-   * As an exception, an address outside the allocation range is released if its workload has
-   * exited, so that the claim can proceed.
+   * Returns false if the address is not allocated, so that the claim can proceed. If the address is
+   * outside the allocation range and its workload has exited, this method releases the address and
+   * also returns false.
    */
   #tryHeld(id: IpamRequestId, { ident, cidr, watched }: PendingClaimRequest): boolean {
     const { allocationState } = this.#deps;

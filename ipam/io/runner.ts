@@ -154,8 +154,8 @@ export class IpamRunner {
    */
   #held: HeldAction[] = [];
   /**
-   * Whether a call to `onArrived` is waiting for a disk write to finish, and will report local
-   * addresses that must be replaced.
+   * Whether an `arrived` action is waiting for a disk write to finish. That action calls
+   * `onArrived` with the local addresses that must be replaced.
    */
   #isArrivalPending = false;
   #unsaved: IpamStateDelta | null = null;
@@ -303,8 +303,8 @@ export class IpamRunner {
 
   /**
    * Claims a specific address. Returns whether the address was newly allocated.
-   * @param options.isUnused Whether the address is expected to be unused, even by the workload
-   *   itself. If true, an ARP probe verifies this.
+   * @param options.isUnused Whether to check a newly allocated address with an ARP probe. The claim
+   *   is rolled back if any device answers, including the claiming workload.
    * @throws {RequestError} If the address is unavailable or the request is cancelled.
    */
   async claim(
@@ -603,8 +603,8 @@ export class IpamRunner {
       const change = this.#unsaved;
       const actions = this.#held.splice(0);
       const flushed = this.#flushed.splice(0);
-      // `change.head` is null if only individual allocations have changed. Gossip does not include
-      // those, so it does not have to be encoded again in that case.
+      // `change.head` is null if only individual allocations have changed. Allocations are not
+      // gossiped, so in that case the gossip payload does not need to be encoded again.
       const encoded = change.head === null ? null : this.#gossip.encodeNow();
       this.#unsaved = null;
       this.#gossip.setAhead(true);

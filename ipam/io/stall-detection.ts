@@ -1,8 +1,9 @@
 /**
- * Detects that the process stalled or the host was suspended. A stall shows up as a long gap
- * between inputs, or as another clock running ahead of the monotonic clock. The boot clock includes
- * time spent suspended. The wall clock steps forward after a virtual machine is paused, but NTP or
- * an administrator can also step it.
+ * Detects that the process stalled or the host was suspended. There are three signs of a stall:
+ * - A long time has passed since the allocator last ran.
+ * - The boot clock has advanced more than the monotonic clock. This happens during a suspend.
+ * - The wall clock has jumped forward. This happens when a paused virtual machine resumes, but NTP
+ *   or an administrator can also cause it.
  */
 import { uptime } from 'node:os';
 

@@ -210,9 +210,8 @@ export interface RangeHandshakeMessage {
    */
   readonly epoch: bigint;
   /**
-   * To confirm that the receiver owns the address ranges that it announced, the sender copies the
-   * receiver's `epoch` into this field. A value of 0 means that the sender does not confirm those
-   * ranges.
+   * The sender's confirmation of the receiver's address ranges. It is a copy of the receiver's
+   * `epoch` if the sender agrees that the receiver owns those ranges, and 0 otherwise.
    */
   readonly confirms: bigint;
   /** Sequence number, incremented for every message that the sender sends. */
@@ -234,9 +233,9 @@ export interface RangeHandshakeMessage {
    */
   readonly wantsClaim: boolean;
   /**
-   * Addresses that the receiver must not allocate, because the sender is using them. Normally, only
-   * addresses outside the sender's own ranges are listed. If the two peers have different IPAM
-   * rings, all of the sender's addresses are listed.
+   * Addresses that the receiver must not allocate, because the sender is using them. If both peers
+   * use the same IPAM ring, the list only contains addresses outside the sender's own ranges.
+   * Otherwise, it contains all addresses that the sender is using.
    */
   readonly uses: readonly AddressRange[];
   /** Addresses outside the allocation range that the sender is about to use. */
@@ -252,8 +251,8 @@ export interface RangeHandshakeMessage {
    */
   readonly transfer: AddressRange | null;
   /**
-   * Acknowledges a range transfer. It contains the last address range that the other peer
-   * transferred to the sender of this message, or null if there is nothing to acknowledge.
+   * The last address range that the receiver transferred to the sender, echoed back as an
+   * acknowledgement. Null if there is nothing to acknowledge.
    */
   readonly accepted: AddressRange | null;
 }

@@ -1,10 +1,11 @@
 /**
  * Runs the Paxos vote that first divides the allocation range among peers.
  *
- * The quorum is a majority of the expected number of peers. That number is configured with
- * `--ipalloc-init`, or else is the number of connection targets plus one. It is raised if more
- * voters than expected are seen. The quorum is never lowered, so that majorities overlap even when
- * peers start with different target lists.
+ * The quorum is a majority of the expected number of peers. The expected number is set with
+ * `--ipalloc-init`. By default, it is the number of hosts that this router was told to connect to,
+ * plus one for this router. The quorum is raised if more voters appear than expected. The quorum is
+ * never lowered, so that any two quorums overlap even if the routers were started with different
+ * lists of peers.
  * Source: docs/reference/ipam.md 9.3, 9.5, 9.6.
  */
 import type { PeerName } from '../../core/peer-name.js';

@@ -56,10 +56,10 @@ export class IpamPeerTable {
    */
   readonly #ownerSinceMs = new Map<PeerName, number>();
   /**
-   * Peers that used to own address ranges, and stopped while some other range owner was
-   * unreachable. These peers still count as voters on taking over the unreachable owner's ranges.
-   * Otherwise, each takeover would shrink the quorum, and a minority partition could remove the
-   * other peers one by one. Holds at most MAX_PEERS entries.
+   * Peers that lost all of their address ranges while another range owner was unreachable. They
+   * still count as voters in a takeover of the unreachable owner's ranges. Otherwise, each takeover
+   * would shrink the quorum, and a minority partition could remove the other peers one by one.
+   * Holds at most MAX_PEERS entries.
    */
   readonly #formerOwners = new Map<PeerName, { sinceMs: number; untilMs: number }>();
   /** The peers that were in the mesh topology when `refresh` was last called. */
@@ -133,10 +133,12 @@ export class IpamPeerTable {
    * Returns the peers that may vote on taking over an unreachable peer's address ranges. `lostAtMs`
    * is the time at which that peer became unreachable.
    *
-   * A voter must have owned address ranges for at least COMMON_KNOWLEDGE_MS before `lostAtMs`. This
-   * delay ensures that both sides of a network partition agree on the list of voters, so only one
-   * side can have a majority. The delay does not apply to the owners in the first IPAM ring that
-   * this router saw after starting.
+   * A voter must have owned address ranges for at least COMMON_KNOWLEDGE_MS before `lostAtMs`. That
+   * is long enough for every peer to have learnt about the voter. Both sides of a network partition
+   * therefore have the same list of voters, and only one side can have a majority.
+   *
+   * This router cannot know how long peers owned their ranges before it started. Owners in the
+   * first IPAM ring that it saw are therefore assumed to have owned their ranges for long enough.
    */
   electorate(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) =>
@@ -146,7 +148,7 @@ export class IpamPeerTable {
 
   /**
    * Returns the peers whose votes count when this peer takes over an unreachable peer's address
-   * ranges. A vote counts if this router had seen the voter own ranges for at least
+   * ranges. A peer's vote counts if this router first saw that peer own ranges at least
    * COMMON_KNOWLEDGE_MS before `lostAtMs`.
    *
    * Unlike `electorate`, this method makes no exception for the owners in the IPAM ring that was
@@ -161,8 +163,8 @@ export class IpamPeerTable {
   }
 
   /**
-   * Returns the name by which messages refer to a peer. This is its nickname, unless the nickname
-   * is unknown or another peer has the same one. In those cases, the peer name is shown too.
+   * Returns a peer's display name for log and error messages. This is normally its nickname. If the
+   * nickname is unknown or not unique, the result includes the MAC-style peer name.
    */
   describe(peer: PeerName): string {
     const nickname = this.nicknameOf(peer);

@@ -137,10 +137,7 @@ interface HandshakeProgress {
 }
 
 interface HandshakeTimers {
-  /**
-   * The time at which the local peer began waiting for the remote peer to confirm its address
-   * ranges.
-   */
+  /** The time at which the local peer began waiting for the remote peer's confirmation. */
   sinceMs: number;
   heardMs: number;
   saidMs: number;
@@ -398,8 +395,8 @@ export class PeerRangeClaims {
 
   /**
    * Checks the address ranges that a remote peer claims against those that the local peer owns.
-   * Returns false if they overlap, or if the two peers divide the same allocation range with
-   * different IPAM rings.
+   * Returns false if the ranges overlap. Also returns false if the two peers have the same
+   * allocation range but different IPAM rings.
    */
   isConsistent(peerState: PeerHandshakeState): boolean {
     const { ring, universe, owns } = this.#deps.localState();
@@ -443,9 +440,9 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether the peer itself claims to own the address. Only a peer that is connected, or
-   * that disconnected so recently that it may be restarting, is considered. If such a peer has not
-   * announced its ranges yet, the result is true.
+   * Returns whether the peer itself claims to own the address. The result can only be true for a
+   * peer that is connected, or that disconnected so recently that it may be restarting. If such a
+   * peer has not announced its ranges yet, it is assumed to claim the address.
    */
   isHeldBy(peer: PeerName, address: number): boolean {
     if (!this.#deps.mayConfirm(peer)) return false;
@@ -472,8 +469,9 @@ export class PeerRangeClaims {
 
   /**
    * Tallies the other range owners' votes on whether this peer owns the address ranges that it
-   * claims. Unreachable owners are normally left out of the total. They are included for
-   * GATHERING_MS after any peer connects, because they may be about to reconnect too.
+   * claims. For GATHERING_MS after any peer connects, unreachable owners count towards the number
+   * of voters, because they may be about to reconnect too. At other times, only reachable owners
+   * count.
    */
   support(nowMs: number): OwnershipVoteResult {
     const isGathering = nowMs - this.#lastConnectMs < GATHERING_MS;
@@ -495,7 +493,8 @@ export class PeerRangeClaims {
 
   /**
    * Returns whether the remote peer has confirmed or rejected the local peer's address ranges. A
-   * reply is ignored if the local peer has gained addresses since it asked.
+   * reply does not count if the local peer has gained addresses since it requested the
+   * confirmation.
    */
   hasVoted(peerState: PeerHandshakeState): boolean {
     return peerState.vote !== null && this.#coversAll(peerState);
@@ -560,9 +559,9 @@ export class PeerRangeClaims {
     }
     const best = chooseIpamRingToKeep([local.ring, ...others], this.#legacyRings, readiness);
     if (best === null) return null;
-    // Normally, wait until every peer has reported its IPAM ring. Don't wait if the best ring is
-    // used by Weave Net 2 peers, because they close the connection when they receive a different
-    // ring.
+    // Decide once every peer has reported its IPAM ring. Decide earlier if this peer has no ring,
+    // or if Weave Net 2 peers use the best ring. Those peers close the connection when they receive
+    // a different ring.
     const isDecided = isComplete || local.ring === 0n || this.#legacyRings.has(best);
     return isDecided ? best : null;
   }
@@ -571,8 +570,9 @@ export class PeerRangeClaims {
    * Returns whether this peer is certain to keep its IPAM ring, rather than switch to another
    * peer's ring. This is true in two cases:
    * - No connected peer has a different ring.
-   * - `preferredRing` selects the local ring, and at least one other peer already uses it. The
-   *   other peer is required because two hosts may each briefly prefer their own ring.
+   * - `preferredRing` selects the local ring, and at least one other peer already uses it. Without
+   *   that second condition, two hosts could briefly both conclude that they will keep their own
+   *   ring.
    */
   isRingAgreed(nowMs: number): boolean {
     const local = this.#deps.localState();

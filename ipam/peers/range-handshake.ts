@@ -46,10 +46,10 @@ const CONFIRM_TIMEOUT_MS = 60_000;
  */
 const UNKNOWN_PEER_GRACE_MS = 5_000;
 /**
- * A handshake message from an unknown peer (one that is not in the topology) pauses allocation for
- * up to UNKNOWN_PEER_GRACE_MS. This constant is the quiet period that must pass before unknown
- * peers can cause another pause. It prevents an attacker from blocking allocation with fake peer
- * names.
+ * Limits how often unknown peers (those not in the topology) can pause allocation. A handshake
+ * message from an unknown peer pauses allocation for up to UNKNOWN_PEER_GRACE_MS. Another pause is
+ * only possible once unknown peers have been silent for this long. This prevents an attacker from
+ * blocking allocation with fake peer names.
  */
 const UNKNOWN_PEER_QUIET_MS = 60_000;
 const FIRST_PAUSE_MS = 50;
@@ -237,10 +237,9 @@ export class RangeHandshakeManager {
     // Ignore an acknowledgement of a sequence number that this peer never sent. Such an
     // acknowledgement refers to a message from before a restart.
     const answers = message.answers <= peerState.sent ? message.answers : 0n;
-    // Ignore a stale message, whose sequence number is lower than one already received from this
-    // peer. However, accept the message if it acknowledges a more recent local message than the
-    // peer has acknowledged so far. That proves that it is new, so the higher sequence number may
-    // have been forged.
+    // Ignore stale messages. A message is stale if its sequence number is lower than one already
+    // received from the sender, and it acknowledges no new message from this peer. The second
+    // condition keeps one forged, high sequence number from blocking all genuine messages.
     if (message.number < peerState.received && answers <= peerState.answered) {
       this.#sendIfChanged(from, peerState, nowMs);
       return true;
@@ -341,8 +340,9 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Sends this peer's address ranges to every peer that has an outdated list of them, and polls
-   * peers whose reports may be stale. It is called every IPAM_TICK_INTERVAL_MS.
+   * Sends this peer's current address ranges to every peer that has not received them yet. Also
+   * requests a new handshake message from peers whose last message may be out of date. It is called
+   * every IPAM_TICK_INTERVAL_MS.
    */
   handleTick(nowMs: number): void {
     const { version } = this.claims.localClaim;
@@ -388,8 +388,8 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Resends the handshake message to a peer that owns addresses that this host is using. The
-   * message lists those addresses, which prompts the peer to transfer them.
+   * Resends the handshake message to a peer, because this host is using addresses from that peer's
+   * ranges. The message lists those addresses, which prompts the peer to transfer them.
    */
   remind(peer: PeerName, nowMs: number): void {
     const peerState = this.claims.get(peer);
@@ -477,9 +477,8 @@ export class RangeHandshakeManager {
   }
 
   /**
-   * Checks whether a peer's copy of the IPAM ring shows that it has received the last range that it
-   * was given. If so, the transfer is treated as acknowledged. `ownerOf` looks up an address in
-   * that peer's copy of the ring.
+   * Treats the last range transfer to a peer as acknowledged if the transfer appears in that peer's
+   * copy of the IPAM ring. `ownerOf` looks up an address in that peer's copy of the ring.
    */
   noteOwner(peer: PeerName, ownerOf: (address: number) => PeerName): void {
     const peerState = this.claims.get(peer);

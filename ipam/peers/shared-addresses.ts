@@ -60,8 +60,9 @@ export class RemoteAddressUsageTracker {
   }
 
   /**
-   * Ranges that this peer must not allocate from. They include addresses in use on other peers, and
-   * any smaller, overlapping allocation range that another peer is configured with.
+   * Ranges that this peer must not allocate from. They include the addresses that other peers are
+   * using. If another peer is configured with a smaller allocation range that overlaps the local
+   * one, that whole range is included too.
    */
   get blocked(): readonly AddressRange[] {
     const { revision } = this.#claims;

@@ -90,8 +90,8 @@ export class UnresolvedRingConflicts {
   }
 
   /**
-   * Forgets the conflicts with a peer that have been resolved. Call this after that peer's IPAM
-   * ring has been merged successfully. A conflict is kept if the merge at `nowMs` found it again.
+   * Forgets resolved conflicts with a peer. Call this after that peer's IPAM ring has been merged
+   * successfully. A conflict is kept if the merge at `nowMs` found it again.
    */
   settle(peer: PeerName, nowMs: number): void {
     this.#refusals.delete(peer);

@@ -26,8 +26,8 @@ const PROMISE_MS = 30_000;
 const SPREAD_MS = 60_000;
 const RETRY_MS = 60_000;
 /**
- * The time that a member is given to reconnect after its router restarts. This peer refuses to let
- * others take over the member's address ranges before then.
+ * How long a disconnected member is given to reconnect, in case its router is only restarting.
+ * During this time, this peer votes against any takeover of the member's address ranges.
  */
 const RESTART_MS = 30_000;
 const MAX_PROMISES = 1024;
@@ -168,8 +168,8 @@ export class RangeTakeover {
 
   /**
    * Starts taking over the address ranges of peers that have been unreachable for too long. To
-   * avoid competing attempts, the peer with the lowest name tries first, and each later peer waits
-   * another RETRY_MS.
+   * avoid competing attempts, the peer with the lowest name tries first, and each of the other
+   * peers waits RETRY_MS longer than the one before it.
    */
   #reclaim(nowMs: number): void {
     const { peers, owners } = this.#deps;

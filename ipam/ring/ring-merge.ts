@@ -3,9 +3,9 @@
  * which is the first address of its range. The result contains the tokens of both rings, with the
  * newer entry for each token.
  *
- * That rule is sufficient in a healthy network, where only an entry's owner changes it. After a
- * takeover, a restore from backup or a partition, two peers may claim the same addresses. A
- * `RingMergePolicy` resolves such conflicts without closing any connection.
+ * Keeping the newer entry is sufficient in a healthy network, where each entry is modified only by
+ * its owner. After a takeover, a restore from backup or a partition, two peers may claim the same
+ * addresses. A `RingMergePolicy` resolves such conflicts without closing any connection.
  * Source: docs/reference/ipam.md 4.
  */
 import { ProtocolError } from '../../core/errors.js';
@@ -193,8 +193,8 @@ class Merge {
       return;
     }
     if (sameOwner && ours.peer === this.#localPeer) {
-      // The peer has a newer version of a locally owned entry, so this host must have been restored
-      // from an older state.
+      // The received ring has a newer version of an entry that this peer owns, so this host must
+      // have been restored from an older state.
       this.#raised = true;
       this.#keep({ ...ours, version: incrementVersion(theirs.version) });
       return;

@@ -182,8 +182,8 @@ export class LocalAddressSpace {
       if (best === null || rangeSize(block) >= rangeSize(best)) best = block;
     }
     if (best === null) return null;
-    // At most half of the free addresses are given away, rounded up. Without rounding up, a range
-    // with just one allocated address would give away a quarter of its addresses instead of half.
+    // Give away at most half of the free addresses, rounded up. Rounding matters: if 255 of 256
+    // addresses are free, a limit of 127 would shrink a 128-address block to 64.
     const half = Math.ceil(this.#free.countWithin(range) / 2);
     if (rangeSize(best) > half) {
       best = { start: best.start + Math.floor(rangeSize(best) / 2), end: best.end };
@@ -196,7 +196,8 @@ export class LocalAddressSpace {
    * Chooses a small CIDR-aligned block of free addresses that contains `address`, to give to
    * another peer. The block is removed from the local address space. Returns null if `address` is
    * not free.
-   * @param excluded Ranges that must not be included when the block is enlarged beyond `address`.
+   * @param excluded Ranges that the block must not grow into. They do not apply to `address`
+   *   itself.
    */
   donateAround(
     address: Ipv4,

@@ -86,8 +86,8 @@ export class KubernetesClient {
     try {
       response = await this.#send(call);
     } catch (error) {
-      // Retry once if the server closed an idle keep-alive connection just as this request reused
-      // it.
+      // Retry once if the request was sent on an idle keep-alive connection that the server had
+      // just closed.
       if (!(error instanceof StaleConnection)) throw error;
       response = await this.#send(call);
     }

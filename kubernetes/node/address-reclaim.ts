@@ -14,9 +14,9 @@
  * reservation as long as the node that made it is listed in the ConfigMap.
  *
  * The router refuses to reclaim the ranges of a peer that is still in the mesh, and the request is
- * retried later. A node therefore keeps its ranges if it is merely unreachable, or was deleted but
- * is still running. A removed peer is checked again after a few minutes, because it may have
- * acquired more ranges.
+ * retried later. An unreachable node keeps its ranges as long as its Node object exists. A deleted
+ * node keeps them as long as it is still connected to the mesh. A few minutes after a peer has been
+ * removed, it is checked again in case it has acquired more ranges.
  * Source: docs/reference/kubernetes.md 7.
  */
 import type { TimerDeadline } from '../../core/clock.js';
@@ -426,8 +426,8 @@ export class AddressRangeReclaimer {
    * Finds a peer whose address ranges this node has reserved for takeover, but whose Kubernetes
    * node has since been recreated. Returns undefined if there is none.
    *
-   * The recreated node may be the original machine, or a new machine with the same name. Only the
-   * recreated node can tell which, so this node must cancel its takeover.
+   * The recreated node may be the original machine, or a new machine with the same name. The local
+   * node cannot tell which is the case, so it must cancel the takeover.
    */
   #findReappeared(nodes: ReadonlySet<string>): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {

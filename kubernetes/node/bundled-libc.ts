@@ -1,8 +1,9 @@
 /**
  * Lets the CNI plugin run on hosts without glibc, such as Talos, Alpine and k3d nodes. The image's
- * glibc is copied under `/opt/cni/bin`, which is executable on every host. Two embedded paths are
- * then patched in the copies: the plugin's ELF interpreter, and the loader's library search path.
- * The new paths must not be longer than the old ones.
+ * glibc is copied under `/opt/cni/bin`, because every host allows files in that directory to be
+ * executed. Two embedded paths are then patched: the ELF interpreter path in the plugin binary, and
+ * the library search path in the copied dynamic loader. The new paths must not be longer than the
+ * old ones.
  */
 import { existsSync } from 'node:fs';
 import { mkdir, readFile } from 'node:fs/promises';

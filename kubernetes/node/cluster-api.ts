@@ -199,11 +199,11 @@ export class ClusterApi {
 
   /**
    * Reads the password Secret and classifies its contents. Returns `old` if the password has been
-   * superseded, `empty` if the Secret has no password key, and `current` otherwise. Returns null if
-   * the Secret does not exist.
+   * superseded, `empty` if the Secret's data has no entry for the password, and `current`
+   * otherwise. Returns null if the Secret does not exist.
    *
-   * A key with an empty value is a deliberate way to disable encryption, so it does not count as
-   * `empty`.
+   * An entry that contains an empty string is not reported as `empty`, because administrators use
+   * it to disable encryption.
    * @param isOld Reports whether a password has been superseded by a newer one.
    */
   async passwordState(

@@ -8,8 +8,8 @@
  * - One list request for nodes, followed by a watch that is renewed every five minutes.
  * - A ConfigMap read every five to ten minutes, and within five seconds of a node deletion.
  *
- * For each deleted node, one remaining node sends five more requests. Failed requests are retried
- * with a backoff that grows from one second to one minute.
+ * For each deleted node, one of the other nodes sends five additional requests. Failed requests are
+ * retried with a backoff that grows from one second to one minute.
  */
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';

@@ -183,8 +183,9 @@ export class NodeFileManager {
   }
 
   /**
-   * The path of a marker file that shows that this node has been set up since it last booted. The
-   * file is created at the end of setup, in a directory that is emptied on reboot.
+   * The path of the `configured` marker file. If the file exists, this node has been set up since
+   * it last booted. The file is created at the end of setup, in a directory that is emptied on
+   * reboot.
    */
   get #configuredPath(): string {
     return join(this.#options.runDirectory, 'configured');
@@ -256,13 +257,14 @@ export class NodeFileManager {
   }
 
   /**
-   * Returns the names of Weave Net's CNI plugins and configuration file that have been deleted
-   * since node setup. A deleted configuration file is left out if another CNI configuration exists.
-   * In that case the administrator may be switching to another network plugin on purpose.
+   * Returns the names of Weave Net's CNI files (plugins and configuration) that have been deleted
+   * since node setup. The configuration file is only listed if the node has no other CNI
+   * configuration. If it has one, the administrator may be deliberately switching to another
+   * network plugin.
    */
   async missing(): Promise<readonly string[]> {
     if (!existsSync(this.#configuredPath)) {
-      // The marker file that shows that this node has been set up is missing. If the CNI
+      // The `configured` marker file, which node setup creates, is missing. If the CNI
       // configuration still exists, Weave Net was not uninstalled, and another program must have
       // cleaned up /run. Recreate the marker file in that case.
       if (existsSync(this.#conflistPath)) await this.#markConfigured();
@@ -325,8 +327,8 @@ export class NodeFileManager {
   }
 
   /**
-   * Reports whether this node has a Weave Net 2 database that has not been imported yet and is not
-   * in use. The database counts as in use while any pod is attached to the bridge.
+   * Reports whether this node has a leftover Weave Net 2 database. A database counts as leftover if
+   * it has not been imported and no pod is attached to the bridge.
    */
   hasUnusedLegacyDatabase(): boolean {
     const { dbPrefix } = this.#options;

@@ -125,9 +125,9 @@ export async function prepareNode(
   // Don't await this promise yet. It queries the container runtime, and a runtime that hangs must
   // not prevent the router from restarting.
   const host = createNodeFileManager(config, processEnv, log);
-  // Detect a router in another pod by checking both the lock on the state files and the API socket.
-  // Both checks are needed, because the two are in different volumes and the other pod may share
-  // only one of those volumes.
+  // Detect a router in another pod by checking the state lock and the API socket. Both checks are
+  // needed, because the lock file and the socket are in different volumes, and the other pod may
+  // mount only one of them.
   const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
   const isFirst = !isRestart && !(await isServed());
@@ -438,9 +438,8 @@ export class KubernetesNode {
   }
 
   /**
-   * Removes deleted nodes from the mesh. It also handles the case that other peers reject this node
-   * because the network password has changed. The router is then restarted with the new password
-   * from the Kubernetes Secret.
+   * Removes deleted nodes from the mesh. Then, if other peers are rejecting this node because the
+   * network password has changed, restarts the router with the new password from the Secret.
    */
   async #reconcileMembers(router: NodeRouterServices): Promise<void> {
     const { member, passwords, env } = this.#components;
@@ -459,9 +458,9 @@ export class KubernetesNode {
   async #updateReadiness(): Promise<void> {
     const { readyFile } = this.#components;
     const health = this.#router?.reporter.health;
-    // Once setup is complete, only problems on this node make the pod unready. Otherwise one broken
-    // node could make every Weave Net pod unready, and the DaemonSet controller would replace them
-    // all at the same time.
+    // Once setup is complete, ignore problems on other nodes when reporting readiness. Otherwise
+    // one broken node could make every Weave Net pod unready, and the DaemonSet controller would
+    // replace them all at the same time.
     const state = this.#isSetUp ? health?.checkLocal() : await health?.ready();
     const { ok, text } = state ?? { ok: false, text: STARTING };
     if (readyFile.isStandby) return;

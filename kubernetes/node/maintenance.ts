@@ -5,12 +5,13 @@
  *   a configuration that takes precedence. Pods then get no network or the wrong one.
  * - containerd stops watching the configuration directory if it is deleted and recreated. It also
  *   loads no configuration while an invalid file sorts before ours.
- * - A cloud controller may set NetworkUnavailable again until it has created a cloud route, which
- *   Weave Net doesn't need. A recreated Node object also lacks the bridge address annotation.
+ * - A cloud controller may set the NetworkUnavailable condition again while it waits for a cloud
+ *   route, even though Weave Net doesn't need that route. A recreated Node object also lacks the
+ *   bridge address annotation.
  *   Source: kubernetes/kubernetes, issue 118934; hcloud-cloud-controller-manager, issue 52.
  * - After the pod network changes, the bridge keeps its old address as the gateway for older pods.
- *   The address must be removed with the last such pod, because it routes the whole old subnet to
- *   the overlay, and that subnet may be reused elsewhere.
+ *   That address must be removed once the last of those pods is gone, because it routes the whole
+ *   old subnet to the overlay, and that subnet may be reused elsewhere.
  */
 
 import type { Env } from '../../core/env.js';

@@ -1,17 +1,18 @@
 /**
  * Chooses the network password that a cluster's routers share. The manifest creates an empty
- * Secret, the first node fills it, and the other nodes read it. The administrator does not have to
- * choose a password, and nodes don't need permission to create Secrets, which would let them
- * impersonate any service account.
+ * Secret, the first node fills it, and the other nodes read it. The administrator therefore does
+ * not have to choose a password. Nodes also don't need permission to create Secrets, a permission
+ * that would let them impersonate any service account.
  *
  * An empty Secret is not filled in two cases:
  *
- * - The cluster record lists nodes and is not marked as encrypted. The cluster has been running
- *   without a password, as Weave Net 2 could. Adding one node by node would partition the mesh, so
- *   the router only logs a warning.
- * - Routers are running with a password. The Secret was then reset from the manifest, as by
- *   `kubectl replace`, `helm upgrade --force` or Argo CD's `Replace=true`. A new password would cut
- *   this node off, so it waits for a running node to restore the Secret.
+ * - The cluster record lists nodes and is not marked as encrypted. This means that the cluster has
+ *   been running without a password, which Weave Net 2 allowed. Enabling encryption on one node at
+ *   a time would partition the mesh, so the router only logs a warning.
+ * - Routers are already running with a password. This means that the Secret has been reset to the
+ *   empty one in the manifest, for example by `kubectl replace`, `helm upgrade --force` or Argo
+ *   CD's `Replace=true`. A new password would cut this node off, so the node waits for a running
+ *   node to restore the Secret.
  */
 import { WeaveError } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';

@@ -148,8 +148,8 @@ export class NodeList implements ReflectorSink {
 
   /**
    * Returns the other nodes that run a router, each with the address to connect to, or null if it
-   * has no usable address. An address is unusable if the local node has the same address. For
-   * example, all nodes in VirtualBox may report the same NAT address.
+   * has no usable address. An address that the local node also has is not usable. For example, all
+   * nodes in VirtualBox may report the same NAT address.
    */
   #others(localNodeName: string): { readonly name: string; readonly address: Ip | null }[] {
     const localAddresses = this.#nodes.get(localNodeName)?.addresses ?? [];

@@ -51,7 +51,8 @@ export class CniPluginDirectory {
    * hash, and the plugin's symlinks are then pointed at that file. This leaves running plugin
    * processes undisturbed. The binary is tested first, and is not installed if it cannot run on the
    * host.
-   * @param withReference Whether to also install any missing standard CNI plugins.
+   * @param withReference Whether to also install any missing reference CNI plugins, such as
+   *   `portmap`.
    * @throws {WeaveError} `plugin-not-executable`
    */
   async install({ withReference } = { withReference: true }): Promise<void> {

@@ -117,8 +117,8 @@ export async function syncPasswordSecret(
 /**
  * Reports whether restarting with the password from the Kubernetes Secret would let this node
  * rejoin the network. That is the case if other peers reject this node and the Secret contains a
- * password that this node has never had. It happens when a node was removed by mistake or was
- * offline for a long time.
+ * password that this node has never had. A node can end up in this state if it was removed by
+ * mistake or was offline for a long time.
  */
 export async function canRejoinWithNewPassword(
   members: RouterMembershipControl,

@@ -1,7 +1,8 @@
 /**
  * Raises the router's CPU weight to that of a pod that requests a whole CPU. The manifest requests
- * very little CPU so that the pod fits on every node. However, the request also sets the pod's
- * share under contention, which would limit the node's entire network to a twentieth of a CPU.
+ * very little CPU so that the pod fits on every node. However, the request also determines the
+ * pod's CPU share on a busy node. The router, which carries all of the node's pod traffic, would
+ * then get only a twentieth of a CPU.
  */
 import { execFile } from 'node:child_process';
 import { readFile, writeFile } from 'node:fs/promises';

@@ -1,7 +1,8 @@
 /**
- * Reports this pod's readiness to the kubelet through a file that is private to the pod. A network
- * probe would not work: during an update, two pods share the host's network. A broken new pod could
- * then make the old one look unready, and the controller would delete it.
+ * Reports this pod's readiness to the kubelet through a file that is private to the pod. An HTTP or
+ * TCP readiness probe would not work, because the old and the new pod both use the host's network
+ * during an update. A broken new pod could make the old pod look unready, and the DaemonSet
+ * controller would then delete the old pod.
  *
  * The file has three lines:
  *
@@ -63,8 +64,8 @@ export class ReadinessFile {
 
   /**
    * Records that another pod's router has taken over this node, without changing this pod's
-   * readiness. This pod must stay ready so that the DaemonSet controller doesn't delete it. It can
-   * then take the node back if the new pod fails.
+   * readiness. This pod must stay ready so that the DaemonSet controller doesn't delete it. This
+   * pod can then take the node back if the new pod fails.
    */
   standBy(): void {
     this.#isStandby = true;

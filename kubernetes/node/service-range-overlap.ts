@@ -14,8 +14,9 @@ import type { IpamConfig } from '../../workloads/addresses/options.js';
  * Checks whether the cluster's Service addresses overlap the pod subnet, using the address of the
  * `kubernetes` Service as a sample. Returns an error message if they do, or null otherwise.
  *
- * With such an overlap, pods send ARP requests for Service addresses and get no reply. The overlap
- * is allowed if the node itself has the Service address, as it does with kube-proxy in `ipvs` mode.
+ * With such an overlap, pods send ARP requests for Service addresses and get no reply. No error is
+ * reported if the Service address is assigned to the node itself, as it is when kube-proxy runs in
+ * `ipvs` mode.
  * @param service The address of the `kubernetes` Service, from the pod's environment.
  * @param ipam The IPAM configuration, or null if IPAM is disabled.
  * @param nodeAddresses The node's addresses, including those on interfaces that are down.

@@ -36,9 +36,8 @@ export class StandbyFailoverMonitor {
   #endedSinceMs: number | null = null;
   readonly #readyByMs: number;
   /**
-   * Whether to skip the readiness deadline for the replacement router. The deadline is skipped once
-   * that router has become ready. It is also skipped if this pod was itself unready at the
-   * handover.
+   * Whether the replacement router is exempt from READY_TIMEOUT_MS. It is exempt once it has become
+   * ready, or if this pod was not ready either when it handed over the node.
    */
   #wasReady: boolean;
 

@@ -5,8 +5,9 @@
  *
  * The runtime blocks all pod operations while it waits for a response, and disconnects a plugin
  * that is too slow. An error in response to RunPodSandbox can even prevent containerd from
- * restarting (containerd, issue 13609). Every call is therefore answered before its deadline, and
- * only CreateContainer may fail, because the kubelet retries it.
+ * restarting (containerd, issue 13609). The plugin therefore answers every call before its
+ * deadline. It only returns errors for CreateContainer, which is safe because the kubelet retries
+ * that call.
  * Source: containerd/nri pkg/adaptation/plugin.go.
  */
 import type { TimerDeadline } from '../../core/clock.js';
@@ -43,7 +44,10 @@ const REGISTRATION = 1;
 const INDEX = '90';
 /** Timeout for registering the plugin. The container runtime uses the same value. */
 const REGISTRATION_MS = 5_000;
-/** Timeout for receiving the pod list. The runtime sends it only when no pod is being started. */
+/**
+ * Timeout for receiving the pod list. The timeout is long because the runtime delays sending the
+ * list while any pod is starting.
+ */
 const SYNCHRONIZATION_MS = 60_000;
 /** The request timeout to assume if the runtime does not specify one. */
 const DEFAULT_TIMEOUT_MS = 2_000;
