@@ -152,7 +152,7 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
 
 /**
  * Matches the error codes with which a remote router refuses a connection. A refusal proves that
- * the router is running, even if it last announced that it had stopped.
+ * the router is running, even if its last announcement said that it had stopped.
  */
 const REFUSAL_CODES = /^(password-only-|wrong-password$|version-mismatch$)/;
 

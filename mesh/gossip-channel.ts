@@ -41,7 +41,11 @@ export interface GossipData {
   readonly heldBytes?: number;
 }
 
-/** State that is split into independent parts, which neighbours can compare by digest. */
+/**
+ * A channel's state, divided into parts that are hashed separately. For example, each peer's entry
+ * is one part of the topology. Neighbours compare these hashes (digests) to find out which parts
+ * differ.
+ */
 export interface DigestComparableState {
   /**
    * Returns a 64-bit hash of each non-empty part of the state. The map key is a 48-bit number that
@@ -49,7 +53,9 @@ export interface DigestComparableState {
    * must have equal hashes on all peers.
    */
   digests(): ReadonlyMap<number, bigint>;
-  /** Returns the data for the given parts, or null if there is nothing to send. */
+  /**
+   * Returns the parts of the state that have the given keys, or null if there is nothing to send.
+   */
   stateOf(keys: ReadonlySet<number>): GossipData | null;
 }
 
@@ -66,8 +72,8 @@ export interface GossipChannel {
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null;
   /**
-   * Merges a broadcast like `onGossip`, and returns the data to relay along the source's broadcast
-   * tree.
+   * Merges a received broadcast in the same way as `onGossip`. Returns the data to relay along the
+   * source's broadcast tree.
    */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null;
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void;
@@ -132,6 +138,9 @@ export interface TopologyGossipSender extends GossipSender {
    * null.
    */
   compare(peers: Iterable<PeerName> | null): void;
-  /** Requests specific parts of the state from a neighbour that supports digests. */
+  /**
+   * Asks a neighbour for the state parts with the given keys (see `DigestComparableState`). The
+   * neighbour must support digest comparison.
+   */
   fetch(peer: PeerName, keys: ReadonlySet<number>): void;
 }

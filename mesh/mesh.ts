@@ -292,7 +292,7 @@ export class Mesh {
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
-  /** Returns the peer's state: present, or one of the possible reasons for its absence. */
+  /** Returns whether the peer is in the topology and, if not, why it is absent. */
   peerState(peer: PeerName): PeerState {
     return this.#peerStates.stateOf(peer);
   }
@@ -437,7 +437,10 @@ export class Mesh {
     if (session !== undefined) session.blocked = false;
   }
 
-  /** Updates the current time. Call this after `onPending` and before polling. */
+  /**
+   * Updates the current time. Call this after the `onPending` callback has fired, and before
+   * calling `pollAction`.
+   */
   handlePending(nowMs: number): void {
     this.#nowMs = nowMs;
   }
@@ -502,9 +505,10 @@ export class Mesh {
   }
 
   /**
-   * Removes addresses from the list of configured peers, but leaves existing connections open. If
-   * such a peer is currently offline, other hosts also stop dialling it. Hosts that have the peer
-   * in their own configuration keep dialling it.
+   * Removes addresses from the list of configured peers. Existing connections stay open.
+   *
+   * If a removed peer is currently offline, this router announces that the peer has left. Other
+   * hosts then stop dialling the peer, unless it is one of their own configured peers.
    */
   forget(texts: readonly string[], nowMs: number): void {
     this.#nowMs = nowMs;
@@ -552,8 +556,8 @@ export class Mesh {
   }
 
   /**
-   * Discards session keys and picks a new UID after this VM has been cloned or restored while
-   * running.
+   * Discards session keys and picks a new UID after this VM has been cloned or restored from a
+   * snapshot while the router was running.
    */
   handleCloned(nowMs: number): void {
     this.#nowMs = nowMs;

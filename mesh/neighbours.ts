@@ -95,8 +95,8 @@ export class NeighbourManager {
   }
 
   /**
-   * Removes configured peers. Any of them that are not in the topology are announced as having left
-   * the network.
+   * Removes configured peers. If such a peer is not in the topology, this router also announces
+   * that the peer has left the network.
    */
   forget(texts: readonly string[], nowMs: number): void {
     for (const peer of this.dialer.forget(texts, nowMs)) this.#dismiss(peer, 'left');
@@ -191,7 +191,8 @@ export class NeighbourManager {
   }
 
   /**
-   * Saves the known neighbours if they have changed. This is called periodically to batch writes.
+   * Saves the known neighbours if they have changed. It is called periodically rather than on every
+   * change, to reduce disk writes.
    */
   saveNeighbours(): void {
     if (this.#targetsKey() !== this.#savedTargets) this.saveTargets();

@@ -1,9 +1,9 @@
 /**
  * Runs a connection's overlay transports (such as fastdp and sleeve) in parallel and selects the
- * one to use (docs/reference/wire-protocol.md 9). All transports that both ends support are
- * prepared and confirmed together. The connection is established as soon as one transport works,
- * and closes when all have failed. Partial transports, which carry only some frames, do not count
- * for either decision.
+ * one to use (docs/reference/wire-protocol.md 9). All transports that both ends support are started
+ * at the same time. The connection is established as soon as one transport works, and closes when
+ * all have failed. A partial transport is one that can carry only some of the frames. It can
+ * neither establish a connection nor keep one open.
  *
  *   findSharedTransports -> prepare -> confirm -> (established | failed)* -> stop
  *
@@ -86,8 +86,8 @@ export interface SelectedTransport {
 
 /**
  * The burst size of the per-peer rate limit on transport control messages. The limit stops a peer
- * from filling the data plane thread's queue. After a burst, one message is allowed every 10 ms,
- * which is ten times what path MTU discovery needs.
+ * from filling the data plane thread's queue. After a burst, one message is allowed every 10 ms.
+ * That is ten times the rate that path MTU discovery needs.
  */
 export const OVERLAY_CONTROL_MESSAGE_BURST = 256;
 const CONTROL_INTERVAL_MS = 10;
@@ -291,8 +291,8 @@ export class TransportSelector {
   }
 
   /**
-   * Switches the overlay transports to encrypting with the new key, once the peer can decrypt with
-   * it.
+   * Makes the overlay transports encrypt with the new key. Call this once the peer has installed
+   * that key.
    */
   useNewKey(connId: number): void {
     const { hasKey = false, candidates = [] } = this.#connections.get(connId) ?? {};

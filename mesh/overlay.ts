@@ -7,7 +7,7 @@
 import type { Endpoint } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 
-/** The overlay transport assumed for peers that do not announce any. */
+/** The overlay transport to use with a peer whose handshake lists no transports. */
 export const DEFAULT_TRANSPORT_NAME = 'sleeve';
 
 /**
@@ -58,8 +58,9 @@ export interface OverlayConnectionParams {
    */
   readonly partialChecksums?: boolean;
   /**
-   * Whether datagrams must only go to `remoteIp`, even if heartbeats arrive from elsewhere. This is
-   * set when encryption is off because the peer is in a trusted subnet. Defaults to false.
+   * Whether datagrams must always be sent to `remoteIp`, even if the peer's heartbeats arrive from
+   * a different address. This is set when encryption is off because the peer is in a trusted
+   * subnet. Defaults to false.
    */
   readonly isPinned?: boolean;
   /**
@@ -98,7 +99,7 @@ export interface ForwardingTables {
    */
   readonly shortIds?: ReadonlyMap<PeerName, number>;
   /**
-   * The peers that are reached through relays and must only be sent end-to-end encrypted frames.
+   * The relayed peers for which every frame must be encrypted end to end.
    */
   readonly sealed?: ReadonlySet<PeerName>;
 }

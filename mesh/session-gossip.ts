@@ -44,8 +44,9 @@ export class SessionGossipAdapter {
   }
 
   /**
-   * Registers a gossip channel for a component that may send outside the mesh's own event handling.
-   * The returned sender calls `onPending` after each message, so that the message is sent promptly.
+   * Registers a gossip channel for a component that may send at any time, and not only while the
+   * mesh is handling an event. The returned sender calls `onPending` after each message, so that
+   * the message is sent promptly.
    */
   register(channel: PartialGossipChannel): GossipSender {
     const { gossip, onPending } = this.#deps;
@@ -103,8 +104,8 @@ export class SessionGossipAdapter {
       sessions.close(session, closeReasonFromError(error), nowMs);
       return;
     }
-    // Keep the session open. Routers relay messages that they cannot validate, so closing it would
-    // let any host disconnect this router from its neighbours.
+    // Keep the session open. Routers relay messages that they cannot validate, so closing the
+    // session would let any host disconnect this router from its neighbours.
     const neighbour = session.introduction?.name;
     const from = neighbour === undefined ? '' : formatPeerName(neighbour);
     const fields = {

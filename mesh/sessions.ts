@@ -1,7 +1,7 @@
 /**
- * Manages sessions with other routers, from the accepted or dialled socket until the close. It
- * admits peers and remembers why connections were refused. The mesh then adds admitted peers to the
- * topology, gossip and overlay transports.
+ * Manages each session with another router, from the moment its socket is accepted or dialled until
+ * it is closed. It admits peers and remembers why connections were refused. The mesh then adds
+ * admitted peers to the topology, gossip and overlay transports.
  * Source: docs/reference/wire-protocol.md 3.1, 3.8 to 3.13.
  *
  *   handleAccepted ─> accept gate ─┐
@@ -83,7 +83,10 @@ export interface SessionManagerDeps {
   readonly onPending: () => void;
   /** Called when the membership state has changed and must be saved to disk. */
   readonly onMembersChanged: () => void;
-  /** Called when the network password changes, which may mean that hosts were removed. */
+  /**
+   * Called when the network password changes. Removing a host from the network is one cause of such
+   * a change.
+   */
   readonly onNewPassword: (nowMs: number) => void;
   /** Called when a socket needs to be written to, closed or checked for liveness. */
   readonly onAction: (action: MeshAction) => void;
@@ -266,7 +269,8 @@ export class SessionManager {
     const text = 'connection is not carrying data';
     const peer = `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`;
     this.#deps.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
-    // Probe the TCP connection too. If it is dead, redialling may find another path to the host.
+    // Probe the TCP connection too. If that connection is dead, redialling may find another path to
+    // the host.
     this.#probe(session, nowMs);
   }
 

@@ -1,7 +1,7 @@
 /**
- * Types for the mesh status, used by `weave status`, `weave report` and metrics. A status must be
- * read in the event loop iteration that created it, because `PeerStatus.connections` is computed
- * lazily.
+ * Types for the mesh status, used by `weave status`, `weave report` and metrics. Read a status
+ * object in the same event loop iteration in which it was created, because `PeerStatus.connections`
+ * is computed lazily.
  */
 import type { PeerName } from '../core/peer-name.js';
 import type { OverlayAttributes } from './overlay.js';

@@ -1,7 +1,8 @@
 /**
  * Tracks the multicast groups that each host subscribes to. Each host publishes its subscriptions
- * as a record that is replicated to all other hosts. A host is sent every group until it has
- * published a record since its last start, so a missing record only causes extra traffic.
+ * as a record that is replicated to all other hosts. After a host starts, it receives the traffic
+ * of all groups until it publishes its record. A missing record therefore causes extra traffic, but
+ * no loss.
  *
  * A record starts with the host's 64-bit process UID and a type byte. Integers are big-endian.
  * - Type 0 is followed by a 16-bit count of IPv4 groups, the IPv4 groups (4 bytes each), and the

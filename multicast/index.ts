@@ -1,6 +1,6 @@
 /**
- * Entry point of the multicast feature, which sends each group only to the hosts that have
- * listeners for it.
+ * Entry point of the multicast feature, which sends a group's traffic only to the hosts that have
+ * listeners for that group.
  */
 import type { RouterFeature } from '../api/feature.js';
 import type { PortSecurityReport } from '../api/report.js';

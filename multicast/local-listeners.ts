@@ -1,13 +1,13 @@
 /**
  * Tracks multicast group membership on the local bridge, based on IGMP and MLD reports.
  *
- * A report adds a group. When its last listener leaves or is silent for LIFETIME_MS, two
- * group-specific queries are sent, and the group is removed unless a report arrives within two
- * seconds.
+ * A report adds a group. When the group's last listener leaves or is silent for LIFETIME_MS, two
+ * group-specific queries are sent. The group is removed unless a report arrives within two seconds.
  *
- * A general query is sent once a minute, and each new address on the bridge is queried immediately.
- * The host must receive every group while the table may be incomplete: after startup, after an
- * overflow, or while a workload is a multicast router.
+ * A general query is sent once a minute, and a workload is queried immediately when its MAC address
+ * first appears on the bridge. This host must receive all multicast traffic whenever the table may
+ * be incomplete. That is the case after startup, after a limit has been exceeded, and while a local
+ * workload acts as a multicast router.
  */
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';

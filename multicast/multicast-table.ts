@@ -207,9 +207,9 @@ export class MulticastTable {
       this.#publishAtMs = this.#backoffUntilMs;
       return;
     }
-    // Skip publishing if the subscriptions have not changed. Any string means "all groups". The
-    // empty string stands in for null here, because a host that has published nothing also receives
-    // all groups.
+    // Skip publishing if the subscriptions have not changed. A subscription that is a string means
+    // "all groups". A host that has published nothing also receives all groups, so null is replaced
+    // with an empty string for the comparison.
     if (covers(published ?? '', needs) && covers(needs, published ?? '')) return;
     if (!this.#budget.tryTake(nowMs)) {
       if (covers(published ?? '', needs)) {

@@ -6,15 +6,17 @@
  *
  *   1. State       Read the stored state and inspect the host. The old router keeps running.
  *   2. Forwarding  Start the data plane threads, take over from the old router (the pause begins),
- *                  and attach to the bridge. Protected ports close before any frame is forwarded.
+ *                  and attach to the bridge. Bridge ports protected by `weave allow` rules are
+ *                  blocked before any frame is forwarded.
  *   3. Mesh        Create everything that exchanges state with peers, so that no message is missed,
  *                  and then connect (the pause ends). Slow work such as nftables comes after that.
  *   4. Services    Start network policies before anything can add a pod, then CNI and Docker.
  *   5. API         Serve the routes of all features. The router is ready after this step.
  *   6. Background  Start background work, such as DHCP and assigning the host's overlay address.
  *
- * Features stop in the reverse order of their registration, even after a failed start. A feature
- * whose parts start in different steps registers each part with `context.shutdown` itself.
+ * Features stop in the reverse order of their registration, even after a failed start. If a feature
+ * starts its components in different steps, the feature itself registers each component with
+ * `context.shutdown`.
  */
 import { resolve } from 'node:path';
 import type { RouterFeature } from '../api/feature.js';

@@ -12,9 +12,9 @@ import type { PodInterfaceRequest } from './parse-annotation.js';
 
 /**
  * The CNI configuration for a pod's additional Weave Net interface. It leaves the pod's `eth0`,
- * default route and DNS settings unchanged. It does route multicast through the new interface,
- * because few primary networks support multicast and many applications don't select an interface
- * for it.
+ * default route and DNS settings unchanged. Multicast is routed through the new interface, because
+ * few primary networks support multicast and many applications don't choose which interface to send
+ * it on.
  */
 const CONFIG = {
   cniVersion: '1.1.0',

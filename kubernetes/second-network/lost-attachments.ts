@@ -1,7 +1,7 @@
 /**
- * Finds leaked pod addresses, for which no CNI DEL arrived. An address has leaked if it has no
- * interface and the runtime does not list its pod. A grace period applies, because a pod that is
- * starting is not listed yet.
+ * Finds pod addresses that have leaked because no CNI DEL arrived. An address counts as leaked if
+ * it has no interface and the container runtime does not list its pod. There is a grace period,
+ * because the runtime does not list a pod that is still starting.
  */
 import { parseCniAttachmentId } from '../../api/cni.js';
 

@@ -61,7 +61,7 @@ export interface NodePod {
 export interface LocalPodCacheEvents {
   changed(): void;
   /**
-   * Called with an error message when watching the pods fails, so the list may be out of date.
+   * Called with an error message when the pod watch fails. The cached pods may then be out of date.
    * Called with null when the watch has recovered.
    */
   failing(reason: string | null): void;

@@ -6,8 +6,9 @@
  *   Multus ── CNI plugin ───────────────────┼▶ CNI ADD ─▶ bridge port ─▶ reconcile ─▶ pod status
  *   reconcile ── pod has no interface ──────┘
  *
- * Reconciliation runs up to twice a second, and would be sufficient on its own. NRI ensures that
- * the interface exists before the pod's first container starts.
+ * Reconciliation runs up to twice a second, and would eventually attach every pod on its own. The
+ * runtime's Node Resource Interface (NRI) is used as well, so that a pod has its interface before
+ * its first container starts.
  */
 
 import { join } from 'node:path';
@@ -81,7 +82,7 @@ export class SecondNetworkController implements NriListener {
    */
   readonly #events = new SerialQueue();
   /**
-   * Callbacks that resume the pods whose start is delayed until the router is ready. There is one
+   * Pod startup is delayed until the router is ready, and these callbacks resume it. There is one
    * callback for each waiting pod, and `begin` calls them all.
    */
   #waiting: (() => void)[] = [];

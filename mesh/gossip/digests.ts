@@ -1,7 +1,7 @@
 /**
  * Anti-entropy by digest: compares a channel's state with a neighbour's, so that only the
- * differences are sent. The state is split into parts, each with a key and a digest. Parts are
- * grouped into buckets by key.
+ * differences are sent. The state is divided into parts, such as one topology entry per peer. Each
+ * part has a key and a hash, called its digest. Parts are grouped into buckets by key.
  *
  *   compare   one checksum of all our digests   ──>    no reply if it matches; otherwise
  *             <──   compare: their checksum of each bucket
@@ -12,12 +12,13 @@
  *
  * The states nearly always match, so an idle network of any size exchanges a single checksum. A
  * peer with only a few parts skips the bucket step and lists them directly. The comparison does not
- * determine which version is newer; the channel decides that when it merges. The next comparison
- * repairs any lost message or concurrent change. A peer that only relays the channel requests the
- * complete state.
+ * determine which version is newer; the channel decides that when it merges. If a message is lost
+ * or the state changes during a comparison, the next comparison makes up for it. A peer that only
+ * relays the channel requests the complete state.
  *
- * On a new connection, only the initiator starts comparisons. It finishes with `others`, which
- * lists the channels that it has compared, and the responder then compares any remaining channels.
+ * On a new connection, only the initiator starts comparisons. The initiator's last message,
+ * `others`, lists the channels that it has compared. The responder then starts comparisons for any
+ * remaining channels.
  *
  * Digests are only used between routers that both announce support in the handshake.
  *
@@ -141,8 +142,8 @@ export interface DigestResponse {
 }
 
 /**
- * Returns whether the channel has any state to compare. If it has none, the neighbour starts the
- * comparison instead.
+ * Returns whether the channel has any state to compare. If the channel has no state, this router
+ * leaves it to the neighbour to start the comparison.
  */
 export const hasStateToCompare = ({ parts }: PartialGossipChannel): boolean =>
   (parts?.digests().size ?? 0) > 0;
@@ -239,8 +240,9 @@ function respondToStep(
   const wanted = new Set<number>();
   for (const [key, digest] of remoteDigests) {
     if (localDigests.get(key) !== digest) wanted.add(key);
-    // The neighbour has a piece of state that this router lacks, possibly because it was deleted
-    // here. Send this router's version too, so that the neighbour learns of any deletion.
+    // The neighbour has a state part for which this router has no digest, possibly because the part
+    // was deleted here. Send whatever this router stores under that key, so that the neighbour
+    // learns of the deletion.
     if (!localDigests.has(key)) lacking.add(key);
   }
   const state = lacking.size === 0 ? null : channel.parts.stateOf(lacking);

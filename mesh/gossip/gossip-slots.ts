@@ -1,8 +1,8 @@
 /**
  * The outgoing gossip queue of one connection. While the socket is blocked, a channel's updates are
- * merged into one slot instead of queueing up (docs/reference/wire-protocol.md 5.4). They are
- * encoded when the socket becomes writable. Unicasts cannot be merged, so they wait in a bounded
- * queue.
+ * merged into one slot instead of queueing up (docs/reference/wire-protocol.md 5.4). The merged
+ * updates are encoded when the socket becomes writable. Unicasts cannot be merged, so they wait in
+ * a bounded queue.
  *
  *   offerGossip ──> [gossip slot]            ┐
  *   offerBroadcast ──> [slot per source]     ├─ per channel ─> next() ─> one message

@@ -207,7 +207,7 @@ export class Gossip {
   }
 
   /**
-   * Synchronises every channel with random neighbours. Call this periodically to repair lost
+   * Synchronises every channel with random neighbours. Call this periodically to recover from lost
    * updates.
    */
   spreadCompleteState(): void {
@@ -309,9 +309,10 @@ export class Gossip {
   }
 
   /**
-   * Enforces the memory limit on pending data. Call this when all remaining data is queued for
-   * blocked sockets. The connections with the largest queues drop their oldest data, so that
-   * stalled or hostile peers cannot exhaust memory or displace other peers' messages.
+   * Enforces the memory limit on pending data. Call this once nothing more can be sent, so that
+   * only the queues of blocked sockets still hold data. The connections with the largest queues
+   * drop their oldest data, so that stalled or hostile peers cannot exhaust memory or displace
+   * other peers' messages.
    */
   shedExcess(): void {
     let total = 0;
@@ -385,9 +386,11 @@ export class Gossip {
   }
 
   /**
-   * Queues data for random neighbours, and for all neighbours that have few connections. For a
-   * large update, this router compares digests with the neighbour instead, if the neighbour
-   * supports that.
+   * Queues data for a random subset of neighbours, and for every neighbour that has few
+   * connections.
+   *
+   * Large updates (`GossipData.isBulk`) are not queued for neighbours that support digest
+   * comparison. This router starts a comparison with those neighbours instead.
    * @param maxCompared The maximum number of digest comparisons to start.
    */
   #spreadGossip(

@@ -9,9 +9,9 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /**
- * How long the hash of a relayed payload is remembered for duplicate detection. It must not be
- * longer, because peers resend their complete state every 30 seconds and those repeats must be
- * relayed.
+ * How long the hash of a relayed payload is remembered for duplicate detection. This window must
+ * not exceed 30 seconds, because peers resend their complete state at that interval and those
+ * repeats must be relayed.
  */
 export const RELAY_DEDUP_WINDOW_MS = 30_000;
 /** Maximum number of payload hashes remembered. The oldest are evicted first. */

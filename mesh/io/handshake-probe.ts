@@ -1,7 +1,7 @@
 /**
- * Probes a router without joining its mesh, to check that it responds and that the protocol
- * version, password, ciphers and address ranges match. The remote router closes the probe
- * connection without reporting an error.
+ * Probes a router without joining its mesh. The probe checks that the router responds, and that its
+ * protocol version, password, ciphers and address ranges match this host's. The remote router then
+ * closes the connection, and does not report the probe as an error.
  */
 import { connect } from 'node:net';
 import { HOST_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
@@ -85,7 +85,7 @@ export function probeHandshake(
     };
     // Treat a timeout as success if a protocol version was agreed, because the router responded and
     // did not refuse the probe. Such a timeout can occur with `--max-protocol-version 2`, where
-    // each end may wait for the other to prove the password first.
+    // each end may wait for the other to authenticate first.
     const giveUp = (): void => end({ type: handshake.version === null ? 'silent' : 'accepted' });
     const timer = setTimeout(giveUp, LIMIT_MS);
     socket.once('connect', () => {

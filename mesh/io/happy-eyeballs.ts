@@ -1,8 +1,8 @@
 /**
  * Happy Eyeballs: connects to whichever of a host's addresses answers first. Each attempt starts
  * 250 ms after the previous one, or as soon as the previous one fails. Node's `autoSelectFamily` is
- * not used, because it aborts an attempt when it starts the next, and so never reaches hosts with a
- * high RTT.
+ * not used, because it aborts each attempt when the next one starts. Connections to hosts with a
+ * high RTT would then never complete.
  * Source: RFC 8305.
  */
 import type { Socket } from 'node:net';

@@ -1,6 +1,7 @@
 /**
  * Finds the local IPv4 and IPv6 addresses to advertise to neighbours. Neighbours fall back to these
- * addresses when a path fails, and pass them on to hosts that have only the other address family.
+ * addresses when a path fails. They also pass the addresses on, so that an IPv4-only or IPv6-only
+ * host learns an address that it can dial.
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
@@ -14,8 +15,8 @@ import { sourceAddress } from '../../sys/udp/udp-pair.js';
 
 /**
  * One IPv4 and one IPv6 address from the ranges reserved for documentation (RFC 5737, RFC 3849).
- * They normally match only the default route, so a route lookup for them yields that route's source
- * address.
+ * These addresses normally match only the default route, so looking them up returns the source
+ * address of the default route.
  */
 const DEFAULT_ROUTE_PROBES = ['192.0.2.1', '2001:db8::1'].map(parseIp);
 

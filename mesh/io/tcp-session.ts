@@ -1,7 +1,7 @@
 /**
- * Wraps the TCP socket of one session. It writes in slices to detect progress, reports
- * backpressure, disconnects peers that stop reading, and closes gracefully so that the last message
- * is delivered.
+ * Wraps the TCP socket of one session. The wrapper reports backpressure and disconnects peers that
+ * stop reading. It splits data into small writes, so that it can tell a slow peer from a stalled
+ * one. It closes the socket gracefully, so that the last message is delivered.
  */
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../core/errors.js';
@@ -108,8 +108,8 @@ export class TcpSession {
   }
 
   /**
-   * Closes the connection. A graceful close flushes pending data first; otherwise the connection is
-   * reset.
+   * Closes the connection. If `graceful` is true, pending data is flushed first. If it is false,
+   * the connection is reset.
    */
   close(graceful: boolean): void {
     if (this.#closing || this.#closed) return;

@@ -24,8 +24,8 @@ import { createListenError, describeDialFailure, type SocketFailure } from './so
 import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
 
 /**
- * Idle time before the kernel sends TCP keepalive probes. The mesh's own heartbeats are sent twice
- * as often, so keepalive probes are only sent if the heartbeats stop.
+ * Idle time before the kernel sends TCP keepalive probes. The mesh sends its own heartbeats at half
+ * this interval, so keepalive probes are only sent if the heartbeats stop.
  */
 const KEEPALIVE_MS = 60_000;
 /** TCP connect timeout. The kernel sends four SYNs within this time. */
@@ -90,7 +90,10 @@ export class TcpTransport {
   #nextConnId = 1;
   /** Open connections by ID. The size of the map is limited by the mesh's connection limits. */
   readonly #sessions = new Map<number, TcpSession>();
-  /** Each connection's remote address and the last known source address for reaching it. */
+  /**
+   * For each connection, its remote address and the source address that the last route lookup
+   * returned for that remote address.
+   */
   readonly #routes = new Map<number, { readonly remoteIp: Ip; localIp: Ip }>();
   /** Pending outbound connections. There is at most one attempt for each dial target. */
   readonly #dialling = new Set<HappyEyeballs>();
@@ -186,8 +189,9 @@ export class TcpTransport {
   }
 
   /**
-   * Returns the source address for an outbound connection, or null to let the kernel choose. An
-   * IPv6 source address is always chosen here, because the kernel might pick a temporary address.
+   * Returns the source address for an outbound connection, or null to let the kernel choose. For
+   * IPv6, this method always chooses the address itself, because the kernel might pick a temporary
+   * address.
    * @throws {WeaveError} With code `ENETUNREACH` if there is no route, or `EAFNOSUPPORT` if no
    *   configured local address is in the remote address's family.
    */

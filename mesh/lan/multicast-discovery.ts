@@ -1,6 +1,7 @@
 /**
- * Discovers routers on the local network. This sans-IO state machine announces the local router,
- * and has the dialer connect to announced routers until they are in the mesh.
+ * Discovers routers on the local network. This sans-IO state machine sends multicast announcements
+ * for this router. When it receives an announcement from a router that is not in the mesh yet, it
+ * asks the dialer to connect to that router.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
@@ -37,8 +38,8 @@ export type MulticastDiscoveryAction =
 const PREFIX = 'lan ';
 const INTERVAL_MS = 10_000;
 /**
- * Interval between the first few announcements, which is shorter so that a new router joins
- * quickly.
+ * Interval between the first few announcements. It is shorter than the regular interval, so that a
+ * new router joins quickly.
  */
 const FIRST_INTERVAL_MS = 1_000;
 const FIRST_COUNT = 3;

@@ -107,9 +107,9 @@ export function readNatCandidates(reader: ByteReader): readonly NatCandidate[] {
 }
 
 /**
- * Returns the peer's NAT traversal candidates that are worth probing. Private addresses could
- * belong to unrelated hosts, so they are skipped unless both hosts are behind the same public
- * address.
+ * Returns the peer's NAT traversal candidates that are worth probing. The peer's private interface
+ * addresses are included only if this host and the peer are behind the same public address. In any
+ * other network, those addresses could belong to unrelated hosts.
  * @param isOverlayAddress Returns whether an address belongs to the overlay network.
  */
 export function filterUsableNatCandidates(
@@ -152,7 +152,8 @@ export const listAlternativeEndpoints = (
   });
 
 /**
- * Returns a neighbour's public IPv4 address for advertising to other peers, or null if it has none.
+ * Returns a neighbour's public IPv4 address, or null if the neighbour has none. The address is
+ * advertised to other peers.
  */
 export const findPublicIpv4 = (remoteCandidates: readonly Endpoint[]): Ip | null =>
   remoteCandidates.find(

@@ -7,9 +7,9 @@
  *                  ▲                             │ 3 s timeout                            │
  *                  └──────── next key ───────────┴──── link lost: request a new key ──────┘
  *
- * A direct link is a transport connection without a session. Control messages that would normally
- * use TCP are sent as unicast gossip on a dedicated channel. `epoch` identifies the key that the
- * link started with:
+ * A direct link uses an overlay transport (UDP) but has no TCP session. Control messages that would
+ * normally use TCP are sent as unicast gossip on a dedicated channel. `epoch` identifies the key
+ * that the link started with:
  *
  *   0 ‖ epoch u8                                                  go
  *   1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       transport control message
@@ -43,8 +43,8 @@ const HEAD_BYTES = 7;
 const SECRETS_INFO = encodeUtf8('weave-net 3 direct link');
 const SECRET_BYTES = { session: 32, uid: 8, mac: 32 } as const;
 /**
- * The host that initiated the key exchange sends a "go" message to start hole punching. The other
- * host waits this long for that message before it starts anyway.
+ * The host that initiated the key exchange sends a "go" message to start hole punching. If that
+ * message does not arrive within this time, the other host starts without it.
  */
 const GO_MS = 1_500;
 /** Timeout for a hole punching attempt. Nearly all successful attempts complete within a second. */
@@ -441,8 +441,8 @@ export class HolePunchManager implements PartialGossipChannel {
   }
 
   /**
-   * Installs a new key for decryption and notifies the peer. Encryption switches over once the peer
-   * confirms.
+   * Installs a new key for decryption and notifies the peer. This host starts encrypting with the
+   * key once the peer confirms that it has installed the key too.
    */
   #renewKey(link: Link, { linkKey, epoch }: EndToEndKeyExchangeResult, nowMs: number): void {
     const { sessionKey, macKey } = deriveSecrets(linkKey);
@@ -454,7 +454,7 @@ export class HolePunchManager implements PartialGossipChannel {
     this.#send(link, KIND.ready, epoch, new Uint8Array(0));
   }
 
-  /** Handles the peer closing the link. */
+  /** Handles a message in which the peer closes the link. */
   #handleEnd(link: Link, nowMs: number): void {
     this.#fail(link, nowMs);
     // The peer closed a working link deliberately, so cancel the retry that `#fail` has just

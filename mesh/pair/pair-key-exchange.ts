@@ -179,7 +179,9 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     }
   }
 
-  /** Returns the peers that support end-to-end encryption and are only reachable through relays. */
+  /**
+   * Returns the peers that support end-to-end encryption and can be reached only through relays.
+   */
   behindRelays(unicast: NextHops, direct: ReadonlySet<PeerName>): ReadonlySet<PeerName> {
     const { keys } = this.#deps;
     const found = new Set<PeerName>();
@@ -260,8 +262,8 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     }
     if (this.#self < peer && isPending(exchange.request, nowMs)) {
       // Both hosts sent a key request at the same time, and this host's request wins because its
-      // peer name is lower. Resend the request in case it was lost, so that the peer abandons its
-      // own.
+      // peer name is lower. Resend this host's request in case it was lost. When the peer receives
+      // it, the peer abandons its own request.
       this.sender.unicast(peer, exchange.request.message);
       return;
     }

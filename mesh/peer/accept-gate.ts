@@ -1,8 +1,8 @@
 /**
  * Rate-limits inbound connections to a burst of 20 and then one per 50 ms, as Weave Net 2 does
  * (docs/reference/wire-protocol.md 3.1). This limits password guessing and the CPU time that
- * unauthenticated clients can consume. Admitted hosts get their token back, so a thousand hosts can
- * join through one router within seconds.
+ * unauthenticated clients can consume. A connection that passes authentication and is admitted does
+ * not count against the limit, so a thousand hosts can join through one router within seconds.
  *
  * A queued connection has an open socket but no session. Its first bytes, usually the protocol
  * header, are buffered until the session starts.
@@ -123,7 +123,8 @@ export class AcceptRateLimiter {
    * far. Returns null if the queue is empty or the rate limit has been reached.
    *
    * For fairness, calls alternate between two strategies: round-robin by source host, and arrival
-   * order. Neither one busy host nor a large number of new hosts can then starve a connection.
+   * order. Round-robin stops one busy host from starving the others. Arrival order stops a flood of
+   * new hosts from starving the connections that are already queued.
    */
   take(nowMs: number): { readonly caller: InboundConnection; readonly early: Uint8Array } | null {
     if (this.#waiting.length === 0 || !this.#bucket.tryTake(nowMs)) return null;

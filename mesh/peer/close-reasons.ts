@@ -1,5 +1,5 @@
 /**
- * The reasons for closing a session, with the messages that users search for. The protocol does not
+ * The reasons for closing a session, and the error message for each reason. The protocol does not
  * transmit a reason, so some messages suggest the likely cause.
  * Source of the Weave Net 2 messages: docs/reference/http-api.md 7, docs/reference/wire-protocol.md
  * 3.
@@ -48,9 +48,9 @@ export type AwaitedSessionInput =
   | 'message';
 
 /**
- * A hint that is appended to the error message when the peer does not prove the password in time.
- * This timeout also occurs if an attacker tampers with the handshake to make two version 3 routers
- * use protocol 2.
+ * A hint that is appended to the error message when the peer does not authenticate in time. This
+ * timeout also occurs if an attacker tampers with the handshake to make two version 3 routers use
+ * protocol 2.
  */
 const PROOF_HINT =
   '; unless the peer runs Weave Net 2, the handshake may have been altered in transit';

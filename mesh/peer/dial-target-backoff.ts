@@ -10,9 +10,9 @@ export const MAX_DIAL_BACKOFF_MS = 6 * 60_000;
 /** Minimum delay before redialling an address at which this router connected to itself. */
 export const SELF_DIAL_BACKOFF_MS = 30_000;
 /**
- * Maximum delay between attempts to dial an unreachable host. It is short, so that the connection
- * recovers soon after an outage. With many targets the dialer uses a longer delay, to keep the
- * total at about ten attempts per second.
+ * Maximum delay between attempts to dial an unreachable host. The delay is short, so that the
+ * connection recovers soon after an outage. If there are many targets, the dialer raises this
+ * maximum to stay at about ten attempts per second in total.
  */
 export const MAX_UNREACHABLE_BACKOFF_MS = 10_000;
 export const DIAL_SPACING_MS = 100;

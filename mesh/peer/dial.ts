@@ -1,8 +1,9 @@
 /**
  * Decides which addresses to dial and when to retry. Targets come from three sources: peers that
  * the user configured (all addresses of a name form one target), addresses that other peers report
- * in the topology, and former neighbours that have left the topology. Without the third source, a
- * host that lost all its connections would never reconnect by dialling.
+ * in the topology, and former neighbours that have left the topology. Former neighbours are
+ * included because a host that has lost all its connections no longer learns any addresses from the
+ * topology.
  *
  * The dialer does no I/O. The owner dials the addresses from `pollAction` and reports the results.
  * Source: docs/reference/wire-protocol.md 8.
@@ -120,7 +121,7 @@ export interface DialerMeshState {
   readonly connectionCount: number;
   /** The peers that this router wants connections to. */
   readonly chosen: LinkSelection;
-  /** Returns a peer's state: present, or one of the possible reasons for its absence. */
+  /** Returns whether a peer is in the topology and, if not, why it is absent. */
   readonly peerState: (peer: PeerName) => PeerState;
 }
 
@@ -162,8 +163,8 @@ export interface DialTargetStatus {
    */
   readonly tryAtMs: number | null;
   /**
-   * The last recorded failure of an attempt or session, or null if there is none or while
-   * connected.
+   * The error with which the last attempt or session ended. It is null if there has been no error,
+   * or if the target is connected.
    */
   readonly lastError: DialError | null;
 }
@@ -224,7 +225,8 @@ export class Dialer {
   }
 
   /**
-   * Adds configured peers, or replaces the whole list. Existing targets are retried immediately.
+   * Adds configured peers, or replaces the whole list. Any of the given peers that are waiting for
+   * a retry are dialled immediately.
    */
   connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     if (replace) {
@@ -252,8 +254,8 @@ export class Dialer {
   }
 
   /**
-   * Removes configured peers by name or address, leaving existing connections open. Returns the
-   * absent peers that were known at those addresses.
+   * Removes configured peers by name or address, and leaves existing connections open. Returns the
+   * former neighbours at those addresses that are no longer in the topology.
    */
   forget(texts: readonly string[], nowMs: number): PeerName[] {
     const absent: PeerName[] = [];
@@ -307,7 +309,8 @@ export class Dialer {
   }
 
   /**
-   * Schedules a single refresh for a burst of topology updates, which may contain new addresses.
+   * Schedules a refresh after a topology update, which may contain new addresses. A burst of
+   * updates causes only one refresh.
    */
   refreshSoon(nowMs: number): void {
     const delayMs = Math.max(REFRESH_DELAY_MS, this.#peerCount * REFRESH_MS_PER_PEER);
@@ -479,8 +482,8 @@ export class Dialer {
       const isDirect = direct.has(address);
       if (!wanted.has(address)) {
         // At the connection limit, suspend the target instead of deleting it, so that it keeps its
-        // backoff. Otherwise, if two peers both refused this router, it would dial them alternately
-        // with no delay.
+        // backoff. Without the backoff, this router could alternate in a tight loop between two
+        // peers that both refuse it.
         if (isDirect || this.#isFull) target.state = 'suspended';
         else this.#targets.delete(address);
         continue;
@@ -575,8 +578,8 @@ export class Dialer {
       // refused.
       if (peer !== null && view.connectedPeers.has(peer)) continue;
       const isWanted = peer === null || chosen.all || chosen.peers.has(peer);
-      // Skip a peer that is already reachable through other peers if this router is at its
-      // connection limit or does not need a direct connection to it.
+      // The peer may already be reachable through relays. In that case, skip it if this router is
+      // at its connection limit or does not need a direct connection to the peer.
       if (peer !== null && present.has(peer) && (isFull || !isWanted)) continue;
       // If the user did not specify a TCP port, an inbound connection from that host is sufficient.
       if (connected.has(address) || (port === null && ips.some((ip) => inboundIps.has(ip))))
@@ -600,9 +603,9 @@ export class Dialer {
   }
 
   /**
-   * Returns the addresses that the topology lists for peers that this router should connect to but
-   * is not connected to. As a side effect, this method records which peer is at each
-   * user-configured address.
+   * Finds the peers that this router should be connected to but is not, and returns their addresses
+   * from the topology. As a side effect, this method records which peer is at each user-configured
+   * address.
    */
   #discoveredAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();

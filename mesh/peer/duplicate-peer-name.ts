@@ -13,15 +13,21 @@
  * own name in the topology, and query each other by gossip. If there is no reply, a recently
  * started host gives up the name.
  *
- * The host with the longer uptime keeps the name, and a host that has never exchanged data with
- * another host counts as the newer one. The loser reports `name-lost` and takes a new name.
+ * The host with the longer uptime keeps the name. The announced uptime is also called the host's
+ * seniority or priority. A host that has exchanged data with another host adds a large bonus to it,
+ * and so always wins against a host that has not. The loser reports `name-lost` and takes a new
+ * name.
  *
- * With a password, claims must be signed, because otherwise any member could evict a host with one
- * message. A clone has the same key but may belong to an attacker, so these rules also apply:
+ * In a network with a password, a claim to a name must be signed. Otherwise any member could evict
+ * a host with one message. A clone has the same host key as the original but may belong to an
+ * attacker, so these rules also apply:
  *
- * - A connected host never yields to a clone outside the network, whatever uptime the clone claims.
- * - A refused host yields to its clone only while it has no other neighbour.
- * - A host yields to a different key only if it is new or no neighbour admits it.
+ * - A connected host never gives up its name to a clone that has not been admitted, regardless of
+ *   the uptime that the clone claims.
+ * - If a neighbour refuses a host because a clone already has the name, the refused host gives up
+ *   the name only if it has no other neighbour.
+ * - If the two hosts have different keys, a host gives up its name only if it is new to the network
+ *   or no neighbour admits it.
  *
  * members/members.ts decides which of two keys is valid for a name.
  */
@@ -344,8 +350,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Returns the UIDs of the connecting hosts for which the current owner of their peer name has not
-   * replied in time. The queries for those hosts are discarded.
+   * Removes the peer name queries that have timed out, and returns the UIDs of the connecting hosts
+   * that those queries were about.
    */
   takeUnanswered(nowMs: number): bigint[] {
     const due = [...this.#pendingQueries]
@@ -402,8 +408,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   }
 
   /**
-   * Returns a warning if another host has been using the local peer name without responding to
-   * queries.
+   * Returns a warning if another host has been using this router's peer name and does not respond
+   * to queries.
    */
   warnings(nowMs: number): string[] {
     if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
@@ -512,7 +518,9 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     this.#deps.onLost({ nickname: message.nickname, address });
   }
 
-  /** Returns the refusal to send to a host that connects with the local peer name. */
+  /**
+   * Returns the refusal to send to a connecting host that has the same peer name as this router.
+   */
   refusalFor(uid: bigint, nowMs: number): Uint8Array {
     return encodeNameTakenRefusal(
       '',
@@ -528,7 +536,10 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     return this.#deps.hostKey !== null && !this.#deps.isAlone();
   }
 
-  /** Decides whether this host keeps the name, and remembers a positive decision for VERDICT_MS. */
+  /**
+   * Decides whether this host keeps its peer name. A decision to keep the name is remembered for
+   * VERDICT_MS.
+   */
   #keeps(own: PeerNameClaim, other: PeerNameClaim, nowMs: number): boolean {
     if (isFresh(this.#keptAgainst, other.uid, nowMs, VERDICT_MS)) return true;
     if (yieldsTo(own, other)) return false;

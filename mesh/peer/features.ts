@@ -110,8 +110,8 @@ export const IPV4_RANGE_FEATURE_KEY = 'IPv4Range';
 const PEER_NAME_FLAVOUR = 'mac';
 const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] as const;
 /**
- * The feature map keys that protocol version 1 supports. With a password, it also sends
- * PUBLIC_KEY_FEATURE_NAME.
+ * The feature map keys that protocol version 1 supports. If the network has a password, a protocol
+ * 1 handshake also includes PUBLIC_KEY_FEATURE_NAME.
  */
 const PROTOCOL_1_KEYS: readonly string[] = REQUIRED_KEYS;
 const ADDRESSES_FEATURE = 'Addresses';
@@ -164,7 +164,8 @@ export function decodeFeatures(bytes: Uint8Array): HandshakeFeatureMap {
 }
 
 /**
- * Decodes one message of a protocol 1 gob stream. Returns undefined if it was a type definition.
+ * Decodes one message of a protocol 1 gob stream. Returns undefined if the message is a type
+ * definition.
  */
 export function decodeFeaturesMessage(
   decoder: GobMessageDecoder,

@@ -31,9 +31,9 @@ const IDENTIFIER = encodeUtf8('weave');
 const HEADER_BYTES = IDENTIFIER.length + 2;
 
 /**
- * Returns the range of protocol versions to offer in the handshake. A network with a password does
- * not offer protocol 1, and a network without a password does not offer protocol 3. If `maxVersion`
- * is below 3, the configured range is offered unchanged, as in Weave Net 2.
+ * Returns the range of protocol versions to offer in the handshake. If `maxVersion` is below 3,
+ * this is the configured range, as in Weave Net 2. Otherwise, protocol 1 is excluded if the network
+ * has a password, and protocol 3 is excluded if it has none.
  */
 export function selectProtocolVersionRange(
   options: Pick<HandshakeOptions, 'credentials' | 'minVersion' | 'maxVersion'>,
@@ -68,8 +68,8 @@ export class Handshake {
   }
 
   /**
-   * Whether this router is waiting for the peer to prove the password before it sends anything
-   * encrypted.
+   * Whether this router is waiting for the peer to prove that it knows the password. Until then,
+   * this router sends nothing encrypted.
    */
   get awaitsProof(): boolean {
     return this.#exchange?.awaitsProof ?? false;
@@ -100,7 +100,10 @@ export class Handshake {
     return result;
   }
 
-  /** Ends the handshake and wipes its secrets, except for the session key in a returned result. */
+  /**
+   * Ends the handshake and wipes its secrets. A session key that `handleInput` has already returned
+   * is not wiped.
+   */
   dispose(): void {
     this.#exchange?.dispose();
     this.#exchange = null;

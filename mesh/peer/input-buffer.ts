@@ -1,7 +1,8 @@
 /**
- * Collects the bytes of a TCP stream until a frame is complete. Each byte is copied a constant
- * number of times, however the network splits the stream. Memory grows with the received bytes
- * only, not with an announced length.
+ * Collects the bytes of a TCP stream until a frame is complete. The total amount of copying is
+ * proportional to the number of bytes received, even if they arrive in many small chunks. The
+ * buffer grows only as bytes arrive, so a peer cannot force a large allocation by sending a large
+ * length prefix.
  */
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 

@@ -1,14 +1,17 @@
 /**
  * Tracks the heartbeats and read deadlines of one session. A heartbeat is sent every 30 s,
  * regardless of other traffic. The peer is considered dead if no complete message arrives for 60 s.
- * Unlike Weave Net 2, a large message on a slow link may take longer as long as bytes keep
- * arriving.
+ * The deadline is extended while parts of a message keep arriving, so that a large message can
+ * cross a slow link. Weave Net 2 does not extend it.
  * Source: docs/reference/wire-protocol.md 3.2, 3.9, 14 C19.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 
 const HEADER_TIMEOUT_MS = 10_000;
-/** Timeout for the handshake after the protocol header, and for each later message. */
+/**
+ * Timeout for completing the handshake once the protocol header has arrived. The same timeout
+ * applies to each message after the handshake.
+ */
 const READ_TIMEOUT_MS = 60_000;
 const HEARTBEAT_INTERVAL_MS = 30_000;
 /** Maximum time to receive one message, even if bytes keep arriving. */

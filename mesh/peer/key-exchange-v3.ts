@@ -12,13 +12,14 @@
  * prefix. The Noise PSK is derived from the network's PSK. The prologue covers everything sent
  * earlier, so tampering with the version headers makes the handshake fail.
  *
- * A PSK derived from a user-chosen password would be open to offline guessing. In that case the
- * greetings are CPace shares, and the Noise PSK is derived from the CPace result. Otherwise the
- * greetings are random.
+ * A PSK derived from a user-chosen password would be open to offline guessing. For such a PSK, the
+ * two ends first run CPace, a password-authenticated key exchange. The greetings are then the CPace
+ * public shares, and the Noise PSK is derived from the CPace result. If the PSK is random, the
+ * greetings are just random bytes.
  *
  * The hello says whether the initiator wants a session or is only probing. An introduction is:
- * signing key 32 ‖ feature map. An initiator with the wrong PSK receives a zero length instead of
- * an introduction.
+ * signing key 32 ‖ feature map. If the initiator has the wrong PSK, the responder sends an empty
+ * message instead of its introduction.
  *
  * Source: docs/protocol.md 4.4.
  */

@@ -62,8 +62,8 @@ export interface HandshakeResult {
 /** A key exchange in progress. An instance cannot be used after it has thrown an error. */
 export interface KeyExchange {
   /**
-   * Whether this router is waiting for the peer to prove the password before it sends anything
-   * encrypted.
+   * Whether this router is waiting for the peer to prove that it knows the password. Until then,
+   * this router sends nothing encrypted.
    */
   readonly awaitsProof: boolean;
   start(): void;
@@ -72,7 +72,10 @@ export interface KeyExchange {
    * @throws {DecodeError | ProtocolError} If the exchange fails. The session must then be closed.
    */
   handleInput(input: InputBuffer): HandshakeResult | null;
-  /** Wipes the exchange's secrets, except for the session key in a returned result. */
+  /**
+   * Wipes the exchange's secrets. A session key that `handleInput` has already returned is not
+   * wiped.
+   */
   dispose(): void;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Remembers current and former neighbours and their addresses, also across restarts. This lets a
- * host that has lost all its connections redial its neighbours.
+ * Remembers current and former neighbours and their addresses. The list survives restarts. This
+ * lets a host that has lost all its connections redial its neighbours.
  */
 import { parseEndpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -1,7 +1,8 @@
 /**
- * Lets the initiator list its open connections in the handshake. The responder can then tell a
- * reconnect, after a crash or an address change, from a duplicate connection. It replaces the dead
- * connection immediately instead of waiting for a timeout.
+ * Lets the initiator list its open connections in the handshake. When a peer that is already
+ * connected dials again, the responder uses this list to tell whether the peer has lost the old
+ * connection, for example in a crash or an address change. If so, the responder replaces the old
+ * connection immediately instead of waiting for it to time out.
  */
 /**
  * The handshake feature in which the dialling router lists its open connections. The value contains

@@ -1,6 +1,7 @@
 /**
  * Remembers refused inbound connections for a few minutes, so that errors such as a wrong password
- * also appear in the responder's status. The dialer reports failed outbound attempts.
+ * also appear in the responder's status. Failed outbound attempts are tracked separately, by the
+ * dialer.
  */
 
 /** Maximum number of source addresses remembered. The oldest is evicted first. */

@@ -9,9 +9,9 @@
  *   2 ‖ n                               ─────────────>      transports encrypt with it
  *   transports encrypt with it
  *
- * The prologue includes the previous handshake's hash. In each direction, control messages switch
- * keys immediately after the last message shown above. No message or datagram therefore arrives
- * before its key.
+ * The prologue includes the previous handshake's hash. Each end starts encrypting control messages
+ * with the new key immediately after it has sent its last message in the diagram. The receiver
+ * therefore always has a key before anything encrypted with that key arrives.
  */
 import { ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
@@ -25,11 +25,13 @@ import { ProtocolError } from '../../core/errors.js';
 import type { SessionCiphers } from './framing.js';
 
 /**
- * Interval between rekeys. Idle sessions also rekey, because rekeying is cheap and the next message
- * could carry a new network password.
+ * Interval between rekeys. Idle sessions rekey too. Rekeying is cheap, and even an idle session may
+ * have to carry a secret, such as a new network password, at any time.
  */
 export const REKEY_INTERVAL_MS = 3 * 60_000;
-/** Minimum interval between rekey requests, which stops a peer from wasting CPU time. */
+/**
+ * Minimum interval between rekey requests, which stops a peer from wasting this router's CPU time.
+ */
 const MIN_INTERVAL_MS = 60_000;
 
 const Step = { ask: 0, answer: 1, confirm: 2 } as const;

@@ -1,6 +1,6 @@
 /**
  * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
- * sessions share.
+ * apply to all sessions combined.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Endpoint } from '../../core/ip.js';
@@ -41,8 +41,9 @@ export interface Session {
   /** The time at which the session was first established, or null if it never was. */
   establishedMs: number | null;
   /**
-   * The error that explains why no data is flowing to the peer. It may be the reason why the
-   * previous session with the peer ended. It is null while data can flow.
+   * The error that explains why no data is flowing to the peer. In a new session, this starts as
+   * the error with which the previous session with that peer ended, if any. It is null while data
+   * can flow.
    */
   lastTransportError: { readonly code: string; readonly text: string } | null;
   /**

@@ -20,7 +20,8 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from './record.js';
  *
  *   here      The peer is in the topology.
  *   stopped   Its router shut down cleanly and will probably start again.
- *   left      It ran `weave reset`, or any host ran `weave forget`. Neighbours forget it.
+ *   left      It ran `weave reset`, or another host ran `weave forget` for it. Its former
+ *             neighbours stop dialling it.
  *   removed   A host ran `weave rmpeer`. It is also dropped from lists of configured peers.
  *   missing   It disappeared without notice, or stopped over an hour ago. This is an error.
  */

@@ -222,8 +222,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /**
-   * Merges a broadcast. Records that are already stored are relayed too, because peers further down
-   * the broadcast tree may lack them.
+   * Merges a broadcast. The broadcast is relayed even if this router already has its records,
+   * because peers further down the broadcast tree may lack them.
    * @throws {DecodeError} If the payload is malformed.
    */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
@@ -290,8 +290,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   /**
-   * Returns true if the record is newer than the stored one. The digest breaks ties, because a host
-   * that was restored from a backup may reuse a version.
+   * Returns true if the record is newer than the stored one. If the versions are equal, the
+   * records' digests break the tie. That can happen when a host is restored from a backup and
+   * reuses a version number.
    */
   #isNew(record: SignedRecord): boolean {
     if (this.#origins.get(record.origin)?.isRefused === true) return false;
@@ -420,7 +421,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       this.#origins.delete(name);
     }
     // Keep the dropped records in the retry queue for a while, in case their host comes back.
-    // Neighbours would not send them again.
+    // Neighbours would not resend the records when it does.
     for (const { record } of gone) this.#enqueue({ record, sender: name, sinceMs: nowMs });
   }
 

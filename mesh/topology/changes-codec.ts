@@ -13,9 +13,9 @@
  *   links      count ‖ count × (name ‖ flags u8 ‖ [host] ‖ [port u16])
  *
  * Peer names recur within a payload, so they are compressed. The first occurrence of a name is 0
- * followed by a u48. Later occurrences are the name's 1-based index in the payload. The host is
- * omitted if it repeats the last host for that name, and the port is omitted if it is the default.
- * An IPv4 address takes four bytes.
+ * followed by a u48. Later occurrences are the name's 1-based index in the payload. A link's host
+ * address is omitted if it is the same as in the previous link to that peer. The port is omitted if
+ * it is the default port. An IPv4 address takes four bytes.
  *
  * The checksum covers the whole entry, so the receiver can detect a delta that was applied to the
  * wrong base version. Versions, counts and indexes are LEB128 integers. Strings have a u16 length
@@ -77,8 +77,8 @@ export type ReceivedTopologyEntryHeader = (
 };
 
 /**
- * Target size of one chunk of a topology update. A chunk takes 1 to 2 ms to process. The last entry
- * may exceed this size.
+ * Target size of one chunk of a topology update. A chunk takes 1 to 2 ms to process. Entries are
+ * never split, so the last entry may take a chunk over this size.
  */
 export const TOPOLOGY_UPDATE_CHUNK_BYTES = 12 * 1024;
 /** Maximum number of links in one chunk. Each link takes at least two bytes. */

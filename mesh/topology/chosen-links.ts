@@ -1,20 +1,21 @@
 /**
- * Selects the peers that this router keeps connections to. A small network is a full mesh. If there
- * are more hosts than `eager` or the connection limit allows, each router selects:
+ * Selects the peers that this router keeps connections to. A small network is a full mesh. If the
+ * network exceeds the full mesh limit (`--eager`) or the connection limit, each router selects:
  *
  * - Its neighbours in several hash rings. Each ring orders peers by a different hash of their
- *   names, so both ends select each other independently. Four rings give eight neighbours, which
- *   keeps the mesh connected if a fifth of the hosts fail.
- * - The peers that its workloads exchange traffic with. The first frames are relayed.
+ *   names, so two ring neighbours select each other without having to coordinate. Four rings give
+ *   eight neighbours, which keeps the mesh connected if a fifth of the hosts fail.
+ * - The peers that its workloads exchange traffic with. Frames to such a peer are relayed until the
+ *   connection is up.
  *
  * All other peers are reached through relays. A connection is closed when neither end has selected
- * the other for a while and both have enough ring links. Routers that want a full mesh, such as
- * legacy peers, keep their connections.
+ * the other for a while, and both ends have enough connections to their ring neighbours.
+ * Connections to routers that want a full mesh, such as Weave Net 2 peers, are kept open.
  *
- * At the connection limit, a router still dials and accepts its ring neighbours, and accepts peers
- * that have few links or no other path into the mesh. It then promptly closes an unselected
- * connection, even if the other end wants it. This keeps the mesh connected regardless of the limit
- * and the join order.
+ * A router that has reached its connection limit still connects to its ring neighbours. It also
+ * accepts peers that have few links or no other path into the mesh. To get back within the limit,
+ * it then closes a connection to a peer that it has not selected, even if that peer wants the
+ * connection. This keeps the mesh connected regardless of the limit and the join order.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -38,9 +39,9 @@ export const LINK_IDLE_TIMEOUT_MS = 5 * 60_000;
 /** How long a connection is kept once neither end needs it. */
 export const UNSELECTED_LINK_GRACE_MS = 60_000;
 /**
- * How long a connection must have been unneeded before it is closed early. Connections are closed
- * early when a neighbour has just closed another unneeded connection, so that a single topology
- * update announces all the closures. Otherwise, UNSELECTED_LINK_GRACE_MS applies.
+ * A shorter grace period that replaces UNSELECTED_LINK_GRACE_MS when a neighbour has just closed an
+ * unneeded connection. This router then closes its other unneeded connections early, so that a
+ * single topology update announces all the closures.
  */
 const FOLLOWING_MS = 45_000;
 /** How long a router may have too few links before it dials every peer. */
@@ -219,8 +220,8 @@ export class LinkSelector {
     // Also keep them all if this router has too few connections to its hash ring neighbours.
     if ((chosen.all && !isOver) || !hasEnoughLinks(this.#self)) return [];
     // Keep the connections to peers that count this router as a hash ring neighbour. Those peers
-    // may use more rings than this router does, so check every possible ring. If this router is
-    // over its connection limit, check only the rings that it uses itself.
+    // may use more rings than this router does, so all MAX_RINGS rings are normally checked. While
+    // this router is over its connection limit, only its own rings are checked.
     const others = isOver ? chosen.ring : findHashRingNeighbours(this.#self, peers.keys());
     for (const neighbour of links.keys()) {
       const isWanted =

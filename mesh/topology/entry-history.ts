@@ -72,7 +72,7 @@ export class TopologyEntryHistory {
     return this.#rounds.length < 2;
   }
 
-  /** Records the links that were added, changed or removed in this version. */
+  /** Records the links that were added, changed or removed in the given entry version. */
   noteLinks(version: bigint, links: readonly PeerName[]): void {
     if (links.length === 0) return;
     this.#changes.push({ version, links });
@@ -136,8 +136,8 @@ export class TopologyEntryHistory {
 
 /**
  * Applies a delta to a peer's topology entry, and returns the updated entry. Returns null if the
- * delta does not fit, because the entry is too old, has a different UID or gives the wrong
- * checksum.
+ * delta cannot be applied. That is the case if the stored entry is too old or has a different UID,
+ * or if the result has the wrong checksum.
  */
 export function applyTopologyDelta(
   known: PeerEntry,

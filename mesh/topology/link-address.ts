@@ -1,10 +1,11 @@
 /**
  * Encodes the remote address of a link in the topology. IPv4 addresses use the Weave Net 2 format.
  *
- * Weave Net 2 would also dial IPv6 addresses, although its data path cannot use them. However, it
- * skips inbound links whose address does not parse as host:port. IPv6 links are therefore always
- * marked as inbound, and written as `[2001:db8::7].6783`, or as `[2001:db8::7]` if the remote peer
- * dialled. A comma and an alternative IPv4 address may follow.
+ * IPv6 addresses are encoded so that Weave Net 2 does not dial them, because its data path cannot
+ * use IPv6. Weave Net 2 skips an inbound link whose address does not parse as host:port. An IPv6
+ * link is therefore always marked as inbound, and its address is written in a non-standard form:
+ * `[2001:db8::7].6783` for an outbound connection, and `[2001:db8::7]` for an inbound one. A comma
+ * and an alternative IPv4 address may follow.
  * Source: docs/reference/wire-protocol.md 6.1.
  */
 import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../core/ip.js';
@@ -72,8 +73,8 @@ export function listDiallableAddresses(
 }
 
 /**
- * Returns a peer's address for display, or an empty string if unknown. An address that another peer
- * has dialled is preferred over a source address.
+ * Returns a peer's address for display, or an empty string if unknown. An address at which the peer
+ * has been dialled is preferred over the source address of a connection that the peer opened.
  */
 export function findPeerAddress(name: PeerName, peers: Iterable<PeerEntry>): string {
   let address = '';

@@ -1,7 +1,7 @@
 /**
- * Converts the topology's links to adjacency arrays for route calculation. Reading 100,000 links
- * from the entries takes ten times as long as calculating routes, so the reader caches them and
- * only rereads entries that have changed.
+ * Converts the topology's links to adjacency arrays for route calculation. With 100,000 links,
+ * reading them from the topology entries takes ten times as long as calculating the routes. The
+ * links are therefore cached, and only entries that have changed are read again.
  */
 import type { PeerName } from '../../core/peer-name.js';
 
@@ -72,7 +72,7 @@ interface CachedPeer {
 
 const NO_LINKS = new Int32Array(0);
 const ABSENT = -1;
-/** Number of departed peers that may stay in the cache before it is rebuilt. */
+/** The number of entries for departed peers that the cache always tolerates (see `#known`). */
 const MAX_GONE = 1_000;
 
 export class LinkGraphBuilder {

@@ -1,8 +1,8 @@
 /**
  * The table of known peers. Each peer has one entry, which lists the connections that it reports.
  * Only an entry's owner increments its version, and all other peers keep the highest version seen,
- * so the tables converge regardless of update order. Any member can forge an entry, which the owner
- * then supersedes (see version-limits.ts).
+ * so the tables converge regardless of update order. Any member can forge another peer's entry. The
+ * real owner then overrides the forgery by publishing a higher version (see version-limits.ts).
  * Source: docs/reference/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
 import { hashNumbers } from '../../core/crypto/digest.js';
@@ -48,8 +48,9 @@ export interface PeerTableOptions {
 export interface PeerTableDeps {
   readonly random: Random;
   /**
-   * The signed limits on the version number of each host's topology entry (see version-limits.ts).
-   * A network without a password has no such limits, and accepts any version.
+   * The maximum version number that each host allows for its own topology entry. Hosts publish
+   * these limits in cryptographically signed records (see version-limits.ts). A network without a
+   * password has no such limits, and accepts any version.
    */
   readonly members?: TopologyVersionLimits | null;
 }
@@ -71,7 +72,7 @@ export interface TopologyUpdateResult extends TopologyChangeEffects {
   /** The peers whose entries were new or newer. For plain gossip, these entries are relayed. */
   readonly improved: ReadonlySet<PeerName>;
   /**
-   * The peers whose deltas could not be applied, so that their complete entries must be fetched.
+   * The peers whose deltas could not be applied. Their complete entries must be fetched.
    */
   readonly missing: ReadonlySet<PeerName>;
   /**
@@ -176,8 +177,9 @@ export class PeerTable {
    * removed as unreachable. They are restored if such a link arrives soon. At most MAX_PREMATURE
    * entries are kept.
    *
-   * This is needed for Weave Net 2 neighbours. They may relay a peer's entry up to a second before
-   * they announce their link to that peer, and cannot be asked to resend the entry.
+   * This is needed for Weave Net 2 neighbours. Such a neighbour may relay a peer's entry up to a
+   * second before it announces its link to that peer, and there is no way to ask it to resend the
+   * entry.
    */
   readonly #premature = new Map<PeerName, DecodedPeer>();
   readonly #counters = {
@@ -275,8 +277,8 @@ export class PeerTable {
   }
 
   /**
-   * Sets whether a local connection is established. Returns false if it does not exist or is
-   * unchanged.
+   * Sets whether a local connection is established. Returns false if the connection does not exist
+   * or is already in that state.
    */
   setEstablished(remotePeer: PeerName, established: boolean): boolean {
     const link = this.#self.connections.get(remotePeer);
@@ -365,9 +367,11 @@ export class PeerTable {
   /**
    * Encodes entries in the compact format for v3 peers. Returns an empty array if none of the peers
    * is known.
-   * @param names The peers to encode. An iterator resumes where the previous call stopped.
+   * @param names The peers to encode. To encode them in several chunks, pass the same iterator to
+   *   each call.
    * @param isComplete Whether to send complete entries instead of deltas.
-   * @param options.maxBytes The size limit, which the last entry may exceed.
+   * @param options.maxBytes The size at which to stop adding entries. The last entry may take the
+   *   result over this size.
    * @param options.isEarly Whether this update precedes the announcement to all neighbours.
    */
   encodeCompact(
@@ -442,8 +446,8 @@ export class PeerTable {
   }
 
   /**
-   * Removes peers that are unreachable over reported links, whether or not those links are
-   * established.
+   * Removes the peers to which the topology has no path. Links that are not established yet also
+   * count as part of a path.
    */
   collectGarbage(): GarbageCollectionResult {
     const effects: MutableEffects = { selfChanged: false, mappingChanged: false };
@@ -502,8 +506,8 @@ export class PeerTable {
   }
 
   /**
-   * Converts received deltas to complete entries. Drops any entry whose version is above the signed
-   * limit that its host has published, because such an entry must be forged.
+   * Converts received deltas to complete entries. Drops any entry whose version is above the limit
+   * that its host has published (see version-limits.ts), because such an entry must be forged.
    * @param missing An output parameter, to which the peers whose deltas could not be applied are
    *   added.
    */
@@ -529,7 +533,7 @@ export class PeerTable {
   }
 
   /**
-   * Returns true if an entry's version is within the signed limit that its host has published (see
+   * Returns true if an entry's version is within the limit that its host has published (see
    * version-limits.ts). An entry that is already stored can fail this check, because no limit
    * applies until the host's key is known.
    */
@@ -586,8 +590,8 @@ export class PeerTable {
 
   /**
    * Handles a received entry that has this router's own peer name. Unless that entry is outdated,
-   * this router raises its own version above it. Otherwise peers would prefer the received entry
-   * and ignore this router's updates.
+   * this router raises its own version above the entry's version. Without this step, peers would
+   * prefer the received entry and ignore this router's updates.
    *
    * An entry with a different UID dates from before a restart, or comes from another host. A newer
    * entry with this router's UID is forged, is corrupt, or comes from a clone of this VM.
@@ -697,8 +701,9 @@ export class PeerTable {
   }
 
   /**
-   * Picks a new short ID (the ID in VXLAN headers) for this router if another peer has won its
-   * current one. Call this only after applying a whole update, so that all IDs in use are known.
+   * Picks a new short ID (the ID in VXLAN headers) for this router if it has lost its current ID to
+   * another peer in a collision. Call this only after applying a whole update, so that all IDs in
+   * use are known.
    */
   #claimShortId(effects: MutableEffects): void {
     const { name, shortId } = this.#self;

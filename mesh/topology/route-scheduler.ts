@@ -122,8 +122,9 @@ export class RouteScheduler {
   }
 
   /**
-   * Returns routes for gossip, which are as fresh as the rate limit allows. In a large network,
-   * slightly stale routes are used unless the destination has no route.
+   * Returns the routes for gossip, recalculating them first if the rate limit allows. A large
+   * network is recalculated less often, so its routes may be slightly stale. Looking up a
+   * destination that has no route triggers an earlier recalculation.
    */
   forGossip(nowMs: number): GossipRoutes {
     const refresh = (pauseMs: number): void => {

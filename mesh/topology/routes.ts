@@ -187,7 +187,7 @@ export class Routes {
     return Math.floor(Math.min(2 * Math.log2(this.unicastAll.size + 1), candidates));
   }
 
-  /** Returns all next hops, each with the number of destinations that it serves. */
+  /** Returns all next hops, each with the number of destinations that are routed through it. */
   #weightedNeighbours(): { readonly names: readonly PeerName[]; readonly weights: Int32Array } {
     if (this.#weighted === null) {
       const counts = new Map<PeerName, number>();

@@ -8,8 +8,8 @@ import type { PeerName } from '../../core/peer-name.js';
 import { type Random, randomBelow } from '../../core/random.js';
 
 /**
- * The number of short IDs that fit in the 12 bits of a VXLAN header field. Larger IDs may appear in
- * gossip. They are relayed to other peers, but not used.
+ * The number of short IDs that fit in the 12 bits of a VXLAN header field. Gossip may contain IDs
+ * that do not fit. This router relays such IDs to other peers, but does not use them.
  */
 export const SHORT_ID_COUNT = 4096;
 

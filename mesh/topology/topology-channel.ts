@@ -100,9 +100,9 @@ class TopologyUpdate implements GossipData {
   }
 
   /**
-   * Encodes the update as gob, or returns no messages if none of the peers is still known. A single
-   * message is cached, because it usually goes to several neighbours. Larger updates are encoded
-   * lazily, so that only one piece is in memory at a time.
+   * Encodes the update as gob. Returns no messages if all of its peers have since left the table.
+   * An update that fits in one message is cached, because it usually goes to several neighbours.
+   * Larger updates are encoded lazily, so that only one piece is in memory at a time.
    */
   encode(): Iterable<Uint8Array> {
     const topology = this.#topology;
@@ -205,8 +205,9 @@ export class TopologyChannel implements GossipChannel {
   }
 
   cut(payload: Uint8Array): Iterable<Uint8Array> {
-    // Updates in the compact encoding are already small enough. Split a gob update only after every
-    // second value, because each peer is encoded as two values: a summary and a list of links.
+    // Updates in the compact encoding are already small enough. In a gob update, each peer is
+    // encoded as a pair of values: a summary and a list of links. Split the update only between
+    // pairs.
     return isCompactTopologyUpdate(payload)
       ? [payload]
       : splitGobValues(payload, LEGACY_CHUNK_BYTES, 2);

@@ -145,9 +145,9 @@ export class Topology {
    */
   readonly #pendingComparisons = new Map<PeerName, number>();
   /**
-   * Peers whose latest entry has not been relayed yet, because they sent it to this router first
-   * and will soon announce it themselves (see EARLY_MS). The size of the set is limited by the
-   * number of known peers.
+   * Peers that have sent this router an advance copy of their latest entry. The copy has not been
+   * relayed yet, because the peer will soon announce the entry itself (see EARLY_MS). The size of
+   * the set is limited by the number of known peers.
    */
   readonly #early = new Set<PeerName>();
   #earlyAtMs: number | null = null;
@@ -292,7 +292,7 @@ export class Topology {
   handleTimeout(nowMs: number): void {
     const isComplete = !this.#isIncomplete(nowMs);
     if (isComplete && nowMs >= (this.#collectAtMs ?? Infinity)) this.#collectGarbage(nowMs);
-    // Remove unreachable peers before sending any topology. Otherwise neighbours would keep
+    // Remove unreachable peers before sending any topology update. Otherwise neighbours would keep
     // announcing dead hosts to each other.
     const isSending = nowMs >= (this.#updateAtMs ?? Infinity) || nowMs >= this.#comparisonAtMs();
     if (isComplete && isSending && this.table.mayHaveGarbage && this.#mayCollect(nowMs)) {
@@ -456,9 +456,9 @@ export class Topology {
   }
 
   /**
-   * Returns true while a large topology update is only partly processed, for at most
-   * MAX_COLLECTION_DELAY_MS. Unreachable peers should not be removed during that time, because the
-   * rest of the update may contain links to them.
+   * Returns true if a large topology update is only partly processed, and has been in that state
+   * for less than MAX_COLLECTION_DELAY_MS. Unreachable peers should not be removed during that
+   * time, because the rest of the update may contain links to them.
    */
   #isIncomplete(nowMs: number): boolean {
     this.#incompleteSinceMs = this.awaitsMore() ? (this.#incompleteSinceMs ?? nowMs) : null;

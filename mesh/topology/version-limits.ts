@@ -6,8 +6,8 @@
  * used the maximum version. An entry is therefore only accepted if its version is within a limit
  * that its host has published in a signed record.
  *
- * The record contains the limit as a 64-bit unsigned integer. Without a record the limit is
- * HEADROOM, which a host only reaches under attack.
+ * The record contains the limit as a 64-bit unsigned integer. If a host has published no record,
+ * its limit is HEADROOM. A host's version only gets that high during an attack.
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -15,14 +15,14 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
 
 /**
  * The initial limit on the version number of a host's topology entry, and the amount by which the
- * host raises that limit. One step lasts for years of normal use. An attacker would have to force
- * 2^31 steps to exhaust the version numbers.
+ * host raises that limit. In normal use, a host takes years to use this many versions. An attacker
+ * would have to make the host raise its limit 2^31 times to exhaust the version numbers.
  */
 const HEADROOM = 2n ** 32n;
 /**
- * The highest forged version of its own topology entry that this host will override by publishing a
- * higher version. Forged versions above the host's signed limit can reach it because Weave Net 2
- * peers relay entries without checking them.
+ * This host overrides a forgery of its topology entry by publishing a higher version, but only if
+ * the forged version is at most this value. A forgery can arrive even if it exceeds the host's
+ * published limit, because Weave Net 2 peers relay entries without checking them.
  */
 const MAX_SUPERSEDED_VERSION = 2n ** 63n;
 const MAX_VERSION = 2n ** 64n - 1n;

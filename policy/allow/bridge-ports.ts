@@ -109,8 +109,8 @@ export class BridgePortTracker {
       );
     this.#nicPorts = new Map(vms.map(({ mac }) => [mac, portOf(mac)]));
     // Collect the addresses of remote workloads that appear as the source of an allow rule. These
-    // addresses are never attributed to a local VM. Otherwise a VM could gain a workload's access
-    // by using its address.
+    // addresses are never attributed to a local VM. Otherwise a VM could take a workload's address
+    // and get the access that the rules grant to that workload.
     const remoteSources = evaluator.rules
       .flatMap(({ from }) => evaluator.entriesOf(from))
       .filter((entry) => !isVmAssignedDnsName(entry) && !isLocal(entry.origin));

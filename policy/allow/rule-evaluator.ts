@@ -2,8 +2,9 @@
  * Resolves the names in `weave allow` rules to addresses, and evaluates the rules for a connection
  * or a bridge port.
  *
- * Names that root assigns on a host are trusted. A VM chooses its own name and can use any address,
- * so a self-assigned name can make the VM a rule's target but never its source.
+ * Names that a host's root user assigns are trusted. A name that a VM chooses for itself is not
+ * trusted, because the VM can pick any name and any address. Such a name can match the target of a
+ * rule, but never the source.
  */
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';

@@ -140,7 +140,7 @@ export class RuleService {
     scheduler.every(500, 'rules', () => this.#check());
   }
 
-  /** Stops the service, but leaves the nftables tables in force. */
+  /** Stops the service. The nftables tables stay in the kernel and keep filtering. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     await this.#enforcerSync.catch(() => {});
@@ -278,9 +278,9 @@ export class RuleService {
   }
 
   /**
-   * Predicts the impact of a rule change, so that the user can be warned. `deniedConnections` lists the open
-   * TCP connections to this host and its workloads that the change would block. `restrictedHosts`
-   * lists the hosts that would accept less traffic than before.
+   * Predicts the impact of a rule change, so that the user can be warned. `deniedConnections` lists
+   * the open TCP connections to this host and its workloads that the change would block.
+   * `restrictedHosts` lists the hosts that would accept less traffic than before.
    */
   async #effect(
     isNarrowed: (identity: AllowRuleIdentity) => boolean,

@@ -6,12 +6,13 @@
  *   inet            marks connections opened from a verified source             conntrack mark
  *                   tags their replies, and ICMP errors for any connection      priority = REPLY
  *                   filters traffic to this host or to a network behind it
- *   bridge  leave   filters traffic to a port; an unlisted port is closed
+ *   bridge  leave   filters traffic to a bridge port; blocks unlisted ports
  *
  * Not every kernel supports conntrack in the bridge family, so the tables pass state in the
- * packet's priority field. Only replies bypass the rules, which makes a new rule apply immediately
- * to open connections. The connection must have a verified source; otherwise an attacker could
- * spoof a request from the target and have its own packets pass as replies.
+ * packet's priority field. Only reply packets bypass the rules, so a new rule applies immediately,
+ * even to connections that are already open. A reply bypasses the rules only if the connection's
+ * source address was verified. Otherwise, an attacker could spoof a request from the target and
+ * have its own packets pass as replies.
  */
 import { ALLOW_RULES_NFT_TABLE, INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
@@ -89,8 +90,9 @@ const ALWAYS = [
   // exists.
   'ip protocol 2 accept',
   'meta l4proto 58 icmpv6 type 130-137 accept',
-  // Accept multicast, except for groups that hosts join automatically, such as the all-hosts group.
-  // A sender could use those groups to reach any UDP port of a protected workload.
+  // Accept multicast, but not for the groups that every network stack joins automatically, such as
+  // the all-hosts group. A sender could use those groups to reach any UDP port of a protected
+  // workload.
   'ip daddr 224.0.0.3-239.255.255.255 accept',
   'ip6 daddr ff02::3-ffff:: ip6 daddr != { ff02::1:ff00:0/104, ff05::2 } accept',
 ];
@@ -265,9 +267,9 @@ function hostTable(
       host: { rules: filterRules(targets) },
       'mark-verified': {
         rules: [
-          // Don't mark a TCP packet as verified if it is not an initial SYN and its source port is
-          // below 32768. Such a packet probably comes from a server. When conntrack picks up a
-          // connection in mid-stream, it can mistake the server for the client.
+          // When conntrack picks up a TCP connection mid-stream, it can mistake the server for the
+          // client. So don't mark the connection as verified if the packet probably comes from a
+          // server, meaning that it is not an initial SYN and its source port is below 32768.
           'tcp flags & (syn | ack) != syn tcp sport < 32768 return',
           `ct direction original ct mark set ct mark | ${VERIFIED_MARK}`,
         ],
@@ -280,9 +282,9 @@ function hostTable(
           'goto mark-verified',
         ],
       },
-      // Filter before DNAT, so that allow rules see the published port number on the host and not
-      // the container's port. The filter covers all of the host's addresses, because a workload can
-      // also reach the host through the address of a physical NIC.
+      // Filter before DNAT, so that allow rules match the port that is published on the host rather
+      // than the container's port. The filter covers all of the host's addresses, because a
+      // workload can also reach the host through the address of a physical NIC.
       ...hook('prerouting', -160, [
         `meta priority ${VERIFIED} ${from} jump mark-verified`,
         ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
@@ -306,8 +308,9 @@ function hostTable(
         'jump mark-verified',
         ...tagReplies,
       ]),
-      // Drop traffic from a workload to a protected target if it was masqueraded to this host's
-      // address. Otherwise the workload would gain the access that the rules grant to this host.
+      // Drop a workload's traffic to a protected target if masquerading has changed its source to
+      // this host's address. Otherwise the workload would gain the access that the rules grant to
+      // this host.
       masqueraded: { rules: toTargets(evaluator).map((match) => `${match} goto spoofed`) },
       ...hook(
         'postrouting',
@@ -347,8 +350,8 @@ function portTable(
     );
     return [`port-addresses${family}`, { type: `iface_index . ipv${family}_addr`, elements }];
   });
-  // Match the IP version with `meta protocol`, because that also matches IP packets in VLAN-tagged
-  // frames.
+  // Match the IP version with `meta protocol`, because that expression also matches IP packets in
+  // VLAN-tagged frames.
   const matchProtocol = (ip: string): string => `meta protocol ${ip}`;
   return {
     sets: {

@@ -1,12 +1,13 @@
 /**
  * Holds the cluster state that network policies depend on. The caller supplies the latest version
- * of each object. Repeated events are harmless, and a late deletion of a replaced pod (with a
- * different UID) is ignored. Memory usage grows with the number of objects in the API server.
+ * of each object. Repeated events are harmless. A late delete event is ignored if the pod has
+ * already been replaced by one with the same name and a different UID. Memory usage grows with the
+ * number of objects in the API server.
  *
  * Two kinds of object are kept after deletion, so that a running pod never loses its policies:
  *
- * - A pod that still has a port on this node, for example after `kubectl delete --force`, or while
- *   the containers of a failed pod are being stopped.
+ * - A pod that still has a bridge port on this node, for example after `kubectl delete --force`, or
+ *   while the containers of a failed pod are being stopped.
  * - The policies of a terminating namespace, which the API server may delete before the pods
  *   (CVE-2024-7598).
  */
@@ -305,8 +306,8 @@ export class ClusterState {
   }
 
   /**
-   * Deletes an object. Returns false if it is unknown, or has been replaced by an object with a
-   * different UID.
+   * Deletes an object. Returns false if the object is unknown, or has been replaced by an object
+   * with a different UID.
    */
   delete(kind: ClusterObjectKind, object: Named): boolean {
     const all: Map<string, Named> = this.#objects[kind];

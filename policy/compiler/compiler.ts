@@ -1,7 +1,8 @@
 /**
  * Compiles the cluster state into the ruleset for one node. Pods appear only as set and map
  * elements, so the number of rules depends only on the policies. Identical peer selectors share one
- * set. An address that belongs to no known pod is in no pod set, so only an ipBlock can match it.
+ * set. Pod selectors match only the addresses of known pods. Any other address can be matched only
+ * by an ipBlock.
  *
  * The compiler caches its results for each namespace and each policy. Unchanged parts of the output
  * keep their object identity, which lets render.ts skip them.
@@ -53,7 +54,7 @@ const perFamily = <T>(make: (family: Family) => T): PerFamily<T> => ({ 4: make(4
 
 /**
  * The cached compilation results for one Kubernetes namespace. They are valid as long as the
- * namespace's revision counter equals `revision`. Their size is not limited, and grows with the
+ * namespace's revision counter equals `revision`. The results have no size limit, and grow with the
  * number of pods and policies in the namespace.
  */
 interface NamespaceResult {

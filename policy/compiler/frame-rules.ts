@@ -6,11 +6,13 @@
  *
  * Frames are dropped only for pods that a policy isolates:
  *
- *    From a pod isolated for egress, IP packets are left to the inet table and the rest is dropped.
- *    To a pod isolated for ingress, the same applies, but only to packets for the pod's addresses.
+ * - If the sender is isolated for egress, its IP packets are left for the inet table to filter, and
+ *   its other frames are dropped.
+ * - If the receiver is isolated for ingress, IP packets for its own addresses are left for the inet
+ *   table to filter, and other frames are dropped.
  *
  * Well-formed ARP and neighbour discovery always pass. IGMP and MLD reports may reach only the
- * Weave Net router. Nearly all frames are IPv4, so they are matched first.
+ * Weave Net router. The rules match IPv4 first, because nearly all frames are IPv4.
  */
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { FAMILIES } from '../../core/ip.js';
@@ -56,8 +58,9 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
     'from-isolated': [
       `${MULTICAST_REPORT_MATCHES.ipv6} goto reports`,
       'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
-      // Leave IPv6 packets to the `inet` table, unless their source address is `::`. That table
-      // identifies the sending pod by its source address, so such packets would bypass it.
+      // Let the `inet` table filter IPv6 packets that have a source address. That table identifies
+      // the sending pod by its source address, so it cannot filter packets from the unspecified
+      // address (`::`). Those packets are dropped below.
       'ether type ip6 ip6 saddr != :: return',
       ARP,
       'drop',

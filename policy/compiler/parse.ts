@@ -229,8 +229,8 @@ export function parseNamespace(raw: unknown): Parsed<Namespace> {
 
 /**
  * Converts a Kubernetes `resourceVersion` to a number, or returns 0 if it is not numeric. The
- * numbers show the order of changes, even for different resource types, provided that they are
- * stored in the same etcd.
+ * numbers show the order of changes. This holds even across resource types, as long as those types
+ * are stored in the same etcd cluster.
  */
 export const parseResourceVersion = (text: unknown): number =>
   typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;

@@ -181,9 +181,9 @@ type Block = PolicyPeer & { readonly kind: 'block' };
 const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
 
 /**
- * Returns additional matches that make an ipBlock cover the bridge addresses of the nodes in it.
- * Administrators list nodes in an ipBlock by their node IP addresses. However, a node uses its
- * bridge address as the source when it connects to a pod on another node.
+ * Returns additional matches so that an ipBlock that contains a node's IP address also matches that
+ * node's bridge address. Administrators list nodes in an ipBlock by their node IP addresses.
+ * However, a node uses its bridge address as the source when it connects to a pod on another node.
  */
 function matchNodes(
   peers: readonly PolicyPeer[],
@@ -277,8 +277,8 @@ function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null
   const spans = same.map((one) => ({ one, span: getCidrBounds(one) }));
   if (spans.some(({ span }) => span[0] <= first && span[1] >= last)) return null;
   const inside = spans.filter(({ span }) => span[0] >= first && span[1] <= last);
-  // Sort by start address with the largest range first, so that nested ranges follow the range that
-  // contains them.
+  // Sort by start address, and put the larger range first if two ranges start at the same address.
+  // Nested ranges then follow the range that contains them.
   inside.sort(({ span: a }, { span: b }) =>
     a[0] < b[0] || (a[0] === b[0] && a[1] > b[1]) ? -1 : 1,
   );

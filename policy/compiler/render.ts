@@ -171,7 +171,7 @@ function hookClause(chain: string, ruleset: Ruleset): string {
  *
  * A single `forward` chain checks egress and then ingress, because a second hook would double the
  * per-packet cost. An egress policy therefore cannot use `accept`, because that would skip the
- * ingress check. Instead, it tags an allowed packet by setting the packet's priority field.
+ * ingress check. Instead, the policy tags an allowed packet by setting the packet's priority field.
  */
 export function buildStaticChains(ruleset: Ruleset): Readonly<
   Record<'forward' | Direction, readonly string[]>
@@ -196,8 +196,8 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
     'jump ingress',
   ];
   const egress = [
-    // Egress policies tag allowed packets with a special value in the priority field. Clear that
-    // value first, in case other software has set it.
+    // Egress policies tag allowed packets with a special value in the priority field. If a packet
+    // already has that value, for example because other software has set it, clear the field first.
     `${IS_ALLOWED} ${CLEAR_MARK}`,
     'ip saddr vmap @egress4',
     'ip6 saddr vmap @egress6',
@@ -231,8 +231,8 @@ export const NFT_FIB_SUPPORT_TEST_SCRIPT = [
 
 /**
  * The value that an egress policy writes to a packet's priority field to mark the packet as
- * allowed. A pod cannot forge this value. The kernel never derives it from a TOS field, and resets
- * the priority when a packet crosses a veth pair.
+ * allowed. A pod cannot forge this value. The kernel never maps a TOS field to this value, and it
+ * resets the priority when a packet crosses a veth pair.
  */
 const ALLOWED = '574e:4e50';
 const IS_ALLOWED = `meta priority ${ALLOWED}`;

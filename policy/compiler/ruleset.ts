@@ -1,6 +1,7 @@
 /**
- * Describes the desired nftables state as data. A new connection is checked in both directions in
- * turn, and a drop is final:
+ * Describes the desired nftables state as data. A new connection is checked first against the
+ * egress policies of its source, and then against the ingress policies of its destination. Either
+ * check can drop it:
  *
  *   established, neighbour discovery, multicast, hairpin: accepted
  *   egress:   source address -> group chain
@@ -116,8 +117,8 @@ export interface Ruleset {
    */
   readonly ports: BridgePortFilterSets | null;
   /**
-   * The bridge ports of new pods that are still blocked, and whose policies this ruleset covers.
-   * The caller should unblock these ports after applying the ruleset.
+   * The bridge ports that are still blocked and belong to new pods whose policies are included in
+   * this ruleset. The caller should unblock these ports after applying the ruleset.
    */
   readonly toOpen: readonly PodPort[];
 }

@@ -1,6 +1,7 @@
 /**
- * Lists the API resources that the policy controller watches, with their parsers. A second network
- * uses a different policy resource and different pod addresses.
+ * Lists the API resources that the policy controller watches, with their parsers. When Weave Net is
+ * a secondary pod network, the controller watches MultiNetworkPolicy instead of NetworkPolicy, and
+ * uses the pods' addresses on that network.
  */
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';

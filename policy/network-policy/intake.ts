@@ -1,6 +1,7 @@
 /**
  * Validates objects from the API server and applies them to the cluster state. An invalid object is
- * logged once and removed, along with its previous version. All other objects are still enforced.
+ * logged once and ignored, and its previous version is removed from the cluster state. Other
+ * objects are not affected.
  */
 import type { Env } from '../../core/env.js';
 import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';

@@ -1,6 +1,6 @@
 /**
  * Builds the Prometheus metrics for network policies from the status report at scrape time. The
- * first two metrics are those of Weave Net 2.
+ * first two metrics have the same names as in Weave Net 2.
  * Source: docs/reference/metrics.md 3.
  */
 

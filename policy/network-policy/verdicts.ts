@@ -1,6 +1,6 @@
 /**
- * Translates between pod names and addresses for human-readable verdicts: the output of `weave npc
- * explain`, and the log line for a dropped connection.
+ * Describes policy verdicts in terms of pod names instead of IP addresses. The descriptions appear
+ * in the output of `weave npc explain` and in the log lines for dropped connections.
  */
 import { invalidPortError, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';

@@ -6,9 +6,10 @@
  *   protocol 1    gob stream that starts with the feature map, which has the public key in hex
  *
  * A single encrypted message lets an active attacker guess the password offline. With protocol 2,
- * this router therefore sends nothing encrypted until the peer has proved the password with a
- * message of its own. This works because Weave Net 2 does not wait. Protocol 1 has no such proof,
- * so it is not offered with a password. See ../README.md for the threat model.
+ * this router therefore sends nothing encrypted until it has decrypted a message from the peer,
+ * which proves that the peer knows the password. This does not deadlock, because Weave Net 2 sends
+ * its first encrypted message without waiting. Protocol 1 allows no such check, so it is not
+ * offered in a network with a password. See ../README.md for the threat model.
  *
  * Source: docs/reference/wire-protocol.md 3.3 to 3.7.
  */
@@ -52,9 +53,9 @@ import {
 import { LegacyMessageCipher } from './session-crypto.js';
 
 /**
- * Maximum size of the first encrypted message from a peer that has not proved the password yet. The
- * limit restricts password guessing. NaCl secretbox is not key-committing, so an attacker can craft
- * a single message that tests one password for every 16 bytes of its length.
+ * Maximum size of the first encrypted message from a peer that is not authenticated yet. The limit
+ * restricts password guessing. NaCl secretbox is not key-committing, so an attacker can craft a
+ * single message that tests one password for every 16 bytes of its length.
  */
 const MAX_PROOF_BYTES = 1024;
 /**
@@ -72,7 +73,7 @@ export interface LegacyKeyExchangeOptions extends HandshakeOptions {
   readonly version: 1 | 2;
   /** The password's text as bytes, or null if there is no password. */
   readonly password: Uint8Array | null;
-  /** Whether to send nothing encrypted until the peer has proved the password. */
+  /** Whether to send nothing encrypted until the peer proves that it knows the password. */
   readonly waitsForProof: boolean;
 }
 
@@ -221,8 +222,8 @@ export class LegacyKeyExchange implements KeyExchange {
 
   /**
    * Derives the session key and the cipher state for both directions.
-   * @throws {DecodeError} With code `public-key-invalid` if the key has the wrong length or low
-   *   order.
+   * @throws {DecodeError} With code `public-key-invalid` if the peer's public key has the wrong
+   *   length or is a low-order point.
    */
   #agreeOnKey(theirPublicKey: Uint8Array): SessionCiphers {
     const keyPair = this.#keyPair as KeyPair;
