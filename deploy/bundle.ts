@@ -1,10 +1,11 @@
 /**
- * The second build step. It bundles the router and its worker thread into one file each, which
- * saves 20 MB of memory and a third of the startup CPU time. It also bundles the dashboard for
- * browsers. The CLI is not bundled, because it would not benefit.
+ * The second build step. It creates one bundle for the router and another for its worker thread.
+ * Bundling saves 20 MB of memory and a third of the startup CPU time. It also bundles the dashboard
+ * for browsers. The CLI is not bundled, because it would not benefit.
  *
- * The bundler reads the TypeScript sources rather than the compiled files. Each bundle overwrites
- * its compiled entry point, so a file in `dist/` may still be the bundle from a previous build.
+ * The bundler reads the TypeScript sources rather than the compiled files. The compiled entry
+ * points in `dist/` are not safe to use as input, because the previous build may have overwritten
+ * them with bundles.
  */
 import { copyFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';

@@ -123,7 +123,7 @@ async function startRouter(host: Host, password: string): Promise<void> {
   throw new Error(`the router on ${host} ${what}. Its log:\n${readFileSync(log, 'utf8')}`);
 }
 
-/** Runs a `weave` command, and prints it with its output. */
+/** Runs a `weave` command, and prints the command line and its output. */
 async function show(host: Host, ...args: string[]): Promise<string> {
   const output = await weave(host, ...args);
   console.log(`${host}# weave ${args.join(' ')}\n${output}`);
@@ -142,8 +142,8 @@ function forwardToDashboard(server: Server): void {
 
 /**
  * Runs the demo.
- * @param server A listener in the user's network namespace for the dashboard. It is passed only
- *   with `--keep`.
+ * @param server The socket on which the user's browser reaches the dashboard. It listens in the
+ *   user's network namespace, and is undefined unless `--keep` was given.
  */
 async function demo(server: Server | undefined): Promise<void> {
   if (server !== undefined) forwardToDashboard(server);

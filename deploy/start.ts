@@ -1,6 +1,7 @@
 /**
- * `npm start`: launches an encrypted router, or joins a network, and prints what the user needs
- * next. Unlike `weave launch`, it prints the same summary with and without a terminal.
+ * `npm start`: launches an encrypted router, or joins a network, and prints this host's address,
+ * the join command and the dashboard URL. Unlike `weave launch`, it prints the same summary whether
+ * or not stdout is a terminal.
  */
 import { existsSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
@@ -63,7 +64,9 @@ function preparePasswordFile([peer]: readonly string[]): () => void {
   };
 }
 
-/** Returns the dashboard's URL according to the arguments and the configuration file. */
+/**
+ * Returns the dashboard URL, which is derived from the router's arguments and configuration file.
+ */
 function dashboardUrl(routerArgs: readonly string[]): string | null {
   const argv = ['status-addr', 'config'].flatMap((name) => {
     const value = findOptionValue(name, routerArgs);

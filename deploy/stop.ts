@@ -19,7 +19,7 @@ import { createSourceCheckoutContext, runMain } from './source-checkout.js';
 const args = process.argv.slice(2);
 const context = createSourceCheckoutContext(null);
 
-/** Removes the files that `weave reset` keeps for the next launch. */
+/** Removes the files that `weave reset` leaves in place so that a later launch can reuse them. */
 function removeRemainingFiles(): void {
   const files = [
     DEFAULT_PASSWORD_PATH,

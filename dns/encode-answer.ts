@@ -2,7 +2,8 @@
  * Decides how to handle a DNS query and encodes the response. This file performs no I/O.
  *
  * A response has the sections below, in this order. The answer records are rotated by a random
- * offset. If they do not all fit, the rest are dropped and the TC (truncated) flag is set.
+ * offset. If they do not all fit, the excess records are dropped and the TC (truncated) flag is
+ * set.
  *
  *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */

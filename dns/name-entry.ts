@@ -8,8 +8,8 @@ import type { PeerName } from '../core/peer-name.js';
 import type { DnsRecordData } from './record-data.js';
 
 /**
- * Maximum entry version, which only a malicious peer can reach. The limit is well below 2^53, where
- * JavaScript numbers lose precision.
+ * Maximum version number of an entry. Versions only get this high if a malicious peer inflates
+ * them. The limit is well below 2^53, where JavaScript numbers lose precision.
  */
 export const MAX_NAME_ENTRY_VERSION = 2 ** 52;
 /** Maximum length of a valid DNS name, including the trailing dot. */

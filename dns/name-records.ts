@@ -38,7 +38,8 @@ export class DnsNameReplicator {
   readonly #store: RecordPubSub;
   /**
    * The local DNS names, grouped by the signed record in which they are published. Each map is
-   * keyed by `computeNameEntryKey`. The size of the map is limited by the size of the name table.
+   * keyed by `computeNameEntryKey`. The total number of names is limited by the size of the name
+   * table.
    */
   readonly #records: Map<string, DnsNameEntry>[] = [];
   /**

@@ -132,7 +132,10 @@ export class DnsNameTable {
     return this.#byOrigin.get(entry.origin)?.get(computeNameEntryKey(entry));
   }
 
-  /** Returns the live entries for a canonical name. */
+  /**
+   * Returns the live (not deleted) entries for a name. The name must be in lower case and end with
+   * a dot.
+   */
   lookUp(name: string): Iterable<DnsNameEntry> {
     return this.#byName.get(name)?.values() ?? [];
   }
@@ -142,12 +145,18 @@ export class DnsNameTable {
     return this.#byContainer.get(containerId)?.values() ?? [];
   }
 
-  /** Returns whether any live name is a subdomain of the given canonical name. */
+  /**
+   * Returns whether any live name is a subdomain of `name`, which must be in lower case and end
+   * with a dot.
+   */
   hasNamesBelow(name: string): boolean {
     return this.#below.has(name);
   }
 
-  /** Returns the live address entries for a canonical name under `in-addr.arpa.` or `ip6.arpa.`. */
+  /**
+   * Returns the live A or AAAA entries for a reverse lookup. `name` must be in lower case and end
+   * with `in-addr.arpa.` or `ip6.arpa.`.
+   */
   lookUpReverse(name: string): Iterable<DnsNameEntry> {
     return this.#byReverse.get(name)?.values() ?? [];
   }
@@ -329,7 +338,7 @@ function addTo(
   return true;
 }
 
-/** Removes an entry from an index. Returns whether it was the key's last entry. */
+/** Removes an entry from an index. Returns true if it was the last entry stored under `key`. */
 function removeFrom(index: Map<string, Entries>, key: string, identity: string): boolean {
   const entries = index.get(key);
   entries?.delete(identity);

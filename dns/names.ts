@@ -91,8 +91,8 @@ export class DnsNameRegistry {
    */
   onPendingAccepted: (entries: readonly DnsNameEntry[]) => void = () => {};
   /**
-   * Returns whether the peer publishes signed name records, in which case gossip about its names is
-   * not trusted.
+   * Returns whether the peer publishes its DNS names as signed records. If so, unsigned gossip
+   * about those names is not added to the name table.
    */
   publishesSignedNames: (peer: PeerName) => boolean = () => false;
   /** Called after local names are registered or removed. */
@@ -154,7 +154,8 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Registers a local name. It is idempotent, even if the name differs in letter case.
+   * Registers a local name. Repeating a registration does not create a second entry, even if the
+   * name differs in letter case.
    * @param hostname A valid name within the local domain.
    * @throws {RequestError} `names-full` if this host has too many names.
    */
@@ -314,8 +315,8 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Returns the live local entries that might match, using an index if a name or container ID is
-   * given.
+   * Returns the live local entries for `containerId` if it is given, or otherwise for `name`. If
+   * neither is given, returns all live local entries.
    */
   #localCandidates(
     name: string | undefined,
@@ -348,7 +349,7 @@ export class DnsNameRegistry {
   }
 
   /**
-   * Checks a received DNS entry that this host supposedly registered. Such an entry may be out of
+   * Checks a received DNS entry that lists this host as its origin. Such an entry may be out of
    * date, typically because it dates from before a restart. Returns a corrected entry to broadcast,
    * or null if no correction is needed.
    */
@@ -356,9 +357,9 @@ export class DnsNameRegistry {
     const known = this.table.find(entry);
     if (known === undefined) {
       if (!isLiveNameEntry(entry)) return null;
-      // This host no longer has the name, so return a tombstone with a higher version. The version
-      // cannot exceed MAX_NAME_ENTRY_VERSION, but a tombstone also replaces a live entry of the
-      // same version.
+      // This host no longer has the name, so return a tombstone with a higher version. If the
+      // version is already MAX_NAME_ENTRY_VERSION, it stays the same. The deletion still takes
+      // effect, because a tombstone replaces a live entry of the same version.
       return {
         ...entry,
         tombstone: nowS,
@@ -394,9 +395,10 @@ export class DnsNameRegistry {
   /**
    * Merges gossiped entries into the name table, and returns the entries that changed it.
    *
-   * An expired tombstone is ignored unless it deletes a live entry. Peers expire tombstones at
-   * different times, so they would otherwise keep sending them back to each other. If a tombstone
-   * that deletes a live entry is dated far in the future, its date is set to the current time.
+   * A tombstone (deletion marker) that has expired or is dated far in the future is accepted only
+   * if it deletes a live entry. Without this rule, peers would keep exchanging old tombstones,
+   * because each peer expires them at a different time. If such a tombstone is accepted, a future
+   * timestamp is replaced with the current time.
    */
   #merge(entries: readonly DnsNameEntry[], nowS: number): readonly DnsNameEntry[] {
     const wanted = entries.flatMap((entry) => {

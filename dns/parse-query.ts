@@ -6,7 +6,7 @@ import { type DecodedPacket, decode } from 'dns-packet';
 import { canonicalizeDomainName } from '../core/domain-name.js';
 
 export const DNS_HEADER_BYTES = 12;
-/** The UDP response size that every DNS client must accept. */
+/** Maximum size of a UDP response to a client that does not use EDNS (RFC 1035). */
 export const DEFAULT_DNS_UDP_PAYLOAD_BYTES = 512;
 
 export type Rcode = keyof typeof RCODES;
@@ -120,8 +120,8 @@ function hasRoomForRecords(bytes: Buffer, start: number): boolean {
 
 /**
  * Returns the end offset of the question, or null if its name is invalid. The name cannot be
- * compressed, because no name precedes it. Labels must not contain dots, which would be mistaken
- * for separators in string form.
+ * compressed, because no name precedes it. Labels must not contain dots, because such a dot would
+ * look like a label separator once the name is converted to a string.
  */
 function endOfQuestion(bytes: Buffer): number | null {
   let at = DNS_HEADER_BYTES;

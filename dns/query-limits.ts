@@ -1,8 +1,8 @@
 /**
  * Applies access control and per-client rate limits to DNS queries. Clients outside the served
  * networks are refused, because their source addresses may be spoofed for a reflection attack.
- * Queries above a client's rate limit are dropped, so that they cannot starve the rest of the
- * router.
+ * Queries above a client's rate limit are dropped, so that a DNS flood cannot use up the router's
+ * CPU time.
  */
 import { TokenBucket } from '../core/rate-limit.js';
 

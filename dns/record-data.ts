@@ -37,8 +37,8 @@ export function parseAddressRecord(text: string): DnsRecordData {
 }
 
 /**
- * Returns the canonical form of an IPv6 address. It uses the URL parser, because this directory
- * must not import `net`.
+ * Returns the canonical form of an IPv6 address. It uses the URL parser, because code in this
+ * directory is sans-IO and must not import `node:net`.
  * @throws {DecodeError} `ip-invalid` if the address is malformed or has a zone ID, which other
  *   hosts could not use.
  */

@@ -4,8 +4,8 @@
  * io/forwarder.ts sends the queries.
  *
  * It also detects forwarding loops, by sending each new resolver a probe query for a unique name.
- * If the probe comes back to this host as a query and the resolver gives no answer, the resolver
- * forwards to this host and is not used. Failing and looping resolvers are probed again
+ * A resolver is considered to be looping if it forwards the probe back to this host and fails to
+ * answer it. Looping resolvers are not used. Failing and looping resolvers are probed again
  * periodically.
  */
 import type { Random } from '../core/random.js';
@@ -147,7 +147,7 @@ export class UpstreamResolvers {
     server.failures = 0;
   }
 
-  /** Deprioritises a server that was too slow, without counting a failure. */
+  /** Moves a slow resolver to the end of the query order. Its failure count is not incremented. */
   noteSlow(address: string, nowMs: number): void {
     const server = this.#find(address);
     if (server !== undefined) server.failedMs = nowMs;

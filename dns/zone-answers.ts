@@ -102,8 +102,8 @@ export class LocalDnsZone {
   }
 
   /**
-   * Resolves a canonical name. `type` is the query type as `dns-packet` names it, such as `A` or
-   * `UNKNOWN_65`.
+   * Resolves a name, which must be in lower case and end with a dot. `type` is the query type as
+   * `dns-packet` names it, such as `A` or `UNKNOWN_65`.
    */
   resolve(name: string, type: string): DnsZoneLookupResult {
     // Always forward DS queries, because a domain's DS records are stored in its parent zone.
@@ -161,9 +161,9 @@ export class LocalDnsZone {
    * Finds the overlay's reverse DNS zone that contains `name`. Returns null if the name is not in
    * any overlay subnet.
    *
-   * In the result, `owner` is the name of the zone. If the subnet's prefix does not end on a label
-   * boundary, it is rounded up to the next label. `isNode` is true if `name` is a valid partial
-   * address, such as `32.10.in-addr.arpa.`.
+   * In the result, `owner` is the name of the zone. The zone's prefix length is the subnet's prefix
+   * length, rounded up to a whole octet for IPv4 or a whole nibble for IPv6. `isNode` is true if
+   * `name` is a valid partial address, such as `32.10.in-addr.arpa.`.
    */
   #reverseZone(name: string): { readonly owner: string; readonly isNode: boolean } | null {
     const tree = REVERSE_TREES.find(({ root }) => isWithinDomain(name, root) && name !== root);
@@ -232,7 +232,10 @@ export class LocalDnsZone {
     );
   }
 
-  /** Returns the address records of SRV targets, which saves the client further queries. */
+  /**
+   * Returns the A and AAAA records of SRV targets. Including them in the response means that the
+   * client does not have to query for them.
+   */
   #srvTargetAddresses(records: readonly DnsZoneRecord[]): DnsZoneRecord[] {
     const targets = records.flatMap((record) =>
       record.type === 'SRV' ? [(record.data as { target: string }).target] : [],

@@ -5,8 +5,8 @@
  *   client ── create container ──> rewrite ──> engine ──> connect to networks ──> response
  *          └─ any other request ─────────────> engine     (builds, logs, attach: raw byte stream)
  *
- * The proxy sets `Connection: close`, so that a later request on the same connection cannot bypass
- * it.
+ * The proxy sets `Connection: close`, because it inspects only the first request on a connection. A
+ * second request would bypass the rewrite.
  * Source: docs/reference/docker.md 3; Docker Engine API, "Attach to a container".
  */
 import {

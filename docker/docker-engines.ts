@@ -237,7 +237,8 @@ export class DockerEngineClient {
   }
 
   /**
-   * Returns the running and stopped containers whose entry point is one of the given paths.
+   * Returns all containers, whether running or stopped, whose entry point is one of the given
+   * paths.
    * @throws {WeaveError} `container-engine-failed`
    */
   async findByEntryPoint(programs: readonly string[]): Promise<readonly DockerContainerConfig[]> {

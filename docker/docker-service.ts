@@ -184,8 +184,8 @@ export class DockerService implements WorkloadListener {
       for (const stop of stops) stop();
     };
     // The workload registry may have listed the containers before this service subscribed to it, so
-    // ask the registry to repeat that notification. Don't await the result, because Docker may
-    // itself be blocked waiting for this plugin.
+    // ask the registry to notify its subscribers of the listing again. Don't await the result,
+    // because Docker may itself be blocked waiting for this plugin.
     void workloads.handleListed();
   }
 
@@ -292,8 +292,8 @@ export class DockerService implements WorkloadListener {
 
   /**
    * Frees leaked addresses that were chosen by a third-party IPAM driver. An address has leaked if
-   * its container's interface no longer exists. This happens after a reboot, because Docker doesn't
-   * always notify the plugin.
+   * its container's interface no longer exists. This can happen after a reboot, because Docker
+   * doesn't always tell the plugin that the endpoint was deleted.
    */
   async #dropOrphanedLeases(): Promise<void> {
     for (const { cidr, endpoint, isExternal } of this.#leases.list()) {

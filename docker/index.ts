@@ -48,8 +48,8 @@ export async function openManagedPluginSocket(
 }
 
 /**
- * Imports the Docker service module ahead of time. During an upgrade, this keeps the time that it
- * takes to load the module out of the period in which no router is running.
+ * Imports the Docker service module ahead of time. This shortens the downtime during an upgrade,
+ * because the module is loaded while the old router is still running.
  */
 export async function preloadDockerModules({ engineSockets }: DockerFeatureConfig): Promise<void> {
   if (engineSockets.length > 0) await import('./docker-service.js');

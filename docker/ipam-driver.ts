@@ -79,8 +79,8 @@ const MAX_INSPECTED = 64;
 export class IpamDriver {
   readonly #deps: IpamDriverDeps;
   /**
-   * Serialises requests for the same address. The size is limited by the number of connections to
-   * the plugin.
+   * Serialises requests for the same address. The queue length is limited by the number of
+   * connections to the plugin.
    */
   readonly #queue = new SerialQueue();
 
@@ -220,8 +220,8 @@ export class IpamDriver {
   }
 
   /**
-   * Claims a specific address. If `optimistic` is set, the claim succeeds without confirmation when
-   * the peer that owns the address range is unreachable.
+   * Claims a specific address. If `optimistic` is set, the claim succeeds even if the peer that
+   * owns the address range is unreachable and cannot confirm it.
    */
   async #claim(cidr: Cidr, optimistic: boolean, signal: AbortSignal): Promise<void> {
     const request = { ...ANONYMOUS_OWNER, cidr, optimistic };

@@ -45,7 +45,8 @@ export class ContainerNetworkConfigurator {
 
   /**
    * Sets up the containers that have joined a network since the last call.
-   * @param renamed The ID of a renamed container, which is set up again.
+   * @param renamed The ID of a container that has been renamed, or null. That container is set up
+   *   again even if it was set up before.
    */
   async setUpPending(renamed: string | null = null): Promise<void> {
     await this.#queue.run('', async () => {

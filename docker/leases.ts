@@ -62,8 +62,8 @@ export interface DockerLease {
 
 export class DockerLeases {
   /**
-   * Leases by address, least recently changed first. Holds at most one lease per address in the
-   * range.
+   * The leases, keyed by address and ordered from least to most recently changed. The size of the
+   * map is limited by the size of the IP allocation range.
    */
   readonly #leases = new Map<Ip, DockerLease>();
   readonly #clock: Clock;

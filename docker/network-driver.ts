@@ -127,7 +127,8 @@ export class NetworkDriver {
 
   /**
    * Handles Docker's CreateEndpoint request by creating a veth pair. Returns the MAC address and
-   * the IPv6 address of the new interface, unless Docker has already chosen them.
+   * the IPv6 address of the new interface. An address that Docker has already chosen is left out of
+   * the result.
    * @param wanted The addresses that Docker chose. It is null if the network has no IPAM driver,
    *   and the request then fails.
    * @throws {RequestError} If the address is in use or the interface cannot be created.
@@ -187,8 +188,8 @@ export class NetworkDriver {
   join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
     const { leases, links, networks } = this.#deps;
     const others = leases.list().flatMap(({ endpoint }) => endpoint ?? []);
-    // A container can join several of the plugin's networks, but only one of them may add the
-    // multicast route. Docker would fail to add the same route twice.
+    // A container can join several of the plugin's networks, but the multicast route may be added
+    // for only one of those networks. Docker would fail to add the same route twice.
     const isTaken = others.some((one) => one.sandbox === sandbox && one.hasMulticastRoute);
     const hasMulticastRoute = (networks.get(NetworkID)?.hasMulticast ?? true) && !isTaken;
     this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute });

@@ -46,8 +46,8 @@ export interface ContainerCreatePlan {
   readonly body: JsonObject;
   readonly connections: readonly DockerNetworkAttachment[];
   /**
-   * The requested addresses that a Docker network cannot provide, such as IPv6 addresses. The
-   * router assigns them itself after the container has started.
+   * Addresses in WEAVE_CIDR that cannot be assigned through a Docker network, such as IPv6
+   * addresses. The router assigns them itself after the container has started.
    */
   readonly later: readonly string[];
 }
@@ -161,8 +161,9 @@ export function getContainerFqdn(body: JsonObject, id: string): string | null {
 }
 
 /**
- * Adds the router's DNS server to a container's HostConfig. A search domain is set only for unnamed
- * containers. For a named container, the resolver derives the search domain from the hostname.
+ * Adds the router's DNS server to a container's HostConfig. If the request sets no search domains,
+ * an unnamed container gets the overlay's DNS domain. A named container gets no search domain,
+ * because its resolver derives one from the hostname.
  */
 function withDns(
   hostConfig: JsonObject,

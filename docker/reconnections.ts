@@ -1,8 +1,8 @@
 /**
  * Gives a container a new address by disconnecting it from its Docker network and connecting it
- * again. If connecting fails, for example because no address is free, it is retried until it
- * succeeds. Pending reconnections are persisted across router restarts, because Docker would never
- * retry them.
+ * again. Connecting may fail, for example because no address is free. In that case, the attempt is
+ * repeated until it succeeds. Pending reconnections are persisted across router restarts, because
+ * Docker would never retry them.
  */
 
 import type { Env } from '../core/env.js';

@@ -1,7 +1,7 @@
 /**
  * Tracks the peers that local workloads exchange frames with, so that the mesh can connect to those
- * peers directly. Multicast counts only if it is a steady stream (outbound/multicast-links.ts), and
- * broadcasts never count.
+ * peers directly. Multicast traffic marks a peer as active only if it is a steady stream
+ * (outbound/multicast-links.ts). Broadcasts never mark a peer as active.
  */
 import type { PeerName } from '../core/peer-name.js';
 import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay.js';

@@ -1,4 +1,7 @@
-/** Data plane counters, updated by the pipeline stages. They are doubles, so they do not wrap. */
+/**
+ * Data plane counters, updated by the pipeline stages. The counters are 64-bit floating-point
+ * numbers, so they do not wrap around.
+ */
 import type { PeerName } from '../core/peer-name.js';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
 import type { PeerTraffic } from './status.js';
@@ -18,7 +21,10 @@ export class DataPlaneCounters {
   readonly drops = new Float64Array(DROP_REASON_NAMES.length);
   framesCaptured = 0;
   framesInjected = 0;
-  /** Number of frames received for other peers, whether they were then forwarded or dropped. */
+  /**
+   * Number of received frames that were addressed to another peer. This includes frames that were
+   * dropped instead of being relayed.
+   */
   framesRelayed = 0;
   datagramsSealed = 0;
   datagramsOpened = 0;

@@ -1,10 +1,10 @@
 /**
  * The sans-IO core of the data plane, which turns Ethernet frames into UDP datagrams and back.
  *
- * The data plane owns the links, the tables and all buffers except those of the ports. The caller
- * owns the devices, sockets and clock, makes all calls from one thread, and ends every batch with
- * `flush`. No input from peers or workloads causes an exception. See README.md for the pipeline
- * stages.
+ * The data plane owns the links, the tables and its internal buffers. The I/O buffers belong to the
+ * UDP and TAP implementations (port-interfaces.ts). The caller owns the devices, sockets and clock,
+ * makes all calls from one thread, and ends every batch with `flush`. No input from peers or
+ * workloads causes an exception. See README.md for the pipeline stages.
  */
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import {
@@ -106,9 +106,9 @@ export interface DataPlaneDeps extends AeadCiphers {
 }
 
 /**
- * Maximum number of times that one `flush` call sends newly queued datagrams. Several passes may be
- * needed because one send can trigger another. For example, an MTU probe that fails with EMSGSIZE
- * is followed by a smaller probe.
+ * Maximum number of send passes in one `flush` call. Several passes may be needed because one send
+ * can trigger another. For example, an MTU probe that fails with EMSGSIZE is followed by a smaller
+ * probe.
  */
 const MAX_FLUSH_ROUNDS = 8;
 const EMSGSIZE = 90;
@@ -164,7 +164,7 @@ export class DataPlane {
   readonly #events: OverlayEvent[] = [];
   /** Ping replies waiting to be returned by `pollPong`. */
   readonly #pongs: Pong[] = [];
-  /** Links on which datagrams sent with UDP GSO are being lost. */
+  /** Links that are losing UDP GSO batches. */
   readonly #gsoLossLinks = new Set<Link>();
   /** Peers for which UDP GSO packet loss has been detected but not yet reported to the caller. */
   readonly #gsoLossPeers: PeerName[] = [];
@@ -438,8 +438,8 @@ export class DataPlane {
   }
 
   /**
-   * Tries to forward a GSO frame without segmenting it first. Returns the number of frames that the
-   * caller should count towards its limit per loop iteration.
+   * Tries to forward a GSO frame without segmenting it first. Returns the number of frames that it
+   * counts as. The caller uses this number to limit how many frames it reads per loop iteration.
    *
    * Returns 0 if the frame cannot be forwarded whole. The caller must then segment the frame and
    * pass each segment to `handleFrame`.
@@ -584,8 +584,8 @@ export class DataPlane {
   }
 
   /**
-   * Returns the next neighbour for which datagrams sent with UDP GSO are being lost, or null if
-   * there is no such neighbour. Each connection is reported only once.
+   * Returns the next neighbour that is not receiving this host's UDP GSO batches, or null if there
+   * is no such neighbour. Each connection is reported only once.
    */
   pollGsoLossPeer(): PeerName | null {
     return this.#gsoLossPeers.shift() ?? null;

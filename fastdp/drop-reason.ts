@@ -25,7 +25,10 @@ export const DropReason = {
   noConnection: 7,
   /** The neighbour's UDP address is unknown because no heartbeat has arrived yet. */
   noAddress: 8,
-  /** A broadcast with the DF bit exceeds the path MTU, and the path drops IP fragments. */
+  /**
+   * A broadcast packet with the DF bit set exceeds the path MTU. The underlay cannot fragment the
+   * datagram either, because the path drops IP fragments.
+   */
   tooBigBroadcast: 9,
   /** The packet exceeds the path MTU, and an ICMP error was returned to the sender. */
   tooBigAnswered: 10,
@@ -55,8 +58,8 @@ export const DropReason = {
   /** The datagram has 1 to 13 extra bytes after its last encapsulated frame. */
   trailingBytes: 22,
   /**
-   * A control frame was relayed or addressed to another peer. Control frames must come directly
-   * from a neighbour.
+   * A control frame was not sent directly from a neighbour to this host. For example, it arrived
+   * through a relay, or its destination is another peer.
    */
   specialMisdirected: 23,
   /** A heartbeat has the wrong connection UID or came from a disallowed address. */

@@ -1,6 +1,7 @@
 /**
  * MAC table access for a lane (an additional data plane thread). The primary thread owns the table.
- * A lane reads a shared copy, and reports the source addresses that it sees to the primary thread.
+ * A lane reads a shared copy of the table, and tells the primary thread which source addresses it
+ * has seen.
  */
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
@@ -33,8 +34,8 @@ interface CacheEntry {
 
 const MAX_KNOWN = 16_384;
 /**
- * How often an active MAC address is reported to the primary thread. The reports keep its MAC table
- * entry from expiring, which happens after ten minutes.
+ * How often an active MAC address is reported to the primary thread. Without these reports, the
+ * address's MAC table entry would expire after ten minutes.
  */
 const REFRESH_MS = 60_000;
 const MOVE_REPORT_MS = 100;

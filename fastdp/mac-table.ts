@@ -2,10 +2,10 @@
  * The MAC learning table, which maps each MAC address to the peer that hosts it.
  * Source: docs/reference/wire-protocol.md 12.1, 12.2, 12.5, notes C7 and C8.
  *
- * The table holds at most `maxMacs` entries in total and `maxMacsPerPeer` entries per peer. A peer
- * that reaches its own limit loses its least recently seen entry. If the whole table is full, the
- * peer with the most entries loses one. Frames for an evicted address are flooded until the address
- * is learnt again.
+ * The table holds at most `maxMacs` entries in total and `maxMacsPerPeer` entries per peer. When a
+ * peer reaches its own limit, its least recently seen entry is evicted. When the whole table is
+ * full, an entry is evicted from the peer that has the most entries. Frames for an evicted address
+ * are flooded until the address is learnt again.
  *
  * Learning is also rate-limited per peer, which limits the cost of a MAC flooding attack. Frames
  * from addresses that were not learnt are still forwarded.
@@ -29,9 +29,9 @@ const MAX_AGE_MS = 10 * 60_000;
 const REFRESH_MS = 60_000;
 const SCAN_MS = 60_000;
 /**
- * How long a MAC address stays remote after a frame from it arrives from another host. The local
- * bridge sometimes reflects such a frame within milliseconds, and the reflection must not be
- * mistaken for the address moving to this host. See also `#hasMoved` in outbound.ts.
+ * After a frame arrives from another host, its source MAC address is not relearnt as local for this
+ * long. The local bridge sometimes reflects such a frame within milliseconds, and the reflection
+ * must not be mistaken for the address moving to this host. See also `#hasMoved` in outbound.ts.
  */
 export const MAC_MOVE_HOLD_DOWN_MS = 2_000;
 /**
@@ -63,7 +63,8 @@ export interface MacTableObserver {
   placed(mac: number, peer: PeerName): void;
   removed(mac: number): void;
   /**
-   * Returns true if the observer has seen traffic from the address that bypassed the data plane.
+   * Returns true if frames from this MAC address have been forwarded without passing through the
+   * user-space data plane, for example by the kernel fast path.
    */
   takeSeen?(mac: number): boolean;
 }

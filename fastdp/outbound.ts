@@ -76,9 +76,9 @@ export class OutboundPipeline {
   }
 
   /**
-   * Decides whether a frame with a remote source MAC address means that the address has moved to
-   * this host. Returns false if the bridge may only have sent back a frame received from another
-   * host.
+   * Checks a captured frame whose source MAC address is listed as remote. Returns true if the
+   * address has moved to this host. Returns false if the frame may have come from another host and
+   * been reflected by the local bridge.
    *
    * Moves must be detected immediately for VRRP to work. VRRP routers briefly share a MAC address,
    * and they need each other's frames to elect a master.

@@ -1,7 +1,7 @@
 /**
- * The I/O interfaces of the data plane: a UDP port with its send buffers, and the TAP device. io/
- * implements them with system calls, and tests implement them with arrays. All methods are called
- * on the data plane thread and never block.
+ * The I/O interfaces of the data plane: a UDP port with its send buffers, and the TAP device. The
+ * code in the `io` directory implements them with system calls, and tests implement them with
+ * arrays. All methods are called on the data plane thread and never block.
  */
 
 import type { Family } from '../core/ip.js';

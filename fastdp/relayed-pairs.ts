@@ -1,7 +1,8 @@
 /**
  * Holds the end-to-end keys for peers that are reached through relays, and the frames that are
- * waiting for a key. A key is requested on the first frame and every three minutes while frames
- * flow. It is wiped after five idle minutes.
+ * waiting for a key. A key is requested when the first frame is sent to a peer, and is renewed
+ * every three minutes while there is traffic. A peer's keys are wiped after five minutes without
+ * traffic.
  */
 import type { TimerDeadline } from '../core/clock.js';
 import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
@@ -26,9 +27,9 @@ const MAX_WAITING = 1024;
 const WAIT_MS = 3_000;
 const KEY_REQUEST_INTERVAL_MS = 1_000;
 /**
- * Rate limit for key exchanges that are triggered by receiving an encrypted frame for which this
- * host has no key, as happens after a restart. The limit is needed because the frame's source peer
- * could be spoofed.
+ * This host starts a key exchange when it receives an encrypted frame for which it has no key, for
+ * example after a restart. These exchanges are rate-limited, because the frame's source peer could
+ * be spoofed.
  */
 const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
 

@@ -1,6 +1,6 @@
 /**
- * Resolves the peers in the forwarding tables to links, so that the pipeline needs only one lookup
- * per frame.
+ * Maps each destination peer in the forwarding tables directly to its next-hop link, so that the
+ * pipeline needs only one lookup per frame.
  * Source: docs/reference/wire-protocol.md 12.3, 12.4.
  */
 import type { PeerName } from '../core/peer-name.js';

@@ -6,7 +6,7 @@
  *   node dist/deploy/package/build.js [--out FOLDER] [--cache FOLDER] [--only bun|node]
  *                                     [--architecture x64|arm64|all] [--uncompressed]
  *
- * The default architecture is that of this machine.
+ * By default, it builds for this machine's architecture.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, statSync } from 'node:fs';

@@ -1,5 +1,5 @@
 /**
- * Finds, strips and inspects the ELF files of a package, with the tools of binutils.
+ * Finds, strips and inspects the ELF files of a package, using binutils.
  * Source: elf(5), readelf(1), strip(1).
  */
 import { execFileSync, spawnSync } from 'node:child_process';

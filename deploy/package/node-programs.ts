@@ -68,7 +68,7 @@ function neededPackages(root: string): string[] {
   );
 }
 
-/** Copies an npm package without its sources, tests, and binaries for other platforms. */
+/** Copies an npm package. Source files, tests and other platforms' binaries are left out. */
 function copyPackage(from: string, to: string, architecture: Architecture): void {
   const filter = (source: string): boolean => {
     const path = relative(from, source).replace(/^.*node_modules\/(@[^/]+\/)?[^/]+\/?/, '');

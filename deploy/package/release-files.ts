@@ -9,8 +9,8 @@ import { join } from 'node:path';
 
 const CHECKSUMS = 'SHA256SUMS';
 /**
- * File name of the public release key, both in a release and in the repository's `deploy`
- * directory.
+ * File name of the public key that verifies releases. The same name is used in a release and in the
+ * `deploy` directory of the source tree.
  */
 export const RELEASE_PUBLIC_KEY_FILE = 'release-key.asc';
 

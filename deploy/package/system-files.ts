@@ -51,9 +51,9 @@ export interface PackageMetadata {
 }
 
 /**
- * Marks the overlay's interfaces as unmanaged. A network manager that configures all interfaces
- * would otherwise run DHCP on them and detach them from the bridge. Source: systemd.network(5),
- * NetworkManager.conf(5).
+ * Configuration that tells network managers to ignore the overlay's interfaces. A network manager
+ * that configures all interfaces would otherwise run DHCP on them and detach them from the bridge.
+ * Source: systemd.network(5), NetworkManager.conf(5).
  */
 const NOT_FOR_NETWORKD = `[Match]
 Name=weave vethwe*

@@ -1,12 +1,14 @@
 /**
  * Generates the Bash wrapper that the packages install as the `weave` command. The wrapper handles
- * `weave status` itself in a few milliseconds, which is a tenth of Node's startup time. It passes
- * all other commands to the Node CLI. For `weave join`, it moves the token from the arguments to
- * standard input, so that the token is not visible in the process list while Node starts.
+ * `weave status` itself, which takes a few milliseconds. Starting Node would take ten times as
+ * long. It passes all other commands to the Node CLI. For `weave join`, it moves the token from the
+ * arguments to standard input, so that the token is not visible in the process list while Node
+ * starts.
  *
  * Bash cannot open the router's Unix socket, so the wrapper uses the control API over TCP. Any user
  * could listen on that TCP port while the router is down. The wrapper therefore trusts the response
- * only if root owns the listening socket and the response names the expected Unix socket.
+ * only if root owns the listening socket and a response header contains the expected path of the
+ * router's Unix socket.
  * Source: bash(1), REDIRECTION and `read`; proc(5), `/proc/net/tcp`.
  */
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';

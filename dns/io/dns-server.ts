@@ -2,9 +2,9 @@
  * This host's DNS server. It connects the state machines to sockets, upstream resolvers and timers.
  * `#handle` processes each query in this order:
  *
- *    allowed client? ── no: REFUSED (rate-limited) ── over the query rate limit: dropped
- *       └──> zone ── answer ──> client
- *               └─── forward ──> upstream resolvers ──> client
+ * 1. If the client is not allowed, it gets a REFUSED response. These responses are rate-limited.
+ * 2. If the client has exceeded its query rate limit, the query is dropped.
+ * 3. The query is either answered from the local zone or forwarded to the upstream resolvers.
  */
 import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';

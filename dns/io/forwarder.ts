@@ -3,8 +3,8 @@
  * first. If it returns an error or does not respond within one second, the next resolver is queried
  * too. Each resolver is tried at most twice.
  *
- * The first good response is relayed to the client, with the client's query ID restored. It is
- * truncated if it is too large for the client.
+ * The first successful response is relayed to the client, with the client's query ID restored. The
+ * response is truncated if it exceeds the client's size limit.
  * Source: docs/reference/weavedns.md 9, 13 (11, 12).
  */
 import { setMaxListeners } from 'node:events';
@@ -132,8 +132,8 @@ export class DnsForwarder {
     signal: AbortSignal,
   ): Promise<Buffer | null> {
     const { upstreams, clock } = this.#deps;
-    // Lift the limit on abort listeners. Every attempt adds one, and Node.js warns about more than
-    // ten.
+    // Remove the limit on abort listeners. Every attempt adds a listener, and by default Node.js
+    // prints a warning if there are more than ten.
     setMaxListeners(0, signal);
     const servers = upstreams.order(clock.nowMs());
     // Query each server twice, in case a datagram is lost.
@@ -228,7 +228,7 @@ function fitToClient(
   query.copy(out, 0, 0, 2);
   if (isTooLong) {
     out[2] = (out[2] as number) | TC;
-    // Zero the record counts, and also the question count if the question was dropped.
+    // Zero the record counts. If the question section was dropped, zero its count too.
     out.fill(0, hasQuestion ? 6 : 4, DNS_HEADER_BYTES);
   }
   return out;

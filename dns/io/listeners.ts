@@ -1,7 +1,8 @@
 /**
- * Manages the DNS server's listening sockets, on one address, on all host addresses, or on the
- * bridges that workloads and containers use. Each address has its own UDP and TCP socket instead of
- * a wildcard socket, so that responses are sent from the address that was queried.
+ * Manages the DNS server's listening sockets. The server can listen on one address, on all of the
+ * host's addresses, or on the addresses of the bridges that workloads and containers use. Each
+ * address has its own UDP and TCP socket instead of a wildcard socket, so that responses are sent
+ * from the address that was queried.
  */
 
 import { readFileSync } from 'node:fs';
@@ -172,7 +173,8 @@ export class DnsListeners {
 
 /**
  * Reads the kernel's UDP socket tables, and returns a function that tests whether `port` is taken
- * on a given IPv4 address. A socket that is bound to the wildcard address counts for every address.
+ * on a given IPv4 address. If a socket is bound to the wildcard address, the port is considered
+ * taken on every address.
  *
  * The tables list addresses in hexadecimal and in host byte order, which is assumed to be
  * little-endian.

@@ -105,8 +105,8 @@ function overTcp(
 }
 
 /**
- * Returns whether a message is a response with the query's ID and, if it includes a question, the
- * same question.
+ * Returns whether a message is the response to `query`. The IDs must match. If the response has a
+ * question section, the question must match too.
  */
 function isResponseTo(query: Buffer, answer: Buffer): boolean {
   if (answer.length < DNS_HEADER_BYTES || (answer[2] as number) < 0x80) return false;

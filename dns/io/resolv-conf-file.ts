@@ -46,8 +46,8 @@ export class ResolvConfWatcher {
   }
 
   /**
-   * Rereads the file if it has changed. If it cannot be read, the previous servers are kept and the
-   * error is logged once.
+   * Rereads the file if it has changed. If the file cannot be read, the previous list of name
+   * servers is kept and the error is logged once.
    */
   check(): void {
     try {

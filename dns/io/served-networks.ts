@@ -49,8 +49,9 @@ function readAddresses(): readonly LocalAddress[] {
 }
 
 /**
- * Returns the addresses of interfaces without carrier, which Node omits. `docker0` has no carrier
- * while no container is running, but the next container may send queries immediately.
+ * Returns the addresses of interfaces that have no carrier. Node's `networkInterfaces` omits these
+ * interfaces. `docker0` has no carrier while no container is running, but the next container may
+ * send queries immediately.
  * @param known The addresses that Node has already listed.
  */
 function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddress[] {
@@ -80,7 +81,10 @@ function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddr
   }
 }
 
-/** Minimum interval between interface rescans triggered by queries from unknown clients. */
+/**
+ * A query from an unknown client triggers a rescan of the host's interfaces. This is the minimum
+ * interval between such rescans.
+ */
 const RESCAN_INTERVAL_MS = 100;
 
 export class DnsClientAllowlist {

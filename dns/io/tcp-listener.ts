@@ -88,7 +88,8 @@ function serve(socket: Socket, client: string, handle: DnsTcpQueryHandler): void
   let received: Buffer = Buffer.alloc(0);
   let outstanding = 0;
   socket.setTimeout(FIRST_QUERY_TIMEOUT_MS, () => {
-    // Don't disconnect a client that is waiting for a slow response.
+    // Disconnect the client if it is idle or is not reading its responses. Keep the connection if
+    // the client is only waiting for this server to respond.
     if (outstanding === 0 || socket.writableNeedDrain) socket.destroy();
   });
   socket.on('error', () => socket.destroy());

@@ -1,7 +1,7 @@
 /**
  * Implements the Weave Net 2 `nameserver` gossip channel, which delivers every host's A records to
- * legacy peers. Entries for hosts that publish signed name records (dns/name-records.ts) are
- * relayed but not trusted.
+ * legacy peers. Some hosts publish their names as signed records (dns/name-records.ts). Gossiped
+ * entries for those hosts are relayed, but are not added to the local name table.
  * Source: docs/reference/weavedns.md 4.
  */
 import type { Clock } from '../../core/clock.js';
@@ -167,7 +167,7 @@ class NameChannel implements GossipChannel {
     return result === null ? null : this.buildUpdate(result.relayed, message.timestamp);
   }
 
-  /** Ignores unicasts, which no router sends on this channel. */
+  /** Does nothing, because routers never send unicast messages on this channel. */
   onGossipUnicast(): void {}
 
   completeState(): GossipData | null {

@@ -1,9 +1,9 @@
 /**
  * Handles containers that Weave Net 2 left on this host.
  *
- * Containers created through its API proxy have an entry point that blocks until an `ethwe`
- * interface with a multicast route exists. They are therefore attached on every start, as if by
- * `weave attach`. This module also warns if Docker is set to restart the Weave Net 2 router.
+ * Containers created through the Weave Net 2 API proxy have an entry point that blocks until an
+ * `ethwe` interface with a multicast route exists. They are therefore attached on every start, as
+ * if by `weave attach`. This module also warns if Docker is set to restart the Weave Net 2 router.
  */
 import type { Env } from '../../core/env.js';
 import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
@@ -12,7 +12,10 @@ import type { DockerEngineClient } from '../docker-engines.js';
 import { parseWeaveCidrVariable } from '../proxy-rules.js';
 
 const WEAVEWAIT_ENTRY_POINT = '/w/w';
-/** The entry point of the Weave Net 2 router container, which `weave stop` does not remove. */
+/**
+ * The entry point of the Weave Net 2 router container. That container still exists after `weave
+ * stop`.
+ */
 const ROUTER_ENTRY_POINT = '/home/weave/weaver';
 const WARNING_KEY = 'Weave Net 2 router';
 

@@ -1,8 +1,9 @@
 /**
  * A single-entry flow cache for received frames, since consecutive frames usually belong to the
- * same flow. Once a frame is found to be for the local bridge only, subsequent frames with the same
- * link, peers, MAC addresses and EtherType skip the lookups. The entry is invalidated when the MAC
- * table changes, when `end` is called, or after FLOW_CACHE_TTL_MS.
+ * same flow. A flow is cached if its frames go only to the local bridge and are not forwarded.
+ * Subsequent frames with the same link, peers, MAC addresses and EtherType skip the lookups. The
+ * entry is invalidated when the MAC table changes, when `end` is called, or after
+ * FLOW_CACHE_TTL_MS.
  */
 
 import type { SocketAddress } from '../../core/socket-address.js';

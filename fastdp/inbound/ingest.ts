@@ -1,5 +1,6 @@
 /**
- * First inbound stage: looks up the link for the sender named in a datagram.
+ * First inbound stage: reads the sender's peer name from the datagram header, and looks up the link
+ * to that peer.
  * Source: docs/reference/wire-protocol.md 10.3 step 1.
  */
 import type { Link } from '../link/link.js';

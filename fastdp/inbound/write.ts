@@ -1,6 +1,6 @@
 /**
- * Last inbound stage: writes a frame addressed to this host to the bridge, and forwards broadcasts
- * down the source's broadcast tree.
+ * Last inbound stage: handles frames that are addressed to this host. It writes each frame to the
+ * bridge, and also forwards broadcasts along the source peer's broadcast tree.
  * Source: docs/reference/wire-protocol.md 12.2 steps 2 to 4.
  */
 import { BROADCAST_MAC, isGroupMac, type Mac } from '../../core/mac.js';

@@ -7,7 +7,7 @@
  *        ▲───────MAX_MISSES consecutive empty spins───────┘
  *
  * A router with little or no traffic therefore sleeps. Heartbeats and probes do not trigger busy
- * polling: their replies arrive quickly, but no traffic follows.
+ * polling, because they are not followed by more traffic.
  */
 /**
  * How long to busy-poll before the thread sleeps. This is roughly the RTT between workloads on two
@@ -41,7 +41,8 @@ export class BusyPoller {
   }
 
   /**
-   * Waits for input, spinning first if packets have been arriving quickly.
+   * Waits for input. If packets have been arriving in quick succession, it busy-polls before it
+   * sleeps.
    * @param timeoutMs A positive integer.
    * @param hasTraffic Whether any frames were processed since the last wait.
    */

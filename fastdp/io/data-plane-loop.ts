@@ -1,8 +1,8 @@
 /**
  * The main loop of the data plane thread. Each iteration waits for the TAP device, a socket, a
  * command or a timer. It then processes a burst of frames, a burst of datagrams, timers and events.
- * Bursts are limited so that neither direction starves the other or the timers. Exceptions are
- * counted and logged, and do not stop the loop.
+ * Burst sizes are limited, so that inbound traffic, outbound traffic and timers cannot starve each
+ * other. Exceptions are counted and logged, and do not stop the loop.
  */
 
 import { performance } from 'node:perf_hooks';

@@ -1,7 +1,7 @@
 /**
  * Entry point of the data plane thread. Opens the TAP device and the sockets, reports the result,
- * and runs the loop until the `close` command. The loop never returns to the Node.js event loop, so
- * it polls the message port for commands.
+ * and runs the loop until the `close` command. The data plane loop never yields to the Node.js
+ * event loop, so it has to poll the message port for commands.
  */
 // Import `performance` explicitly, because the global is a getter that would run on every loop
 // iteration.

@@ -1,7 +1,7 @@
 /**
  * A liveness timestamp in shared memory. The data plane thread writes the start time of each loop
  * iteration, and the main thread reads its age. Each thread has a different performance.now()
- * origin, so both convert to the system's monotonic clock.
+ * origin, so both threads convert their times to the system's monotonic clock.
  */
 export class LoopLivenessTimestamp {
   readonly buffer: SharedArrayBuffer;

@@ -1,7 +1,8 @@
 /**
- * Messages between the main thread and the data plane thread. Commands are sent through a message
- * port, with an eventfd to interrupt poll(2), and reports return through the same port. All
- * messages must support structured cloning.
+ * Messages between the main thread and the data plane thread. The main thread sends commands
+ * through a MessagePort, and signals an eventfd to wake the data plane thread from poll(2). The
+ * data plane thread sends reports back through the same MessagePort. All messages must support
+ * structured cloning.
  */
 import type { Ip } from '../../core/ip.js';
 import type { LogFields, LogLevel } from '../../core/log.js';
@@ -134,7 +135,8 @@ export interface IoCounters {
   readonly tapMalformed: number;
   readonly tapReopens: number;
   /**
-   * Number of datagrams queued for sending. With UDP GSO, one message carries several datagrams.
+   * Number of datagrams queued for sending. This can exceed `messagesSent`, because with UDP GSO
+   * one sendmmsg(2) message carries several datagrams.
    */
   readonly datagramsSent: number;
   readonly messagesSent: number;

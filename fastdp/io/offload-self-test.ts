@@ -51,7 +51,8 @@ export function runOffloadSelfTest(offloads: Offloads): () => void {
       guard(() => testTap(offloads, devices), tapOffloads, offloads);
     });
   } catch (error) {
-    // Without permission to create a network namespace, use the offloads untested.
+    // The test could not run, for example because this process may not create a network namespace.
+    // Keep the offloads enabled and mark them as untested.
     for (const { name } of offloads.status()) offloads.confirm(name, untested(error));
   }
   return () => {
@@ -88,7 +89,10 @@ function testUdp(offloads: Offloads): void {
   }
 }
 
-/** Returns true if a socket can be bound to the address. This fails on hosts without IPv6. */
+/**
+ * Returns true if a socket can be bound to the address. Returns false for an IPv6 address on a host
+ * without IPv6.
+ */
 function isUsable(address: Ip): boolean {
   if (ipFamily(address) === 4) return true;
   try {

@@ -33,7 +33,10 @@ export const DATA_PATH_FEATURES = [
   ...OFFLOAD_NAMES,
   /** Busy polling before the thread sleeps. See busy-wait.ts. */
   'busy-poll',
-  /** Sending ARP requests as unicast to the known address owner. See outbound/directed-arp.ts. */
+  /**
+   * Sending an ARP request as unicast if the target's MAC address is already known. See
+   * outbound/directed-arp.ts.
+   */
   'directed-arp',
 ] as const;
 export type DataPathFeature = (typeof DATA_PATH_FEATURES)[number];
@@ -45,7 +48,10 @@ export const SELF_TEST_PASSED = 'passed the self-test';
 export interface OffloadState {
   readonly name: OffloadName;
   readonly enabled: boolean;
-  /** A short phrase that explains why the offload is disabled, or whether it was tested. */
+  /**
+   * Status text. For a disabled offload, it gives the reason. For an enabled offload, it says
+   * whether the offload was tested.
+   */
   readonly reason: string;
   /** Whether the offload failed, as opposed to being turned off or unsupported. */
   readonly failed: boolean;

@@ -83,7 +83,7 @@ export class SleeveOverlay implements OverlayTransport {
   #ready: ReadyReport | null = null;
   #state: 'starting' | 'running' | 'closing' | 'ended' = 'starting';
   /**
-   * The most recent neighbour for which datagrams sent with UDP GSO were lost. It is null if no
+   * The neighbour whose link was most recently found to be losing UDP GSO batches. It is null if no
    * such loss has been detected.
    */
   #lastGsoLossPeer: PeerName | null = null;
@@ -244,7 +244,10 @@ export class SleeveOverlay implements OverlayTransport {
     this.#send({ type: 'hear-reports', isWanted });
   }
 
-  /** Enables the kernel fast path, which punts the frames it cannot forward to the data plane. */
+  /**
+   * Enables the kernel fast path. If the fast path cannot forward a frame, it passes the frame to
+   * the user-space data plane.
+   */
   useKernel(addressesFd: number): void {
     this.#send({ type: 'use-kernel', addressesFd });
   }
@@ -321,8 +324,8 @@ export class SleeveOverlay implements OverlayTransport {
   }
 
   /**
-   * Returns the longest time since any data plane thread started a loop iteration. This is under a
-   * second unless a thread has hung.
+   * Measures how long ago each data plane thread started its latest loop iteration, and returns the
+   * maximum. The result is under a second unless a thread has hung.
    */
   loopAgeMs(): number {
     if (this.#state !== 'running') return Number.POSITIVE_INFINITY;
@@ -390,9 +393,9 @@ export class SleeveOverlay implements OverlayTransport {
   }
 
   /**
-   * Disables UDP GSO for a neighbour that loses batches. The fault may be in that neighbour's path
-   * or NIC. If a second neighbour is affected, the fault is probably local, so UDP GSO is disabled
-   * for all peers.
+   * Disables UDP GSO for a neighbour that is not receiving this host's GSO batches. The fault may
+   * be in that neighbour's NIC or in the network path to it. If a second neighbour is affected, the
+   * fault is probably local, so UDP GSO is disabled for all peers.
    */
   #handleGsoLoss(peer: PeerName): void {
     if (this.#isGsoDisabled) return;

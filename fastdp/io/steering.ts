@@ -6,8 +6,8 @@
  *   key is the 6-byte address, padded to 8 bytes. The value is the 6-byte peer name, a byte that is
  *   1 for local addresses, and a zero byte.
  * - `queues` maps a peer to its usable queues, and is written by the main thread. The key is the
- *   6-byte peer name, padded to 8 bytes. The value is a u32 count, followed by a u32 that holds one
- *   queue index in every 4 bits.
+ *   6-byte peer name, padded to 8 bytes. The value is a u32 count, followed by a u32 that is a
+ *   packed list of 4-bit queue indexes.
  *
  * Source: TUNSETSTEERINGEBPF in linux/if_tun.h, Linux 4.16.
  */
@@ -70,7 +70,7 @@ export class TapQueueSteering {
 
   /**
    * Sets whether a lane (an additional data plane thread) may carry traffic to a peer. Flows to the
-   * peer are hashed across its usable lanes and the primary thread.
+   * peer are distributed by hash across the primary thread and the lanes that can reach the peer.
    */
   setLane(peer: PeerName, lane: number, isUsable: boolean): void {
     const others = (this.#lanes.get(peer) ?? []).filter((other) => other !== lane);

@@ -186,7 +186,8 @@ export class TapDevice implements TapPort {
   }
 
   /**
-   * Closes and reopens the device, even if no read has failed yet.
+   * Closes and reopens the device immediately. Unlike `reopen`, it does not wait for a read error
+   * to show that the device was deleted.
    * @throws {WeaveError} If the device cannot be opened.
    */
   openAgain(): void {

@@ -15,10 +15,13 @@ import { CAPTURE_BUFFER_BYTES } from './tap-device.js';
  * typically uses about 100 KiB of it.
  */
 const ARENA_BYTES = 512 * 1024;
-/** Number of messages per receive call. With UDP GRO, each holds up to 64 KiB of datagrams. */
+/**
+ * Maximum number of messages per recvmmsg(2) call. With UDP GRO, one message can hold up to 64 KiB
+ * of datagrams.
+ */
 export const MESSAGES_PER_RECEIVE_CALL = 16;
 const RECEIVE_BYTES = MESSAGES_PER_RECEIVE_CALL * RECEIVE_SLOT_BYTES;
-/** Maximum number of messages per socket in one flush. */
+/** Maximum number of sendmmsg(2) messages that can be queued on each socket between flushes. */
 const BATCH_MESSAGES = 64;
 
 /**
@@ -36,8 +39,8 @@ export class UdpPort implements DatagramPort {
   readonly scratch: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};
   /**
-   * Buffer for frames read from the TAP device. It shares an allocation with the send buffer, so
-   * copying between them is cheaper.
+   * Buffer for frames read from the TAP device. It shares an allocation with the send buffer, which
+   * makes copying between the two buffers faster.
    */
   readonly captureMemory: Memory;
   /**

@@ -20,7 +20,7 @@ const VXLAN_HEADER_BYTES = 8;
 export const vxlanOverheadBytes = (remote: Ip): number =>
   (isIpv6(remote) ? 40 : 20) + UDP_HEADER_BYTES + VXLAN_HEADER_BYTES;
 const UDP_HEADER_BYTES = 8;
-/** Minimum heartbeat length, which is the number of bytes that the eBPF program reads. */
+/** Minimum heartbeat length. The eBPF program reads this many bytes of every heartbeat. */
 const MIN_FRAME_BYTES = 30;
 /**
  * Frame lengths, in bytes, of a liveness probe (`question`) and its reply (`answer`). Both use the

@@ -1,11 +1,11 @@
 /**
- * Mirrors the data plane's MAC table to the kernel fast path. The kernel identifies peers by short
- * ID, which may change or be unknown. Frames for an address that is not in the kernel's map go
- * through the router.
+ * Mirrors the data plane's MAC table to the kernel fast path. The eBPF map identifies each peer by
+ * its 12-bit short ID. A peer's short ID can change, and may not be known yet. Frames for an
+ * address that is not in the map are forwarded in user space.
  *
- * An address stays in the map when its peer leaves the topology, which also happens when the peer's
- * router restarts. Addresses added by the previous local router stay too. Both kinds expire after
- * ten minutes without traffic.
+ * An address stays in the map when its peer leaves the topology, because the peer's router may only
+ * be restarting. Addresses that were added before this host's router restarted are also kept. In
+ * both cases, the address expires after ten minutes without traffic.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -103,7 +103,8 @@ export class BpfMacTableMirror {
 
   #enter(mac: number, peer: PeerName): void {
     const shortId = this.#shortIds.get(peer);
-    // If the peer has no short ID, keep the old entry, because its router may only be restarting.
+    // If the peer's short ID is unknown, keep the existing map entry. The peer's router may only be
+    // restarting.
     if (shortId !== undefined) this.#table.setAddress(mac, shortId);
   }
 }

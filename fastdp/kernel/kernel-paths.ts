@@ -1,16 +1,19 @@
 /**
- * Manages the kernel fast paths to all neighbours. Each unencrypted connection has one path, which
- * is installed in the eBPF maps while it works. Encrypted connections have no path.
+ * Manages the VXLAN paths that the kernel fast path uses to reach neighbours. Each unencrypted
+ * connection has one path. The path is installed in the eBPF maps for as long as it is working.
+ * Encrypted connections have no path.
  *
- * A path lingers after its connection closes, because the remote kernel keeps forwarding without
- * its router. This keeps traffic flowing while either router restarts. Paths inherited from the
- * previous local router linger in the same way. A lingering path is removed when:
+ * A path stays installed ("lingers") after its connection closes, because the remote kernel keeps
+ * forwarding even when the remote router process is down. This keeps traffic flowing while either
+ * router restarts. Paths inherited from the previous local router linger in the same way. A
+ * lingering path is removed when:
  * - a new connection to the neighbour has its own path, or is encrypted;
  * - a new connection or a relayed route has existed for a few seconds; or
  * - five minutes have passed, which is long enough to upgrade a slow host.
  *
- * In a network with a password, a path is removed as soon as its connection closes, even between
- * trusted subnets, because the neighbour may have been removed from the network.
+ * In a network with a password, a path is removed as soon as its connection closes, because the
+ * neighbour may have been removed from the network. This also applies to connections between
+ * trusted subnets.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../core/ip.js';
@@ -64,8 +67,8 @@ export interface KernelRoute {
 }
 
 /**
- * An allowed VXLAN sender: an IP address and a VNI. The VNI is ANY_VNI for a peer that relays
- * frames.
+ * An allowed VXLAN sender: an IP address and a VNI. If the peer may relay frames from other peers,
+ * the VNI is the wildcard ANY_VNI.
  */
 export interface VxlanSender {
   readonly remoteIp: Ip;
@@ -257,7 +260,9 @@ export class KernelPathManager {
     });
   }
 
-  /** Starts heartbeats on a path once its connection has joined the topology. */
+  /**
+   * Starts heartbeats on a path. Call this once its connection has been added to the mesh topology.
+   */
   confirm(connId: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined || path.confirmedMs !== null) return;
@@ -331,7 +336,7 @@ export class KernelPathManager {
     this.#syncMaps(nowMs);
   }
 
-  /** Fails all paths and permanently disables the fast path. */
+  /** Marks all VXLAN paths as failed, and permanently disables the kernel fast path. */
   abandon(reason: string): void {
     this.#abandoned = reason;
     for (const connId of this.#paths.keys()) {
@@ -382,7 +387,7 @@ export class KernelPathManager {
     if (cipher !== 'none') return { code: 'encrypted', reason: 'the connection is encrypted' };
     const ip = parseIpOrNull(remoteIp);
     if (ip === null || (isIpv6(ip) && isLinkLocal({ address: ip }))) {
-      // A tunnel key cannot specify the interface that a link-local address needs.
+      // A link-local address needs an outgoing interface, and `bpf_tunnel_key` cannot specify one.
       return { code: 'address-link-local', reason: `${remoteIp} is a link-local address` };
     }
     if (remotePort !== null && remotePort !== this.#options.port) {

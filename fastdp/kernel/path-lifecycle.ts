@@ -8,13 +8,15 @@
  * Heartbeats are padded to the maximum frame size and sent with the DF bit. If they go
  * unacknowledged, smaller sizes are tried too. Source: docs/reference/wire-protocol.md 11.2.
  *
- * v3 peers send heartbeats only while frames flow, so an idle path costs nothing. Two failures are
- * detected:
- * - Frames are sent but nothing is received. Short heartbeats probe the peer. If there is no reply,
- *   both ends probe their sleeve links and the path is taken out of use.
- * - Frames arrive but heartbeats do not. The path MTU may have dropped, so sleeve measures it
- *   again. Alternatively, the remote router may be stalled while its kernel keeps forwarding, so
- *   the path is taken out of use only if that router responds over TCP.
+ * Weave Net 3 peers send heartbeats only while there is traffic, so an idle path has no overhead.
+ * The state machine detects two kinds of failure:
+ * - Frames are sent but nothing is received. This host probes the peer with minimum-size
+ *   heartbeats. If there is no reply, both ends probe their user-space (sleeve) links, and the
+ *   VXLAN path is taken out of use.
+ * - Frames arrive but heartbeats do not. The path MTU may have dropped, so the sleeve link measures
+ *   it again. It is also possible that the remote router has stalled while its kernel keeps
+ *   forwarding. To rule that out, this host contacts the remote router over TCP, and stops using
+ *   the path only if the router responds.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
@@ -37,7 +39,8 @@ const BACKOFF_MS = 30_000;
 const HEARTBEAT_MS = 500;
 /**
  * Maximum expected time between heartbeats from a peer that is sending traffic. After this time,
- * the next heartbeat is overdue. The value includes one polling delay on each host.
+ * the next heartbeat is overdue. The value allows for each host to be up to one counter polling
+ * interval late.
  */
 const DUE_MS = HEARTBEAT_MS + 2 * COUNTER_POLL_INTERVAL_MS;
 /** Interval between requests for an overdue heartbeat. */
@@ -193,7 +196,10 @@ export class KernelPathStateMachine {
     if (hasReceived) this.#expectHeartbeat(nowMs);
   }
 
-  /** Starts the overdue timers if the peer is sending traffic but its last heartbeat is too old. */
+  /**
+   * Checks whether the peer's heartbeat is overdue. If so, schedules a request for a heartbeat and
+   * sets the deadline for receiving it. Call this when traffic arrives from the peer.
+   */
   #expectHeartbeat(nowMs: number): void {
     if (!this.#isReceivingHeartbeats || nowMs < this.#receivedMs + DUE_MS) return;
     this.#heartbeatRequestAtMs ??= nowMs + OVERDUE_RETRY_MS;
@@ -328,8 +334,8 @@ export class KernelPathStateMachine {
   }
 
   /**
-   * Processes a heartbeat as a liveness probe or reply. Returns true if it was such a short frame,
-   * or false if it was a full-size heartbeat.
+   * Handles liveness probes and their replies, which are sent as very short heartbeats. Returns
+   * true if the frame was a probe or reply, or false if it was a full-size heartbeat.
    *
    * This host does not reply to probes while it is sending data frames, because those frames
    * already show that the path works.
@@ -375,8 +381,8 @@ export class KernelPathStateMachine {
   #sendHeartbeat(nowMs: number): void {
     const sizes = [this.#fullBytes, ...SHORTER_FRAMES.filter((bytes) => bytes < this.#fullBytes)];
     const step = Math.floor(this.#sent / TRIES_PER_SIZE) % sizes.length;
-    // Once the peer has acknowledged a frame size, keep using it, so that each heartbeat verifies
-    // the path MTU.
+    // Once the peer has acknowledged a frame size, send all heartbeats at that size, so that each
+    // heartbeat verifies the path MTU.
     const frameBytes = this.#ackedBytes > 0 ? this.#ackedBytes : (sizes[step] as number);
     this.#shortestSent = Math.min(this.#shortestSent || frameBytes, frameBytes);
     this.#actions.push({ type: 'send-heartbeat', frameBytes });

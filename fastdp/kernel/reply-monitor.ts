@@ -4,8 +4,9 @@
  *   answered ──frames sent, or a stream ends──▶ asking ──▶ doubted ──▶ dead
  *       ▲────────────── a frame or a probe reply arrives ─────────┘
  *
- * A stalled router does not reply to probes, but its kernel keeps forwarding. The path is therefore
- * declared dead only if data frames have also gone unanswered.
+ * A stalled router does not reply to probes, but its kernel keeps forwarding. Lost probes alone are
+ * therefore not enough to declare the path dead. This host must also have sent data frames and
+ * received nothing in return.
  */
 
 /** Interval at which both ends poll the kernel's traffic counters. */

@@ -27,10 +27,10 @@ import { ReplayWindow } from './replay-window.js';
 /**
  * Maximum numbers of bytes and datagrams that may be encrypted with one key.
  *
- * The byte limit keeps an attacker's advantage at about 2^-57, the same margin as in TLS 1.3 and
- * QUIC (RFC 8446 5.5, RFC 9001 B.1). The datagram limit keeps the nonce counter within 32 bits.
- * Keys are replaced every three minutes, so the limits allow 48 Gbit/s and six million datagrams
- * per second.
+ * The byte limit keeps an attacker's probability of success at about 2^-57, the same safety margin
+ * as in TLS 1.3 and QUIC (RFC 8446 5.5, RFC 9001 B.1). The datagram limit keeps the nonce counter
+ * within 32 bits. Keys are replaced every three minutes, so the limits allow 48 Gbit/s and six
+ * million datagrams per second.
  */
 const MAX_BYTES = 2 ** 40;
 const MAX_DATAGRAMS = 2 ** 30;
@@ -89,8 +89,8 @@ export class SendKeys {
   }
 
   /**
-   * Encrypts a batch of up to MAX_BATCH_DATAGRAMS datagrams in place. They are `stride` bytes apart
-   * and have the same length, except that the last may be shorter.
+   * Encrypts a batch of up to MAX_BATCH_DATAGRAMS datagrams in place. The datagrams start `stride`
+   * bytes apart. Only the last datagram may be shorter than the others.
    */
   sealGroup(
     buffer: Uint8Array,

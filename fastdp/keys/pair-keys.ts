@@ -1,14 +1,15 @@
 /**
- * Manages the end-to-end keys that this host shares with a peer reached through relays. Each key
+ * Manages the end-to-end keys for one peer that this host can reach only through relays. Each key
  * comes from a separate key exchange (mesh/pair/pair-key-exchange.ts).
  *
  *   previous · current · next
  *      ▲──────────┴──◀──┘ keys rotate when a frame is decrypted with next
  *      └─ discarded after one minute
  *
- * The initiator sends with a new key immediately, because the responder already has it. The
- * responder switches after it decrypts the first frame with that key, so an unused key never
- * replaces a working one.
+ * The initiator of a key exchange starts encrypting with the new key immediately, because the
+ * responder has already installed it. The responder keeps encrypting with the old key until it
+ * receives a frame that uses the new key. An incomplete exchange therefore never replaces a working
+ * key.
  *
  *   key ‖ salt = HKDF(shared key,
  *                     info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
@@ -27,7 +28,10 @@ import {
 import { AEAD_ASSOCIATED_DATA_BYTES, deriveKeyAndNonceSalt, getAeadFactory } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
-/** Rekey interval while frames are flowing. The peer with the lower name initiates the rekey. */
+/**
+ * Rekey interval while frames are flowing. The peer with the numerically lower peer name initiates
+ * the rekey.
+ */
 export const END_TO_END_REKEY_INTERVAL_MS = 3 * 60_000;
 /**
  * Normally, the peer with the numerically lower name starts a rekey. The other peer waits this much
@@ -35,7 +39,10 @@ export const END_TO_END_REKEY_INTERVAL_MS = 3 * 60_000;
  */
 const REKEY_GRACE_MS = 10_000;
 const PREVIOUS_KEY_MS = 60_000;
-/** Number of frames after which a rekey is requested. Sending stops at twice this number. */
+/**
+ * Number of frames after which a rekey is requested. A key that has encrypted twice this many
+ * frames can no longer be used for sending.
+ */
 const REKEY_AFTER_FRAMES = 2 ** 30;
 const MAX_FRAMES = 2 ** 31;
 const NO_SALT = new Uint8Array(0);

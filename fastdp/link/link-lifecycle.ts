@@ -9,7 +9,8 @@
  *                         └──────── 60 s timeout ──────▶ failed
  *
  * Unlike in Weave Net 2, send errors do not close the connection: a restarting neighbour briefly
- * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes it.
+ * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes the
+ * connection.
  */
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
@@ -97,8 +98,8 @@ export class LinkLifecycle {
   #failAtMs: number | null = null;
   #fragmentationTestAtMs: number | null = null;
   /**
-   * The link's total count of sent frames when the last fragmentation probe was sent. It is used to
-   * skip probes on an idle link.
+   * The value of the link's `framesSent` counter at the time of the last fragmentation probe. It is
+   * used to skip probes on an idle link.
    */
   #framesSent = 0;
   /** The last reported overlay MTU, or 0 before the first report. */
@@ -172,7 +173,7 @@ export class LinkLifecycle {
     return this.#uidLow;
   }
 
-  /** Starts heartbeats once the connection has joined the topology. */
+  /** Starts heartbeats. Call this once the connection has been added to the mesh topology. */
   confirm(nowMs: number): void {
     if (this.#state !== 'prepared') return;
     this.#state = 'probing';

@@ -73,7 +73,10 @@ export class Link {
   nextDf = 0;
   nextNonDf = 0;
   #framesBefore = 0;
-  /** Whether the link is confirmed and has not failed or been stopped. */
+  /**
+   * Whether the link is active. A link is active from the call to `confirm` until it fails or is
+   * closed.
+   */
   active = false;
 
   /**

@@ -6,11 +6,12 @@
  *   reply      ◀──  sent to the probe's source address, proving that both directions work
  *   heartbeat  ──▶  announces the selected path, which the peer then uses too
  *
- * While frames are flowing, a silent neighbour is probed and its link is declared down in about a
- * second. All candidates are then retried while frames use a relay.
+ * If a neighbour goes silent while frames are flowing, this host probes it, and declares the link
+ * down after about a second without a reply. Frames then go through a relay while this host probes
+ * all candidate addresses again.
  *
- * An idle link is probed periodically, which also keeps NAT mappings alive. Its timeout is much
- * longer, because a link failure makes every host recompute its routes.
+ * An idle link is probed periodically, which also keeps NAT mappings alive. The timeout for an idle
+ * link is much longer, because a link failure makes every host recompute its routes.
  */
 import type { TimerDeadline } from '../../core/clock.js';
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
@@ -36,8 +37,8 @@ const MAX_ROUND_MS = 5_000;
 const MAX_OPTIONAL_ROUND_MS = 30_000;
 const ROUNDS_BEFORE_BACKOFF = 60;
 /**
- * A search for a UDP path sends probes in rounds. This many initial rounds probe only the remote
- * address of the TCP connection. Later rounds also probe the peer's other addresses.
+ * A search for a UDP path sends probes in rounds. The first PRIMARY_ONLY_ROUNDS rounds probe only
+ * the remote address of the TCP connection. Later rounds also probe the peer's other addresses.
  */
 const PRIMARY_ONLY_ROUNDS = 3;
 /**
@@ -78,8 +79,8 @@ const MAX_SUCCESSES_NEEDED = 32;
  */
 const KEEP_MS = 3_000;
 /**
- * Minimum interval between the probes that are sent when the peer's datagrams arrive from an
- * unexpected UDP port.
+ * If the peer's datagrams arrive from an unexpected UDP port, this host probes that port. This is
+ * the minimum interval between such probes.
  */
 const PORT_MS = 1_000;
 const SAME_PORT_MS = 10_000;
@@ -243,9 +244,10 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#busyChecks = isSending ? this.#busyChecks + 1 : 0;
     const isStream = this.#busyChecks >= STREAM_CHECKS || this.#options.isOptional === true;
     const expectedMore = this.#expectsMore;
-    // Expect more traffic from the neighbour if this host is sending a continuous stream, so that a
-    // stall is noticed. Also expect traffic if this host has sent frames and received none, because
-    // its frames may have been lost.
+    // Decide whether the neighbour should be probed if nothing arrives by the next check. A probe
+    // is needed if this host is sending a continuous stream, because a path failure could stall
+    // that stream. It is also needed if this host has sent frames and received none, because the
+    // frames may have been lost.
     this.#expectsMore = isSending && (isStream || !isReceiving);
     if (!this.#works || this.#checkReceived(nowMs) || this.#silentSinceMs !== null) return;
     if (isSending || expectedMore) this.#probeSilentPeer(nowMs);
@@ -289,9 +291,8 @@ export class UdpPathSelector implements ReachabilityMonitor {
     // The neighbour's datagrams arrive, but it has not replied to this host's probe. The outbound
     // direction may be broken, so notify the neighbour over TCP.
     if (this.#isFirstProbePending) this.#reportSilence();
-    // Schedule the next keepalive. If no probe was sent recently, this host's NAT mapping may
-    // expire soon, so use half of the usual interval. Only the host that opened the connection does
-    // this.
+    // Schedule the next keepalive. The host that opened the connection halves the interval if it
+    // has not sent a probe recently, because its NAT mapping may expire soon.
     const wasProbed = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
     const usesFullInterval = wasProbed || this.#options.isLeader !== true;
     this.#silentSinceMs = null;
@@ -368,7 +369,8 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   #handleAnswer(from: SocketAddress, nowMs: number): void {
     if (this.#works) {
-      // Switch paths if the reply comes from the new port that the neighbour's frames are using.
+      // The neighbour's frames may have started to arrive from a new UDP port. If this reply comes
+      // from that port, switch to it.
       const isPort = from.port === this.#otherPort && this.#path?.remote.hasSameIp(from) === true;
       const hasMoved = isPort && this.#path?.remote.port !== from.port;
       if (hasMoved) this.#reportAddress(from);

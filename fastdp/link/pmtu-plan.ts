@@ -22,8 +22,8 @@ export const OVERSIZED_PROBE_MTU = OVERSIZED_MTU_PROBE_FRAME_BYTES - ETHERNET_HE
 export const MTU_PROBE_TIMEOUT_MS = 400;
 export const MTU_VERIFY_TIMEOUTS_MS = [200, 300];
 /**
- * Timeouts for the first, second and third batch of probes in an MTU search. They apply as long as
- * no probe has been acknowledged.
+ * Timeouts for the first, second and third batch of probes in an MTU search. These timeouts apply
+ * only until the first probe is acknowledged.
  */
 export const MTU_SEARCH_TIMEOUTS_MS = [250, 400, 650];
 /**
@@ -32,9 +32,9 @@ export const MTU_SEARCH_TIMEOUTS_MS = [250, 400, 650];
  */
 export const MTU_SEARCH_REORDER_WAIT_MS = 100;
 /**
- * Number of larger probes that must be lost, in at least two attempts, before path MTU discovery
- * accepts a smaller MTU. At 33% random packet loss, this threshold lowers the MTU by mistake about
- * once a day.
+ * Path MTU discovery accepts a smaller MTU only after this many probes above that size have been
+ * lost. The losses must be spread over at least two attempts. At 33% random packet loss, this
+ * threshold lowers the MTU by mistake about once a day.
  */
 export const LOST_PROBE_THRESHOLD = 10;
 export const MAX_MTU_SEARCH_ROUNDS = 12;

@@ -8,12 +8,12 @@
  *                     │ no answer       │   ▲                 │
  *                     ▼                 │   └─ every 1 s of ──┘
  *                   sweep ◀──no answer──┘      traffic
- *                     └──▶ sweeps of the sizes between ──▶ verified
+ *                     └──▶ narrower sweeps ──▶ verified
  *
  * - probe: sends one frame that is too large for almost any link, so that the kernel reports its
  *   path MTU. This repeats every five minutes in case the MTU has increased.
- * - verify: probes the current MTU while large datagrams are flowing, which detects a black hole
- *   that drops them without an ICMP error.
+ * - verify: probes the current MTU while large datagrams are flowing. This detects an MTU black
+ *   hole, where the network drops large datagrams without sending an ICMP error.
  * - sweep: probes many sizes at a time. The largest acknowledged size is adopted once it is clear
  *   that the larger probes were not lost by chance. Further sweeps then search between that size
  *   and the next larger one.
@@ -108,7 +108,10 @@ export class PathMtuDiscovery {
     return this.#known;
   }
 
-  /** Starts discovery once the link is up, unless a send error has already started it. */
+  /**
+   * Starts path MTU discovery. Call this when the link comes up. Does nothing if an EMSGSIZE error
+   * has already started discovery.
+   */
   start(nowMs: number): void {
     if (this.#state === 'idle') this.#beginProbe(nowMs);
   }
@@ -211,7 +214,7 @@ export class PathMtuDiscovery {
         return;
       case 'probe':
         // The oversized probe timed out without an EMSGSIZE error, so the network dropped it
-        // silently. Keep the current MTU if it is known, and otherwise search for it.
+        // silently. If the MTU has already been discovered, keep it. Otherwise start an MTU search.
         if (this.#known) this.#settle(this.#mtu, nowMs);
         else this.#beginSweep(0, nowMs);
         return;

@@ -8,8 +8,9 @@
  *   18      4      probe number
  *   22      rest   zero padding
  *
- * A Weave Net 2 peer is sent MTU probes instead, which it acknowledges over TCP. For such a peer,
- * loss is measured in one direction only, and the RTT includes the delay of the TCP connection.
+ * Weave Net 2 does not support these probes, so this host sends MTU probes instead, and the peer
+ * acknowledges them over TCP. For such a peer, loss is measured in one direction only, and the RTT
+ * includes the delay of the TCP connection.
  */
 
 import { earliestTimeout, type TimerDeadline } from '../../core/clock.js';
@@ -196,7 +197,10 @@ export class RoundTripMeter {
     return 'taken';
   }
 
-  /** Handles a legacy peer's acknowledgement of a probe with this size. */
+  /**
+   * Handles a probe acknowledgement from a Weave Net 2 peer, which identifies the probe by its size
+   * (`mtu`).
+   */
   handleVerified(mtu: number, preciseMs: number): void {
     if (!this.#isV3Peer) this.#handleReply(mtu, preciseMs);
   }

@@ -23,9 +23,9 @@ export const GSO_PROBE_BYTES = 1000;
 export const FIRST_GSO_PROBE_NUMBER = 0x8000_0000;
 const ALL = 2 ** GSO_PROBE_COUNT - 1;
 /**
- * Number of consecutive test batches that must lose the probe at the same position before UDP GSO
- * is considered broken. At 10% random packet loss, this gives a false positive about once a
- * century.
+ * UDP GSO is considered broken after this many consecutive test batches have each lost a probe at
+ * the same position in the batch. At 10% random packet loss, this gives a false positive about once
+ * a century.
  */
 const ROUNDS = 6;
 const ANSWER_MS = 500;
@@ -77,8 +77,8 @@ export class UdpGsoLossDetector {
   }
 
   /**
-   * Returns the deadline for probe replies, or null if no test is running. The start of a test
-   * needs no deadline, because it can wait until `handleTimeout` is called for another reason.
+   * Returns the deadline for probe replies, or null if no test is running. No timer is needed to
+   * start a test, because the test can wait until `handleTimeout` is called for another reason.
    */
   nextTimeoutMs(): number | null {
     return this.#isWaiting ? this.#atMs : null;

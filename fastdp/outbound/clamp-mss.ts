@@ -1,7 +1,7 @@
 /**
  * MSS clamping: lowers the maximum segment size in a TCP SYN or SYN-ACK if it is too large for the
  * path. This keeps connections working even if workloads filter ICMP. A SYN without the MSS option
- * implies 536 or 1,220 bytes and is left unchanged.
+ * is left unchanged, because the default MSS is small (536 bytes for IPv4 and 1,220 for IPv6).
  * Source: RFC 9293 section 3.7.1, RFC 6691, RFC 1624.
  */
 
@@ -26,7 +26,7 @@ export interface PartialChecksumDetector {
 /**
  * Clamps the MSS option of a TCP SYN in place and updates the checksum. Returns true if the MSS was
  * lowered.
- * @param mtu The path's overlay MTU for untagged frames.
+ * @param mtu The overlay MTU of the path. This function subtracts the size of any VLAN tags.
  * @param checksum A partial checksum detector, or null if the checksum is known to be complete.
  */
 export function clampMss(

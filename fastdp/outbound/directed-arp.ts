@@ -10,9 +10,10 @@
  *        ▼
  *      flood
  *
- * The owner always replies itself, so replies are never stale, and a workload that has moved is
- * found after one timeout. Gratuitous ARP and duplicate address detection are always flooded.
- * Unicast requests are ordinary frames, so legacy peers forward them too.
+ * Unlike with proxy ARP, the reply always comes from the workload that owns the address, so it is
+ * never stale. If the address has moved, the request is flooded after one timeout. Gratuitous ARP
+ * and duplicate address detection are always flooded. Unicast requests are ordinary frames, so
+ * legacy peers forward them too.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { type AddressResolutionMessage, type IpKey, parseArpOrNdp } from '../packet/arp-ndp.js';
@@ -29,9 +30,9 @@ export const ARP_REPLY_TIMEOUT_MS = 100;
  */
 const REPEATED_MS = 5_000;
 /**
- * How often one ARP or NDP request from each workload is flooded instead of being sent as unicast.
- * Flooding keeps the workload's address in the MAC tables of other hosts, where entries expire
- * after ten minutes.
+ * Once per this interval, an ARP or NDP request from each workload is flooded even if it could be
+ * sent as unicast. Flooding keeps the workload's address in the MAC tables of other hosts, where
+ * entries expire after ten minutes.
  */
 export const ARP_REFLOOD_INTERVAL_MS = 4 * 60_000;
 /** Maximum number of cached addresses. Beyond this, the oldest entry is evicted. */

@@ -1,6 +1,7 @@
 /**
- * Rate-limits the traffic that a workload can make this host flood: unknown unicast, and multicast
- * to hosts that receive every group. Broadcasts are limited at the workload's bridge port
+ * Rate-limits the flooding of a workload's frames to other hosts. The limit applies to unknown
+ * unicast, and to multicast copies for hosts that receive all groups but have not joined the
+ * frame's group. Broadcasts are limited at the workload's bridge port
  * (host/firewall/anti-spoofing-rules.ts).
  */
 import { TokenBucket } from '../../core/rate-limit.js';

@@ -3,10 +3,10 @@
  * oversized IPv4 packets.
  * Source: docs/reference/wire-protocol.md 10.8, 10.10, notes C22 to C24.
  *
- * Weave Net 2 relies on underlay fragmentation for everything except untagged IPv4. This stage also
- * returns ICMP errors for oversized unicast IPv6 packets and VLAN-tagged IPv4 packets with DF,
- * because fragments are slow and often filtered. IPv6 packets of up to 1,280 bytes are always
- * carried, since that is the minimum IPv6 MTU.
+ * Weave Net 2 relies on underlay fragmentation for everything except untagged IPv4. This stage
+ * avoids that where it can, because fragments are slow and often filtered. It returns an ICMP error
+ * for an oversized unicast packet if the packet is IPv6, or is VLAN-tagged IPv4 with the DF bit.
+ * IPv6 packets of up to 1,280 bytes are always carried, since that is the minimum IPv6 MTU.
  *
  * ICMP errors cannot be sent for broadcasts, and Linux sets DF on multicast packets. Weave Net 2
  * drops such packets if they are too large, whereas this stage lets the underlay fragment the

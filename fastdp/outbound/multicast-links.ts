@@ -1,14 +1,15 @@
 /**
- * Selects the neighbours that receive a multicast frame. Unfiltered groups follow the source's
- * whole broadcast tree. Other groups are pruned to the branches that contain a host that needs
- * them. A host needs a group unless it has published a group list that does not include it.
+ * Selects the neighbours that receive a multicast frame. Some groups are always flooded along the
+ * source's whole broadcast tree. For all other groups, the tree is pruned to the branches that lead
+ * to a subscribed host. Hosts subscribe by publishing a list of groups. A host that has not
+ * published a list receives all groups.
  *
- * IGMP and MLD reports are treated as a group that no host lists, so they reach only hosts that
- * receive every group. This is because listeners that use older protocol versions suppress their
- * own report when they hear another one.
+ * IGMP and MLD reports are sent only to hosts that receive all groups. They are kept from other
+ * hosts because listeners that use older protocol versions suppress their own report when they hear
+ * another listener's report.
  *
- * For local sources, the unicast routes determine which hosts are behind each neighbour. For other
- * sources the main thread computes the branches, and frames are flooded until it responds.
+ * For local sources, the unicast routes determine which hosts are behind each neighbour. For remote
+ * sources, the main thread computes the tree, and frames are flooded until the result is available.
  *
  * Groups are identified by MAC address, for both IPv4 and IPv6. Several groups can share a MAC
  * address, so a host may receive more than it needs.

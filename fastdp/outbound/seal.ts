@@ -38,8 +38,8 @@ export const DATAGRAM_BUILDER_POOL_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
  */
 const LEAST_RECORD_BYTES = ENCAPSULATION_HEADER_BYTES + 42;
 /**
- * Maximum UDP payload when several frames are packed into one datagram before the path MTU is
- * known. This size fits within the MTU of any common network.
+ * Until the path MTU is known, a datagram that holds several frames is limited to this UDP payload
+ * size. This size fits within the MTU of any common network.
  */
 const CAUTIOUS_PAYLOAD_BYTES = 1200;
 /**
@@ -302,8 +302,8 @@ export class OutboundDatagramBuilder {
   #seal(builder: Builder): void {
     const { df, recordBytes, records } = builder;
     const link = builder.link as Link;
-    // Release the builder before sending. If sending throws, its frames are then dropped instead of
-    // being retried forever.
+    // Release the builder before sending, so that its frames are dropped if sending throws.
+    // Otherwise they would be retried forever.
     this.#release(this.#builders.indexOf(builder), builder);
     const at = this.#reserve(link, recordBytes);
     this.#copier.copy(records, 0, this.#datagrams.arena, at + link.headerBytes, recordBytes);
@@ -315,9 +315,8 @@ export class OutboundDatagramBuilder {
     builder.link = null;
     builder.recordBytes = 0;
     this.#openCount -= 1;
-    // Move the released builder to just after the builders that are in use. It is then reused next,
-    // while its memory is still in the CPU cache. A loop is used because `splice` would allocate an
-    // array.
+    // Make the released builder the first free entry in the pool, so that it is reused while its
+    // memory is still in the CPU cache. A loop is used because `splice` would allocate an array.
     const builders = this.#builders;
     for (let i = index; i < this.#openCount; i++) builders[i] = builders[i + 1] as Builder;
     builders[this.#openCount] = builder;

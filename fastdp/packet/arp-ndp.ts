@@ -35,8 +35,8 @@ const OPTION_BYTES = 8;
 const UNSPECIFIED = '\0'.repeat(16);
 
 /**
- * Parses an ARP or NDP message. Returns null for any other frame, and for a tagged or malformed
- * message.
+ * Parses an ARP or NDP message. Returns null for any other frame, and for a message that is
+ * malformed or has a VLAN tag.
  */
 export function parseArpOrNdp(frame: Frame): AddressResolutionMessage | null {
   if (frame.tagBytes !== 0) return null;
@@ -52,8 +52,8 @@ function readArp({ buffer, offset, sourceMac }: Frame): AddressResolutionMessage
   const at = offset + ETHERNET_HEADER_BYTES;
   if (readU32(buffer, at) !== ARP_HEAD[0] || readU16(buffer, at + 4) !== ARP_HEAD[1]) return null;
   const mac = readU48(buffer, at + 8);
-  // Ignore messages sent on behalf of another device, whose sender MAC address differs from the
-  // Ethernet source.
+  // Ignore the message if its sender MAC address differs from the Ethernet source address. Such a
+  // message was sent on behalf of another device.
   if (mac !== sourceMac) return null;
   const sender = readU32(buffer, at + 14);
   const target = readU32(buffer, at + 24);

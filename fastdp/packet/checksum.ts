@@ -59,7 +59,8 @@ export function onesComplementSum(view: DataView, offset: number, bytes: number)
 }
 
 /**
- * Completes a partial transport checksum, whose field holds the pseudo-header sum.
+ * Completes a partial TCP or UDP checksum. On entry, the checksum field must hold the pseudo-header
+ * sum.
  * @param offset Start of the transport header.
  * @param bytes Length of the transport header and payload.
  */

@@ -18,9 +18,10 @@
  *
  *   record: 0 source name (6) | 6 destination name (6) | 12 length u16be | 14 Ethernet frame
  *
- * The sender is the previous hop and determines the key. The source and destination are the frame's
- * endpoints. Peer names are 48-bit numbers, read as 16 and 32 bits to keep BigInt out of the hot
- * path.
+ * The sender is the previous hop, and the receiver uses its name to select the decryption key. The
+ * source is the peer that captured the frame, and the destination is the peer that will deliver it.
+ * Peer names are 48-bit numbers. Each is read as a 16-bit and a 32-bit integer, to avoid using
+ * BigInt on the hot path.
  */
 import type { Family } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';

@@ -46,8 +46,8 @@ export class Frame {
   ipOffset = 0;
   ipHeaderBytes = 0;
   /**
-   * Total length of the IP packet according to its header, or the rest of the frame if the length
-   * field is 0.
+   * Total length of the IP packet, taken from its header. If the header's length field is 0, the
+   * packet is assumed to extend to the end of the frame.
    */
   ipTotalBytes = 0;
   /** Whether the IPv4 DF bit is set. */

@@ -50,7 +50,8 @@ export class GsoFrame {
   /**
    * Parses and copies the frame's headers without modifying the buffer. Returns false if the
    * arguments are inconsistent with the frame.
-   * @param ip, start Offsets of the IP and transport headers within the frame.
+   * @param ip Offset of the IP header within the frame.
+   * @param start Offset of the transport header within the frame.
    */
   describe(
     buffer: Uint8Array,

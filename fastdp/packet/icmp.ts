@@ -1,7 +1,7 @@
 /**
  * Builds the ICMP errors for packets that exceed the path MTU: "fragmentation needed" for IPv4 and
  * "packet too big" for IPv6. Each error is a complete Ethernet frame that appears to come from the
- * packet's destination. VLAN tags are copied so that it reaches the same VLAN.
+ * packet's destination. VLAN tags are copied, so that the error is delivered on the same VLAN.
  * Source: docs/reference/wire-protocol.md 10.9; RFC 792, 1122 section 3.2.2, 1191, 4443.
  *
  *   IPv4   Ethernet, tags | IP header (20) | 03 04 sum 0000 mtu16 | original IP header, 8 bytes
@@ -37,8 +37,8 @@ export type IcmpErrorSink = (
  * `out` must hold at least MAX_ICMP_ERROR_FRAME_BYTES.
  *
  * Returns 0 if no error may be sent. That applies to non-IP frames, ICMP errors, non-initial
- * fragments and packets without unicast addresses.
- * @param mtu The path's overlay MTU for untagged frames.
+ * fragments, and packets whose source or destination is not a unicast address.
+ * @param mtu The overlay MTU of the path. This function subtracts the size of any VLAN tags.
  */
 export function buildIcmpTooBig(out: Uint8Array, frame: Frame, mtu: number): number {
   const { buffer, offset } = frame;

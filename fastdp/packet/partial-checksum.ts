@@ -1,11 +1,13 @@
 /**
  * Detects and completes partial checksums, in which the TCP or UDP checksum field holds only the
- * pseudo-header sum, as with checksum offload. v3 peers exchange frames with partial checksums
- * because the whole datagram is already protected, so neither router has to sum the payload.
+ * pseudo-header sum, as with checksum offload. Weave Net 3 peers leave these checksums incomplete
+ * in transit, because the outer datagram has its own integrity check. Neither router then has to
+ * checksum the payload.
  *
- * There is no flag: a checksum is treated as partial if it equals the pseudo-header sum. One in
- * 65,536 complete checksums also matches. Completing such a checksum leaves it unchanged if it was
- * correct, and otherwise hides an error no more often than any 16-bit checksum does.
+ * The wire format has no flag for partial checksums. Instead, a checksum is treated as partial if
+ * it equals the pseudo-header sum. One in 65,536 complete checksums matches by chance and is
+ * recomputed. If that checksum was correct, it stays the same. If the packet was corrupt, the error
+ * is hidden, but any 16-bit checksum misses errors at the same rate.
  * Source: RFC 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
@@ -33,8 +35,9 @@ export class PartialChecksum {
   readonly #views = new DataViewCache();
 
   /**
-   * Returns true if the frame has a partial checksum. Only unpadded, unfragmented TCP and UDP
-   * packets are considered, with at most two VLAN tags and no IPv6 extension headers.
+   * Returns true if the frame has a partial checksum. Only TCP and UDP packets are checked. Returns
+   * false for IP fragments, and for frames with padding, IPv6 extension headers or more than two
+   * VLAN tags.
    */
   find(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
     let ip = ETHERNET_HEADER_BYTES;

@@ -41,8 +41,8 @@ export class BridgeNetfilter {
       this.problem = this.#loadModule();
       const bridge = ip.link(netns.host, this.#bridge);
       const wasEnabled = this.#isEnabled;
-      // If the bridge was deleted and recreated, netfilter is off by default. Enabling it is then
-      // not reported as a repair.
+      // If the bridge was deleted and recreated, netfilter is off by default. That is expected, so
+      // enabling netfilter on the new bridge does not log a warning.
       this.#isEnabled = bridge !== null;
       if (bridge === null || bridge.filtersPackets) return false;
       ip.change(netns.host, [{ setBridge: this.#bridge, filtersPackets: true }]);

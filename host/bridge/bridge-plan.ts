@@ -101,7 +101,8 @@ export const planBridgeOptionRepairs = ({
  *
  * Setting the MAC address flushes the host's ARP cache, even if the value stays the same. After a
  * router restart, that would delay traffic by a second. The change is therefore skipped if the
- * bridge already has the right address and none of its ports has that address.
+ * address was evidently set explicitly before: the bridge has the right address, and none of its
+ * ports has that address.
  * @param links The host's links before the bridge was set up.
  */
 export function planBridgeMacChange(

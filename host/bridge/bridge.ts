@@ -218,8 +218,8 @@ export class Bridge {
   }
 
   /**
-   * Reattaches workload interfaces that were detached from the bridge. Returns whether there were
-   * any.
+   * Reattaches workload interfaces that were detached from the bridge. Returns true if any
+   * interface was reattached.
    */
   async repairPorts(links: readonly LinkState[]): Promise<boolean> {
     const { ip, netns } = this.#deps;
@@ -247,7 +247,7 @@ export class Bridge {
     const { tapName } = this.#options;
     const port = this.#kernelPort ?? tapName;
     const hairpin = links.some((link) => link.name === port && link.hairpin);
-    // Keep the first words of this message identical to the Weave Net 2 message.
+    // This message must start with the same words as the equivalent Weave Net 2 message.
     const text = `Hairpin mode enabled on "${port}": frames from other hosts are reflected back and will loop; run "bridge link set dev ${port} hairpin off"`;
     this.#deps.env.health.set('hairpin mode', hairpin ? text : null);
   }

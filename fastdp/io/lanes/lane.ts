@@ -179,8 +179,8 @@ export class Lane implements OverlayTransport {
         connId,
         reason: 'the peer stopped using this data plane thread',
       });
-    // Ask the connection's other transports to probe the network path now. If the whole path has
-    // failed, they all detect the failure at about the same time.
+    // The whole network path may have failed. Ask the connection's other transports to probe it
+    // now, so that they all detect such a failure at about the same time.
     this.onEvent({ type: 'path-in-doubt', connId });
   }
 

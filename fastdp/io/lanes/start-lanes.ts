@@ -1,7 +1,8 @@
 /**
  * Starts the lanes, which are additional data plane threads that run alongside the primary thread.
  * The kernel numbers TAP queues in the order they are opened, and renumbers them when a queue
- * closes. Lanes therefore open their queues sequentially and all stop together.
+ * closes. Lanes therefore open their queues one after another, and if one lane stops, all lanes
+ * must stop.
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';

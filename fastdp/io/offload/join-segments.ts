@@ -2,11 +2,12 @@
  * Coalesces consecutive TCP or UDP segments of a flow into one GSO frame for the TAP device, so
  * that the bridge and the workload's network stack process them in one pass. This is the reverse of
  * split-segments.ts. Only the first header is copied, and the payloads are written with
- * scatter-gather I/O. A frame from another flow flushes the pending segments, so frames are never
- * reordered.
+ * scatter-gather I/O. When a frame from another flow arrives, the pending segments are written
+ * first, so frames are never reordered.
  *
- * Only segments with a valid or partial checksum are coalesced, because the kernel does not verify
- * the checksum of the result. The conditions match those of the kernel's GRO.
+ * Segments with a bad checksum are not coalesced, because the kernel does not verify the checksum
+ * of a coalesced frame. A partial (offloaded) checksum counts as valid. The conditions match those
+ * of the kernel's GRO.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { foldChecksum, onesComplementSum } from '../../packet/checksum.js';
@@ -152,8 +153,8 @@ export class SegmentCoalescer {
 
   /**
    * Returns the offset of the transport header, or 0 if the frame cannot be coalesced. The frame
-   * must be untagged, unpadded and unfragmented, have a payload, and have no IPv4 options or IPv6
-   * extension headers. The only TCP flags allowed are ACK and PSH.
+   * must have a payload and must not be an IP fragment. It must not contain VLAN tags, padding,
+   * IPv4 options or IPv6 extension headers. The only TCP flags allowed are ACK and PSH.
    */
   #transportOffset(at: number, frameBytes: number): number {
     const view = this.#view;

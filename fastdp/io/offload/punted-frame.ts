@@ -27,7 +27,7 @@ export function stripPuntHeader(buffer: Uint8Array, view: DataView, bytes: numbe
   const at = VNET_HEADER_BYTES;
   if (bytes < at + PUNT_HEADER_BYTES) return -1;
   // The punt header starts with an all-zero destination MAC address. A workload cannot forge that
-  // header, because the eBPF program drops its frames if they have this address.
+  // header, because the eBPF program drops any workload frame with an all-zero destination.
   if (view.getUint32(at) !== 0 || view.getUint16(at + 4) !== 0) return -1;
   const vni = view.getUint32(at + VNI_AT, true);
   buffer.copyWithin(at, at + PUNT_HEADER_BYTES, bytes);

@@ -1,8 +1,9 @@
 /**
- * Converts the output of a TAP device with offloads into ordinary frames. A GSO frame is first
- * offered to the data plane whole, and is segmented here if the data plane declines it. Segments
- * are built in place: each header overwrites payload that has already been delivered. Partial TCP
- * and UDP checksums are left as they are, and any other partial checksum is completed.
+ * Converts the output of a TAP device with offloads into ordinary frames. The data plane first
+ * tries to forward each GSO frame without segmenting it. If that is not possible, the frame is
+ * segmented here. Segments are built in place: each header overwrites payload that has already been
+ * delivered. Partial TCP and UDP checksums are left as they are, and any other partial checksum is
+ * completed.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { completeChecksum } from '../../packet/checksum.js';
@@ -105,8 +106,8 @@ export class GsoFrameSegmenter {
     if (open.find(buffer, VNET_HEADER_BYTES, frameBytes)) {
       if (open.transport === start && open.field === field) return true;
     }
-    // Complete the checksum now, because the rest of the data plane would not find it. This happens
-    // with tunnelled packets, for example.
+    // Complete the checksum now, because later stages of the data plane would not detect that it is
+    // partial. This happens with tunnelled packets, for example.
     completeChecksum(view, VNET_HEADER_BYTES + start, frameBytes - start, field);
     return true;
   }

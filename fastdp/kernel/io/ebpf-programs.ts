@@ -121,9 +121,9 @@ export function buildEgressProgram(maps: FastPathMapFds, tapIfindex: number): Ui
   code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
   count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.sent);
   code.label('pass').set(0, Verdict.pass).exit();
-  // Redirect the frame to user space through the TAP device, unless its destination MAC address is
-  // all zeros. User space relies on an all-zero address to recognise frames received over VXLAN, so
-  // a workload must not be able to send such a frame.
+  // Redirect the frame to user space through the TAP device. Drop it instead if its destination MAC
+  // address is all zeros. User space relies on an all-zero address to recognise frames received
+  // over VXLAN, so a workload must not be able to send such a frame.
   code
     .label('router')
     .load(8, 1, 10, Stack.source)
@@ -164,8 +164,8 @@ function getTunnelKey(code: BpfAssembler, bytes: number, flags: number): void {
  */
 function findSender(code: BpfAssembler): void {
   const remote = Stack.tunnelKey + BPF_TUNNEL_KEY_LAYOUT.remote;
-  // Try the current size of `struct bpf_tunnel_key` first, because the kernel is slower with the
-  // older layout.
+  // `struct bpf_tunnel_key` is larger in newer kernels. Try the larger size first, because those
+  // kernels handle the old size more slowly.
   getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.bytes, 0);
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EPROTO, 'over IPv6');
   getTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.oldBytes, 0);
@@ -408,8 +408,8 @@ function refuse(
 }
 
 /**
- * Assembles a feature probe that returns 0 if the kernel supports setting the tunnel source address
- * (Linux 6.0).
+ * Assembles an eBPF program that tests whether the tunnel source address can be set, which requires
+ * Linux 6.0 or later. The program returns 0 if the kernel supports this.
  */
 export function buildTunnelSourceProbeProgram(): Uint8Array {
   const code = new BpfAssembler();
@@ -475,8 +475,8 @@ function loadBytes(
 }
 
 /**
- * Emits code that adds the frame to the traffic counters of the peer whose short ID is on the
- * stack.
+ * Emits code that updates a peer's traffic counters for the current frame. The peer's short ID must
+ * already be on the stack.
  */
 function count(code: BpfAssembler, map: number, direction: number): void {
   const label = `count ${direction}`;

@@ -193,8 +193,8 @@ export class VxlanFastPathDevice {
   }
 
   /**
-   * Restores the programs or the MTU if other software changed them. Without the programs, workload
-   * traffic stops even though peer connections stay up.
+   * Reattaches the eBPF programs and restores the VXLAN device's MTU if other software has changed
+   * either. Without the programs, workload traffic stops even though peer connections stay up.
    *
    * Returns a description of the problem, or null if nothing was wrong. Also returns null if a
    * device is missing, which is handled elsewhere.
@@ -235,8 +235,9 @@ export class VxlanFastPathDevice {
 }
 
 /**
- * Deletes the VXLAN device, which disables the kernel fast path. Also detaches the program from the
- * persistent TAP device, which would otherwise redirect every frame to the deleted device.
+ * Deletes the VXLAN device, which disables the kernel fast path. Also detaches the eBPF program
+ * from the persistent TAP device. That program would otherwise keep redirecting every frame to the
+ * deleted VXLAN device.
  */
 export function removeKernelDevice(name: string, tapName: string): void {
   const netlink = new RouteNetlink();

@@ -1,7 +1,7 @@
 /**
  * The `fastdp` transport, in which the kernel forwards the frames of unencrypted connections. This
- * code runs on the main thread because it only sets up and monitors paths. Frames that the kernel
- * cannot forward use sleeve, the user-space transport.
+ * code only sets up and monitors the VXLAN paths and never forwards frames, so it can run on the
+ * main thread. Frames that the kernel cannot forward use sleeve, the user-space transport.
  */
 import { errorCode, errorText } from '../../../core/errors.js';
 import type { Ip } from '../../../core/ip.js';

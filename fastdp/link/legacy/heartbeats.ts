@@ -99,8 +99,8 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     const isQuick = nowMs < this.#lastHeardMs + 4 * FAST_HEARTBEAT_MS;
     this.#quickHeartbeats = isQuick ? this.#quickHeartbeats + 1 : 0;
     this.#lastHeardMs = nowMs;
-    // Acknowledge the first heartbeat, and acknowledge again only if the peer keeps retrying. A
-    // Weave Net 2 peer sends no data until it has received an acknowledgement.
+    // A Weave Net 2 peer sends no data until its first heartbeat is acknowledged. Later heartbeats
+    // are acknowledged only if they keep arriving at the fast retry rate.
     if (this.#isInboundWorking && this.#quickHeartbeats < HEARTBEATS_BEFORE_REACK) return;
     this.#isInboundWorking = true;
     this.#quickHeartbeats = 0;
