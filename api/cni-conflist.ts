@@ -29,7 +29,7 @@ export const CNI_REFERENCE_PLUGIN_FILE_PREFIX = 'weave-reference-';
  * is needed on hosts that have a different libc. The directory is normally next to the plugin
  * binaries.
  */
-export const LIBC_DIRECTORY = 'weave-c';
+export const BUNDLED_LIBC_DIRECTORY = 'weave-c';
 
 export function buildConflist(options: { readonly hairpin: boolean }): string {
   const list = {

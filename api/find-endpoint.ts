@@ -11,7 +11,7 @@ import type { RouterStatusReport } from './report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from './workloads.js';
 
 /** API endpoint that resolves a host name, pod name, workload name or IP address. */
-export const RESOLVE_NAME_ENDPOINT = defineGetEndpoint<ResolvedEndpoint, 'name'>('/endpoint', {
+export const NAME_LOOKUP_API_ENDPOINT = defineGetEndpoint<ResolvedEndpoint, 'name'>('/endpoint', {
   query: ['name'],
 });
 

@@ -5,7 +5,7 @@
  */
 export const DEFAULT_BRIDGE_NAME = 'weave';
 /** Name prefix of the interfaces that belong to Weave Net, including Weave Net 2. */
-export const INTERFACE_PREFIX = 'vethwe';
+export const WEAVE_INTERFACE_NAME_PREFIX = 'vethwe';
 /**
  * Name of the router's main nftables table. It exists in the ip and ip6 families on the host, and
  * in the ip family in each workload's namespace.

@@ -15,7 +15,7 @@ export const MAX_ATTACH_TARGET_LENGTH = 4096;
  * address. The value is below the socket's connection limit (core/io/listen.ts), so that
  * connections remain available for status requests.
  */
-export const MAX_BLOCKED_API_REQUESTS = 192;
+export const MAX_WAITING_API_REQUESTS = 192;
 
 /** Maximum size of a response. This is enough for the report of a network with 1,000 peers. */
 export const MAX_API_RESPONSE_BYTES = 512 * 1024 * 1024;

@@ -24,7 +24,7 @@ const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
  * A DNS record and the container that it belongs to. Records that do not belong to a real container
  * use a placeholder ID such as `weave:extern`.
  */
-export interface NameRecord {
+export interface ContainerDnsRecord {
   readonly container: string;
   /**
    * The DNS name, either fully qualified or relative to the router's domain. If null, the
@@ -198,7 +198,7 @@ export class RouterClient {
 
   /** Adds a DNS record. With `checkAlive`, the record is only added if its container is running. */
   async addName(
-    record: NameRecord,
+    record: ContainerDnsRecord,
     { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<void> {
     const request = nameRequest('PUT', record);
@@ -207,7 +207,7 @@ export class RouterClient {
   }
 
   /** Removes a DNS record if it exists. */
-  async removeName(record: NameRecord): Promise<void> {
+  async removeName(record: ContainerDnsRecord): Promise<void> {
     await this.#call(nameRequest('DELETE', record), DNS_DISABLED);
   }
 
@@ -288,7 +288,7 @@ const peerPairs = (peers: readonly string[]): KeyValuePairs => peers.map((peer) 
 
 function nameRequest(
   method: 'PUT' | 'DELETE',
-  { container, name, data }: NameRecord,
+  { container, name, data }: ContainerDnsRecord,
 ): ApiRequest & { readonly query: KeyValuePairs } {
   const fqdn: KeyValuePairs = name === null ? [] : [['fqdn', name]];
   if ('address' in data) {

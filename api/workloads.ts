@@ -15,7 +15,7 @@ export const WorkloadEndpoints = {
     '/attachments',
   ),
   expose: definePostEndpoint<ExposeRequest, AddressesReply>('/expose', { timeoutMs: null }),
-  hide: definePostEndpoint<HideRequest, AddressesReply>('/hide'),
+  hide: definePostEndpoint<UnexposeRequest, AddressesReply>('/hide'),
   exposures: defineGetEndpoint<{ readonly exposures: readonly ExposedAddressInfo[] }>('/exposures'),
   /** Lists pending IPAM requests and problems. */
   ipamCheck: defineGetEndpoint<{ readonly findings: readonly DiagnosticFinding[] }>('/ipam/check', {
@@ -113,7 +113,7 @@ export interface ExposeRequest {
 }
 
 /** Body of `POST /hide`. The response is an `AddressesReply`. */
-export interface HideRequest {
+export interface UnexposeRequest {
   readonly addresses: readonly AddressSpec[];
 }
 

@@ -23,7 +23,7 @@ import {
   emptyMetricValues,
 } from './sample.js';
 import { BenchNetwork } from './setting.js';
-import type { BenchmarkedSystem, RunningBenchmarkedSystem } from './system.js';
+import type { RunningSystemUnderTest, SystemUnderTest } from './system.js';
 
 const WARM_UP_SECONDS = 3;
 const PACED_SHARE = 0.8;
@@ -42,7 +42,7 @@ export interface BenchmarkOverlayDeps {
  * @throws {Error} If the system fails to start. The message includes the tail of each log.
  */
 export async function benchmarkOverlay(
-  system: BenchmarkedSystem,
+  system: SystemUnderTest,
   round: number,
   options: BenchOptions,
   deps: BenchmarkOverlayDeps,
@@ -52,7 +52,7 @@ export async function benchmarkOverlay(
   const network = new BenchNetwork(options, deps.keepDirectory);
   try {
     deps.progress('start');
-    let running: RunningBenchmarkedSystem;
+    let running: RunningSystemUnderTest;
     try {
       running = await system.start(network);
       await waitReachable(network.lab, running);
@@ -80,7 +80,7 @@ interface Collected {
 
 async function runTests(
   network: BenchNetwork,
-  running: RunningBenchmarkedSystem,
+  running: RunningSystemUnderTest,
   durations: TestDurations,
   { values, notes }: Collected,
   progress: (step: string) => void,

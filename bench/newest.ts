@@ -8,7 +8,7 @@ import { existsSync, mkdirSync, renameSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { CompetitorRelease } from './sample.js';
-import type { BenchmarkedSystem, SourceBuildSpec } from './system.js';
+import type { SourceBuildSpec, SystemUnderTest } from './system.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /**
@@ -114,7 +114,7 @@ function build(
  * be measured.
  */
 export function buildNewestCompetitorRelease(
-  { needs, source }: Pick<BenchmarkedSystem, 'needs' | 'source'>,
+  { needs, source }: Pick<SystemUnderTest, 'needs' | 'source'>,
   cache = CACHE,
   run = runTool,
 ): CompetitorRelease {

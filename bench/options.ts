@@ -81,7 +81,7 @@ export const USAGE = `usage: npm run bench -- [options]
   --list            list the systems and the programs that they need
 `;
 
-export type BenchRequest =
+export type ParsedBenchCommand =
   | { readonly kind: 'run'; readonly options: BenchOptions }
   | { readonly kind: 'list' }
   | { readonly kind: 'usage'; readonly error: string | null };
@@ -94,7 +94,7 @@ export function selectTestDurations(options: BenchOptions): TestDurations {
  * Parses the command line. If the arguments are invalid, it does not throw, but returns a result of
  * kind `usage` that contains the error message.
  */
-export function parseBenchOptions(argv: readonly string[]): BenchRequest {
+export function parseBenchOptions(argv: readonly string[]): ParsedBenchCommand {
   let values: ReturnType<typeof parse>;
   try {
     values = parse(argv);

@@ -10,7 +10,7 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
-import { MAX_IDLE_CPU_UTILISATION } from './measure/quiet.js';
+import { IDLE_CPU_UTILISATION_THRESHOLD } from './measure/quiet.js';
 import { benchmarkOverlay } from './measure.js';
 import { type MicrobenchmarkReport, runMicrobenchmarks } from './micro.js';
 import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from './newest.js';
@@ -30,12 +30,8 @@ import {
   computeMedians,
   type SkippedSystem,
 } from './sample.js';
-import type { BenchmarkedSystem } from './system.js';
-import {
-  BENCHMARKED_SYSTEMS,
-  describeMissingPrograms,
-  selectBenchmarkedSystems,
-} from './systems.js';
+import type { SystemUnderTest } from './system.js';
+import { describeMissingPrograms, SYSTEMS_UNDER_TEST, selectSystemsUnderTest } from './systems.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The load average above which the benchmark warns that its results are unreliable. */
@@ -60,12 +56,12 @@ function logProgress(text: string): void {
 }
 
 async function selectRunnableSystems(
-  systems: readonly BenchmarkedSystem[],
+  systems: readonly SystemUnderTest[],
   options: BenchOptions,
   releases: ReadonlyMap<string, CompetitorRelease>,
   skipped: SkippedSystem[],
-): Promise<BenchmarkedSystem[]> {
-  const result: BenchmarkedSystem[] = [];
+): Promise<SystemUnderTest[]> {
+  const result: SystemUnderTest[] = [];
   for (const system of systems) {
     const obstacle = describeMissingPrograms(system) ?? (await system.refusal?.(options)) ?? null;
     if (obstacle === null) {
@@ -83,7 +79,7 @@ async function selectRunnableSystems(
 function summary({ values, notes, otherShare }: BenchSample): string {
   const other = Math.round(otherShare * 100);
   const disturbed =
-    otherShare > MAX_IDLE_CPU_UTILISATION
+    otherShare > IDLE_CPU_UTILISATION_THRESHOLD
       ? ` (UNRELIABLE: background load used ${other}% of the CPU)`
       : '';
   const failed = notes.filter((note) => note.includes(' failed: '));
@@ -95,7 +91,7 @@ function summary({ values, notes, otherShare }: BenchSample): string {
 }
 
 async function runRounds(
-  systems: readonly BenchmarkedSystem[],
+  systems: readonly SystemUnderTest[],
   options: BenchOptions,
   skipped: SkippedSystem[],
 ): Promise<BenchSample[]> {
@@ -134,7 +130,7 @@ async function runRounds(
 interface Outcome {
   readonly date: string;
   readonly samples: readonly BenchSample[];
-  readonly systems: readonly BenchmarkedSystem[];
+  readonly systems: readonly SystemUnderTest[];
   /** The measured version of each competitor, by system ID. */
   readonly releases: Readonly<Record<string, CompetitorRelease>>;
   readonly skipped: readonly SkippedSystem[];
@@ -153,7 +149,9 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const content = { date, machine, options, releases, targets, medians, skipped, micro, samples };
   writeFileSync(join(directory, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
   const stages = micro === null ? '' : `\nmicrobenchmarks\n${micro.text}\n`;
-  const busy = samples.filter(({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION).length;
+  const busy = samples.filter(
+    ({ otherShare }) => otherShare > IDLE_CPU_UTILISATION_THRESHOLD,
+  ).length;
   const quiet = `${busy} of ${samples.length} measurements were affected by background load`;
   writeFileSync(join(directory, `${name}.txt`), `${caption}\n${quiet}\n\n${all.text}${stages}`);
   if (samples.length > 0) {
@@ -172,7 +170,7 @@ async function main(options: BenchOptions): Promise<void> {
     );
   }
   const skipped: SkippedSystem[] = [];
-  const chosen = selectBenchmarkedSystems(options);
+  const chosen = selectSystemsUnderTest(options);
   if (chosen.length === 0 && !options.microOnly) {
     console.error(
       `--only ${options.only.join(',')} does not match any system; use --list to see the available systems`,
@@ -199,7 +197,7 @@ async function main(options: BenchOptions): Promise<void> {
   const samples = await runRounds(systems, options, skipped);
   const micro = options.micro ? await runMicrobenchmarks(showStep) : null;
   const disturbed = samples.filter(
-    ({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION,
+    ({ otherShare }) => otherShare > IDLE_CPU_UTILISATION_THRESHOLD,
   ).length;
   if (disturbed > 0) {
     logProgress(`${disturbed} of ${samples.length} measurements were affected by background load`);
@@ -225,7 +223,7 @@ if (request.kind === 'usage') {
   console.log(request.error === null ? USAGE : `${request.error}\n${USAGE}`);
   process.exitCode = request.error === null ? 0 : 2;
 } else if (request.kind === 'list') {
-  for (const { id, group, label, needs } of BENCHMARKED_SYSTEMS) {
+  for (const { id, group, label, needs } of SYSTEMS_UNDER_TEST) {
     const packages = [...new Set(Object.values(needs))].join(', ');
     console.log(`${id.padEnd(22)}${group.padEnd(10)}${label.padEnd(48)}${packages}`);
   }

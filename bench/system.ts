@@ -3,7 +3,7 @@ import type { BenchEndpoint } from './endpoint.js';
 import type { BenchOptions } from './options.js';
 import type { BenchNetwork } from './setting.js';
 
-export interface RunningBenchmarkedSystem {
+export interface RunningSystemUnderTest {
   readonly from: BenchEndpoint;
   readonly to: BenchEndpoint;
   /** The PIDs of the overlay's processes on both hosts. Empty for an in-kernel overlay. */
@@ -20,7 +20,7 @@ export interface RunningBenchmarkedSystem {
   readonly loopDelayP99Ms?: () => Promise<number | null>;
 }
 
-export type BenchmarkedSystemGroup = 'baseline' | 'field' | 'ours';
+export type SystemUnderTestCategory = 'baseline' | 'field' | 'ours';
 
 /** Describes how to build a system's binaries from source. */
 export interface SourceBuildSpec {
@@ -33,11 +33,11 @@ export interface SourceBuildSpec {
   readonly rename?: readonly [string, string];
 }
 
-export interface BenchmarkedSystem {
+export interface SystemUnderTest {
   /** The short name used with `--only`. */
   readonly id: string;
   readonly label: string;
-  readonly group: BenchmarkedSystemGroup;
+  readonly group: SystemUnderTestCategory;
   /**
    * Whether this overlay is skipped by default. It is then measured only if `--engines` is given or
    * if `--only` names it.
@@ -56,5 +56,5 @@ export interface BenchmarkedSystem {
    * Starts the overlay on both test hosts, or throws on failure. There is no stop function, because
    * closing the `BenchNetwork` stops the overlay.
    */
-  readonly start: (network: BenchNetwork) => Promise<RunningBenchmarkedSystem>;
+  readonly start: (network: BenchNetwork) => Promise<RunningSystemUnderTest>;
 }

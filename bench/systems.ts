@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { BenchOptions } from './options.js';
-import type { BenchmarkedSystem } from './system.js';
+import type { SystemUnderTest } from './system.js';
 import { bareVeth } from './systems/bare.js';
 import { nebula } from './systems/nebula.js';
 import { openvpn } from './systems/openvpn.js';
@@ -12,7 +12,7 @@ import { vpncloud } from './systems/vpncloud.js';
 import { vxlan } from './systems/vxlan.js';
 import { wireguardGo } from './systems/wireguard-go.js';
 
-export const BENCHMARKED_SYSTEMS: readonly BenchmarkedSystem[] = [
+export const SYSTEMS_UNDER_TEST: readonly SystemUnderTest[] = [
   ...[bareVeth, vxlan],
   ...[tinc, openvpn, vpncloud, nebula, wireguardGo],
   ...weaveBenchmarkVariants,
@@ -22,10 +22,10 @@ export const BENCHMARKED_SYSTEMS: readonly BenchmarkedSystem[] = [
  * Returns the systems that the options select. The list is empty for `--micro` or if `--only`
  * matches nothing.
  */
-export function selectBenchmarkedSystems(options: BenchOptions): BenchmarkedSystem[] {
+export function selectSystemsUnderTest(options: BenchOptions): SystemUnderTest[] {
   const { only, engines, microOnly } = options;
   if (microOnly) return [];
-  return BENCHMARKED_SYSTEMS.filter((system) => {
+  return SYSTEMS_UNDER_TEST.filter((system) => {
     if (only.includes(system.id)) return true;
     if (system.optional === true && !engines) return false;
     return only.length === 0 || only.includes(system.group);
@@ -33,7 +33,7 @@ export function selectBenchmarkedSystems(options: BenchOptions): BenchmarkedSyst
 }
 
 /** Returns a message that lists the system's missing binaries, or null if all are installed. */
-export function describeMissingPrograms(system: BenchmarkedSystem): string | null {
+export function describeMissingPrograms(system: SystemUnderTest): string | null {
   const directories = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`.split(':');
   const isInstalled = (program: string): boolean =>
     directories.some((directory) => directory !== '' && existsSync(join(directory, program)));

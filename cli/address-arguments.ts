@@ -6,7 +6,7 @@
  */
 import { isIP } from 'node:net';
 import { ADDRESS_SPEC_PATTERN, type AddressSpec } from '../api/workloads.js';
-import { UsageFailure } from './exit.js';
+import { CommandUsageError } from './exit.js';
 
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
 export const ADDRESS_HELP = [
@@ -27,7 +27,7 @@ export interface AddressArguments {
 
 /**
  * Splits a command's arguments into the IP addresses at the start and the remaining arguments.
- * @throws {UsageFailure} If an address follows another argument or has no prefix length.
+ * @throws {CommandUsageError} If an address follows another argument or has no prefix length.
  */
 export function splitAddressArguments(args: readonly string[]): AddressArguments {
   const end = args.findIndex((arg) => !ADDRESS_SPEC_PATTERN.test(arg));
@@ -35,11 +35,11 @@ export function splitAddressArguments(args: readonly string[]): AddressArguments
   const rest = end < 0 ? [] : args.slice(end);
   for (const arg of rest) {
     if (ADDRESS_SPEC_PATTERN.test(arg))
-      throw new UsageFailure(`${arg}: addresses must come before other arguments`);
+      throw new CommandUsageError(`${arg}: addresses must come before other arguments`);
     const [, , address = ''] = /^(ip:|net:)?(.*)$/.exec(arg) ?? [];
     if (isIP(address) !== 0) {
       const example = `${arg}/${isIP(address) === 6 ? 120 : 24}`;
-      throw new UsageFailure(
+      throw new CommandUsageError(
         `${arg}: expected an address with a prefix length, such as ${example}`,
       );
     }

@@ -36,7 +36,7 @@ export interface Command {
   /**
    * Runs the command and returns its exit code.
    * @param args The arguments after the command name.
-   * @throws {CommandFailure} If the command fails. The caller, `runCli`, prints the error message.
+   * @throws {CliCommandError} If the command fails. The caller, `runCli`, prints the error message.
    */
   run(args: readonly string[], context: CommandContext): Promise<number>;
 }

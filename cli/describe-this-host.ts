@@ -16,7 +16,7 @@ const POLL_MS = 200;
  * Waits until this host has an overlay address, and returns a message that tells the user the
  * address. Returns null if the host is not configured to get an address automatically.
  */
-export async function describeThisHost({
+export async function waitAndDescribeOverlayAddress({
   router,
   host,
 }: Pick<CommandContext, 'router' | 'host'>): Promise<string | null> {

@@ -19,7 +19,7 @@ export const EXIT_CODES = {
 } as const;
 
 /** An error that ends a command with a message on stderr and the given exit code. */
-export class CommandFailure extends Error {
+export class CliCommandError extends Error {
   readonly exitCode: number;
 
   constructor(exitCode: number, message: string) {
@@ -29,7 +29,7 @@ export class CommandFailure extends Error {
 }
 
 /** An invalid command line. The message says what was expected. */
-export class UsageFailure extends CommandFailure {
+export class CommandUsageError extends CliCommandError {
   constructor(message: string) {
     super(EXIT_CODES.failed, message);
   }
@@ -47,26 +47,26 @@ const REFUSED_EXIT: ReadonlyMap<number, number> = new Map([
 ]);
 
 /**
- * Converts an expected error to a `CommandFailure`. Returns null for unexpected errors, which are
+ * Converts an expected error to a `CliCommandError`. Returns null for unexpected errors, which are
  * bugs.
  */
-export function toCommandFailure(error: unknown): CommandFailure | null {
-  if (error instanceof CommandFailure) return error;
+export function toCliCommandError(error: unknown): CliCommandError | null {
+  if (error instanceof CliCommandError) return error;
   // These errors come from the parsers that the CLI shares with the router.
   if (error instanceof RequestError || error instanceof DecodeError) {
-    return new CommandFailure(EXIT_CODES.badInput, error.message);
+    return new CliCommandError(EXIT_CODES.badInput, error.message);
   }
-  if (error instanceof HostsFileError) return new CommandFailure(EXIT_CODES.failed, error.message);
+  if (error instanceof HostsFileError) return new CliCommandError(EXIT_CODES.failed, error.message);
   if (error instanceof RouterUnreachableError) {
-    return new CommandFailure(UNREACHABLE_EXIT[error.reason], error.message);
+    return new CliCommandError(UNREACHABLE_EXIT[error.reason], error.message);
   }
   if (error instanceof ApiResponseError) {
-    return new CommandFailure(REFUSED_EXIT.get(error.status) ?? EXIT_CODES.failed, error.message);
+    return new CliCommandError(REFUSED_EXIT.get(error.status) ?? EXIT_CODES.failed, error.message);
   }
   // A failed system call (a full disk, for example) is not a bug. Node.js's error message already
   // names the path and the cause, so print it unchanged.
   if (error instanceof Error && 'syscall' in error) {
-    return new CommandFailure(EXIT_CODES.failed, error.message);
+    return new CliCommandError(EXIT_CODES.failed, error.message);
   }
   return null;
 }
@@ -80,7 +80,7 @@ export async function failIfRouterUnreachable<T>(request: Promise<T>): Promise<T
     return await request;
   } catch (error) {
     if (error instanceof RouterUnreachableError)
-      throw new CommandFailure(EXIT_CODES.failed, error.message);
+      throw new CliCommandError(EXIT_CODES.failed, error.message);
     throw error;
   }
 }

@@ -62,7 +62,7 @@ export interface HostActions {
   };
   /**
    * Starts the router in the background.
-   * @throws {CommandFailure} If it could not be started.
+   * @throws {CliCommandError} If it could not be started.
    */
   launch(request: LaunchRequest): LaunchedRouter;
   /**
@@ -82,7 +82,7 @@ export interface HostActions {
   /**
    * Queries a DNS server and returns the name's addresses, or an empty list if the name is unknown.
    * @param server The DNS server, as `ADDRESS:PORT`.
-   * @throws {CommandFailure} If the server does not respond.
+   * @throws {CliCommandError} If the server does not respond.
    */
   lookUp(name: string, server: string): Promise<readonly string[]>;
   /** Resolves a name to an IPv4 address with the system resolver. Returns null on failure. */
@@ -96,7 +96,7 @@ export interface HostActions {
   ownAddress(): string | null;
   /**
    * Reads a join token from a file, or from stdin if `file` is null.
-   * @throws {CommandFailure} If the file cannot be read.
+   * @throws {CliCommandError} If the file cannot be read.
    */
   readToken(file: string | null): Promise<string>;
   /**
@@ -104,12 +104,12 @@ export interface HostActions {
    * the router sends back.
    * @param peer The remote router, as `HOST[:PORT]`.
    * @param request The options that the local router will be launched with.
-   * @throws {CommandFailure} If the join fails or the options are invalid.
+   * @throws {CliCommandError} If the join fails or the options are invalid.
    */
   askToJoin(peer: string, token: string, request: LaunchRequest): Promise<NetworkSecrets>;
   /**
    * Writes the password to a file that only root can read.
-   * @throws {CommandFailure} If the file cannot be written.
+   * @throws {CliCommandError} If the file cannot be written.
    */
   savePassword(password: string, path: string): void;
   /** Asks a yes/no question. Returns null if stdin is not a terminal. */
@@ -136,7 +136,7 @@ export interface HostActions {
   collect(): readonly (readonly [title: string, content: string])[];
   /**
    * Writes a bug report and returns its path. If `file` is null, a name is generated.
-   * @throws {CommandFailure} If the file exists or cannot be written.
+   * @throws {CliCommandError} If the file exists or cannot be written.
    */
   saveReport(text: string, file: string | null): string;
   /** Returns the terminal's height in rows, or null if stdout is not a terminal. */

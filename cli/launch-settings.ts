@@ -3,7 +3,7 @@
  * a later `weave launch` starts the router with the same settings.
  */
 import { NETWORK_WIDE_OPTION_NAMES } from '../api/join-token-request.js';
-import { CommandFailure, EXIT_CODES } from './exit.js';
+import { CliCommandError, EXIT_CODES } from './exit.js';
 
 /**
  * Matches file paths that the router cannot see when it runs under systemd, because its unit sets
@@ -12,12 +12,12 @@ import { CommandFailure, EXIT_CODES } from './exit.js';
 const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/tmp)\//;
 
 /**
- * Throws a `CommandFailure` if an option refers to a path that the systemd service cannot access.
+ * Throws a `CliCommandError` if an option refers to a path that the systemd service cannot access.
  */
 export function checkPathsAccessibleToService(options: readonly string[]): void {
   const hidden = options.find((option) => HIDDEN.test(option));
   if (hidden === undefined) return;
-  throw new CommandFailure(
+  throw new CliCommandError(
     EXIT_CODES.badInput,
     `${hidden} is not accessible to the systemd service, which cannot read /home, /root or /tmp; put the files in /etc/weave`,
   );

@@ -1,6 +1,6 @@
 /** Parses a command's options and positional arguments. */
 import { findClosestWord } from '../core/did-you-mean.js';
-import { UsageFailure } from './exit.js';
+import { CommandUsageError } from './exit.js';
 
 export interface CommandOptionSpec {
   /** Options that take no value. */
@@ -19,7 +19,7 @@ export interface ParsedCommandArgs {
  * Parses a command's options. The accepted forms are `--name`, `--name=VALUE`, `--name VALUE` and
  * `-n VALUE`, and `--` ends the options. The yargs library is only imported if there is an option,
  * because importing it takes longer than running most commands.
- * @throws {UsageFailure} If an option is unknown, lacks its value, or has an unexpected value.
+ * @throws {CommandUsageError} If an option is unknown, lacks its value, or has an unexpected value.
  */
 export async function parseCommandArgs(
   args: readonly string[],
@@ -47,7 +47,7 @@ export async function parseCommandArgs(
     .string(values)
     .requiresArg(values)
     .fail((message: string | null, error: Error | undefined) => {
-      throw new UsageFailure(explain(message ?? error?.message ?? 'invalid options'));
+      throw new CommandUsageError(explain(message ?? error?.message ?? 'invalid options'));
     });
   // Tell yargs that switches never take a value. Otherwise it would treat the word `false` in
   // `--force false` as the value of `--force`.
@@ -57,7 +57,7 @@ export async function parseCommandArgs(
   if (unknown !== undefined) {
     const near = findClosestWord(unknown, [...switches, ...values]);
     const hint = near === undefined ? '' : `; did you mean ${withDashes(near)}?`;
-    throw new UsageFailure(`unknown option ${withDashes(unknown)}${hint}`);
+    throw new CommandUsageError(`unknown option ${withDashes(unknown)}${hint}`);
   }
   return {
     positionals: positionals.map(String),
@@ -80,20 +80,20 @@ function explain(message: string): string {
 
 const withDashes = (name: string): string => (name.length === 1 ? `-${name}` : `--${name}`);
 
-/** Throws a `UsageFailure` if there are any arguments. */
+/** Throws a `CommandUsageError` if there are any arguments. */
 export function expectNoArgs(args: readonly string[]): void {
-  if (args.length > 0) throw new UsageFailure(`unexpected argument ${args[0]}`);
+  if (args.length > 0) throw new CommandUsageError(`unexpected argument ${args[0]}`);
 }
 
 /**
- * Returns the only argument, or throws a `UsageFailure` if there is not exactly one.
+ * Returns the only argument, or throws a `CommandUsageError` if there is not exactly one.
  * @param description The expected argument for the error message, such as `a name`.
  */
 export function expectOneArg(args: readonly string[], description: string): string {
   const [arg] = args;
-  if (arg === undefined) throw new UsageFailure(`expected ${description}`);
+  if (arg === undefined) throw new CommandUsageError(`expected ${description}`);
   if (args.length > 1)
-    throw new UsageFailure(`expected only ${description}, got ${args.join(' ')}`);
+    throw new CommandUsageError(`expected only ${description}, got ${args.join(' ')}`);
   return arg;
 }
 

@@ -14,9 +14,9 @@ import {
   REMOVED_COMMANDS,
   UNSUPPORTED_COMMANDS,
 } from './command-list.js';
-import { STATUS_VIEW_REPORT_FIELDS } from './commands/status.js';
+import { REPORT_FIELD_BY_STATUS_VIEW } from './commands/status.js';
 import { generateCompletionScript, SHELLS } from './completion.js';
-import { CommandFailure, EXIT_CODES, toCommandFailure, UsageFailure } from './exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from './exit.js';
 import { buildJsonHelp, formatCommandHelp, formatFullHelp, formatShortHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { findOptionValue } from './parse-args.js';
@@ -49,10 +49,11 @@ export async function runCli(argv: readonly string[], deps: CliDeps): Promise<nu
     globals = parseGlobalOptions(argv);
     return await runCommand(globals, deps);
   } catch (error) {
-    const failure = toCommandFailure(error);
+    const failure = toCliCommandError(error);
     if (failure === null) throw error;
     const { exitCode, message } = failure;
-    const text = failure instanceof UsageFailure ? usageError(message, globals.words[0]) : message;
+    const text =
+      failure instanceof CommandUsageError ? usageError(message, globals.words[0]) : message;
     deps.stderr(`${globals.json ? JSON.stringify({ error: text, exitCode }) : text}\n`);
     return exitCode;
   }
@@ -80,19 +81,20 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
   }
   if (name === 'completion') {
     const shell = SHELLS.find((one) => one === rest[0]);
-    if (shell === undefined) throw new UsageFailure(`expected ${SHELLS.join(', ')}`);
+    if (shell === undefined) throw new CommandUsageError(`expected ${SHELLS.join(', ')}`);
     deps.stdout(generateCompletionScript(shell, COMMAND_GROUPS));
     return EXIT_CODES.ok;
   }
   if (REMOVED_COMMANDS.has(name)) {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       `The 'weave ${name}' command has been removed as of Weave Net 2.0.\n` +
         "Use 'weave launch', 'weave stop' and 'weave attach' instead.",
     );
   }
   const reason = UNSUPPORTED_COMMANDS.get(name);
-  if (reason !== undefined) throw new CommandFailure(EXIT_CODES.failed, `weave ${name}: ${reason}`);
+  if (reason !== undefined)
+    throw new CliCommandError(EXIT_CODES.failed, `weave ${name}: ${reason}`);
   // Scripts may match the "Unknown command" error, so its first part must stay the same as in Weave
   // Net 2.
   if (command === undefined) {
@@ -100,12 +102,12 @@ async function runCommand(globals: GlobalArgs, deps: CliDeps): Promise<number> {
       name,
       COMMAND_GROUPS.flatMap(([, all]) => all).map((one) => one.name),
     );
-    const hint = STATUS_VIEW_REPORT_FIELDS.has(name)
+    const hint = REPORT_FIELD_BY_STATUS_VIEW.has(name)
       ? `use 'weave status ${name}'`
       : near === undefined
         ? "see 'weave help --all'"
         : `did you mean 'weave ${near}'?`;
-    throw new CommandFailure(EXIT_CODES.failed, `Unknown 'weave' command: ${name}; ${hint}`);
+    throw new CliCommandError(EXIT_CODES.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
   return await command.run(rest, createContext(globals, deps));
 }
@@ -178,12 +180,12 @@ function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
       continue;
     }
     const value = match[2] ?? argv[++i];
-    if (value === undefined) throw new UsageFailure(`${arg} needs a value`);
+    if (value === undefined) throw new CommandUsageError(`${arg} needs a value`);
     if (match[1] === 'socket') socket = value;
     else output = value;
   }
   if (output !== 'text' && output !== 'json') {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.badInput,
       `--output: expected text or json, got "${output}"`,
     );

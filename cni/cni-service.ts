@@ -8,7 +8,7 @@ import { readKernelBootId } from '../core/io/boot-id.js';
 import { type Cidr, type Family, formatCidr } from '../core/ip.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
-import type { AttachControl } from '../workloads/attach-control.js';
+import type { AttachOperations } from '../workloads/attach-control.js';
 import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
@@ -16,7 +16,7 @@ import type {
   WorkloadStore,
   WorkloadStoreSectionAccessor,
 } from '../workloads/registry/workload-store.js';
-import { type ConnectedPod, PodNetwork } from './pod-network.js';
+import { type AttachedPodInterface, PodNetwork } from './pod-network.js';
 import { CniSpoolReplayer } from './spool-replayer.js';
 import { type CniState, cniStoreSection } from './state.js';
 import { CniCommandHandler } from './verbs.js';
@@ -49,7 +49,7 @@ export interface CniServiceDeps {
  * The router functions that the CNI service calls. They are passed to `CniService.start` rather
  * than to the constructor, because the service is constructed before the rest of the router.
  */
-export interface CniRouterControl extends Pick<AttachControl, 'expose'> {
+export interface CniRouterOperations extends Pick<AttachOperations, 'expose'> {
   /** Returns false while the router is starting or being reset. */
   ready(): boolean;
 }
@@ -71,7 +71,7 @@ export class CniService {
    * entries.
    */
   readonly #loggedFields = new Set<string>();
-  #control: CniRouterControl | null = null;
+  #control: CniRouterOperations | null = null;
 
   /**
    * Creates the service.
@@ -115,7 +115,7 @@ export class CniService {
    * router was down. It then releases pod addresses that are left over from before a reboot.
    * @param control Lets the service assign a gateway address to the bridge.
    */
-  async start(control: CniRouterControl): Promise<void> {
+  async start(control: CniRouterOperations): Promise<void> {
     this.#control = control;
     await this.#spoolReplayer.start();
     await this.#releaseAfterReboot();
@@ -150,7 +150,7 @@ export class CniService {
     return await this.#commands.run(request, signal);
   }
 
-  connectedPods(): readonly ConnectedPod[] {
+  connectedPods(): readonly AttachedPodInterface[] {
     return this.#network.connectedPods().map((one) => {
       if (one.ips.length > 0) return one;
       const ident = formatCniAttachmentId(one.network, one.containerId, one.interface);

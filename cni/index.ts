@@ -5,7 +5,7 @@
  */
 import type { RouterFeature } from '../api/feature.js';
 import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-service.js';
-import { cniRoutes } from './routes.js';
+import { createCniApiRoutes } from './routes.js';
 
 /**
  * The router's CNI feature. Wait for `start` to complete before starting the router's API server.
@@ -16,10 +16,10 @@ export interface CniFeature
   extends RouterFeature,
     Pick<CniService, 'start' | 'run' | 'connectedPods' | 'interfaceNames' | 'lost' | 'discard'> {}
 
-export function createCni(config: CniServiceOptions, deps: CniServiceDeps): CniFeature {
+export function createCniFeature(config: CniServiceOptions, deps: CniServiceDeps): CniFeature {
   const service = new CniService(config, deps);
   return {
-    routes: cniRoutes(service),
+    routes: createCniApiRoutes(service),
     report: () => ({ diagnostics: { Cni: service.counters() } }),
     start: (router) => service.start(router),
     run: (request, signal) => service.run(request, signal),

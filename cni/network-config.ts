@@ -22,8 +22,8 @@ import {
   parseIp,
   parseIpOrNull,
 } from '../core/ip.js';
-import { isGroupMac, type Mac, parseMac } from '../core/mac.js';
-import { createParsePredicate } from '../core/text.js';
+import { isMulticastOrBroadcastMac, type Mac, parseMac } from '../core/mac.js';
+import { createValidatorFromParser } from '../core/text.js';
 
 /** Maximum number of routes in a CNI network configuration. */
 const MAX_ROUTES = 256;
@@ -35,7 +35,7 @@ const MAX_ROUTES = 256;
 const parsed = <T>(parse: (text: string) => T, expected: string) =>
   z
     .string()
-    .refine(createParsePredicate(parse), { message: expected, abort: true })
+    .refine(createValidatorFromParser(parse), { message: expected, abort: true })
     .transform(parse);
 const cidr = parsed(parseCidr, 'expected a network like 10.32.0.0/12 or fd00::/108');
 const address = parsed(parseIp, 'expected an IP address');
@@ -244,7 +244,7 @@ export interface RequestedPodAddress {
 }
 
 /** The static IP addresses and the MAC address that were requested for a pod. */
-export interface RequestedPodAddressing {
+export interface RequestedPodIpsAndMac {
   /**
    * The static IP addresses requested for the pod. This is either a single address, or an IPv4
    * address together with the IPv6 address derived from it. If the list is empty, the allocator
@@ -260,10 +260,10 @@ export interface RequestedPodAddressing {
  * `CNI_ARGS` environment variable.
  * @throws {CniError} If a value is invalid. The error names the field.
  */
-export function parseRequestedAddressing(
+export function parseRequestedIpsAndMac(
   config: CniConfig,
   { arguments: given = {} }: CniRequest,
-): RequestedPodAddressing {
+): RequestedPodIpsAndMac {
   const { runtimeConfig: capabilities, args } = config;
   const ips = [
     ['runtimeConfig.ips', capabilities.ips],
@@ -286,7 +286,7 @@ export function parseRequestedAddressing(
 function parseWantedAddress(field: string, text: string): RequestedPodAddress {
   const ip = parseIpOrNull(text);
   if (ip !== null) return { ip, prefixLength: null };
-  if (createParsePredicate(parseCidr)(text)) {
+  if (createValidatorFromParser(parseCidr)(text)) {
     const { address, prefixLength } = parseCidr(text);
     return { ip: address, prefixLength };
   }
@@ -295,8 +295,8 @@ function parseWantedAddress(field: string, text: string): RequestedPodAddress {
 }
 
 function parseWantedMac(field: string, text: string): Mac {
-  const mac = createParsePredicate(parseMac)(text) ? parseMac(text) : null;
-  if (mac !== null && mac !== 0 && !isGroupMac(mac)) return mac;
+  const mac = createValidatorFromParser(parseMac)(text) ? parseMac(text) : null;
+  if (mac !== null && mac !== 0 && !isMulticastOrBroadcastMac(mac)) return mac;
   const expected = 'expected a unicast MAC address like 02:00:00:00:00:05';
   throw new CniError(CniErrorCode.invalidConfig, `${field}: ${expected}, got "${text}"`);
 }

@@ -7,17 +7,17 @@
 import { CniError, CniErrorCode, type CniRequest } from '../api/cni.js';
 import { MULTICAST_NETWORK } from '../core/host-cidr.js';
 import {
-  addressBits,
   type Cidr,
   cidrContains,
   type Family,
   formatCidr,
+  getAddressBitLength,
   type Ip,
   ipFamily,
   networkOf,
   parseCidr,
 } from '../core/ip.js';
-import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
 import { type CniConfig, mergeDnsSettings, type PodRoute } from './network-config.js';
@@ -43,7 +43,7 @@ export const createIpFamilyFilter =
 export function buildCniResultFromAllocator(
   config: CniConfig,
   granted: readonly Cidr[],
-  ipv6Mapping: Ipv6Mapping,
+  ipv6Mapping: Ipv4ToIpv6Mapping,
   families: readonly Family[],
 ): CniAttachmentResult {
   // Linux disables IPv6 on interfaces whose MTU is below 1280.
@@ -140,7 +140,7 @@ export function planPodRoutes({
       .filter(({ destination }) => isSameFamily(destination));
     if (gateway === null || planned.length === 0) return planned;
     if (cidrContains(networkOf(address), gateway)) return planned;
-    const itself = { address: gateway, prefixLength: addressBits(gateway) };
+    const itself = { address: gateway, prefixLength: getAddressBitLength(gateway) };
     return [{ destination: itself, gateway: null }, ...planned];
   });
 }

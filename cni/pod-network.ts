@@ -32,7 +32,7 @@ export type PodInterfaceSpec = Pick<
   readonly addresses: readonly Cidr[];
 };
 
-export interface AttachedPod {
+export interface PodAttachResult {
   /** The host end of the veth pair, followed by the pod end. */
   readonly interfaces: readonly CniResultInterface[];
   /**
@@ -48,7 +48,7 @@ export interface AttachedPod {
  * The `mac`, `ips` and `pod` fields are recorded when the firewall rules for the pod's bridge port
  * are installed. These fields are empty if the rules were never installed.
  */
-export interface ConnectedPod {
+export interface AttachedPodInterface {
   /** The name of the interface inside the pod. */
   readonly interface: string;
   readonly mac: string;
@@ -112,7 +112,7 @@ export class PodNetwork {
     netns: path,
     ifName,
     ...settings
-  }: PodInterfaceSpec): Promise<AttachedPod> {
+  }: PodInterfaceSpec): Promise<PodAttachResult> {
     const netns = this.#open(path);
     try {
       const { port, link, routedElsewhere } = await this.#deps.connector.attach({
@@ -145,7 +145,7 @@ export class PodNetwork {
     }
   }
 
-  connectedPods(): readonly ConnectedPod[] {
+  connectedPods(): readonly AttachedPodInterface[] {
     const ports = new Map(this.#deps.connector.podPorts().map((port) => [port.name, port]));
     return this.#ports(CNI_ATTACHMENT_ID_PREFIX).flatMap(({ alias, name }) => {
       const attachment = parseCniAttachmentId(alias);

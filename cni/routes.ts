@@ -7,7 +7,7 @@ import { createPostRoute, type Route } from '../core/io/route-helpers.js';
 import type { CniService } from './cni-service.js';
 import { cniRequestSchema } from './request-schema.js';
 
-export const cniRoutes = (cni: Pick<CniService, 'run'>): Route[] => [
+export const createCniApiRoutes = (cni: Pick<CniService, 'run'>): Route[] => [
   createPostRoute(
     CniEndpoints.run,
     cniRequestSchema,

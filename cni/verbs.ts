@@ -17,17 +17,17 @@ import {
 } from '../api/cni.js';
 import { errorText } from '../core/errors.js';
 import {
-  addressBits,
   type Cidr,
   cidrContains,
   type Family,
   formatCidr,
+  getAddressBitLength,
   type Ip,
   ipFamily,
   isLinkLocal,
   networkOf,
 } from '../core/ip.js';
-import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { IpamRunner } from '../ipam/io/runner.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
@@ -35,9 +35,9 @@ import {
   type CniConfig,
   getConfiguredSubnet,
   parseCniConfig,
-  parseRequestedAddressing,
+  parseRequestedIpsAndMac,
   type RequestedPodAddress,
-  type RequestedPodAddressing,
+  type RequestedPodIpsAndMac,
 } from './network-config.js';
 import {
   addRoutes,
@@ -80,7 +80,7 @@ export interface CniCommandHandlerDeps {
   readonly network: PodNetworkOperations;
   /** The IP allocator, or null if IPAM is disabled. */
   readonly addresses: PodAddressAllocator | null;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /** Returns the address families that the cluster uses for pods. */
   readonly families: () => readonly Family[];
   /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
@@ -163,7 +163,7 @@ export class CniCommandHandler {
     const { cidrs } = await this.#obtain(
       ident,
       config,
-      parseRequestedAddressing(config, request),
+      parseRequestedIpsAndMac(config, request),
       signal,
     );
     return formatCniResult(config.cniVersion, this.#buildResult(config, cidrs));
@@ -177,7 +177,7 @@ export class CniCommandHandler {
   async #obtain(
     ident: string,
     config: CniConfig,
-    { addresses: wanted }: RequestedPodAddressing,
+    { addresses: wanted }: RequestedPodIpsAndMac,
     signal: AbortSignal,
   ): Promise<{ readonly cidrs: readonly Cidr[]; readonly fresh: boolean }> {
     const { runner } = this.#requireAllocator();
@@ -213,7 +213,8 @@ export class CniCommandHandler {
     const cidrs = wanted.map(({ ip, prefixLength }) => ({
       address: ip,
       prefixLength:
-        prefixLength ?? network.prefixLength + addressBits(ip) - addressBits(network.address),
+        prefixLength ??
+        network.prefixLength + getAddressBitLength(ip) - getAddressBitLength(network.address),
     }));
     const [ipv4, ...others] = cidrs.map((cidr) => ipv6Mapping.requireIpv4Cidr(cidr));
     if (ipv4 !== undefined && !cidrContains(range, ipv4.address)) {
@@ -242,7 +243,7 @@ export class CniCommandHandler {
       );
     }
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
-    const requested = parseRequestedAddressing(config, request);
+    const requested = parseRequestedIpsAndMac(config, request);
     const granted = usesThirdPartyIpam
       ? null
       : await this.#obtain(ident, config, requested, signal);

@@ -44,7 +44,7 @@ export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 /**
- * The threshold for `compactBytes`. A view is copied if the unused bytes in its underlying buffer
+ * The threshold for `copyIfBackedByLargeBuffer`. A view is copied if the unused bytes in its underlying buffer
  * exceed the view's length plus this value.
  */
 const MAX_WASTED_BYTES = 4096;
@@ -54,7 +54,7 @@ const MAX_WASTED_BYTES = 4096;
  * `bytes` itself. Call this before storing received bytes for a long time, because a view prevents
  * its whole buffer from being garbage-collected.
  */
-export function compactBytes(bytes: Uint8Array): Uint8Array {
+export function copyIfBackedByLargeBuffer(bytes: Uint8Array): Uint8Array {
   const wasted = bytes.buffer.byteLength - bytes.length;
   return wasted > bytes.length + MAX_WASTED_BYTES ? bytes.slice() : bytes;
 }
@@ -72,7 +72,7 @@ export function encodeUtf8(text: string): Uint8Array {
 }
 
 /** Decodes UTF-8. Invalid sequences become U+FFFD, as in Weave Net 2. */
-export function fromUtf8(bytes: Uint8Array): string {
+export function decodeUtf8(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('utf8');
 }
 

@@ -7,7 +7,7 @@
 export const isContainerId = (text: string): boolean => /^[0-9a-f]{64}$/.test(text);
 
 /** Default paths of Unix sockets that serve the Docker API. */
-export const DEFAULT_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/podman/podman.sock'];
+export const DEFAULT_CONTAINER_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/podman/podman.sock'];
 
 /**
  * The life-cycle state of a container. A `stopped` container still exists and can be started, even

@@ -67,7 +67,7 @@ export function parseHostName(text: string): string {
  * check names learned from other peers, which are not validated on arrival and may contain any
  * characters.
  */
-export const isHostLabel = (text: string): boolean =>
+export const isValidHostnameLabel = (text: string): boolean =>
   text.length <= MAX_LABEL_CHARS && LABEL.test(text);
 
 /**

@@ -24,13 +24,15 @@ export function preserveEmptyJsonArrays<T>(value: T): T {
  * Creates an object that behaves like a Go map: its keys are sorted, and templates may access
  * missing keys.
  */
-export function toGoMap<T>(entries: Readonly<Record<string, T>>): Readonly<Record<string, T>> {
+export function toSortedDictionary<T>(
+  entries: Readonly<Record<string, T>>,
+): Readonly<Record<string, T>> {
   const map = Object.create(null) as Record<string, T>;
   for (const key of Object.keys(entries).sort()) map[key] = entries[key] as T;
   return map;
 }
 
-export function isGoMap(value: object): boolean {
+export function isDictionaryObject(value: object): boolean {
   return Object.getPrototypeOf(value) === null;
 }
 

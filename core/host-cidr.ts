@@ -1,11 +1,11 @@
 /** Parses, validates and compares the CIDR addresses that users assign to workloads and hosts. */
 import { RequestError } from './errors.js';
 import {
-  addressBits,
   type Cidr,
   cidrContains,
   cidrsOverlap,
   formatCidr,
+  getAddressBitLength,
   type Ip,
   isIpv6,
   networkOf,
@@ -40,7 +40,7 @@ export const isUnicastNetwork = ({ address, prefixLength }: Cidr): boolean =>
  */
 export function parseUnicastIpOrNull(text: string): Ip | null {
   const ip = parseIpOrNull(text);
-  return ip !== null && isUnicastNetwork({ address: ip, prefixLength: addressBits(ip) })
+  return ip !== null && isUnicastNetwork({ address: ip, prefixLength: getAddressBitLength(ip) })
     ? ip
     : null;
 }
@@ -49,7 +49,7 @@ export function parseUnicastIpOrNull(text: string): Ip | null {
  * Checks whether a network overlaps a reserved range, such as loopback or multicast. Returns null
  * if it does not, or otherwise a message that names the reserved range.
  */
-export function describeReservedOverlap(network: Cidr): string | null {
+export function describeReservedRangeOverlap(network: Cidr): string | null {
   const [part, what] = RESERVED.find(([reserved]) => cidrsOverlap(reserved, network)) ?? [];
   return part === undefined
     ? null
@@ -61,7 +61,7 @@ export function describeReservedOverlap(network: Cidr): string | null {
  * @throws {RequestError} `cidr-invalid` if the string is malformed, or `address-unusable` for a
  *   loopback, multicast, network or broadcast address.
  */
-export function parseHostCidr(text: string): Cidr {
+export function parseInterfaceCidr(text: string): Cidr {
   let cidr: Cidr;
   try {
     cidr = parseCidr(text);
@@ -99,17 +99,17 @@ function unusable(cidr: Cidr, what: string): RequestError {
 /**
  * Returns the distinct networks of the given addresses as strings, in order of first appearance.
  */
-export function formatNetworks(cidrs: readonly Cidr[]): string[] {
+export function formatUniqueSubnets(cidrs: readonly Cidr[]): string[] {
   return [...new Set(cidrs.map((cidr) => formatCidr(networkOf(cidr))))];
 }
 
 /** Returns whether the list contains the address, ignoring the prefix length. */
-export function hasAddress(list: readonly Cidr[], cidr: Cidr): boolean {
+export function cidrListIncludesAddress(list: readonly Cidr[], cidr: Cidr): boolean {
   return list.some((other) => other.address === cidr.address);
 }
 
 /** Returns whether the list contains the address with the same prefix length. */
-export function hasCidr(list: readonly Cidr[], cidr: Cidr): boolean {
+export function cidrListIncludesCidr(list: readonly Cidr[], cidr: Cidr): boolean {
   return list.some(
     (other) => other.address === cidr.address && other.prefixLength === cidr.prefixLength,
   );

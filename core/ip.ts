@@ -41,7 +41,7 @@ const IPV6_GROUPS = 8;
 export const isIpv6 = (ip: Ip): boolean => ip.includes(':');
 export const ipFamily = (ip: Ip): Family => (isIpv6(ip) ? 6 : 4);
 /** Returns the address length in bits: 32 for IPv4 or 128 for IPv6. */
-export const addressBits = (ip: Ip): number => (isIpv6(ip) ? 128 : 32);
+export const getAddressBitLength = (ip: Ip): number => (isIpv6(ip) ? 128 : 32);
 
 /**
  * Parses an IP address.
@@ -90,7 +90,7 @@ export function parseCidr(text: string): Cidr {
   const [host = '', length = '', more] = text.split('/');
   const address = parseIpOrNull(host);
   const prefixLength = /^\d{1,3}$/.test(length) ? Number(length) : Infinity;
-  if (address === null || more !== undefined || prefixLength > addressBits(address)) {
+  if (address === null || more !== undefined || prefixLength > getAddressBitLength(address)) {
     throw new DecodeError('cidr-invalid', `invalid CIDR address: ${truncateForErrorMessage(text)}`);
   }
   return { address, prefixLength };
@@ -132,7 +132,7 @@ export function cidrsOverlap(a: Cidr, b: Cidr): boolean {
 export function getCidrBounds(network: Cidr): readonly [first: bigint, last: bigint] {
   const { address, prefixLength } = networkOf(network);
   const first = ipBytes(address).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
-  return [first, first + (1n << BigInt(addressBits(address) - prefixLength)) - 1n];
+  return [first, first + (1n << BigInt(getAddressBitLength(address) - prefixLength)) - 1n];
 }
 
 /** Returns whether an address is link-local (169.254.0.0/16 or fe80::/10). */

@@ -59,7 +59,7 @@ export const toIpv4Cidr = ({ address, prefixLength }: TextCidr): NumericIpv4Cidr
   prefixLength,
 });
 
-export const toCidr = ({ address, prefixLength }: NumericIpv4Cidr): TextCidr => ({
+export const fromNumericIpv4Cidr = ({ address, prefixLength }: NumericIpv4Cidr): TextCidr => ({
   address: formatIpv4(address),
   prefixLength,
 });
@@ -72,7 +72,8 @@ export function parseIpv4Cidr(text: string): NumericIpv4Cidr {
   if (!text.includes(':')) return toIpv4Cidr(parseAnyCidr(text));
   throw new DecodeError('cidr-invalid', `${truncateForErrorMessage(text)} is not an IPv4 network`);
 }
-export const formatIpv4Cidr = (cidr: NumericIpv4Cidr): string => formatAnyCidr(toCidr(cidr));
+export const formatIpv4Cidr = (cidr: NumericIpv4Cidr): string =>
+  formatAnyCidr(fromNumericIpv4Cidr(cidr));
 
 /** Returns the network of a CIDR by clearing its host bits. */
 export function toIpv4Network({ address, prefixLength }: NumericIpv4Cidr): NumericIpv4Cidr {

@@ -7,7 +7,7 @@
  * An interface may have both addresses or only one. The allocator always tracks the IPv4 address,
  * even for an IPv6-only interface.
  */
-import { digest64 } from './crypto/digest.js';
+import { sha256TruncatedTo64Bits } from './crypto/digest.js';
 import { RequestError } from './errors.js';
 import {
   type Cidr,
@@ -33,7 +33,7 @@ const PREFIX_BYTES = DERIVED_IPV6_PREFIX_BITS / 8;
  * workloads.
  */
 export function deriveDefaultIpv6Range(ipv4Range: Cidr): Cidr {
-  const digest = digest64(`weave-net ${formatCidr(networkOf(ipv4Range))}`);
+  const digest = sha256TruncatedTo64Bits(`weave-net ${formatCidr(networkOf(ipv4Range))}`);
   const bytes = Buffer.alloc(16);
   bytes.writeBigUInt64BE(digest, 1);
   bytes[0] = 0xfd;
@@ -41,7 +41,7 @@ export function deriveDefaultIpv6Range(ipv4Range: Cidr): Cidr {
   return { address: ipFromBytes(bytes), prefixLength: DERIVED_IPV6_PREFIX_BITS };
 }
 
-export class Ipv6Mapping {
+export class Ipv4ToIpv6Mapping {
   /** The /96 prefix of the derived addresses, or null if IPv6 is disabled. */
   readonly range: Cidr | null;
 
@@ -109,7 +109,7 @@ export class Ipv6Mapping {
     const assigned = present.filter((cidr) => has(given, cidr));
     const expected = this.withDerived(assigned);
     const wasDerived = (cidr: Cidr): boolean => {
-      const former = new Ipv6Mapping(isIpv6(cidr.address) ? cidr : null);
+      const former = new Ipv4ToIpv6Mapping(isIpv6(cidr.address) ? cidr : null);
       const derived = assigned.flatMap((one) =>
         isIpv6(one.address) ? [] : (former.toIpv6(one) ?? []),
       );

@@ -27,6 +27,6 @@ export function parseMac(text: string): Mac {
 }
 
 /** Returns whether a MAC address is a multicast or broadcast address. */
-export function isGroupMac(mac: Mac): boolean {
+export function isMulticastOrBroadcastMac(mac: Mac): boolean {
   return (Math.floor(mac / 2 ** 40) & 1) === 1;
 }

@@ -88,7 +88,7 @@ function addUp(samples: readonly MetricSample[]): MetricSample[] {
 }
 
 /** Returns one sample per entry of `values`, using the entry's key as the label value. */
-export function samplesByLabel(
+export function buildLabelledSamples(
   label: string,
   values: Readonly<Record<string, number>> | null | undefined,
 ): readonly MetricSample[] {

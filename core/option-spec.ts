@@ -75,7 +75,7 @@ export function createOptionSchema<T>(expected: string, parse: (value: string) =
 }
 
 /** Creates an option schema from a parser that throws errors with user-facing messages. */
-export function createOptionSchemaWithErrors<T>(parse: (value: string) => T) {
+export function optionSchemaFromThrowingParser<T>(parse: (value: string) => T) {
   return z.string().transform((value, context): T => {
     try {
       return parse(value);
@@ -87,7 +87,7 @@ export function createOptionSchemaWithErrors<T>(parse: (value: string) => T) {
   });
 }
 
-export const integerInRange = (min: number, max: number, orZero = false) =>
+export const integerRangeSchema = (min: number, max: number, orZero = false) =>
   createOptionSchema(`${orZero ? '0 or ' : ''}a number from ${min} to ${max}`, (value) => {
     if (!/^\d{1,9}$/.test(value)) return undefined;
     const number = Number(value);
@@ -102,16 +102,16 @@ const onOff = createOptionSchema('true or false', (value) => {
 export const anyStringSchema = createOptionSchema('text', (value) => value);
 const isPath = (value: string): boolean =>
   !value.includes('\0') && Buffer.byteLength(value) <= MAX_PATH_BYTES;
-export const filePath = createOptionSchema('a path of at most 4095 bytes', (value) =>
+export const filePathSchema = createOptionSchema('a path of at most 4095 bytes', (value) =>
   value && isPath(value) ? value : undefined,
 );
 
-export const oneOf = <const T extends readonly string[]>(values: T) =>
+export const enumOptionSchema = <const T extends readonly string[]>(values: T) =>
   createOptionSchema<T[number]>(`one of ${values.join(', ')}`, (value) =>
     values.find((v) => v === value),
   );
 
-export const listenAddress = createOptionSchema(
+export const listenAddressSchema = createOptionSchema(
   'host:port, :port, an absolute path or an empty value',
   parseListenAddress,
 );
@@ -120,18 +120,22 @@ export const listenAddress = createOptionSchema(
  * Creates a schema for a comma-separated list. `parse` handles one item, and returns undefined or
  * throws if it is invalid.
  */
-export const listOf = <T>(expected: string, parse: (item: string) => T | undefined) =>
+export const commaSeparatedListSchema = <T>(
+  expected: string,
+  parse: (item: string) => T | undefined,
+) =>
   createOptionSchema<readonly T[]>(`${expected} separated by commas`, (value) => {
     const items = value.split(',').map((item) => item.trim());
     const parsed = items.filter((item) => item !== '').map(parse);
     return parsed.includes(undefined) ? undefined : (parsed as T[]);
   });
 
-export const absolutePath = createOptionSchema('an absolute path or an empty value', (value) =>
-  value === '' || (value.startsWith('/') && isPath(value)) ? value : undefined,
+export const absolutePathSchema = createOptionSchema(
+  'an absolute path or an empty value',
+  (value) => (value === '' || (value.startsWith('/') && isPath(value)) ? value : undefined),
 );
 
-export const socketPath = createOptionSchema(
+export const socketPathSchema = createOptionSchema(
   'the absolute path of a socket, at most 107 bytes long, or an empty value',
   (value) => (value === '' || isSocketPath(value) ? value : undefined),
 );
@@ -146,7 +150,7 @@ export function parseSourceNetwork(text: string): Cidr | undefined {
 }
 
 /** The value of an option, and where it was set. */
-export interface OptionSetting {
+export interface OptionValueWithSource {
   readonly option: string;
   readonly value: string;
   /**
@@ -156,8 +160,8 @@ export interface OptionSetting {
   readonly field: string;
 }
 
-export interface CollectedOptionSettings {
-  readonly settings: readonly OptionSetting[];
+export interface OptionValuesAndPeers {
+  readonly settings: readonly OptionValueWithSource[];
   readonly peers: readonly string[];
   /**
    * Where `peers` was set, for error messages. It is undefined if the peers came from the command

@@ -11,6 +11,6 @@ export interface Random {
 }
 
 /** Returns a uniformly distributed integer in [0, limit). */
-export function randomBelow(random: Random, limit: number): number {
+export function randomIntBelow(random: Random, limit: number): number {
   return Math.floor(random.float() * limit);
 }

@@ -7,7 +7,7 @@ import { parseUnicastIpOrNull } from './host-cidr.js';
 import { formatEndpoint, type Ip, isIpv6, isLinkLocal, parseIpOrNull } from './ip.js';
 
 /** A peer address to connect to. Its host name has not been resolved yet. */
-export interface ParsedTarget {
+export interface ParsedPeerAddress {
   /**
    * The address as the user entered it, with IPv6 addresses normalised to `2001:db8::7` or
    * `[2001:db8::7]:6783`. This string identifies the connection target, for example in `weave
@@ -38,7 +38,7 @@ const ZONED = /^\[?fe[89ab][0-9a-f]:[^%]*%/i;
  * Parses a peer address without resolving its host name.
  * @throws {RequestError} `target-invalid`, with a message that describes the expected format.
  */
-export function parseTargetAddress(text: string): ParsedTarget {
+export function parseTargetAddress(text: string): ParsedPeerAddress {
   const fail = (message: string): RequestError => new RequestError('target-invalid', message);
   const shown = text.slice(0, MAX_TARGET_TEXT);
   const alone = text.includes(':') ? parseIpOrNull(text) : null;
@@ -113,7 +113,10 @@ export function parseTargetPort(text: string): number | null {
  * Returns a target's numeric port, or `fallback` if it has none.
  * @throws {RequestError} `target-invalid` if the port is a service name.
  */
-export function getTargetPortOrDefault({ text, port }: ParsedTarget, fallback: number): number {
+export function getTargetPortOrDefault(
+  { text, port }: ParsedPeerAddress,
+  fallback: number,
+): number {
   if (port === null || /^\d+$/.test(port)) return Number(port ?? fallback);
   throw new RequestError(
     'target-invalid',

@@ -40,7 +40,9 @@ export function escapeUnprintable(text: string): string {
 }
 
 /** Returns a predicate that tests whether `parse` accepts a string without throwing. */
-export function createParsePredicate(parse: (text: string) => unknown): (text: string) => boolean {
+export function createValidatorFromParser(
+  parse: (text: string) => unknown,
+): (text: string) => boolean {
   return (text) => {
     try {
       parse(text);

@@ -3,7 +3,7 @@ import { createHttpTransport } from '../api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../api/router-address.js';
 import { RouterClient } from '../api/router-client.js';
 import type { CommandContext } from '../cli/command-interface.js';
-import { toCommandFailure } from '../cli/exit.js';
+import { toCliCommandError } from '../cli/exit.js';
 import { createHostActions } from '../cli/io/host.js';
 
 /**
@@ -40,7 +40,7 @@ export async function runMain(main: () => Promise<number>): Promise<void> {
   try {
     process.exitCode = await main();
   } catch (error) {
-    const failure = toCommandFailure(error);
+    const failure = toCliCommandError(error);
     if (failure === null) throw error;
     console.error(withNpx(failure.message));
     process.exitCode = failure.exitCode;

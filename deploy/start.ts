@@ -11,8 +11,8 @@ import { ApiResponseError } from '../api/transport.js';
 import { connect } from '../cli/commands/connect.js';
 import { join, joinToken } from '../cli/commands/join.js';
 import { launchRouter } from '../cli/commands/launch.js';
-import { describeThisHost } from '../cli/describe-this-host.js';
-import { CommandFailure, EXIT_CODES } from '../cli/exit.js';
+import { waitAndDescribeOverlayAddress } from '../cli/describe-this-host.js';
+import { CliCommandError, EXIT_CODES } from '../cli/exit.js';
 import { waitForFirstPeerConnection } from '../cli/first-connection.js';
 import { formatJoinCommand, requestJoinInvitation } from '../cli/issue-token.js';
 import { findOptionValue, removeOptionFromArgs } from '../cli/parse-args.js';
@@ -49,7 +49,7 @@ function preparePasswordFile([peer]: readonly string[]): () => void {
   // The user asked to connect to an existing network but gave no password. Fail here, because a
   // newly generated password would not match that network's password.
   if (peer !== undefined) {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       `This host doesn't have the password of ${peer}'s network. On that host, run:\n\n` +
         '    npm start -- join-token\n\nThen run the command that it prints on this host.\n' +
@@ -103,7 +103,8 @@ async function joinInstructions(): Promise<string> {
  *   already running.
  */
 async function printSummary(headline: string, routerArgs: readonly string[]): Promise<number> {
-  const address = (await describeThisHost(context)) ?? 'This host has no overlay address.';
+  const address =
+    (await waitAndDescribeOverlayAddress(context)) ?? 'This host has no overlay address.';
   const lines = [
     `\n${headline} ${address}\n`,
     `${await joinInstructions()}\n`,
@@ -127,9 +128,9 @@ async function reportConnection(): Promise<void> {
  * them is added to the message.
  */
 function addPurgeAdvice(error: unknown): never {
-  if (!(error instanceof CommandFailure) || context.host.findLeftovers().length === 0) throw error;
+  if (!(error instanceof CliCommandError) || context.host.findLeftovers().length === 0) throw error;
   const advice = "Fix the cause and try again, or remove everything with 'npm stop -- --purge'.";
-  throw new CommandFailure(error.exitCode, `${error.message}\n${advice}`);
+  throw new CliCommandError(error.exitCode, `${error.message}\n${advice}`);
 }
 
 async function start(): Promise<number> {
@@ -143,7 +144,7 @@ async function start(): Promise<number> {
   if (!args.includes('--take-over') && (await context.router.isRunning())) {
     if (peers.length < args.length) {
       const text = "Weave Net is already running. To change its options, run 'npm stop' first.";
-      throw new CommandFailure(EXIT_CODES.alreadyRunning, text);
+      throw new CliCommandError(EXIT_CODES.alreadyRunning, text);
     }
     if (peers.length > 0) await connect.run(peers, context);
     await reportConnection();

@@ -13,7 +13,7 @@ import {
 } from '../api/defaults.js';
 import { StateFileName } from '../api/host-resources.js';
 import { reset, stop } from '../cli/commands/stop.js';
-import { CommandFailure, EXIT_CODES } from '../cli/exit.js';
+import { CliCommandError, EXIT_CODES } from '../cli/exit.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout.js';
 
 const args = process.argv.slice(2);
@@ -59,7 +59,7 @@ async function purge(): Promise<number> {
 async function main(): Promise<number> {
   const isPurge = args.includes('--purge');
   if (args.some((arg) => arg !== '--purge')) {
-    throw new CommandFailure(EXIT_CODES.failed, 'Usage: npm stop [-- --purge]');
+    throw new CliCommandError(EXIT_CODES.failed, 'Usage: npm stop [-- --purge]');
   }
   if (!isPurge && !(await context.router.isRunning())) {
     console.log('Weave Net is not running.');
@@ -67,7 +67,7 @@ async function main(): Promise<number> {
   }
   if (!context.host.isRoot) {
     const command = `sudo env "PATH=$PATH" npm stop${isPurge ? ' -- --purge' : ''}`;
-    throw new CommandFailure(EXIT_CODES.failed, `This command needs root. Run:\n    ${command}`);
+    throw new CliCommandError(EXIT_CODES.failed, `This command needs root. Run:\n    ${command}`);
   }
   if (isPurge) return await purge();
   await stop.run([], context);

@@ -8,7 +8,7 @@
  *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */
 import { type Answer, encode } from 'dns-packet';
-import { type Random, randomBelow } from '../core/random.js';
+import { type Random, randomIntBelow } from '../core/random.js';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
   DNS_HEADER_BYTES,
@@ -50,7 +50,7 @@ export type DnsQueryVerdict =
   | { readonly kind: 'forward'; readonly query: DnsQuery }
   | { readonly kind: 'drop'; readonly reason: 'short' | 'response' };
 
-export const createDnsErrorContent = (rcode: Rcode): DnsResponseContent => ({
+export const createDnsErrorResponse = (rcode: Rcode): DnsResponseContent => ({
   rcode,
   authoritative: false,
   chain: [],
@@ -74,7 +74,7 @@ export function classifyDnsQuery(
   if (parsed.kind === 'ignore') return { kind: 'drop', reason: parsed.reason };
   const { query } = parsed;
   const error = (rcode: Rcode): DnsQueryVerdict => {
-    return { kind: 'answer', query, content: createDnsErrorContent(rcode), isError: true };
+    return { kind: 'answer', query, content: createDnsErrorResponse(rcode), isError: true };
   };
   if (parsed.kind === 'error') return error(parsed.rcode);
   // This server sends probe queries to its upstream resolvers to detect forwarding loops. If it
@@ -137,7 +137,7 @@ const sizeOf = (parts: readonly Uint8Array[]): number =>
  * Yields the list rotated by a random offset, so that each record is equally likely to come first.
  */
 function* rotateRandomly<T>(list: readonly T[], random: Random): Generator<T> {
-  const start = list.length < 2 ? 0 : randomBelow(random, list.length);
+  const start = list.length < 2 ? 0 : randomIntBelow(random, list.length);
   yield* list.slice(start);
   yield* list.slice(0, start);
 }

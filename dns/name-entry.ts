@@ -59,7 +59,7 @@ export function computeNameEntryKey(entry: Omit<DnsNameEntry, 'version' | 'tombs
  * version is newer. If the versions are equal, the entry with the later deletion time is newer, and
  * a deleted entry is newer than a live one.
  */
-export function supersedesNameEntry(received: DnsNameEntry, known: DnsNameEntry): boolean {
+export function isNewerNameEntry(received: DnsNameEntry, known: DnsNameEntry): boolean {
   if (received.version !== known.version) return received.version > known.version;
   return received.tombstone > known.tombstone;
 }

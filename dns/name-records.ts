@@ -11,7 +11,7 @@
  * the HEX_ID marker followed by 32 bytes. Weave Net 2 peers publish no signed records, so their
  * names are accepted unsigned (legacy/name-channel.ts).
  */
-import { ByteReader, ByteWriter, encodeUtf8, fromHex, fromUtf8, toHex } from '../core/bytes.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8, fromHex, toHex } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
@@ -30,7 +30,7 @@ import { type DnsRecordData, parseDnsRecordData } from './record-data.js';
  * Maximum number of DNS names per signed record. Records are kept small because every change
  * re-signs a whole record and sends it to all hosts.
  */
-export const MAX_NAMES_PER_RECORD = 16;
+export const MAX_DNS_NAMES_PER_SIGNED_RECORD = 16;
 const HEX_ID = 0xffff;
 const HEX_ID_BYTES = 32;
 
@@ -87,7 +87,7 @@ export class DnsNameReplicator {
   }
 
   #findFreeRecord(): number {
-    const number = this.#records.findIndex(({ size }) => size < MAX_NAMES_PER_RECORD);
+    const number = this.#records.findIndex(({ size }) => size < MAX_DNS_NAMES_PER_SIGNED_RECORD);
     return number >= 0 ? number : this.#records.push(new Map()) - 1;
   }
 }
@@ -121,7 +121,7 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
   const reader = new ByteReader(content);
   const text = (): string => {
     const length = reader.u16be();
-    return length === HEX_ID ? toHex(reader.bytes(HEX_ID_BYTES)) : fromUtf8(reader.bytes(length));
+    return length === HEX_ID ? toHex(reader.bytes(HEX_ID_BYTES)) : decodeUtf8(reader.bytes(length));
   };
   const names: DnsNameEntry[] = [];
   for (let count = 1; reader.remaining > 0; count++) {
@@ -129,7 +129,7 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
     const version = Number(reader.u64be());
     const isTooLong =
       hostname.length > MAX_HOSTNAME_CHARS || containerId.length > MAX_CONTAINER_ID_CHARS;
-    if (count > MAX_NAMES_PER_RECORD || isTooLong || version > MAX_NAME_ENTRY_VERSION) {
+    if (count > MAX_DNS_NAMES_PER_SIGNED_RECORD || isTooLong || version > MAX_NAME_ENTRY_VERSION) {
       throw new DecodeError(
         'names-invalid',
         'DNS update from a peer exceeds a limit (number of names, name length, container ID length or version number)',

@@ -1,7 +1,7 @@
 /**
  * Stores the DNS entries of all peers, and indexes the entries that have not been deleted. Peers
  * that have received the same entries have equal tables, whatever the order of arrival. See
- * `supersedesNameEntry` in name-entry.ts for the merge rule.
+ * `isNewerNameEntry` in name-entry.ts for the merge rule.
  * Source: docs/reference/weavedns.md 2, 4.3, 5.
  */
 
@@ -11,7 +11,7 @@ import {
   computeNameEntryKey,
   type DnsNameEntry,
   isLiveNameEntry,
-  supersedesNameEntry,
+  isNewerNameEntry,
 } from './name-entry.js';
 import { toReverseLookupName } from './record-data.js';
 
@@ -173,7 +173,7 @@ export class DnsNameTable {
       const known = this.#byOrigin.get(entry.origin)?.get(identity);
       const isKnown = isAuthoritative
         ? isSameVersion
-        : (a: DnsNameEntry, b: DnsNameEntry) => !supersedesNameEntry(a, b);
+        : (a: DnsNameEntry, b: DnsNameEntry) => !isNewerNameEntry(a, b);
       if (known !== undefined && isKnown(entry, known)) continue;
       if (
         (known === undefined && !this.#hasRoom(entry.origin)) ||

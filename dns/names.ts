@@ -26,7 +26,7 @@ import type { DnsRecordData } from './record-data.js';
 /** Maximum clock skew. Gossip from a peer with a larger skew is rejected. */
 const MAX_CLOCK_SKEW_S = 900;
 /** How long an unreachable peer's names are kept, so that a flapping link does not remove them. */
-export const LOST_PEER_DNS_GRACE_MS = 5_000;
+export const UNREACHABLE_PEER_DNS_RETENTION_MS = 5_000;
 /**
  * DNS entries from a peer that is not in the mesh topology are set aside as "pending". They are
  * discarded if the peer does not appear within this time.
@@ -288,7 +288,7 @@ export class DnsNameRegistry {
   handlePeerGone(name: PeerName, nowMs: number): void {
     // Names from signed records are removed when the record store drops those records.
     if (!this.table.hasEntriesOf(name) || this.publishesSignedNames(name)) return;
-    this.#leaving.set(name, nowMs + LOST_PEER_DNS_GRACE_MS);
+    this.#leaving.set(name, nowMs + UNREACHABLE_PEER_DNS_RETENTION_MS);
   }
 
   handleTimeout(nowMs: number): void {

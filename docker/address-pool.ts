@@ -6,7 +6,7 @@
  */
 import { errorText, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr } from '../core/ip.js';
-import { toCidr } from '../core/ipv4.js';
+import { fromNumericIpv4Cidr } from '../core/ipv4.js';
 import { parseSubnet } from '../ipam/space/range.js';
 
 export interface AddressPool {
@@ -50,7 +50,7 @@ export function parsePoolId(id: string, defaultSubnet: Cidr): AddressPool {
 
 function parse(what: string, text: string): Cidr {
   try {
-    return toCidr(parseSubnet(text));
+    return fromNumericIpv4Cidr(parseSubnet(text));
   } catch (error) {
     throw new RequestError('pool-invalid', `${what}: ${errorText(error)}`);
   }

@@ -24,10 +24,11 @@ export interface ContainerHostsEntry {
   readonly path: string;
 }
 
-export const formatHostsOption = ({ name, path }: ContainerHostsEntry): string => `${name} ${path}`;
+export const formatEtcHostsOption = ({ name, path }: ContainerHostsEntry): string =>
+  `${name} ${path}`;
 
 /** Parses the value of `ETC_HOSTS_ENDPOINT_OPTION`. Returns null if it is missing or malformed. */
-export function parseHostsOption(value: unknown): ContainerHostsEntry | null {
+export function parseEtcHostsOption(value: unknown): ContainerHostsEntry | null {
   const [, name, path] = VALUE.exec(typeof value === 'string' ? value : '') ?? [];
   return name === undefined || path === undefined ? null : { name, path };
 }
@@ -36,7 +37,7 @@ export function parseHostsOption(value: unknown): ContainerHostsEntry | null {
  * Filters the contents of an /etc/hosts file, and returns the new contents. An entry for the
  * hostname `name` is removed unless its address is an overlay address or a loopback address.
  */
-export function removeNonOverlayEntries(
+export function removeNonOverlayEtcHostsEntries(
   hostsFile: string,
   name: string,
   isOverlayAddress: (address: string) => boolean,

@@ -2,13 +2,13 @@
  * Creates and removes the veth pairs for Docker endpoints. The engine moves one end of each pair
  * into the container.
  */
-import { INTERFACE_PREFIX } from '../api/host-resources.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../api/host-resources.js';
 import { parseCidr } from '../core/ip.js';
 import { parseMac } from '../core/mac.js';
 import { buildNeighbourSysctls } from '../host/bridge/sysctls.js';
 import type { HostDeps } from '../host/linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../host/linux/interface-names.js';
-import type { Attachment } from '../host/linux/link-state.js';
+import type { AttachedWorkload } from '../host/linux/link-state.js';
 import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { EndpointVethManager } from './network-driver.js';
 
@@ -42,7 +42,7 @@ export class KernelVethManager implements EndpointVethManager {
     const { link } = await connector.attach({
       netns: netns.host,
       interfaceName: this.farEnd(endpoint),
-      portName: getEndpointPortName(endpoint),
+      portName: getEndpointHostVethName(endpoint),
       alias: '',
       addresses: [],
       routes: [],
@@ -56,13 +56,13 @@ export class KernelVethManager implements EndpointVethManager {
   }
 
   farEnd(endpoint: string): string {
-    return `${INTERFACE_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;
+    return `${WEAVE_INTERFACE_NAME_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;
   }
 
   async remove(endpoint: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;
     const legacyName = LEGACY_PORT_PREFIX + endpoint.slice(0, LEGACY_ID_CHARS);
-    for (const name of [getEndpointPortName(endpoint), legacyName]) {
+    for (const name of [getEndpointHostVethName(endpoint), legacyName]) {
       const port = ip.link(netns.host, name);
       if (port !== null) await connector.detach(port);
     }
@@ -70,7 +70,7 @@ export class KernelVethManager implements EndpointVethManager {
 
   exists(endpoint: string): boolean {
     const { ip, netns } = this.#deps;
-    return ip.link(netns.host, getEndpointPortName(endpoint)) !== null;
+    return ip.link(netns.host, getEndpointHostVethName(endpoint)) !== null;
   }
 
   /**
@@ -79,7 +79,7 @@ export class KernelVethManager implements EndpointVethManager {
    * cache, and announces the container's addresses to the network.
    */
   async complete(
-    { portName, netnsPath, interfaceName, cidrs }: Attachment,
+    { portName, netnsPath, interfaceName, cidrs }: AttachedWorkload,
     alias: string,
   ): Promise<void> {
     const { ip, netns, sysctl } = this.#deps;
@@ -95,5 +95,5 @@ export class KernelVethManager implements EndpointVethManager {
 }
 
 /** Returns the name of the bridge-side end of an endpoint's veth pair. */
-export const getEndpointPortName = (endpoint: string): string =>
+export const getEndpointHostVethName = (endpoint: string): string =>
   `${PORT_PREFIX}${endpoint.slice(0, ID_CHARS)}`;

@@ -6,14 +6,14 @@
 import { isContainerId } from '../core/containers.js';
 import { parseHostName } from '../core/domain-name.js';
 import { formatCidr } from '../core/ip.js';
-import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
-import type { Attachment } from '../host/linux/link-state.js';
+import type { AttachedWorkload } from '../host/linux/link-state.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import type { DockerEngineClient } from './docker-engines.js';
-import { getEndpointPortName, type KernelVethManager } from './endpoint-links.js';
+import { getEndpointHostVethName, type KernelVethManager } from './endpoint-links.js';
 import type { DockerLease, DockerLeases, LeaseOwnerContainer } from './leases.js';
 
 export interface ContainerNetworkConfiguratorDeps {
@@ -21,7 +21,7 @@ export interface ContainerNetworkConfiguratorDeps {
   readonly leases: DockerLeases;
   readonly links: Pick<KernelVethManager, 'complete'>;
   readonly host: Pick<HostNetwork, 'attachments'>;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'containerState'> & {
     readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
   };
@@ -87,12 +87,12 @@ export class ContainerNetworkConfigurator {
   async #setUp(
     lease: DockerLease,
     container: LeaseOwnerContainer,
-    attachments: readonly Attachment[],
+    attachments: readonly AttachedWorkload[],
   ): Promise<void> {
     const { engines, leases, links, names } = this.#deps;
     const { cidr, endpoint, container: before } = lease;
     if (endpoint === null) return;
-    const port = getEndpointPortName(endpoint.id);
+    const port = getEndpointHostVethName(endpoint.id);
     const attachment = attachments.find(({ portName }) => portName === port);
     // Skip the container for now if Docker has not yet moved its interface into place and brought
     // it up. A later call to `setUpPending` tries again.
@@ -119,7 +119,7 @@ export class ContainerNetworkConfigurator {
    * addresses and their derived IPv6 addresses, excluding any that are not configured on the
    * interface. For example, a container that started before IPv6 was enabled has no IPv6 address.
    */
-  #configuredCidrs({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
+  #configuredCidrs({ cidrs }: AttachedWorkload, given: readonly string[]): readonly string[] {
     return this.#deps.ipv6Mapping.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
   }
 
@@ -128,7 +128,7 @@ export class ContainerNetworkConfigurator {
    * each time the container starts. If the container already has a port from `weave attach`, the
    * registry keeps that port.
    */
-  #registerPort(id: string, port: string, attachments: readonly Attachment[]): void {
+  #registerPort(id: string, port: string, attachments: readonly AttachedWorkload[]): void {
     const { workloads } = this.#deps;
     const owners = workloads.registry.ports();
     const hasPort = attachments.some(({ portName }) => owners.get(portName) === id);

@@ -10,13 +10,13 @@
 import type { Env } from '../core/env.js';
 import { errorText, RequestError } from '../core/errors.js';
 import { type Cidr, formatCidr, parseCidr } from '../core/ip.js';
-import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge/bridge-plan.js';
 import {
   ETC_HOSTS_ENDPOINT_OPTION,
-  parseHostsOption,
-  removeNonOverlayEntries,
+  parseEtcHostsOption,
+  removeNonOverlayEtcHostsEntries,
 } from './container-etc-hosts.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { DockerEndpoint, DockerLeases } from './leases.js';
@@ -26,7 +26,7 @@ export interface NetworkDriverDeps {
   readonly ipam: Pick<IpamDriver, 'useExternalAddress' | 'release'>;
   readonly links: EndpointVethManager;
   readonly networks: NetworkSettingsStore;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
    * Edits a file on the host in place.
    * @throws {Error} If the file cannot be read or written.
@@ -217,7 +217,7 @@ export class NetworkDriver {
    * starts.
    */
   #fixEtcHosts(option: unknown): void {
-    const hostsEntry = parseHostsOption(option);
+    const hostsEntry = parseEtcHostsOption(option);
     if (hostsEntry === null) return;
     const { leases, editFile, ipv6Mapping } = this.#deps;
     const { log } = this.#deps.env;
@@ -225,7 +225,9 @@ export class NetworkDriver {
     const overlayAddresses = new Set<string>(leased.map(({ address }) => address));
     try {
       editFile(hostsEntry.path, (text) =>
-        removeNonOverlayEntries(text, hostsEntry.name, (address) => overlayAddresses.has(address)),
+        removeNonOverlayEtcHostsEntries(text, hostsEntry.name, (address) =>
+          overlayAddresses.has(address),
+        ),
       );
     } catch (error) {
       log.warn(

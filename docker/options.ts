@@ -4,14 +4,14 @@
  * Source: docs/reference/docker.md 3.
  */
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../api/host-resources.js';
-import { DEFAULT_ENGINE_SOCKETS } from '../core/containers.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../core/containers.js';
 import { isSocketPath } from '../core/listen-address.js';
 import {
+  commaSeparatedListSchema,
   createOptionSchema,
   flagOption,
-  listOf,
   type ParsedOptions,
-  socketPath,
+  socketPathSchema,
   valueOption,
 } from '../core/option-spec.js';
 import { isValidInterfaceName } from '../host/linux/interface-names.js';
@@ -22,12 +22,15 @@ import { isValidInterfaceName } from '../host/linux/interface-names.js';
  */
 export const DEFAULT_PROXY_SOCKET = '/run/weave/docker.sock';
 
-const engineSockets = listOf('Unix sockets like unix:///var/run/docker.sock', (item) => {
-  const path = item.replace(/^unix:\/\//, '');
-  return isSocketPath(path) ? path : undefined;
-});
+const engineSockets = commaSeparatedListSchema(
+  'Unix sockets like unix:///var/run/docker.sock',
+  (item) => {
+    const path = item.replace(/^unix:\/\//, '');
+    return isSocketPath(path) ? path : undefined;
+  },
+);
 
-const bridges = listOf('interface names', (item) =>
+const bridges = commaSeparatedListSchema('interface names', (item) =>
   isValidInterfaceName(item) ? item : undefined,
 );
 
@@ -43,7 +46,7 @@ export const dockerOptions = {
   'docker-api': valueOption(
     engineSockets,
     'Unix sockets of container engines (empty to disable)',
-    DEFAULT_ENGINE_SOCKETS.map((path) => `unix://${path}`).join(','),
+    DEFAULT_CONTAINER_ENGINE_SOCKETS.map((path) => `unix://${path}`).join(','),
   ),
   'docker-bridge': valueOption(
     bridges,
@@ -59,12 +62,12 @@ export const dockerOptions = {
   },
   // Docker discovers plugins by their socket files, and names each driver after its file.
   'plugin-mesh-socket': valueOption(
-    socketPath,
+    socketPathSchema,
     'socket of the "weavemesh" driver; Docker names the driver after this file (empty to disable)',
     DOCKER_PLUGIN_SOCKET_PATHS.mesh,
   ),
   'plugin-socket': valueOption(
-    socketPath,
+    socketPathSchema,
     'socket of the "weave" driver, which requires a Docker cluster store (empty to disable)',
     DOCKER_PLUGIN_SOCKET_PATHS.network,
   ),

@@ -7,9 +7,9 @@
 
 import { type Cidr, cidrsOverlap, formatCidr, isIpv6, networkOf } from '../core/ip.js';
 import { toIpv4Cidr } from '../core/ipv4.js';
-import { isSubnet } from '../ipam/space/range.js';
+import { isAlignedToPrefix } from '../ipam/space/range.js';
 import { parseAddressArguments } from '../workloads/addresses/address-arguments.js';
-import { replaceAllWithGoTemplate } from '../workloads/names/go-regexp.js';
+import { replaceAllGoStyle } from '../workloads/names/go-regexp.js';
 import type { ContainerNamingRules } from '../workloads/names/options.js';
 
 export type JsonObject = Readonly<Record<string, unknown>>;
@@ -115,7 +115,9 @@ function planConnections(addressArgs: readonly string[], mode: string, defaultSu
     // Only a valid IPv4 subnet can become a Docker network, because the plugin does not allocate
     // IPv6 addresses.
     const isPossible =
-      !isIpv6(subnet.address) && isSubnet(toIpv4Cidr(subnet)) && subnet.prefixLength <= MAX_PREFIX;
+      !isIpv6(subnet.address) &&
+      isAlignedToPrefix(toIpv4Cidr(subnet)) &&
+      subnet.prefixLength <= MAX_PREFIX;
     // Docker cannot connect a container to networks with overlapping subnets.
     const isFree = !subnets.some((other) => cidrsOverlap(subnet, other));
     if (mode === NO_NETWORK || !isPossible || !isFree) {
@@ -135,7 +137,7 @@ function withNames(body: JsonObject, name: string, rules: ContainerRewriteOption
   const { label, match, replacement } = dns.naming;
   const labelled = label === null ? '' : asString(asObject(body['Labels'])[label]);
   const base = labelled === '' ? name : labelled;
-  const derived = replaceAllWithGoTemplate(base, match, replacement);
+  const derived = replaceAllGoStyle(base, match, replacement);
   const isShort = derived.length + 1 + dns.domain.length <= MAX_HOST_NAME;
   const isNamed = asString(body['Hostname']) === '' && derived !== '' && isShort;
   return {

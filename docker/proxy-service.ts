@@ -14,7 +14,7 @@ import type { ContainerNamingRules } from '../workloads/names/options.js';
 import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
 import { DockerApiProxy } from './api-proxy.js';
-import { ETC_HOSTS_ENDPOINT_OPTION, formatHostsOption } from './container-etc-hosts.js';
+import { ETC_HOSTS_ENDPOINT_OPTION, formatEtcHostsOption } from './container-etc-hosts.js';
 import type { DockerEngineClient } from './docker-engines.js';
 import { MULTICAST_OPTION } from './network-driver.js';
 import { DEFAULT_PROXY_SOCKET, type ProxyConfig } from './options.js';
@@ -137,6 +137,6 @@ export class DockerProxyService {
     if (name === null) return {};
     const dataDirectory = await this.#deps.engines.dataDirectory(this.#engineSocket);
     const path = join(dataDirectory, 'containers', id, 'hosts');
-    return { [ETC_HOSTS_ENDPOINT_OPTION]: formatHostsOption({ name, path }) };
+    return { [ETC_HOSTS_ENDPOINT_OPTION]: formatEtcHostsOption({ name, path }) };
   }
 }

@@ -37,7 +37,10 @@ import type { BpfMacTableMirror } from './kernel/kernel-macs.js';
 import { getDestinationPeerIdFromVni, getSourcePeerIdFromVni } from './kernel/map-layout.js';
 import { DecryptResult } from './keys/aead-keys.js';
 import type { ObservedMac } from './lane-macs.js';
-import { LinkControlMessageType, SILENCE_CHECK_INTERVAL_MS } from './link/contact-interface.js';
+import {
+  LinkControlMessageType,
+  PEER_LIVENESS_CHECK_INTERVAL_MS,
+} from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
 import {
@@ -48,7 +51,7 @@ import {
   PROBE_INTERVAL_PER_LINK_MS,
 } from './link/round-trip-meter.js';
 import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
-import { ArpUnicastConverter } from './outbound/directed-arp.js';
+import { ArpBroadcastToUnicastConverter } from './outbound/directed-arp.js';
 import { FrameForwarder } from './outbound/forward.js';
 import { MulticastLinkSelector } from './outbound/multicast-links.js';
 import { OutboundDatagramBuilder } from './outbound/seal.js';
@@ -106,7 +109,7 @@ export interface DataPlaneDeps extends AeadCiphers {
 }
 
 /**
- * Maximum number of send passes in one `flush` call. Several passes may be needed because one send
+ * Maximum number of additional send passes in one `flush` call. Several passes may be needed because one send
  * can trigger another. For example, an MTU probe that fails with EMSGSIZE is followed by a smaller
  * probe.
  */
@@ -143,7 +146,7 @@ export class DataPlane {
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
   readonly #sealer: OutboundDatagramBuilder;
   readonly #forwarding: FrameForwarder;
-  readonly #arp: ArpUnicastConverter | null;
+  readonly #arp: ArpBroadcastToUnicastConverter | null;
   readonly #groups: MulticastLinkSelector;
   readonly #outbound: OutboundPipeline;
   readonly #inbound: InboundPipeline;
@@ -210,7 +213,8 @@ export class DataPlane {
     const sealer = new OutboundDatagramBuilder(options, { datagrams, secretbox, counters });
     this.#sealer = sealer;
     const active = this.#active;
-    const arp = options.floodsArp === true || lane > 0 ? null : new ArpUnicastConverter();
+    const arp =
+      options.floodsArp === true || lane > 0 ? null : new ArpBroadcastToUnicastConverter();
     this.#arp = arp;
     const groups = new MulticastLinkSelector(options, { routes, active });
     this.#groups = groups;
@@ -683,7 +687,10 @@ export class DataPlane {
    */
   #scheduleSilenceCheck(nowMs: number): void {
     if (this.#silenceCheckTimer !== null || this.framesMoved === this.#framesAtLastCheck) return;
-    this.#silenceCheckTimer = { atMs: nowMs + SILENCE_CHECK_INTERVAL_MS, reason: 'silence-check' };
+    this.#silenceCheckTimer = {
+      atMs: nowMs + PEER_LIVENESS_CHECK_INTERVAL_MS,
+      reason: 'silence-check',
+    };
   }
 
   #checkForSilentPeers(nowMs: number): void {

@@ -63,8 +63,8 @@ export interface MacTableObserver {
   placed(mac: number, peer: PeerName): void;
   removed(mac: number): void;
   /**
-   * Returns true if frames from this MAC address have been forwarded without passing through the
-   * user-space data plane, for example by the kernel fast path.
+   * Returns true if, since the last call, frames from this MAC address have been forwarded without
+   * passing through the user-space data plane, for example by the kernel fast path.
    */
   takeSeen?(mac: number): boolean;
 }

@@ -3,7 +3,7 @@ import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import type { ContainerEngines } from '../core/containers.js';
 import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';
-import { Ipv6Mapping } from '../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../core/ipv6-mapping.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../core/limits.js';
 import { nftTool } from './firewall/nft-tool.js';
 import { kernelPacketTracer } from './firewall/packet-tool.js';
@@ -58,7 +58,7 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
     netns,
     sysctl,
     hasIpv6: disableIpv6 !== null,
-    ipv6Mapping: new Ipv6Mapping(canUseIpv6 ? ipv6Range : null),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(canUseIpv6 ? ipv6Range : null),
     engines: options.engines,
     env,
   };

@@ -7,7 +7,7 @@
  */
 import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
-import { parseHostCidr } from '../core/host-cidr.js';
+import { parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';
 import { Bridge } from './bridge/bridge.js';
@@ -18,7 +18,7 @@ import { MulticastSnooping } from './bridge/multicast-snooping.js';
 import { PortAliasRestorer } from './bridge/port-aliases.js';
 import type { BridgeSnapshot } from './firewall/anti-spoofing-rules.js';
 import { probeFirewall } from './firewall/find-dropping-rule.js';
-import { FirewallWriter } from './firewall/firewall-writer.js';
+import { NftTableManager } from './firewall/firewall-writer.js';
 import type { DnsRedirect, RoutedLanSubnets } from './firewall/host-ruleset.js';
 import { PortSecurity, type PortSecurityOptions } from './firewall/port-security.js';
 import { JobQueue } from './job-queue.js';
@@ -26,7 +26,7 @@ import { listRemovableHostResources, removeLeftoverResources } from './leftovers
 import { KernelTableMonitor } from './linux/full-kernel-tables.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
-import type { Attachment, LinkState } from './linux/link-state.js';
+import type { AttachedWorkload, LinkState } from './linux/link-state.js';
 import {
   ExposedAddressManager,
   type ExposedAddressRecord,
@@ -74,7 +74,7 @@ export class HostNetwork {
   /** A separate queue for firewall probes, so that they do not delay configuration changes. */
   readonly #probeQueue = new JobQueue(MAX_WAITING_CALLS);
   /** The writer for all of the host's nftables tables. */
-  readonly filter: FirewallWriter;
+  readonly filter: NftTableManager;
   readonly #bridge: Bridge;
   /**
    * Keeps br_netfilter enabled on the bridge. It is null if no feature needs bridged packets to be
@@ -114,7 +114,7 @@ export class HostNetwork {
     const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
     this.#options = options;
     this.#deps = deps;
-    this.filter = new FirewallWriter(deps);
+    this.filter = new NftTableManager(deps);
     this.#bridge = new Bridge({ bridge, tapName, mtu, peerMac: formatMac(options.peerMac) }, deps);
     this.#netfilter = options.filtersBridge ? new BridgeNetfilter(bridge, deps) : null;
     const routes = { bridge, meshPort };
@@ -230,7 +230,7 @@ export class HostNetwork {
   ): Promise<void> {
     return this.#queue.run(async () => {
       const isNew = !this.#exposures.list().some((exposure) => exposure.cidr === cidr);
-      const address = parseHostCidr(cidr);
+      const address = parseInterfaceCidr(cidr);
       const wider = automatic ? this.routes.widerRouteConflict(address) : null;
       const problem = isNew ? (this.routes.addressCheck()(address) ?? wider) : null;
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
@@ -275,7 +275,7 @@ export class HostNetwork {
     return this.#exposures.list();
   }
 
-  attachments(): Promise<Attachment[]> {
+  attachments(): Promise<AttachedWorkload[]> {
     return this.#queue.run(() => this.#attachments.list());
   }
 

@@ -22,7 +22,7 @@ import type { StoredHostState } from './state.js';
 
 export { handleDeviceEvent } from './bridge/device-events.js';
 export { createHostDeps } from './create-host-deps.js';
-export { LOOPED_PORT_FRAMES_PER_SECOND } from './firewall/traffic-limit.js';
+export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/traffic-limit.js';
 export type { HostNetwork } from './host-network.js';
 export {
   describeLeftoverResources,
@@ -75,7 +75,7 @@ export interface HostFeature extends RouterFeature {
 /**
  * Creates the host network feature. The host is not modified until `host.setUpBridge` is called.
  */
-export function createHost(config: HostConfig, deps: HostFeatureDeps): HostFeature {
+export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDeps): HostFeature {
   const { bridge, mtu, procPath } = config;
   const { env, engines } = deps;
   const ipv6Range = config.ipam?.ipv6Range ?? null;

@@ -8,12 +8,12 @@
 import { existsSync, readdirSync, readFileSync, readlinkSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import {
+  BUNDLED_LIBC_DIRECTORY,
   CNI_PLUGIN_FILE_PREFIX,
   CNI_PLUGIN_NAMES,
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
   CONFLIST_FILE,
   LEGACY_CNI_CONFIG_FILE,
-  LIBC_DIRECTORY,
   SUSPENDED_CONFLIST_FILE,
 } from '../api/cni-conflist.js';
 import {
@@ -21,10 +21,10 @@ import {
   BRIDGE_PORT_NFT_TABLE,
   DOCKER_PLUGIN_SOCKET_PATHS,
   FIREWALL_PROBE_NFT_TABLE,
-  INTERFACE_PREFIX,
   isWeaveRouterUnit,
   NFT_TABLE,
   NPC_NFT_TABLE,
+  WEAVE_INTERFACE_NAME_PREFIX,
 } from '../api/host-resources.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import {
@@ -131,7 +131,7 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
   const { host } = netns;
   const isManaged = ({ name, group }: LinkState): boolean =>
     name === bridge ||
-    name.startsWith(INTERFACE_PREFIX) ||
+    name.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
     [OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP].includes(group);
   const links = (): LinkState[] => ip.links(host).filter(isManaged);
   const limits = () => planNeighbourTableLimitRestore((key) => sysctl.read(host, key));
@@ -204,13 +204,13 @@ function fileLeftovers(root: string): readonly RemovableHostResource[] {
     files('enabled systemd unit', () =>
       isWeaveRouterUnit(readRegularFileOrNull(unit) ?? '') ? [`${root}${unit}`] : [],
     ),
-    createCniConfigCleanup(`${root}/etc/cni/net.d`),
-    createCniPluginCleanup(`${root}/opt/cni/bin`),
+    createCniConfigRemover(`${root}/etc/cni/net.d`),
+    createCniPluginRemover(`${root}/opt/cni/bin`),
   ];
 }
 
 /** Returns an object that finds and removes Weave Net's CNI configuration files in `directory`. */
-export const createCniConfigCleanup = (directory: string): RemovableHostResource =>
+export const createCniConfigRemover = (directory: string): RemovableHostResource =>
   files('CNI configuration', () =>
     filesIn(directory, (name) =>
       [CONFLIST_FILE, SUSPENDED_CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE].includes(name),
@@ -218,12 +218,12 @@ export const createCniConfigCleanup = (directory: string): RemovableHostResource
   );
 
 /** Returns an object that finds and removes Weave Net's CNI plugin binaries in `directory`. */
-export const createCniPluginCleanup = (directory: string): RemovableHostResource =>
+export const createCniPluginRemover = (directory: string): RemovableHostResource =>
   files('CNI plugins', () =>
     filesIn(
       directory,
       (name) =>
-        [...CNI_PLUGIN_NAMES, LIBC_DIRECTORY].includes(name) ||
+        [...CNI_PLUGIN_NAMES, BUNDLED_LIBC_DIRECTORY].includes(name) ||
         [name, linkTarget(join(directory, name))].some(
           (file) =>
             file.startsWith(CNI_PLUGIN_FILE_PREFIX) ||

@@ -6,10 +6,10 @@ import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { DEFAULT_MTU } from '../core/limits.js';
 import {
   createOptionSchema,
-  filePath,
+  enumOptionSchema,
+  filePathSchema,
   flagOption,
-  integerInRange,
-  oneOf,
+  integerRangeSchema,
   type ParsedOptions,
   valueOption,
 } from '../core/option-spec.js';
@@ -31,7 +31,7 @@ export const bridgeOptions = {
     DEFAULT_BRIDGE_NAME,
   ),
   mtu: valueOption(
-    integerInRange(576, 65535, true),
+    integerRangeSchema(576, 65535, true),
     `bridge MTU; 0 keeps the MTU of an existing bridge, or uses ${DEFAULT_MTU} for a new one`,
     '0',
     'WEAVE_MTU',
@@ -47,7 +47,7 @@ export const ipv6RouterOptions = {
 
 export const portSecurityOptions = {
   'port-security': valueOption(
-    oneOf(['pods', 'off']),
+    enumOptionSchema(['pods', 'off']),
     'source address filtering for Kubernetes pods: "pods" restricts each pod to its own addresses, "off" allows any address',
     'pods',
     'WEAVE_PORT_SECURITY',
@@ -55,7 +55,7 @@ export const portSecurityOptions = {
 };
 
 export const procPathOptions = {
-  'proc-path': valueOption(filePath, "mount point of the host's /proc", '/proc'),
+  'proc-path': valueOption(filePathSchema, "mount point of the host's /proc", '/proc'),
 };
 
 type HostValues = ParsedOptions<

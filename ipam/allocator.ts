@@ -14,7 +14,7 @@ import { RequestError } from '../core/errors.js';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { DigestComparableState, GossipData } from '../mesh/gossip-channel.js';
+import type { DigestSyncState, GossipData } from '../mesh/gossip-channel.js';
 import { AllocationState } from './allocation/allocation-state.js';
 import { PendingAddressRequests } from './allocation/requests.js';
 import { AddressConflictCheck } from './arrival-gate.js';
@@ -44,12 +44,12 @@ import {
 import { AllocationPauseTracker } from './may-allocate.js';
 import { IpamActionQueue } from './outbox.js';
 import { encodeIpamUnicast } from './peers/codec.js';
-import { RangeDivisionConsensus } from './peers/election.js';
+import { InitialRingConsensus } from './peers/election.js';
 import { IpamPeerTable } from './peers/peers.js';
 import { RangeHandshakeManager } from './peers/range-handshake.js';
 import { IpamSignatures } from './peers/signatures.js';
 import { PeerDepartureHandler } from './removal/departures.js';
-import { RING_REPLACEMENT_SCORE_WEIGHTS } from './ring/choose-ring.js';
+import { RING_DISCARD_SCORE_WEIGHTS } from './ring/choose-ring.js';
 import { IpamGossipUpdate, RingGossip } from './ring-gossip.js';
 import {
   type IpamSnapshotInputs,
@@ -65,7 +65,7 @@ import {
   buildIpamStatus,
   describeAddressConflict,
   type IpamStatusInputs,
-  listStrandedAddresses,
+  listLocalAddressesInPeerRanges,
 } from './status.js';
 import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './tuning.js';
 
@@ -75,7 +75,7 @@ export class Allocator implements IpamStateMachine {
    * Provides a hash of the IPAM state. Neighbours compare hashes, and only exchange the state if
    * the hashes differ. There is only one hash, because the IPAM ring is always sent as a whole.
    */
-  readonly parts: DigestComparableState = {
+  readonly parts: DigestSyncState = {
     digests: () => new Map([[0, this.#ringGossip.digestState()]]),
     stateOf: () => this.#gossipData,
   };
@@ -94,7 +94,7 @@ export class Allocator implements IpamStateMachine {
   readonly #outbox: IpamActionQueue;
   readonly #ringGossip: RingGossip;
   readonly #gossipData: GossipData;
-  readonly #election: RangeDivisionConsensus;
+  readonly #election: InitialRingConsensus;
   #uid: bigint;
   #nextId = 1;
   #tickAtMs: number | null = null;
@@ -488,9 +488,9 @@ export class Allocator implements IpamStateMachine {
     this.#outbox.complete(id, { status: 'failed', code, text });
   }
 
-  #makeElection(): RangeDivisionConsensus {
+  #makeElection(): InitialRingConsensus {
     const { localPeer, init } = this.#options;
-    return new RangeDivisionConsensus(
+    return new InitialRingConsensus(
       { localPeer, init },
       {
         targetCount: () => this.#peers.targetCount(),
@@ -585,7 +585,7 @@ export class Allocator implements IpamStateMachine {
     if (!isOver) return;
     // Report the addresses that local workloads must replace because other peers own them. If there
     // is no IPAM ring yet, no peer owns any address, so the list is empty.
-    this.#outbox.arrived(ring.isEmpty ? [] : listStrandedAddresses(this.#allocationState));
+    this.#outbox.arrived(ring.isEmpty ? [] : listLocalAddressesInPeerRanges(this.#allocationState));
   }
 
   /** Logs an address conflict once when it starts and once when it ends. */
@@ -668,7 +668,7 @@ export class Allocator implements IpamStateMachine {
     const owners = ring.owners();
     if (owners.size !== 1 || !owners.has(this.#options.localPeer)) return 0;
     const hasWorkloads = [...owned.idents()].some((ident) => ident !== EXPOSED_HOST_OWNER_ID);
-    const { wasToldToConnect, hasNoWorkloads } = RING_REPLACEMENT_SCORE_WEIGHTS;
+    const { wasToldToConnect, hasNoWorkloads } = RING_DISCARD_SCORE_WEIGHTS;
     return (
       (this.#peers.targetCount() > 0 ? wasToldToConnect : 0) + (hasWorkloads ? 0 : hasNoWorkloads)
     );

@@ -8,9 +8,9 @@ import { formatMac } from '../core/mac.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { escapeUnprintable } from '../core/text.js';
 import type { IpamFinding, IpamProblemCode, IpamStatus } from './interfaces.js';
-import { checkPeerRemovalAdvisable } from './peers/rmpeer-check.js';
+import { findReasonNotToSuggestRemoval } from './peers/rmpeer-check.js';
 import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/range.js';
-import { formatDuplicateOwner, type IpamStatusInputs } from './status.js';
+import { describeDuplicateAddressUser, type IpamStatusInputs } from './status.js';
 
 /** Maximum number of problems of each kind that `weave ipam check` lists. */
 const MAX_PER_CATEGORY = 20;
@@ -118,7 +118,7 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
     return status.pauseReason === 'isolated' ? [] : [explainIsolation(inputs, absent)];
   }
   return absent.flatMap(({ peer, addresses, free, unreachableMs }) => {
-    const doubt = checkPeerRemovalAdvisable(peer, view, nowMs);
+    const doubt = findReasonNotToSuggestRemoval(peer, view, nowMs);
     if (doubt?.kind === 'recent') return [];
     const share = ((100 * addresses) / status.universeAddresses).toFixed(1);
     const name = formatPeerName(peer);
@@ -247,7 +247,7 @@ function explainDuplicates({ peers }: IpamStatusInputs, { duplicates }: IpamStat
   const findings = duplicates.slice(0, MAX_PER_CATEGORY).map((one) => {
     const [address, who] = [formatIpv4(one.cidr.address), peers.describe(one.peer)];
     return finding(
-      `${address} is in use twice: here by ${escapeUnprintable(one.ident)}, and ${formatDuplicateOwner(one, who)}`,
+      `${address} is in use twice: here by ${escapeUnprintable(one.ident)}, and ${describeDuplicateAddressUser(one, who)}`,
       'used-twice',
     );
   });

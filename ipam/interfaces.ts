@@ -228,7 +228,7 @@ export type IpamAction =
    * conflicts (see arrival-gate.ts). `strays` lists the addresses that this host uses but other
    * peers own. The caller must replace those addresses before it allows traffic.
    */
-  | { readonly type: 'arrived'; readonly strays: readonly StrandedAddressStatus[] }
+  | { readonly type: 'arrived'; readonly strays: readonly AddressInPeerRangeStatus[] }
   | {
       readonly type: 'log';
       readonly level: 'warn' | 'info' | 'debug';
@@ -395,7 +395,7 @@ export interface RangeConflictStatus {
 }
 
 /** An address that is in use on this host but is in a range that another peer owns. */
-export interface StrandedAddressStatus {
+export interface AddressInPeerRangeStatus {
   readonly ident: string;
   readonly cidr: NumericIpv4Cidr;
   readonly owner: PeerName;
@@ -464,7 +464,7 @@ export interface IpamStatus {
     readonly subnet: NumericIpv4Cidr;
   }[];
   readonly conflicts: readonly RangeConflictStatus[];
-  readonly stranded: readonly StrandedAddressStatus[];
+  readonly stranded: readonly AddressInPeerRangeStatus[];
   readonly duplicates: readonly DuplicateAddressStatus[];
   /**
    * Addresses that appear on two hosts only because a virtual machine has just migrated between

@@ -6,11 +6,11 @@ import type { LogFields } from '../core/log.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
 import type {
+  AddressInPeerRangeStatus,
   IpamAction,
   IpamRequestId,
   IpamResult,
   IpamStateDelta,
-  StrandedAddressStatus,
 } from './interfaces.js';
 
 export class IpamActionQueue {
@@ -50,7 +50,7 @@ export class IpamActionQueue {
     this.#actions.push({ type: 'complete', id, result });
   }
 
-  arrived(strays: readonly StrandedAddressStatus[]): void {
+  arrived(strays: readonly AddressInPeerRangeStatus[]): void {
     this.#actions.push({ type: 'arrived', strays });
   }
 

@@ -2,7 +2,7 @@
  * Sends the local IPAM state to peers, and handles the states and space requests that they send.
  * Source: docs/reference/ipam.md 8.
  */
-import { digest64 } from '../core/crypto/digest.js';
+import { sha256TruncatedTo64Bits } from '../core/crypto/digest.js';
 import { ProtocolError } from '../core/errors.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
@@ -18,7 +18,7 @@ import {
   type IpamGossipState,
   type TakeoverMessage,
 } from './peers/codec.js';
-import type { RangeDivisionConsensus } from './peers/election.js';
+import type { InitialRingConsensus } from './peers/election.js';
 import type { IpamPeerTable } from './peers/peers.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import type { IpamSignatures } from './peers/signatures.js';
@@ -29,7 +29,7 @@ import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range
 export interface RingGossipDeps {
   readonly peers: IpamPeerTable;
   readonly allocationState: AllocationState;
-  readonly election: RangeDivisionConsensus;
+  readonly election: InitialRingConsensus;
   readonly requests: PendingAddressRequests;
   readonly outbox: IpamActionQueue;
   readonly handshakes: RangeHandshakeManager;
@@ -112,7 +112,7 @@ export class RingGossip {
     // encode.
     if (this.#ringDigest.revision !== ring.revision) {
       const all = { ...ring.state, peer: UNKNOWN_PEER };
-      const digest = digest64(encodeIpamState({ ...nothing, ring: all, v3: null }));
+      const digest = sha256TruncatedTo64Bits(encodeIpamState({ ...nothing, ring: all, v3: null }));
       this.#ringDigest = { revision: ring.revision, digest };
     }
     const v3Fields = {
@@ -122,7 +122,7 @@ export class RingGossip {
       claim: null,
     };
     const others = encodeIpamState({ ...nothing, paxos: [...votes].sort(order), v3: v3Fields });
-    return this.#ringDigest.digest ^ digest64(others);
+    return this.#ringDigest.digest ^ sha256TruncatedTo64Bits(others);
   }
 
   sendRing(to: PeerName, nowMs: number, ballot: TakeoverMessage | null = null): void {

@@ -9,17 +9,17 @@ import { escapeUnprintable } from '../core/text.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type { PendingAddressRequests } from './allocation/requests.js';
 import {
+  type AddressInPeerRangeStatus,
   type DuplicateAddressStatus,
   type IpamGauges,
   type IpamOptions,
   type IpamStatus,
   type RangeOwnerStatus,
-  type StrandedAddressStatus,
   type UnmanagedAddressStatus,
   VM_OWNER_ID_PREFIX,
 } from './interfaces.js';
 import type { AllocationPauseTracker } from './may-allocate.js';
-import type { RangeDivisionConsensus } from './peers/election.js';
+import type { InitialRingConsensus } from './peers/election.js';
 import type { IpamPeerTable } from './peers/peers.js';
 import type { RangeHandshakeManager } from './peers/range-handshake.js';
 import { cidrSize, rangeSize } from './space/range.js';
@@ -30,7 +30,7 @@ export interface IpamStatusInputs {
   readonly peers: IpamPeerTable;
   readonly allocationState: AllocationState;
   readonly requests: PendingAddressRequests;
-  readonly election: RangeDivisionConsensus;
+  readonly election: InitialRingConsensus;
   readonly hold: AllocationPauseTracker;
   readonly handshakes: RangeHandshakeManager;
   readonly unmanagedAddresses: UnmanagedAddresses;
@@ -68,7 +68,7 @@ export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamSt
       subnet,
     })),
     conflicts: conflicts.status(nowMs),
-    stranded: listStrandedAddresses(allocationState),
+    stranded: listLocalAddressesInPeerRanges(allocationState),
     duplicates: listDuplicates(inputs),
     moved: listShared(inputs).filter((one) => isMigration(one, inputs)),
     unmanaged: listUnmanaged(inputs),
@@ -147,7 +147,10 @@ function listOwners(
     }));
 }
 
-export function listStrandedAddresses({ owned, ring }: AllocationState): StrandedAddressStatus[] {
+export function listLocalAddressesInPeerRanges({
+  owned,
+  ring,
+}: AllocationState): AddressInPeerRangeStatus[] {
   return [...owned.stranded.keys()].map((address) => ({
     ident: owned.findOwner(address) ?? formatIpv4(address),
     cidr: owned.cidrOf(address) as NumericIpv4Cidr,
@@ -236,7 +239,7 @@ function listUnmanaged({
  * Describes the remote workload or device that is also using a duplicate address. `peerLabel` is
  * the display name of the other peer.
  */
-export function formatDuplicateOwner(
+export function describeDuplicateAddressUser(
   { peer, peerIdent }: DuplicateAddressStatus,
   peerLabel: string,
 ): string {

@@ -6,7 +6,7 @@ import { PEER_LEAVE_VERSION_INCREMENT, TAKEOVER_VERSION_INCREMENT } from './ring
 import {
   type RingConflict,
   type RingConflictResolution,
-  resolveV3Conflict,
+  resolveRingConflictBetweenV3Peers,
 } from './ring/ring-merge.js';
 
 export interface IpamTuning {
@@ -58,7 +58,7 @@ export const DEFAULT_IPAM_TUNING: IpamTuning = {
   restingAddresses: 1024,
   claimBlockSize: 16,
   takeOverIncrement: TAKEOVER_VERSION_INCREMENT,
-  resolve: resolveV3Conflict,
+  resolve: resolveRingConflictBetweenV3Peers,
 };
 
 export const LEGACY_IPAM_TUNING: IpamTuning = {
@@ -69,7 +69,7 @@ export const LEGACY_IPAM_TUNING: IpamTuning = {
   restingAddresses: 0,
   claimBlockSize: 1,
   takeOverIncrement: PEER_LEAVE_VERSION_INCREMENT,
-  resolve: resolveV3Conflict,
+  resolve: resolveRingConflictBetweenV3Peers,
 };
 
 /** Interval of the allocator's periodic tick, which drives retries and repeated proposals. */

@@ -5,14 +5,14 @@
  * Source: docs/reference/kubernetes.md 4, 5.
  */
 import { ConfigError } from '../core/errors.js';
-import { parseHostCidr } from '../core/host-cidr.js';
+import { parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, networkOf } from '../core/ip.js';
 import {
-  type CollectedOptionSettings,
   flagOption,
-  type OptionSetting,
+  type OptionValuesAndPeers,
+  type OptionValueWithSource,
 } from '../core/option-spec.js';
-import { createParsePredicate } from '../core/text.js';
+import { createValidatorFromParser } from '../core/text.js';
 import type { IpamConfig } from '../workloads/addresses/options.js';
 
 export const kubernetesOptions = {
@@ -89,7 +89,7 @@ const IMPLIED_OPTIONS = {
  * so that pod names are published to hosts outside the cluster. No client on the node queries the
  * DNS server, so it listens only on loopback and needs no firewall rules.
  */
-const SECOND_NETWORK_OPTIONS = {
+const SECONDARY_NETWORK_OPTIONS = {
   'no-dns': 'false',
   'dns-listen-address': '127.0.0.1:6787',
 } as const;
@@ -105,13 +105,13 @@ const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !
  * @param parseArguments The router's command-line parser, which is applied to EXTRA_ARGS.
  */
 export function mergeManifestSettings(
-  commandLine: CollectedOptionSettings,
+  commandLine: OptionValuesAndPeers,
   env: Environment,
-  parseArguments: (argv: readonly string[]) => CollectedOptionSettings,
-): CollectedOptionSettings {
+  parseArguments: (argv: readonly string[]) => OptionValuesAndPeers,
+): OptionValuesAndPeers {
   const extra = parseArguments(words(env['EXTRA_ARGS']));
   const variables = Object.entries(MANIFEST_ENV_VARIABLES_BY_OPTION).map(
-    ([option, [field, defaultValue]]): OptionSetting => {
+    ([option, [field, defaultValue]]): OptionValueWithSource => {
       const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : defaultValue;
       return { option, value: env[field] || fallback, field };
     },
@@ -119,10 +119,10 @@ export function mergeManifestSettings(
   const root = variables.find(({ option }) => option === 'host-root')?.value;
   const fixed = {
     ...IMPLIED_OPTIONS,
-    ...(isSecond(env) ? SECOND_NETWORK_OPTIONS : {}),
+    ...(isSecond(env) ? SECONDARY_NETWORK_OPTIONS : {}),
     'proc-path': `${root}/proc`,
   };
-  const settings = Object.entries(fixed).map(([option, value]): OptionSetting => {
+  const settings = Object.entries(fixed).map(([option, value]): OptionValueWithSource => {
     return { option, value, field: '--kubernetes' };
   });
   // An empty WEAVE_PASSWORD means that the cluster is unencrypted, so ignore any password file on
@@ -167,8 +167,8 @@ export function buildKubernetesConfig(
   // the underlay could be routed to the bridge.
   const expected = 'an address in IPALLOC_RANGE with its prefix length, such as 10.32.0.1/12';
   const cidr = check('WEAVE_EXPOSE_IP', expected, (text) => {
-    if (text === '' || !createParsePredicate(parseHostCidr)(text)) return text === '';
-    return subnet === null || networkText(parseHostCidr(text)) === subnet;
+    if (text === '' || !createValidatorFromParser(parseInterfaceCidr)(text)) return text === '';
+    return subnet === null || networkText(parseInterfaceCidr(text)) === subnet;
   });
   check('SECOND_NETWORK', '0 or 1', isOptional(/^([01]|true|false)$/i));
   return {

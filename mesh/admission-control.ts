@@ -24,10 +24,10 @@ import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
 import {
   type AdmissionMeshState,
-  type AdmitPeerDecision,
-  createDuplicateConnectionReason,
-  createNameCollisionReason,
+  closeReasonForDuplicateConnection,
+  closeReasonForDuplicatePeerName,
   decideAdmission,
+  type PeerAdmittedDecision,
 } from './peer/admission.js';
 import {
   type CloseReason,
@@ -37,7 +37,7 @@ import {
 import type { PeerHandshakeInfo } from './peer/connection.js';
 import {
   decodePeerNameMessage,
-  encodeNameTakenRefusal,
+  encodePeerNameInUseMessage,
   type PeerNameConflictResolver,
 } from './peer/duplicate-peer-name.js';
 import { precomputeCpaceGenerator } from './peer/key-exchange-v3.js';
@@ -106,7 +106,7 @@ export interface AdmissionControlDeps {
   readonly onAdmit: (
     session: Session,
     introduction: PeerHandshakeInfo,
-    admission: AdmitPeerDecision,
+    admission: PeerAdmittedDecision,
     nowMs: number,
   ) => void;
   readonly close: (session: Session, reason: CloseReason, nowMs: number) => void;
@@ -259,7 +259,7 @@ export class AdmissionControl {
     const nameOwner = `the host ${formatFingerprint(computeHostId(name, key))}`;
     this.#deps.close(
       session,
-      createNameCollisionReason({ ...introduction, remoteAddr }, nameOwner),
+      closeReasonForDuplicatePeerName({ ...introduction, remoteAddr }, nameOwner),
       nowMs,
     );
   }
@@ -301,7 +301,7 @@ export class AdmissionControl {
       return;
     }
     if (decision.closes !== null && existing !== undefined) {
-      this.#deps.close(existing, createDuplicateConnectionReason(introduction), nowMs);
+      this.#deps.close(existing, closeReasonForDuplicateConnection(introduction), nowMs);
     }
     if (decision.reason.code === 'duplicate-connection' && !session.outbound) {
       this.#deps.probe(existing, nowMs);
@@ -353,11 +353,14 @@ export class AdmissionControl {
       const address = this.#deps.table.byPeer(name)?.remoteAddr ?? this.#deps.view.addressOf(name);
       const { nickname } = decodePeerNameMessage(answer);
       const nameOwner = `the host ${truncateForErrorMessage(nickname)} (${address || 'address unknown'})`;
-      const reason = createNameCollisionReason(
+      const reason = closeReasonForDuplicatePeerName(
         { ...introduction, remoteAddr: session.remoteAddr },
         nameOwner,
       );
-      const last = { tag: CONTROL_TAG.nameTaken, payload: encodeNameTakenRefusal(address, answer) };
+      const last = {
+        tag: CONTROL_TAG.nameTaken,
+        payload: encodePeerNameInUseMessage(address, answer),
+      };
       session.connection.refuse(reason, nowMs, seniorityMs === null ? null : last);
       this.#deps.drain(session, nowMs);
     }
@@ -399,7 +402,7 @@ export class AdmissionControl {
       const isLegacy = existing !== undefined && existing.introduction.seniorityMs === null;
       if (introduction.uid !== uid || !isLegacy) continue;
       this.#deps.probe(existing, nowMs);
-      session.connection.refuse(createDuplicateConnectionReason(introduction), nowMs);
+      session.connection.refuse(closeReasonForDuplicateConnection(introduction), nowMs);
       this.#deps.drain(session, nowMs);
     }
     this.resumeAfterNameCheck(uid, nowMs);

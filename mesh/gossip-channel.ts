@@ -46,7 +46,7 @@ export interface GossipData {
  * is one part of the topology. Neighbours compare these hashes (digests) to find out which parts
  * differ.
  */
-export interface DigestComparableState {
+export interface DigestSyncState {
   /**
    * Returns a 64-bit hash of each non-empty part of the state. The map key is a 48-bit number that
    * identifies the part, such as a peer name. Hashes must be uniformly distributed, and equal parts
@@ -89,7 +89,7 @@ export interface GossipChannel {
    * Gives access to the channel's state in separately hashed parts, so that neighbours can exchange
    * only the parts that differ. If this is undefined, the complete state is always sent.
    */
-  readonly parts?: DigestComparableState | undefined;
+  readonly parts?: DigestSyncState | undefined;
   /**
    * Whether the channel decides for itself when to compare state hashes (digests) with a new
    * neighbour. By default, the gossip layer starts the comparison as soon as the neighbour
@@ -139,7 +139,7 @@ export interface TopologyGossipSender extends GossipSender {
    */
   compare(peers: Iterable<PeerName> | null): void;
   /**
-   * Asks a neighbour for the state parts with the given keys (see `DigestComparableState`). The
+   * Asks a neighbour for the state parts with the given keys (see `DigestSyncState`). The
    * neighbour must support digest comparison.
    */
   fetch(peer: PeerName, keys: ReadonlySet<number>): void;

@@ -17,7 +17,7 @@ import type {
 } from './overlay-switch.js';
 import { listAlternativeEndpoints } from './pair/candidates.js';
 import { createLocalCloseReason } from './peer/close-reasons.js';
-import { formatCiphersFeature } from './peer/negotiate-cipher.js';
+import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
 import type { SessionManager } from './sessions.js';
 import type { Topology } from './topology/topology.js';
@@ -83,7 +83,8 @@ export class SessionTransportManager {
         remotePort: outbound ? (remote?.port ?? null) : null,
         cipher,
         partialChecksums:
-          introduction.ciphers !== null && formatCiphersFeature(this.#options.ciphers) !== null,
+          introduction.ciphers !== null &&
+          formatCiphersHandshakeField(this.#options.ciphers) !== null,
         isPinned,
         alternativeEndpoints: hasOthers
           ? listAlternativeEndpoints(remote.ip, introduction.addresses, isOverlayAddress)

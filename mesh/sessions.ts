@@ -23,12 +23,12 @@ import type { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import type { DataCipher } from './overlay.js';
 import { AcceptRateLimiter, computeRateLimitKey } from './peer/accept-gate.js';
-import type { AdmitPeerDecision } from './peer/admission.js';
+import type { PeerAdmittedDecision } from './peer/admission.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
 import type { PeerNameConflictResolver } from './peer/duplicate-peer-name.js';
-import { buildAddressesFeature } from './peer/features.js';
-import { buildOpenConnectionsFeature } from './peer/open-connections.js';
+import { buildAddressListHandshakeField } from './peer/features.js';
+import { buildOpenConnectionsHandshakeField } from './peer/open-connections.js';
 import { type RefusedConnection, RefusedConnectionLog } from './peer/recent-refusals.js';
 import type { RekeyAction } from './peer/rekeying.js';
 import {
@@ -351,7 +351,7 @@ export class SessionManager {
           ...extraFeatures,
           ...(maxVersion === 3 ? this.#deps.names.introduce(nowMs) : {}),
           ...(membersDigest === '' ? {} : { [MEMBERSHIP_DIGEST_FEATURE_KEY]: membersDigest }),
-          ...buildAddressesFeature(socket.ownAddresses ?? [], this.#options.port),
+          ...buildAddressListHandshakeField(socket.ownAddresses ?? [], this.#options.port),
         },
         // List the open connections in the handshake only if protocol 3 is enabled. With a lower
         // maximum version, this router must send the same features as Weave Net 2.
@@ -392,7 +392,7 @@ export class SessionManager {
   /** Returns the feature map entry that lists this router's open connections. */
   #connections(): Record<string, string> {
     const admitted = [...this.table.admitted()];
-    return buildOpenConnectionsFeature(
+    return buildOpenConnectionsHandshakeField(
       admitted.map(({ introduction }) => introduction.connectionUid),
     );
   }
@@ -448,7 +448,7 @@ export class SessionManager {
   #admit(
     session: Session,
     introduction: PeerHandshakeInfo,
-    { cipher, replaces }: AdmitPeerDecision,
+    { cipher, replaces }: PeerAdmittedDecision,
     nowMs: number,
   ): void {
     const { counters, onAdmitted } = this.#deps;

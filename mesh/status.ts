@@ -30,7 +30,7 @@ export interface PeerStatus {
  * The state of a connection. `waiting` only occurs before the first attempt. `stopped` means that
  * the peer is absent because it shut down cleanly or left.
  */
-export type ConnectionStatusState =
+export type ReportedConnectionState =
   | 'stopped'
   | 'established'
   | 'pending'
@@ -40,7 +40,7 @@ export type ConnectionStatusState =
   | 'waiting';
 
 export interface ConnectionStatus {
-  readonly state: ConnectionStatusState;
+  readonly state: ReportedConnectionState;
   readonly address: string;
   readonly outbound: boolean;
   /**

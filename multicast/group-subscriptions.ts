@@ -9,7 +9,7 @@
  *   IPv6 groups (16 bytes each).
  * - Type 1 means that the host needs every group. It is followed by the reason, as UTF-8 text.
  */
-import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../core/bytes.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
 import {
   getMulticastGroupFamily,
@@ -149,7 +149,7 @@ export function decodeMulticastSubscriptions(content: Uint8Array): GroupRecord {
   if (reader.u8() !== 0) {
     return {
       uid,
-      needs: escapeUnprintable(truncateText(fromUtf8(reader.rest()), MAX_REASON_CHARS)),
+      needs: escapeUnprintable(truncateText(decodeUtf8(reader.rest()), MAX_REASON_CHARS)),
     };
   }
   const groups = new Set<MulticastGroup>();

@@ -36,13 +36,13 @@ export interface MulticastDeps extends MulticastServiceDeps {
   readonly ports: () => PortSecurityReport;
 }
 
-export interface Multicast extends RouterFeature, Pick<MulticastService, 'needEverything'> {}
+export interface MulticastFeature extends RouterFeature, Pick<MulticastService, 'needEverything'> {}
 
 /**
  * Creates the multicast feature. Call this before the mesh starts, so that no host's group
  * subscriptions are missed.
  */
-export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps): Multicast {
+export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps): MulticastFeature {
   const service = new MulticastService(localPeer, deps);
   const nameWorkloads = async () =>
     (await deps.listWorkloads()).map(({ container, target, mac, portName }) => ({

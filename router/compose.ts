@@ -20,7 +20,7 @@
  */
 import { resolve } from 'node:path';
 import type { RouterFeature } from '../api/feature.js';
-import { createCni } from '../cni/index.js';
+import { createCniFeature } from '../cni/index.js';
 import { cniStoreSection } from '../cni/state.js';
 import { type Cidr, FAMILIES } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
@@ -36,8 +36,8 @@ import type { HostFeature } from '../host/index.js';
 import { createLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
 import { createMulticastFeature } from '../multicast/index.js';
-import { createAllowRules } from '../policy/allow/index.js';
-import { createNetworkPolicies } from '../policy/network-policy/index.js';
+import { createAllowRulesFeature } from '../policy/allow/index.js';
+import { createNetworkPolicyFeature } from '../policy/network-policy/index.js';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,
@@ -56,8 +56,8 @@ import { type StatusReportingFeature, startReporting } from './report/index.js';
 import type { RouterInstanceContext, RouterInstanceDeps } from './run-context.js';
 import type {
   AllRouterComponents,
-  ComponentsAfterForwardingStart,
-  ComponentsAfterMeshCreation,
+  ForwardingStageComponents,
+  MeshStageComponents,
   RunningComponents,
 } from './started-parts.js';
 
@@ -131,10 +131,10 @@ export class RouterInstance {
   async #startForwarding(
     found: HostFeature,
     takeOver: RouterHandover,
-  ): Promise<ComponentsAfterForwardingStart> {
+  ): Promise<ForwardingStageComponents> {
     const { config, env, store, members } = this.context;
     const { name, host, hostDeps } = found;
-    const rules = createAllowRules(config, { env, store, host, hostDeps });
+    const rules = createAllowRulesFeature(config, { env, store, host, hostDeps });
     this.#use('allow rules', rules);
     const preload = async (): Promise<void> => {
       await preloadWorkloadModules(config);
@@ -167,7 +167,7 @@ export class RouterInstance {
    * Creates the mesh and the features that exchange state with peers. No connections are opened
    * yet.
    */
-  async #createMesh(parts: ComponentsAfterForwardingStart): Promise<ComponentsAfterMeshCreation> {
+  async #createMesh(parts: ForwardingStageComponents): Promise<MeshStageComponents> {
     const { config, env, store, shutdown } = this.context;
     const { onNameLost, kubernetes } = this.#deps;
     const { found, rules, dataPlane } = parts;
@@ -218,7 +218,7 @@ export class RouterInstance {
     hasOldRules,
     peers: { peering },
     workloads,
-  }: ComponentsAfterMeshCreation): Promise<void> {
+  }: MeshStageComponents): Promise<void> {
     await peering.start();
     await peering.connect();
     this.#deps.checkNameConflict();
@@ -228,7 +228,7 @@ export class RouterInstance {
   }
 
   async #startServices(
-    parts: ComponentsAfterMeshCreation,
+    parts: MeshStageComponents,
     pluginSocket: ManagedPluginSocket | null,
   ): Promise<AllRouterComponents> {
     const { config, env, store, version } = this.context;
@@ -240,13 +240,13 @@ export class RouterInstance {
 
     const findEndpoint: StatusReportingFeature['findEndpoint'] = (name) =>
       reporting.findEndpoint(name);
-    const policies = await createNetworkPolicies(config, { ...shared, findEndpoint });
+    const policies = await createNetworkPolicyFeature(config, { ...shared, findEndpoint });
     const cluster = await watchCluster(policies?.kinds ?? [], { ...shared, kubernetes });
     this.#use('cluster watch', cluster);
     if (cluster !== null) await this.#use('network policies', policies)?.start(cluster);
 
     const families = () => kubernetes?.podFamilies ?? FAMILIES;
-    const cni = createCni(config, { ...shared, ...workloads, families });
+    const cni = createCniFeature(config, { ...shared, ...workloads, families });
     this.#use('CNI service', cni);
     const opened = pluginSocket?.socket ?? null;
     const docker = await createDockerFeature(config, { ...shared, ...workloads, opened });

@@ -1,7 +1,7 @@
 /** Inspects the host's network at startup and chooses the local peer name. */
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { createHost, type HostFeature } from '../host/index.js';
+import { createHostNetworkFeature, type HostFeature } from '../host/index.js';
 import { listPodNamesBySandboxId } from '../kubernetes/index.js';
 import { checkRangeOverlap, createContainerEngines } from '../workloads/index.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
@@ -19,7 +19,7 @@ export async function inspectHost(context: RouterInstanceContext): Promise<HostF
     engineSockets,
     config.kubernetes === null ? undefined : () => listPodNamesBySandboxId(procPath),
   );
-  const found = createHost(config, {
+  const found = createHostNetworkFeature(config, {
     env,
     store,
     engines,

@@ -4,13 +4,13 @@ import type { Dashboard, RttMeasurementExchange } from '../dashboard/index.js';
 import type { DockerFeature } from '../docker/index.js';
 import type { HostFeature } from '../host/index.js';
 import type { LanGateway } from '../host/lan-gateway/index.js';
-import type { Multicast } from '../multicast/index.js';
-import type { AllowRules } from '../policy/allow/index.js';
-import type { NetworkPolicies } from '../policy/network-policy/index.js';
+import type { MulticastFeature } from '../multicast/index.js';
+import type { AllowRulesFeature } from '../policy/allow/index.js';
+import type { NetworkPolicyFeature } from '../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../workloads/index.js';
 import type { DataPlaneFeature } from './data-plane/index.js';
 import type { RouterHttpApi } from './http/index.js';
-import type { Membership, PeerApi, PeerManagementFeature } from './peers/index.js';
+import type { MembershipFeature, PeerApi, PeerManagementFeature } from './peers/index.js';
 import type { SystemdNotifier } from './process/service-manager.js';
 import type { StatusReportingFeature } from './report/index.js';
 
@@ -28,9 +28,9 @@ export interface RunningComponents {
  * The components that exist once the router has started forwarding frames (step 2 in
  * compose.ts). Each later startup step extends this interface with the components that it creates.
  */
-export interface ComponentsAfterForwardingStart {
+export interface ForwardingStageComponents {
   readonly found: HostFeature;
-  readonly rules: AllowRules;
+  readonly rules: AllowRulesFeature;
   readonly dataPlane: DataPlaneFeature;
   /**
    * Whether the nftables rules of the previous router process are still installed. If they are,
@@ -40,18 +40,18 @@ export interface ComponentsAfterForwardingStart {
 }
 
 /** The components that exist once the mesh has been created (step 3). */
-export interface ComponentsAfterMeshCreation extends ComponentsAfterForwardingStart {
+export interface MeshStageComponents extends ForwardingStageComponents {
   readonly peers: PeerManagementFeature;
-  readonly multicast: Multicast;
+  readonly multicast: MulticastFeature;
   readonly roundTrips: RttMeasurementExchange;
   readonly lans: LanGateway;
   readonly workloads: WorkloadsFeature;
-  readonly membership: Membership | null;
+  readonly membership: MembershipFeature | null;
 }
 
 /** The components that exist once all services have been created (step 4). */
-export interface AllRouterComponents extends ComponentsAfterMeshCreation {
-  readonly policies: NetworkPolicies | null;
+export interface AllRouterComponents extends MeshStageComponents {
+  readonly policies: NetworkPolicyFeature | null;
   readonly cni: CniFeature;
   readonly docker: DockerFeature | null;
   readonly api: RouterHttpApi;

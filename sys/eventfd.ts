@@ -1,6 +1,6 @@
 /** Wraps eventfd(2), which is used to wake a thread that is blocked in poll. */
 import { checkSyscall, libc } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 
 const EFD_NONBLOCK = 0x800;
 const EFD_CLOEXEC = 0x80000;
@@ -11,7 +11,7 @@ const EFD_CLOEXEC = 0x80000;
  */
 export class EventFd {
   readonly fd: number;
-  readonly #memory = new Memory(16);
+  readonly #memory = new NativeMemory(16);
 
   /** Wraps an existing eventfd descriptor. */
   constructor(fd: number) {

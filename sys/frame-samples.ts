@@ -5,9 +5,13 @@
  */
 import { openPacketSocket } from './ethernet/packet-socket.js';
 import { checkSyscall, Errno, errno, libc } from './libc.js';
-import { Memory } from './memory.js';
-import { SO_ATTACH_FILTER, SO_RCVBUFFORCE, SOL_SOCKET, trySetIntOption } from './socket.js';
-import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from './udp/socket-filter.js';
+import { NativeMemory } from './memory.js';
+import { SO_ATTACH_FILTER, SO_RCVBUFFORCE, SOL_SOCKET, trySetIntSocketOption } from './socket.js';
+import {
+  attachSocketFilter,
+  type ClassicBpfInstruction,
+  ClassicBpfOpcode,
+} from './udp/socket-filter.js';
 
 const ETH_P_ALL = 0x0003;
 const ETH_P_IPV4 = 0x0800;
@@ -45,7 +49,7 @@ export interface FrameSamplingSocketOptions {
 export class FrameSamplingSocket {
   readonly #fd: number;
   readonly #sentOnly: boolean;
-  readonly #head = new Memory(HEAD_BYTES);
+  readonly #head = new NativeMemory(HEAD_BYTES);
 
   /**
    * Opens a sampling socket that initially captures every IP frame.
@@ -54,7 +58,7 @@ export class FrameSamplingSocket {
   constructor({ interfaceName, sentOnly }: FrameSamplingSocketOptions) {
     this.#sentOnly = sentOnly;
     this.#fd = openPacketSocket(interfaceName, ETH_P_ALL, (fd) => {
-      trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES);
+      trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES);
       attachSocketFilter(fd, samplingFilter(1, sentOnly), SO_ATTACH_FILTER);
     });
   }
@@ -90,17 +94,17 @@ function samplingFilter(count: number, sentOnly: boolean): ClassicBpfInstruction
   return [
     ...(sentOnly
       ? ([
-          [Bpf.loadWord, 0, 0, PACKET_TYPE],
-          [Bpf.jumpIfEqual, 0, 6, PACKET_OUTGOING],
+          [ClassicBpfOpcode.loadWord, 0, 0, PACKET_TYPE],
+          [ClassicBpfOpcode.jumpIfEqual, 0, 6, PACKET_OUTGOING],
         ] as const)
       : []),
-    [Bpf.loadHalf, 0, 0, 12],
-    [Bpf.jumpIfEqual, 1, 0, ETH_P_IPV4],
-    [Bpf.jumpIfEqual, 0, 3, ETH_P_IPV6],
-    [Bpf.loadWord, 0, 0, RANDOM],
-    [Bpf.modulo, 0, 0, count],
-    [Bpf.jumpIfEqual, 1, 0, 0],
-    [Bpf.returnConstant, 0, 0, 0],
-    [Bpf.returnConstant, 0, 0, HEAD_BYTES],
+    [ClassicBpfOpcode.loadHalf, 0, 0, 12],
+    [ClassicBpfOpcode.jumpIfEqual, 1, 0, ETH_P_IPV4],
+    [ClassicBpfOpcode.jumpIfEqual, 0, 3, ETH_P_IPV6],
+    [ClassicBpfOpcode.loadWord, 0, 0, RANDOM],
+    [ClassicBpfOpcode.modulo, 0, 0, count],
+    [ClassicBpfOpcode.jumpIfEqual, 1, 0, 0],
+    [ClassicBpfOpcode.returnConstant, 0, 0, 0],
+    [ClassicBpfOpcode.returnConstant, 0, 0, HEAD_BYTES],
   ];
 }

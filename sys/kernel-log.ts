@@ -9,7 +9,7 @@
 import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
 import { checkSyscall, Errno, errno, libc, sysError } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 
 const PATH = '/dev/kmsg';
 /** The device number of /dev/kmsg (1:11). */
@@ -30,7 +30,7 @@ const KERNEL_PRIORITIES = 8;
 
 export class KernelLog {
   readonly #fd: number;
-  readonly #record = new Memory(RECORD_BYTES);
+  readonly #record = new NativeMemory(RECORD_BYTES);
 
   /** Opens the kernel log and seeks to its end. Throws if the log is missing or not readable. */
   constructor(path = PATH) {

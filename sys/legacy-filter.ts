@@ -4,7 +4,7 @@
  * Source: linux/netfilter_ipv4/ip_tables.h, linux/netfilter/x_tables.h.
  */
 import { checkSyscall, libc } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_RAW } from './socket.js';
 
 const IPPROTO_RAW = 255;
@@ -66,11 +66,11 @@ export interface AllowedUdpPortRange {
 export function readIptablesLegacyFilter(): IptablesLegacyFilterSummary {
   const fd = checkSyscall(libc.socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW), 'socket');
   try {
-    const info = new Memory(INFO_BYTES);
+    const info = new NativeMemory(INFO_BYTES);
     info.setText(0, 'filter');
     getOption(fd, IPT_SO_GET_INFO, info);
     const size = info.getInt(SIZE_AT);
-    const entries = new Memory(ENTRIES_AT + size);
+    const entries = new NativeMemory(ENTRIES_AT + size);
     entries.setText(0, 'filter');
     entries.setInt(TABLE_NAME_BYTES, size);
     getOption(fd, IPT_SO_GET_ENTRIES, entries);
@@ -80,14 +80,14 @@ export function readIptablesLegacyFilter(): IptablesLegacyFilterSummary {
   }
 }
 
-function getOption(fd: number, option: number, value: Memory): void {
-  const length = new Memory(4);
+function getOption(fd: number, option: number, value: NativeMemory): void {
+  const length = new NativeMemory(4);
   length.setInt(0, value.bytes.length);
   const result = libc.getsockopt(fd, SOL_IP, option, value.address, length.address);
   checkSyscall(result, 'getsockopt', 'iptables-legacy filter table');
 }
 
-function parse(info: Memory, entries: Memory): IptablesLegacyFilterSummary {
+function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterSummary {
   const verdictAt = (entry: number): number | null => {
     const target = entry + entries.getShort(entry + ENTRY.targetOffset);
     return entries.getText(target + TARGET.name, 1) === ''

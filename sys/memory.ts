@@ -75,7 +75,7 @@ function mapLow(byteLength: number): ArrayBuffer | null {
   return null;
 }
 
-export class Memory {
+export class NativeMemory {
   readonly bytes: Uint8Array;
   readonly view: DataView;
   readonly address: number;
@@ -84,7 +84,7 @@ export class Memory {
    * Allocates zero-filled memory, or wraps existing memory.
    * @param backing Either a Memory to slice at `offset`, or an ArrayBuffer to wrap entirely.
    */
-  constructor(byteLength: number, backing?: Memory | ArrayBuffer, offset = 0) {
+  constructor(byteLength: number, backing?: NativeMemory | ArrayBuffer, offset = 0) {
     if (backing instanceof ArrayBuffer) {
       this.bytes = new Uint8Array(backing);
       this.view = new DataView(backing);
@@ -102,9 +102,9 @@ export class Memory {
    * Allocates memory at an address below 2^31 if possible. V8 can pass such addresses to native
    * calls without allocating.
    */
-  static low(byteLength: number): Memory {
+  static low(byteLength: number): NativeMemory {
     const buffer = mapLow(byteLength);
-    return buffer === null ? new Memory(byteLength) : new Memory(byteLength, buffer);
+    return buffer === null ? new NativeMemory(byteLength) : new NativeMemory(byteLength, buffer);
   }
 
   /** Writes a 64-bit pointer or `size_t` in host byte order. Values up to 2^53 are exact. */

@@ -1,6 +1,6 @@
 /** Waits for several file descriptors without allocating. Source: poll(2). */
 import { checkSyscall, Errno, errno, libc } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 
 export const POLLIN = 1;
 export const POLLOUT = 4;
@@ -11,12 +11,12 @@ const ENTRY_BYTES = 8;
  * −1.
  */
 export class PollSet {
-  readonly #memory: Memory;
+  readonly #memory: NativeMemory;
   readonly #count: number;
 
   constructor(fds: readonly number[]) {
     this.#count = fds.length;
-    this.#memory = new Memory(fds.length * ENTRY_BYTES);
+    this.#memory = new NativeMemory(fds.length * ENTRY_BYTES);
     for (let slot = 0; slot < fds.length; slot++) this.watch(slot, fds[slot] as number);
   }
 

@@ -5,7 +5,7 @@
  */
 import type { Random } from '../core/random.js';
 import { Errno, errno, libc, sysError } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 
 const TWO_53 = 2 ** 53;
 
@@ -15,8 +15,8 @@ export const systemRandom: Random = {
   float: () => Number(fill(8).view.getBigUint64(0) >> 11n) / TWO_53,
 };
 
-function fill(count: number): Memory {
-  const memory = new Memory(count);
+function fill(count: number): NativeMemory {
+  const memory = new NativeMemory(count);
   // A signal can interrupt getrandom, so loop until the buffer is full.
   for (let filled = 0; filled < count; ) {
     const bytes = libc.getrandom(memory.address + filled, count - filled, 0);

@@ -6,7 +6,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';
 import { errorCode } from '../core/errors.js';
 import { declareCFunction } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 
 /** System call numbers of sched_setattr and sched_getattr, by architecture. */
 const SYSCALLS: Readonly<Record<string, { readonly set: number; readonly get: number }>> = {
@@ -32,7 +32,7 @@ const syscall = declareCFunction<
 export function requestShortTimeSlice(nanoseconds: number): boolean {
   const numbers = SYSCALLS[process.arch];
   if (numbers === undefined) return false;
-  const attr = new Memory(ATTR_BYTES);
+  const attr = new NativeMemory(ATTR_BYTES);
   // Read the current attributes first, because sched_setattr overwrites all of them, including the
   // nice value.
   if (syscall(numbers.get, 0, attr.address, ATTR_BYTES, 0) < 0) return false;
@@ -90,7 +90,7 @@ export function yieldCpu(): void {
 /** Returns the calling thread's time slice in nanoseconds, or 0 if it is unknown. */
 export function getTimeSliceNanoseconds(): number {
   const numbers = SYSCALLS[process.arch];
-  const attr = new Memory(ATTR_BYTES);
+  const attr = new NativeMemory(ATTR_BYTES);
   if (numbers === undefined) return 0;
   if (syscall(numbers.get, 0, attr.address, ATTR_BYTES, 0) < 0) return 0;
   return attr.getInt(RUNTIME_AT);

@@ -3,7 +3,7 @@
  * because Node has no Unix datagram sockets. Source: sd_notify(3), unix(7).
  */
 import { checkSyscall, libc } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 import { AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_CLOEXEC, SOCK_DGRAM } from './socket.js';
 
 /** Size of `sun_path` in `struct sockaddr_un`. */
@@ -26,12 +26,12 @@ export function sdNotify(socketPath: string, state: string): void {
       `the systemd notification socket path (NOTIFY_SOCKET) is too long: ${path.length} bytes`,
     );
   }
-  const address = new Memory(2 + PATH_LIMIT_BYTES);
+  const address = new NativeMemory(2 + PATH_LIMIT_BYTES);
   address.setShort(0, AF_UNIX);
   address.bytes.set(path, 2);
   if (abstract) address.bytes[2] = 0;
   const addressBytes = 2 + path.length + (abstract ? 0 : 1);
-  const message = new Memory(Math.max(1, text.length));
+  const message = new NativeMemory(Math.max(1, text.length));
   message.bytes.set(text);
   const fd = checkSyscall(libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'AF_UNIX');
   try {

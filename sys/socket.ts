@@ -1,6 +1,6 @@
 /** Socket constants and helpers for integer socket options. Source: socket(7), ip(7), tcp(7). */
 import { checkSyscall, libc } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 
 export const AF_UNIX = 1;
 export const AF_INET = 2;
@@ -25,22 +25,27 @@ export const IPPROTO_TCP = 6;
 export const TCP_MAXSEG = 2;
 
 /** Sets an integer socket option, and throws a SysError on failure. */
-export function setIntOption(fd: number, level: number, option: number, value: number): void {
-  if (!trySetIntOption(fd, level, option, value)) {
+export function setIntSocketOption(fd: number, level: number, option: number, value: number): void {
+  if (!trySetIntSocketOption(fd, level, option, value)) {
     checkSyscall(-1, 'setsockopt', `level ${level} option ${option}`);
   }
 }
 
 /** Sets an integer socket option. Returns false on failure, with the cause in `errno()`. */
-export function trySetIntOption(fd: number, level: number, option: number, value: number): boolean {
-  const memory = new Memory(4);
+export function trySetIntSocketOption(
+  fd: number,
+  level: number,
+  option: number,
+  value: number,
+): boolean {
+  const memory = new NativeMemory(4);
   memory.setInt(0, value);
   return libc.setsockopt(fd, level, option, memory.address, 4) === 0;
 }
 
 /** Reads an integer socket option, and throws a SysError on failure. */
-export function getIntOption(fd: number, level: number, option: number): number {
-  const memory = new Memory(8);
+export function getIntSocketOption(fd: number, level: number, option: number): number {
+  const memory = new NativeMemory(8);
   memory.setInt(4, 4);
   checkSyscall(
     libc.getsockopt(fd, level, option, memory.address, memory.address + 4),

@@ -3,7 +3,7 @@
  * tcp(7), SIOCOUTQ, linux/tcp.h.
  */
 import { libc } from './libc.js';
-import { Memory } from './memory.js';
+import { NativeMemory } from './memory.js';
 import { IPPROTO_TCP } from './socket.js';
 
 const SIOCOUTQ = 0x5411;
@@ -17,7 +17,7 @@ const LAST_ACK_AT = 56;
  * Returns the number of bytes written to a socket but not yet acknowledged, or 0 if it is unknown.
  */
 export function getUnacknowledgedBytes(fd: number): number {
-  const memory = new Memory(4);
+  const memory = new NativeMemory(4);
   return libc.ioctl(fd, SIOCOUTQ, memory.address) < 0 ? 0 : memory.getInt(0);
 }
 
@@ -30,7 +30,7 @@ export interface TcpAckState {
 
 /** Returns a connection's retransmission state, or zeros if TCP_INFO is unavailable. */
 export function readTcpAckState(fd: number): TcpAckState {
-  const memory = new Memory(INFO_BYTES + 4);
+  const memory = new NativeMemory(INFO_BYTES + 4);
   memory.setInt(INFO_BYTES, INFO_BYTES);
   const { address } = memory;
   libc.getsockopt(fd, IPPROTO_TCP, TCP_INFO, address, address + INFO_BYTES);

@@ -43,7 +43,7 @@ export interface CancellableCallOptions {
   readonly signal?: AbortSignal;
 }
 
-export interface AttachControl {
+export interface AttachOperations {
   /**
    * Attaches a workload, and returns the resulting addresses in CIDR notation. This may wait until
    * the allocator has free addresses.

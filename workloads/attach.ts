@@ -32,7 +32,7 @@ import type { AddressService } from './addresses/address-service.js';
 import { AddressAssigner } from './addresses/assign-addresses.js';
 import type { IpamConfig } from './addresses/options.js';
 import type {
-  AttachControl,
+  AttachOperations,
   AttachOptions,
   CancellableCallOptions,
   ExposeOptions,
@@ -85,7 +85,7 @@ export interface AttachServiceDeps {
   readonly names: NameService | null;
 }
 
-export class AttachService implements AttachControl {
+export class AttachService implements AttachOperations {
   readonly #config: AttachServiceConfig;
   readonly #deps: AttachServiceDeps;
   readonly #addressing: AddressAssigner;

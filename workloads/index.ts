@@ -47,7 +47,7 @@ import { WorkloadInterfaceManager } from './registry/weave-attach.js';
 import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
 import { targetNetnsExists } from './registry/workload-target.js';
 import { buildWorkloadsReport, describeHostAddress } from './report.js';
-import { workloadRoutes } from './routes.js';
+import { createWorkloadApiRoutes } from './routes.js';
 import type { StoredIpamRangeState } from './state.js';
 import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
@@ -190,7 +190,7 @@ export async function startWorkloads(
   };
   return {
     ...parts,
-    routes: workloadRoutes(parts),
+    routes: createWorkloadApiRoutes(parts),
     metrics: [...ipamMetrics, ...dnsMetrics],
     report: () =>
       buildWorkloadsReport({

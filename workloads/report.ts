@@ -7,13 +7,13 @@ import { escapeUnprintable } from '../core/text.js';
 import type { ExposedAddressRecord } from '../host/routes/exposures.js';
 import type { HostAddressAssigner } from './addresses/host-address.js';
 import {
+  buildExtendedIpamReport,
   buildIpamReport,
-  buildIpamReportExtras,
   type IpamReportInput,
 } from './addresses/report.js';
 import {
   buildDnsReport,
-  buildDnsReportExtras,
+  buildExtendedDnsReport,
   type DnsReportInput,
   type HostDnsNameEntry,
 } from './names/report.js';
@@ -40,8 +40,8 @@ export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
     },
     extras: {
       Dhcp: status.dhcp,
-      Dns: dns && buildDnsReportExtras(dns),
-      Ipam: ipam && buildIpamReportExtras(ipam),
+      Dns: dns && buildExtendedDnsReport(dns),
+      Ipam: ipam && buildExtendedIpamReport(ipam),
       Hosts: hosts.map(({ peer, hostname, address }) => ({
         Peer: formatPeerName(peer),
         Hostname: escapeUnprintable(hostname),

@@ -21,10 +21,10 @@ import {
   sendText,
 } from '../core/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../core/ip.js';
-import type { IpamControl } from './addresses/ipam-control.js';
-import { ipamRoutes } from './addresses/routes.js';
-import type { AttachControl } from './attach-control.js';
-import type { DnsNameControl } from './names/names-control.js';
+import type { IpamOperations } from './addresses/ipam-control.js';
+import { createIpamApiRoutes } from './addresses/routes.js';
+import type { AttachOperations } from './attach-control.js';
+import type { DnsNameOperations } from './names/names-control.js';
 import { createDnsNameRoutes } from './names/routes.js';
 
 const EXPECTED =
@@ -88,17 +88,17 @@ const hideRequest = z.strictObject({ addresses: addressList });
  * Returns the HTTP routes for workloads, IPAM and DNS. The IPAM and DNS routes are omitted if the
  * corresponding service is null.
  */
-export function workloadRoutes({
+export function createWorkloadApiRoutes({
   attachments,
   ipam,
   names,
 }: {
-  readonly attachments: AttachControl;
-  readonly ipam: IpamControl | null;
-  readonly names: DnsNameControl | null;
+  readonly attachments: AttachOperations;
+  readonly ipam: IpamOperations | null;
+  readonly names: DnsNameOperations | null;
 }): Route[] {
   return [
-    ...(ipam === null ? [] : ipamRoutes(ipam)),
+    ...(ipam === null ? [] : createIpamApiRoutes(ipam)),
     ...(names === null ? [] : createDnsNameRoutes(names)),
     ...legacyExposeRoutes(attachments),
     ...exposeRoutes(attachments),
@@ -106,7 +106,7 @@ export function workloadRoutes({
   ];
 }
 
-function attachRoutes(attachments: AttachControl): Route[] {
+function attachRoutes(attachments: AttachOperations): Route[] {
   return [
     createPostRoute(
       WorkloadEndpoints.attach,
@@ -130,7 +130,7 @@ function attachRoutes(attachments: AttachControl): Route[] {
   ];
 }
 
-function exposeRoutes(attachments: AttachControl): Route[] {
+function exposeRoutes(attachments: AttachOperations): Route[] {
   return [
     createPostRoute(
       WorkloadEndpoints.expose,
@@ -153,7 +153,7 @@ function exposeRoutes(attachments: AttachControl): Route[] {
  * Returns the `/expose` HTTP routes that are compatible with Weave Net 2, including its status
  * codes and error messages.
  */
-function legacyExposeRoutes(attachments: AttachControl): Route[] {
+function legacyExposeRoutes(attachments: AttachOperations): Route[] {
   return [
     {
       method: 'POST',

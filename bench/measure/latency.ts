@@ -5,7 +5,7 @@
 import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import { median, percentile } from '../report/statistics.js';
-import type { RunningBenchmarkedSystem } from '../system.js';
+import type { RunningSystemUnderTest } from '../system.js';
 import { parsePingMeanRttMs, parsePingRttsMs } from './parse.js';
 
 const FIRST_ANSWER_MS = 20_000;
@@ -17,10 +17,7 @@ const PING_LIMIT_MS = 60_000;
 const FLOODS = 5;
 
 /** Waits for the first ping reply. Some tunnels only exchange keys once traffic starts. */
-export async function waitReachable(
-  lab: Lab,
-  { from, to }: RunningBenchmarkedSystem,
-): Promise<void> {
+export async function waitReachable(lab: Lab, { from, to }: RunningSystemUnderTest): Promise<void> {
   const argv = ['ping', '-n', '-q', '-c', '1', '-W', '1', to.address];
   await waitFor(
     'ping reply over the overlay',
@@ -41,7 +38,7 @@ export interface LatencyResult {
 
 export async function measureLatency(
   lab: Lab,
-  { from, to }: RunningBenchmarkedSystem,
+  { from, to }: RunningSystemUnderTest,
   count: number,
 ): Promise<LatencyResult> {
   const ping = async (...flags: string[]): Promise<string> => {

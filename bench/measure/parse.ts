@@ -109,7 +109,7 @@ export function parseMetric(metricsText: string, name: string, labels = ''): num
 /**
  * Reports whether a socket is listening on `port`, given the contents of /proc/PID/net/tcp or tcp6.
  */
-export function hasListener(table: string, port: number): boolean {
+export function hasTcpListenerOnPort(table: string, port: number): boolean {
   const hex = port.toString(16).toUpperCase().padStart(4, '0');
   return new RegExp(`^\\s*\\d+: [0-9A-F]+:${hex} [0-9A-F]+:0000 0A `, 'm').test(table);
 }

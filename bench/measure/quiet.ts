@@ -6,7 +6,7 @@ import { parseCpuBusySeconds, parseStealSeconds } from './parse.js';
 
 const WINDOW_MS = 400;
 /** The highest CPU utilisation at which the machine is considered idle. */
-export const MAX_IDLE_CPU_UTILISATION = 0.1;
+export const IDLE_CPU_UTILISATION_THRESHOLD = 0.1;
 
 /**
  * Starts tracking one of the CPU time counters in /proc/stat. Returns a function that reports the
@@ -41,6 +41,7 @@ async function busyShare(): Promise<number> {
 export async function waitForIdleCpu(limitMs: number): Promise<number> {
   const endMs = performance.now() + limitMs;
   let share = await busyShare();
-  while (share > MAX_IDLE_CPU_UTILISATION && performance.now() < endMs) share = await busyShare();
+  while (share > IDLE_CPU_UTILISATION_THRESHOLD && performance.now() < endMs)
+    share = await busyShare();
   return share;
 }

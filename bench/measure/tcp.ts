@@ -3,8 +3,8 @@ import { readFileSync } from 'node:fs';
 import type { BackgroundProcess, Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import { WORKLOAD_MTU } from '../options.js';
-import type { RunningBenchmarkedSystem } from '../system.js';
-import { hasListener, parseIperfTcpResult } from './parse.js';
+import type { RunningSystemUnderTest } from '../system.js';
+import { hasTcpListenerOnPort, parseIperfTcpResult } from './parse.js';
 import { readCpuTime } from './processor.js';
 
 const PORT = 5201;
@@ -32,12 +32,12 @@ export interface TcpThroughputResult {
 /** Starts the iperf3 server. All TCP tests of one overlay use the same server. */
 export async function startTcpServer(
   lab: Lab,
-  system: RunningBenchmarkedSystem,
+  system: RunningSystemUnderTest,
 ): Promise<BackgroundProcess> {
   const server = lab.start(system.to.netns, ['iperf3', '-s'], { label: 'iperf3-server' });
   await waitFor('iperf3 server', SERVER_DEADLINE_MS, () =>
     ['tcp', 'tcp6'].some((table) =>
-      hasListener(readFileSync(`/proc/${server.pid}/net/${table}`, 'utf8'), PORT),
+      hasTcpListenerOnPort(readFileSync(`/proc/${server.pid}/net/${table}`, 'utf8'), PORT),
     ),
   );
   return server;
@@ -50,7 +50,7 @@ export async function startTcpServer(
  */
 export async function measureTcp(
   lab: Lab,
-  system: RunningBenchmarkedSystem,
+  system: RunningSystemUnderTest,
   streams: number,
   seconds: number,
 ): Promise<TcpThroughputResult> {

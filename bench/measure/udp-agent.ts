@@ -15,7 +15,7 @@
  */
 import { parseIp } from '../../core/ip.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
-import { Memory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/memory.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';
@@ -53,7 +53,7 @@ function send(
 ): void {
   const { plainFd, dfFd } = UdpSocketPair.open({ port: 0, gro: false });
   const batch = new SendBatch(group > 1 ? dfFd : plainFd, BATCH, group > 1);
-  const payload = new Memory(group * bytes);
+  const payload = new NativeMemory(group * bytes);
   const paths = ports.map((port) => ({
     remote: SocketAddress.of({ ip: parseIp(address), port }),
     source: null,

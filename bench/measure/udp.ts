@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
-import type { RunningBenchmarkedSystem } from '../system.js';
+import type { RunningSystemUnderTest } from '../system.js';
 import { readCpuTime } from './processor.js';
 import type { UdpReceiverReport, UdpSenderReport } from './udp-agent.js';
 
@@ -53,7 +53,7 @@ let nextPort = 7000;
 /** Runs a UDP test at `rate` datagrams per second, or as fast as possible if `rate` is 0. */
 export async function measureUdp(
   lab: Lab,
-  { from, to, pids }: RunningBenchmarkedSystem,
+  { from, to, pids }: RunningSystemUnderTest,
   { payloadBytes, group }: UdpTrafficProfile,
   seconds: number,
   rate: number,

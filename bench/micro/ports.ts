@@ -6,7 +6,7 @@ import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
 import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/seal.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/port-interfaces.js';
-import { Memory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/memory.js';
 
 const ARENA_BYTES = 512 * 1024;
 const FRAME_BYTES = 1376 + 14;
@@ -108,7 +108,7 @@ export class InMemoryDatagramPort implements DatagramPort {
 
   /** Creates two fake sockets that are connected to each other. */
   static pair(): readonly [InMemoryDatagramPort, InMemoryDatagramPort] {
-    const { bytes } = Memory.low(2 * PORT_BYTES);
+    const { bytes } = NativeMemory.low(2 * PORT_BYTES);
     const [a, b] = [
       new InMemoryDatagramPort(bytes, 0),
       new InMemoryDatagramPort(bytes, PORT_BYTES),

@@ -10,7 +10,7 @@ import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { ForwardingLoopDetector } from '../../fastdp/inbound/loop-guard.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
-import { ArpUnicastConverter } from '../../fastdp/outbound/directed-arp.js';
+import { ArpBroadcastToUnicastConverter } from '../../fastdp/outbound/directed-arp.js';
 import { FrameForwarder } from '../../fastdp/outbound/forward.js';
 import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-links.js';
 import { OutboundDatagramBuilder } from '../../fastdp/outbound/seal.js';
@@ -71,7 +71,7 @@ export interface DataPathFixture {
   readonly macs: MacTable;
   readonly forwarding: FrameForwarder;
   readonly active: ActivePeerTracker;
-  readonly arp: ArpUnicastConverter;
+  readonly arp: ArpBroadcastToUnicastConverter;
   readonly groups: MulticastLinkSelector;
   readonly loops: ForwardingLoopDetector;
   readonly pairs: RelayedPeerKeyStore;
@@ -100,7 +100,7 @@ export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPa
   const active = new ActivePeerTracker(() => {});
   const pairs = new RelayedPeerKeyStore({ localPeer }, { aead, counters, onWanted: () => {} });
   const peerSealer = new EndToEndFrameEncryptor({ pairs, sealer, counters });
-  const arp = new ArpUnicastConverter();
+  const arp = new ArpBroadcastToUnicastConverter();
   const groups = new MulticastLinkSelector({ localPeer }, { routes, active });
   const deps = { routes, macs, sealer, counters, active, arp, peerSealer, groups };
   const forwarding = new FrameForwarder({ localPeer }, deps);

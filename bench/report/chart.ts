@@ -1,6 +1,6 @@
 /** Renders the median results as bar charts in a single SVG file. */
 import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.js';
-import type { BenchmarkedSystem, BenchmarkedSystemGroup } from '../system.js';
+import type { SystemUnderTest, SystemUnderTestCategory } from '../system.js';
 
 const CHARTED: readonly BenchMetricKey[] = ['tcp1Mbps', 'smallFps', 'floodMeanMs', 'cpuPerGb'];
 const WIDTH = 760;
@@ -9,13 +9,13 @@ const BAR_SPACE = WIDTH - LABEL_WIDTH - 110;
 const ROW_HEIGHT = 20;
 const TITLE_HEIGHT = 36;
 const CAPTION_HEIGHT = 34;
-const COLOURS: Readonly<Record<BenchmarkedSystemGroup, string>> = {
+const COLOURS: Readonly<Record<SystemUnderTestCategory, string>> = {
   baseline: '#8a9099',
   field: '#4c78a8',
   ours: '#d9662c',
 };
 
-type Charted = Pick<BenchmarkedSystem, 'id' | 'label' | 'group'>;
+type Charted = Pick<SystemUnderTest, 'id' | 'label' | 'group'>;
 
 export function escapeXml(text: string): string {
   const names: Record<string, string> = { '&': '&amp;', '<': '&lt;', '>': '&gt;', '"': '&quot;' };

@@ -6,7 +6,7 @@ import {
   type CompetitorRelease,
   computeMedians,
 } from '../sample.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 import { type PerformanceTarget, ratioToBestCompetitor, ratioToVxlan } from './targets.js';
 
 const PERFORMANCE: readonly BenchMetricKey[] = [
@@ -44,7 +44,7 @@ export function alignColumns(rows: readonly (readonly string[])[]): string {
   return rows.map(line).join('\n');
 }
 
-type Labelled = Pick<BenchmarkedSystem, 'id' | 'label'>;
+type Labelled = Pick<SystemUnderTest, 'id' | 'label'>;
 
 function formatMedians(
   samples: readonly BenchSample[],

@@ -70,7 +70,7 @@ export function computeMedianRatio(
   return median(finiteValues(ratios));
 }
 
-export const computeRatioToSystem = (
+export const computeRatioBetweenSystems = (
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
@@ -80,7 +80,7 @@ export const ratioToVxlan = (
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
-) => computeRatioToSystem(samples, system, key, 'vxlan');
+) => computeRatioBetweenSystems(samples, system, key, 'vxlan');
 export const ratioToBestCompetitor = (
   samples: readonly BenchSample[],
   system: string,

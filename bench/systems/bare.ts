@@ -1,7 +1,7 @@
 /** A baseline without an overlay: traffic crosses the veth pair directly, at the workload MTU. */
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
-export const bareVeth: BenchmarkedSystem = {
+export const bareVeth: SystemUnderTest = {
   id: 'veth',
   label: 'bare veth, no overlay',
   group: 'baseline',

@@ -8,7 +8,7 @@ import { runSync } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
 import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost, BenchNetwork } from '../setting.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
 const DEVICE = 'nebula0';
 const PORT = 4242;
@@ -97,7 +97,7 @@ export function describeNebulaOffloads(logs: readonly string[]): string {
   return `offloads: ${states.join(', ')}`;
 }
 
-export const nebula: BenchmarkedSystem = {
+export const nebula: SystemUnderTest = {
   id: 'nebula',
   label: 'Nebula, AES',
   group: 'field',

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost, BenchNetwork } from '../setting.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
 const DEVICE = 'ovpn0';
 const credentialPath = (network: BenchNetwork, host: BenchHost, kind: 'key' | 'crt'): string =>
@@ -54,7 +54,7 @@ function buildArgv(network: BenchNetwork, host: BenchHost): string[] {
   ];
 }
 
-export const openvpn: BenchmarkedSystem = {
+export const openvpn: SystemUnderTest = {
   id: 'openvpn',
   label: 'OpenVPN, TAP, AES-256-GCM',
   group: 'field',

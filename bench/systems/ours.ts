@@ -9,7 +9,7 @@ import { run } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
 import { parseMetric } from '../measure/parse.js';
 import type { BenchNetwork } from '../setting.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
 const MAX_REASON_CHARACTERS = 300;
 const PATH_MTU_DEADLINE_MS = 20_000;
@@ -144,7 +144,7 @@ async function startVariant(network: BenchNetwork, variant: Variant, flags: read
   };
 }
 
-function createSystem(variant: Variant): BenchmarkedSystem {
+function createSystem(variant: Variant): SystemUnderTest {
   let accepted: readonly string[] = [];
   return {
     id: variant.id,
@@ -165,4 +165,4 @@ function createSystem(variant: Variant): BenchmarkedSystem {
   };
 }
 
-export const weaveBenchmarkVariants: readonly BenchmarkedSystem[] = VARIANTS.map(createSystem);
+export const weaveBenchmarkVariants: readonly SystemUnderTest[] = VARIANTS.map(createSystem);

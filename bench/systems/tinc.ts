@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost, BenchNetwork } from '../setting.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
 const DEVICE = 'tinc0';
 const nodeName = (host: BenchHost): string => `bench${host.index}`;
@@ -38,7 +38,7 @@ function createConfigDirs(network: BenchNetwork): void {
   }
 }
 
-export const tinc: BenchmarkedSystem = {
+export const tinc: SystemUnderTest = {
   id: 'tinc',
   label: 'tinc 1.0, switch mode',
   group: 'field',

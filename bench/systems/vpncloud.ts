@@ -1,11 +1,11 @@
 /** Benchmarks VpnCloud in switch mode with its default cipher. Source: vpncloud(1). */
 import type { BenchEndpoint } from '../endpoint.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
 const DEVICE = 'vpncloud0';
 const PORT = 3210;
 
-export const vpncloud: BenchmarkedSystem = {
+export const vpncloud: SystemUnderTest = {
   id: 'vpncloud',
   label: 'VpnCloud, switch mode',
   group: 'field',

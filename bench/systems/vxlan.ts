@@ -3,9 +3,9 @@
  * overlays.
  */
 import type { BenchEndpoint } from '../endpoint.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
-export const vxlan: BenchmarkedSystem = {
+export const vxlan: SystemUnderTest = {
   id: 'vxlan',
   label: 'kernel VXLAN, plaintext',
   group: 'baseline',

@@ -9,7 +9,7 @@ import { runSync } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
 import type { BenchEndpoint } from '../endpoint.js';
 import type { BenchHost } from '../setting.js';
-import type { BenchmarkedSystem } from '../system.js';
+import type { SystemUnderTest } from '../system.js';
 
 const PORT = 51820;
 const CONTROL_DEADLINE_MS = 5_000;
@@ -21,7 +21,7 @@ const CONTROL_DEADLINE_MS = 5_000;
  */
 const deviceName = (host: BenchHost): string => `wgb${process.pid % 1_000_000}-${host.index}`;
 
-export const wireguardGo: BenchmarkedSystem = {
+export const wireguardGo: SystemUnderTest = {
   id: 'wireguard-go',
   label: 'wireguard-go, user space',
   group: 'field',

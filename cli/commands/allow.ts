@@ -8,7 +8,7 @@ import {
   formatDeniedTraffic,
 } from '../../api/rules.js';
 import { type Command, type CommandContext, joinLines, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 /**
@@ -40,7 +40,7 @@ export const allow: Command = {
     if (args.length === 0) return await listRules(context);
     const [from, to, ...others] = positionals;
     if (from === undefined || to === undefined || others.length > 0) {
-      throw new UsageFailure('expected FROM TO[:PORT]');
+      throw new CommandUsageError('expected FROM TO[:PORT]');
     }
     const { router } = context;
     const isNew = !switches.has('remove');
@@ -110,7 +110,7 @@ async function confirmRestriction(
   const answer = await context.host.confirm(`Restrict access to ${names}?`);
   if (answer === true) return;
   const hint = answer === null ? ': add --yes to confirm without a terminal' : '';
-  throw new CommandFailure(EXIT_CODES.failed, `nothing was changed${hint}`);
+  throw new CliCommandError(EXIT_CODES.failed, `nothing was changed${hint}`);
 }
 
 async function listRules(context: CommandContext): Promise<number> {

@@ -19,7 +19,7 @@ import {
   splitAddressArguments,
 } from '../address-arguments.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
@@ -86,18 +86,18 @@ export const attach: Command = {
 
 /**
  * Converts `NAME:ADDRESS` to an /etc/hosts line.
- * @throws {UsageFailure} If the value is malformed.
+ * @throws {CommandUsageError} If the value is malformed.
  */
 function parseAddedHost(text: string): string {
   const [, name = '', address = ''] = /^([A-Za-z0-9_][A-Za-z0-9_.-]*):(.*)$/.exec(text) ?? [];
   if (parseUnicastIpOrNull(address) !== null) return `${address}\t${name}`;
-  throw new UsageFailure(`--add-host ${text}: expected NAME:ADDRESS, such as db:10.2.1.5`);
+  throw new CommandUsageError(`--add-host ${text}: expected NAME:ADDRESS, such as db:10.2.1.5`);
 }
 
 /**
  * Locates the container's /etc/hosts file. Call this before attaching the container, so that a
  * failed lookup leaves the container unchanged.
- * @throws {CommandFailure} If the target is not a local container.
+ * @throws {CliCommandError} If the target is not a local container.
  */
 async function findHosts(
   target: string,
@@ -105,7 +105,7 @@ async function findHosts(
 ): Promise<ContainerHostsFile> {
   const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
   if (hosts !== null) return hosts;
-  throw new CommandFailure(
+  throw new CliCommandError(
     EXIT_CODES.badInput,
     `${target}: not a container on this host. ` +
       '--rewrite-hosts and --add-host need the id or name of a Docker or Podman container.',

@@ -3,11 +3,11 @@
 import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { EXIT_CODES, toCommandFailure } from '../exit.js';
+import { EXIT_CODES, toCliCommandError } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { redactMessage } from '../redact-bugreport.js';
 import { doctor } from './doctor.js';
-import { STATUS_VIEW_REPORT_FIELDS } from './status.js';
+import { REPORT_FIELD_BY_STATUS_VIEW } from './status.js';
 
 export const bugreport: Command = {
   name: 'bugreport',
@@ -64,7 +64,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
     try {
       return [title, await work()];
     } catch (error) {
-      const failure = toCommandFailure(error);
+      const failure = toCliCommandError(error);
       if (failure === null) throw error;
       return [title, `(none: ${failure.message})`];
     }
@@ -80,7 +80,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
     }),
     await part('weave status', () => router.statusPage(null)),
   ];
-  for (const view of STATUS_VIEW_REPORT_FIELDS.keys()) {
+  for (const view of REPORT_FIELD_BY_STATUS_VIEW.keys()) {
     sections.push(await part(`weave status ${view}`, () => router.statusPage(view)));
   }
   return [

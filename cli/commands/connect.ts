@@ -1,6 +1,6 @@
 /** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 import { type Command, printResult } from '../command-interface.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 const PEER_HELP = ['PEER', 'HOST[:PORT]'] as const;
@@ -17,7 +17,7 @@ export const connect: Command = {
     const replace = switches.has('replace');
     // At least one peer is required, unless `--replace` is given. `--replace` without any peers
     // clears the peer list.
-    if (peers.length === 0 && !replace) throw new UsageFailure('expected a peer');
+    if (peers.length === 0 && !replace) throw new CommandUsageError('expected a peer');
     await context.router.connect(peers, { replace });
     printResult(context, '', { connect: peers, replace });
     return EXIT_CODES.ok;
@@ -36,7 +36,7 @@ export const forget: Command = {
   ],
   async run(args, context) {
     const { positionals: peers } = await parseCommandArgs(args);
-    if (peers.length === 0) throw new UsageFailure('expected a peer');
+    if (peers.length === 0) throw new CommandUsageError('expected a peer');
     const unknown = await context.router.forget(peers);
     if (unknown !== '') {
       context.note(`Note: ${unknown.trimEnd()}; 'weave status targets' lists the names to use`);

@@ -4,11 +4,11 @@
  */
 
 import { findAttachments } from '../../api/find-endpoint.js';
-import { isFeatureDisabledError, type NameRecord } from '../../api/router-client.js';
+import { type ContainerDnsRecord, isFeatureDisabledError } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, expectOneArg, parseCommandArgs } from '../parse-args.js';
 
 /**
@@ -40,8 +40,8 @@ async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
     ...given('cname').map((data) => ({ type: 'CNAME', data }) as const),
     ...given('srv').map((data) => ({ type: 'SRV', data }) as const),
   ];
-  if (names.length > 1) throw new UsageFailure('-h may be given only once');
-  if (records.length > 1) throw new UsageFailure('expected only one of --cname and --srv');
+  if (names.length > 1) throw new CommandUsageError('-h may be given only once');
+  if (records.length > 1) throw new CommandUsageError('expected only one of --cname and --srv');
   const [name = null] = names;
   const [record = null] = records;
   const end = positionals.findIndex((arg) => !isAddress(arg));
@@ -49,18 +49,18 @@ async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
   const rest = end < 0 ? [] : positionals.slice(end);
   const [container = null] = rest;
   if (rest.length > 1) {
-    throw new UsageFailure(
+    throw new CommandUsageError(
       `unexpected argument ${rest[1]}: expected IP addresses followed by at most one container`,
     );
   }
   if (record !== null && addresses.length > 0) {
-    throw new UsageFailure('--cname and --srv cannot be combined with addresses');
+    throw new CommandUsageError('--cname and --srv cannot be combined with addresses');
   }
   if (container === null && addresses.length === 0 && record === null) {
-    throw new UsageFailure('expected an address or a container');
+    throw new CommandUsageError('expected an address or a container');
   }
   if (container === null && name === null) {
-    throw new UsageFailure('-h NAME is required if no container is given');
+    throw new CommandUsageError('-h NAME is required if no container is given');
   }
   return { container, addresses, record, name };
 }
@@ -79,7 +79,7 @@ async function resolveAddresses(
   const found = findAttachments(attachments, container);
   const cidrs = found.flatMap((one) => one.cidrs);
   if (cidrs.length === 0) {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       `${container} has no address on this host's bridge`,
     );
@@ -90,7 +90,7 @@ async function resolveAddresses(
 async function buildRecords(
   recordArgs: RecordArgs,
   context: CommandContext,
-): Promise<NameRecord[]> {
+): Promise<ContainerDnsRecord[]> {
   const { container, name, record } = recordArgs;
   const owner = { container: container ?? EXTERN, name };
   if (record !== null) return [{ ...owner, data: record }];

@@ -5,7 +5,7 @@
  */
 import { RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 
 const NO_PROXY =
@@ -36,7 +36,7 @@ export const env: Command = {
     expectNoArgs(positionals);
     const { DOCKER_HOST: now = '', ORIG_DOCKER_HOST: before } = context.env;
     if (switches.has('restore')) {
-      if (before === undefined) throw new CommandFailure(EXIT_CODES.failed, 'Nothing to restore.');
+      if (before === undefined) throw new CliCommandError(EXIT_CODES.failed, 'Nothing to restore.');
       printResult(context, `DOCKER_HOST=${shellQuote(before)}\n`, { DOCKER_HOST: before });
       return EXIT_CODES.ok;
     }
@@ -60,7 +60,7 @@ export const config: Command = {
   async run(args, context) {
     expectNoArgs(args);
     const address = await proxyAddress(context);
-    if (address === null) throw new CommandFailure(EXIT_CODES.failed, NO_PROXY);
+    if (address === null) throw new CliCommandError(EXIT_CODES.failed, NO_PROXY);
     printResult(context, `-H=${address}\n`, { address });
     return EXIT_CODES.ok;
   },
@@ -75,7 +75,7 @@ export const dockerBridgeIp: Command = {
     const name = context.env['DOCKER_BRIDGE']?.split(',', 1)[0] || 'docker0';
     const address = context.host.addressOn(name);
     if (address === null) {
-      throw new CommandFailure(
+      throw new CliCommandError(
         EXIT_CODES.failed,
         `Cannot find an IPv4 address on the Docker bridge "${name}".`,
       );

@@ -5,7 +5,7 @@ import { getTargetPortOrDefault, parseTargetAddress } from '../../core/target-ad
 import { type Command, printResult } from '../command-interface.js';
 import { runDoctorChecks } from '../doctor/checks.js';
 import { createDoctorDataSources } from '../doctor/sources.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
@@ -19,7 +19,7 @@ export const doctor: Command = {
     const { positionals } = await parseCommandArgs(args);
     const [name = null, ...others] = positionals;
     if (others.length > 0)
-      throw new UsageFailure(`expected one host, got ${positionals.join(' ')}`);
+      throw new CommandUsageError(`expected one host, got ${positionals.join(' ')}`);
     if (name !== null) getTargetPortOrDefault(parseTargetAddress(name), DEFAULT_MESH_PORT);
     const findings = await runDoctorChecks(
       createDoctorDataSources(context),

@@ -13,7 +13,7 @@ import {
   splitAddressArguments,
 } from '../address-arguments.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
@@ -35,7 +35,7 @@ export const expose: Command = {
     });
     expectNoArgs(positionals);
     const [name, ...others] = values.get('h') ?? [];
-    if (others.length > 0) throw new UsageFailure('-h may be given only once');
+    if (others.length > 0) throw new CommandUsageError('-h may be given only once');
     if (name !== undefined) parseHostName(name);
     const masquerade = !switches.has('without-masquerade');
     const anycast = switches.has('anycast') ? { anycast: true } : {};

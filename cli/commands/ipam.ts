@@ -3,7 +3,7 @@
 import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES, toCommandFailure, UsageFailure } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { awaitAddressAllocation } from '../wait-for-address.js';
 
@@ -16,7 +16,8 @@ export const ipam: Command = {
   summary: 'show pending address requests and IPAM problems',
   usage: ['ipam check'],
   async run(args, context) {
-    if (args.length !== 1 || args[0] !== 'check') throw new UsageFailure("expected 'ipam check'");
+    if (args.length !== 1 || args[0] !== 'check')
+      throw new CommandUsageError("expected 'ipam check'");
     const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     const sentences = findings.length === 0 ? [NO_PROBLEMS] : findings.map(formatFinding);
     printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { findings });
@@ -49,7 +50,7 @@ export const rmpeer: Command = {
   ],
   async run(args, context) {
     const { positionals: peers, switches } = await parseCommandArgs(args, { switches: ['force'] });
-    if (peers.length === 0) throw new UsageFailure('expected a peer');
+    if (peers.length === 0) throw new CommandUsageError('expected a peer');
     const failures = new Set<string>();
     for (const peer of peers) {
       try {
@@ -57,12 +58,12 @@ export const rmpeer: Command = {
         if (text.startsWith('0 IPs')) failures.add(`${peer} ${OWNS_NOTHING}`);
         else printResult(context, text, { peer, answer: text.trimEnd() });
       } catch (error) {
-        const failure = toCommandFailure(error);
+        const failure = toCliCommandError(error);
         if (failure === null) throw error;
         failures.add(failure.message.trimEnd());
       }
     }
     if (failures.size === 0) return EXIT_CODES.ok;
-    throw new CommandFailure(EXIT_CODES.failed, [...failures].join('\n'));
+    throw new CliCommandError(EXIT_CODES.failed, [...failures].join('\n'));
   },
 };

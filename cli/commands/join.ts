@@ -19,8 +19,8 @@ import {
 } from '../../core/target-address.js';
 import { escapeUnprintable, truncateForErrorMessage } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { describeThisHost } from '../describe-this-host.js';
-import { CommandFailure, EXIT_CODES, toCommandFailure, UsageFailure } from '../exit.js';
+import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES, toCliCommandError } from '../exit.js';
 import { waitForFirstPeerConnection } from '../first-connection.js';
 import { formatJoinCommand, requestJoinInvitation } from '../issue-token.js';
 import { findOptionValue, parseCommandArgs, removeOptionFromArgs } from '../parse-args.js';
@@ -46,17 +46,18 @@ export const joinToken: Command = {
   ],
   async run(args, context) {
     const { positionals, values } = await parseCommandArgs(args, { values: ['ttl', 'uses'] });
-    if (positionals.length > 0) throw new UsageFailure(`unexpected argument ${positionals[0]}`);
+    if (positionals.length > 0)
+      throw new CommandUsageError(`unexpected argument ${positionals[0]}`);
     const ttl = values.get('ttl')?.at(-1) ?? DEFAULT_TTL;
     const milliseconds = parseDuration(ttl);
     if (!(milliseconds >= 1000 && milliseconds <= 1000 * MAX_JOIN_TOKEN_TTL_SECONDS)) {
-      throw new UsageFailure(
+      throw new CommandUsageError(
         `--ttl: expected a duration of up to 365d, such as 30m or 24h, got ${ttl}`,
       );
     }
     const uses = values.get('uses')?.at(-1) ?? DEFAULT_USES;
     if (!/^[1-9]\d{0,5}$/.test(uses)) {
-      throw new UsageFailure(`--uses: expected a number of hosts, got ${uses}`);
+      throw new CommandUsageError(`--uses: expected a number of hosts, got ${uses}`);
     }
     const seconds = Math.floor(milliseconds / 1000);
     const issued = await requestJoinInvitation({ seconds, uses: Number(uses) }, context);
@@ -90,11 +91,11 @@ export const join: Command = {
   ],
   async run([peer, ...args], context) {
     if (peer === undefined || peer.startsWith('-')) {
-      throw new UsageFailure("expected PEER, as printed by 'weave join-token'");
+      throw new CommandUsageError("expected PEER, as printed by 'weave join-token'");
     }
     getTargetPortOrDefault(parseTargetAddress(peer), DEFAULT_MESH_PORT);
     if (!context.host.isRoot) {
-      throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
+      throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
     }
     await assertRouterNotRunning(
       context,
@@ -116,13 +117,15 @@ export const join: Command = {
     if (fault === null) {
       const isInteractive = context.host.isTerminal && !context.json;
       const thisHost =
-        exitCode === EXIT_CODES.ok && isInteractive ? await describeThisHost(context) : null;
+        exitCode === EXIT_CODES.ok && isInteractive
+          ? await waitAndDescribeOverlayAddress(context)
+          : null;
       if (thisHost !== null) context.note(thisHost);
       return exitCode;
     }
     // The router has started but did not connect to any peer in time, so report the join as failed.
     const text = `the router is running, but not connected to ${peer} yet`;
-    throw new CommandFailure(EXIT_CODES.timeout, `${text}\n${fault}`);
+    throw new CliCommandError(EXIT_CODES.timeout, `${text}\n${fault}`);
   },
 };
 
@@ -140,9 +143,9 @@ async function launchJoined(args: readonly string[], context: CommandContext): P
     if (exitCode !== EXIT_CODES.ok) context.note(hint);
     return exitCode;
   } catch (error) {
-    const failure = toCommandFailure(error);
+    const failure = toCliCommandError(error);
     if (failure === null) throw error;
-    throw new CommandFailure(failure.exitCode, `${failure.message}\n${hint}`);
+    throw new CliCommandError(failure.exitCode, `${failure.message}\n${hint}`);
   }
 }
 
@@ -165,7 +168,7 @@ async function redeemToken(
     (name) => !NETWORK_WIDE_OPTION_NAMES.some((one) => one === name),
   );
   if (foreign !== undefined) {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       `${peer} sent the option --${truncateForErrorMessage(escapeUnprintable(foreign))}, which this version does not accept from other hosts; nothing was changed`,
     );

@@ -7,8 +7,8 @@
 import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { describeThisHost } from '../describe-this-host.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { waitAndDescribeOverlayAddress } from '../describe-this-host.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { waitForFirstPeerConnection } from '../first-connection.js';
 import { formatCommandHelp } from '../help.js';
 import type { LaunchRequest } from '../host-actions.js';
@@ -40,7 +40,7 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
 
 /**
  * Returns the running router so that the caller can stop it, or null if no router responds.
- * @throws {CommandFailure} If it is a Weave Net 2 router, which has to be stopped through Docker.
+ * @throws {CliCommandError} If it is a Weave Net 2 router, which has to be stopped through Docker.
  */
 export async function findRunningRouter(context: CommandContext): Promise<RunningRouter | null> {
   const router = await findRouter(context);
@@ -49,26 +49,26 @@ export async function findRunningRouter(context: CommandContext): Promise<Runnin
   // report its PID. Ask for the router's version to detect that case.
   const version = await context.router.renderReport('{{.Version}}').catch(() => null);
   if (version === null || Number.parseInt(version, 10) >= 3) return null;
-  throw new CommandFailure(
+  throw new CliCommandError(
     EXIT_CODES.failed,
     `Weave Net ${version} is running on this host; stop it with 'docker stop weave'`,
   );
 }
 
-/** Throws a `CommandFailure` with the given message if a router is already running. */
+/** Throws a `CliCommandError` with the given message if a router is already running. */
 export async function assertRouterNotRunning(
   { router }: Pick<CommandContext, 'router'>,
   errorMessage: string,
 ): Promise<void> {
-  if (await router.isRunning()) throw new CommandFailure(EXIT_CODES.alreadyRunning, errorMessage);
+  if (await router.isRunning()) throw new CliCommandError(EXIT_CODES.alreadyRunning, errorMessage);
 }
 
 /**
- * Throws a `CommandFailure` if this host cannot run a router. Call this before writing any files.
+ * Throws a `CliCommandError` if this host cannot run a router. Call this before writing any files.
  */
 export function checkHostRequirements({ host }: Pick<CommandContext, 'host'>): void {
   const unmet = host.unmetRequirement();
-  if (unmet !== null) throw new CommandFailure(EXIT_CODES.failed, unmet);
+  if (unmet !== null) throw new CliCommandError(EXIT_CODES.failed, unmet);
 }
 
 export const launch: Command = {
@@ -92,7 +92,7 @@ export const launch: Command = {
     const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) await showJoinLine(context);
     else context.note(`The router is running, but has not connected to any peer yet.\n${fault}`);
-    const thisHost = await describeThisHost(context);
+    const thisHost = await waitAndDescribeOverlayAddress(context);
     if (thisHost !== null) context.note(thisHost);
     return exitCode;
   },
@@ -127,7 +127,7 @@ export async function launchRouter(
   // Check that the user is root before checking whether a router is already running, because the
   // second check is only reliable when it runs as root.
   if (!host.isRoot) {
-    throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
+    throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
   }
   if (!args.includes('--take-over')) {
     await assertRouterNotRunning(context, 'Weave Net is already running');
@@ -169,7 +169,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
     const exited = launched.exited();
     if (exited !== null) {
       const log = exited.log === '' ? '' : `\n${exited.log.trimEnd()}`;
-      throw new CommandFailure(
+      throw new CliCommandError(
         EXIT_CODES.failed,
         `the router exited during startup; see ${request.logFile}${log}`,
       );
@@ -179,7 +179,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
     // process that was just started.
     if (router !== null && (launched.pid === null || launched.pid === router.pid)) return router;
     if (host.nowMs() > deadlineMs) {
-      throw new CommandFailure(
+      throw new CliCommandError(
         EXIT_CODES.timeout,
         `the router did not respond within ${START_TIMEOUT_MS / 1000} s; see ${request.logFile}`,
       );
@@ -215,7 +215,7 @@ export function parseLaunchRequest(
     } else {
       const value = match[2] ?? args[++i];
       if (value === undefined) {
-        throw new CommandFailure(EXIT_CODES.badInput, `${arg} needs a value`);
+        throw new CliCommandError(EXIT_CODES.badInput, `${arg} needs a value`);
       }
       if (match[1] === 'log-file') logFile = value;
       else if (match[1] === 'password') password = value;

@@ -5,7 +5,7 @@
 import { CHANGE_MEMBERS_ENDPOINT } from '../../api/members.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 /** Maximum number of host names to list in one message. */
@@ -43,7 +43,7 @@ export const remove: Command = {
     const { positionals, switches } = await parseCommandArgs(args, {
       switches: ['yes', 'undo', 'keep-new'],
     });
-    if (positionals.length === 0) throw new UsageFailure('expected a host');
+    if (positionals.length === 0) throw new CommandUsageError('expected a host');
     const report = await context.router.report();
     const hosts = listHosts(report);
     const gone = switches.has('undo') ? removedHosts(report) : [];
@@ -54,14 +54,14 @@ export const remove: Command = {
     if (removed.some(({ peer }) => peer === report.Router.Name)) {
       const text =
         "a host cannot remove itself; run this command on another host, or run 'weave reset' here";
-      throw new CommandFailure(EXIT_CODES.failed, text);
+      throw new CliCommandError(EXIT_CODES.failed, text);
     }
     const back = gone.filter(
       (host) => !removed.includes(host) && removed.some(({ peer }) => peer === host.removedBy),
     );
     let names = list(removed);
     if (switches.has('undo') && back.length === 0) {
-      throw new CommandFailure(
+      throw new CliCommandError(
         EXIT_CODES.failed,
         `${names} has not removed any hosts. To readmit a removed host, run 'weave join-token'`,
       );
@@ -84,7 +84,7 @@ export const remove: Command = {
       if (stay === null) {
         const text =
           'nothing was changed: add --keep-new to keep these hosts, or name them as arguments to remove them too';
-        throw new CommandFailure(EXIT_CODES.failed, text);
+        throw new CliCommandError(EXIT_CODES.failed, text);
       }
       if (!stay) removed.push(...recentHosts.splice(0));
       names = list(removed);
@@ -112,7 +112,7 @@ export const password: Command = {
   ],
   async run(args, context) {
     const { positionals, switches } = await parseCommandArgs(args, { switches: ['yes'] });
-    if (positionals.join(' ') !== 'rotate') throw new UsageFailure("expected 'rotate'");
+    if (positionals.join(' ') !== 'rotate') throw new CommandUsageError("expected 'rotate'");
     const report = await context.router.report();
     const hasLegacyPeers = warnAboutLegacyPeers(listHosts(report), [], report, context);
     if (hasLegacyPeers && !switches.has('yes')) await confirm('Change the password?', context);
@@ -128,7 +128,7 @@ export const password: Command = {
 function listHosts({ Router, WeaveNet }: RouterStatusReport): readonly KnownHost[] {
   const members = WeaveNet?.Members ?? null;
   if (members === null) {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       'hosts cannot be removed from this network because it has no password; to set a password, restart all hosts together',
     );
@@ -193,7 +193,7 @@ function findHost(query: string, hosts: readonly KnownHost[]): KnownHost {
     host === undefined
       ? `no host "${query}" in this network; 'weave status members' lists them`
       : `several hosts are named ${query}; choose one: ${choice.join(', ')}`;
-  throw new CommandFailure(EXIT_CODES.failed, text);
+  throw new CliCommandError(EXIT_CODES.failed, text);
 }
 
 /**
@@ -221,7 +221,7 @@ async function confirm(question: string, { host }: CommandContext): Promise<void
   if (answer === true) return;
   const reason =
     answer === null ? 'add --yes to confirm without a terminal' : 'nothing was changed';
-  throw new CommandFailure(EXIT_CODES.failed, reason);
+  throw new CliCommandError(EXIT_CODES.failed, reason);
 }
 
 /**

@@ -1,7 +1,7 @@
 /** `weave npc explain` and `weave status npc` show the Kubernetes network policies on this host. */
 import { PolicyEndpoints } from '../../api/policies.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 
 export const npc: Command = {
@@ -12,7 +12,7 @@ export const npc: Command = {
   async run(args, context) {
     const [verb, from, to, port = '', ...others] = (await parseCommandArgs(args)).positionals;
     if (verb !== 'explain' || from === undefined || to === undefined || others.length > 0) {
-      throw new UsageFailure("expected 'npc explain FROM TO [PORT]'");
+      throw new CommandUsageError("expected 'npc explain FROM TO [PORT]'");
     }
     const reply = await context.router.call(PolicyEndpoints.explain, { from, to, port });
     printResult(context, reply.lines.map((line) => `${line}\n`).join(''), reply);

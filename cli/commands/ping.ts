@@ -1,7 +1,7 @@
 /** `weave ping` measures latency and packet loss to a host or workload over the overlay. */
 import {
   formatHostLabel,
-  RESOLVE_NAME_ENDPOINT,
+  NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../api/find-endpoint.js';
 import {
@@ -13,7 +13,7 @@ import {
 } from '../../api/ping.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import type { Command, CommandContext } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES, UsageFailure } from '../exit.js';
+import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
 import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
@@ -53,7 +53,7 @@ export const ping: Command = {
     const { router } = context;
     const [report, target] = await Promise.all([
       router.report(),
-      router.call(RESOLVE_NAME_ENDPOINT, { name: targetName }),
+      router.call(NAME_LOOKUP_API_ENDPOINT, { name: targetName }),
     ]);
     const run = new PingSession(context, report, target);
     if (switches.has('sweep')) return await run.sweep();
@@ -63,7 +63,7 @@ export const ping: Command = {
 
 /**
  * Parses a numeric option, or returns the default if the option was not given.
- * @throws {UsageFailure} If the value is not a number within the range.
+ * @throws {CommandUsageError} If the value is not a number within the range.
  */
 function parseNumberOption(
   name: string,
@@ -75,7 +75,9 @@ function parseNumberOption(
   if (text === undefined) return defaultValue;
   const value = text.trim() === '' ? Number.NaN : Number(text);
   if (value >= least && value <= most) return value;
-  throw new UsageFailure(`--${name}: expected a number from ${least} to ${most}, got "${text}"`);
+  throw new CommandUsageError(
+    `--${name}: expected a number from ${least} to ${most}, got "${text}"`,
+  );
 }
 
 interface SweepResult {
@@ -145,7 +147,7 @@ class PingSession {
       ({ peer } = await router.call(PING_ENDPOINT, { address }));
     if (peer === null) {
       const text = `cannot test packet sizes: unable to find the host of ${this.#target.label}, which is not replying`;
-      throw new CommandFailure(EXIT_CODES.failed, text);
+      throw new CliCommandError(EXIT_CODES.failed, text);
     }
     const neighbour = this.#nextHop(peer);
     const mtu = getLinkDetails(neighbour, this.#report)?.mtu ?? 0;
@@ -177,12 +179,12 @@ class PingSession {
   /**
    * Returns the next hop on the route to `peer`. The router can only send its latency probes to
    * directly connected peers.
-   * @throws {CommandFailure} If the peer is unreachable or is this host.
+   * @throws {CliCommandError} If the peer is unreachable or is this host.
    */
   #nextHop(peer: string | null): string {
     const { Name: localPeer } = this.#report.Router;
     if (peer === localPeer) {
-      throw new CommandFailure(
+      throw new CliCommandError(
         EXIT_CODES.badInput,
         `cannot ping ${this.#target.label}, because it is the local host`,
       );
@@ -190,7 +192,7 @@ class PingSession {
     const hops = peer === null ? null : findMeshRoute(localPeer, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       `no route to ${this.#target.label}: ${this.#unreachableReason(peer)}`,
     );
@@ -245,6 +247,13 @@ class PingSession {
       PING_ENDPOINT,
       buildPingQuery({ peer: next, packetBytes: 64 }),
     );
+    // The probe reaches only the next hop, so it says nothing about a host behind a relay.
+    if (next !== ownerPeer) {
+      const relay = formatHostLabel(next, this.#report);
+      return milliseconds === null
+        ? `${address} did not reply, and neither did ${relay}, which relays traffic to its host, ${name}; run 'weave doctor'`
+        : `${address} did not reply; the relay ${relay} is up, so run 'weave doctor' and 'weave ps' on the workload's host, ${name}`;
+    }
     return milliseconds === null
       ? `${address} did not reply, and neither did its host, ${name}; run 'weave doctor'`
       : `${address} did not reply, but its host, ${name}, is up; run 'weave ps' on that host to check that the workload is still running`;

@@ -3,7 +3,7 @@
  * Source: docs/reference/cli.md 5, docs/reference/http-api.md 8.
  */
 import type { Command } from '../command-interface.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 
 export const report: Command = {
@@ -15,7 +15,7 @@ export const report: Command = {
     const { positionals, values } = await parseCommandArgs(args, { values: ['f', 'format'] });
     expectNoArgs(positionals);
     const [template, ...others] = [...(values.get('f') ?? []), ...(values.get('format') ?? [])];
-    if (others.length > 0) throw new UsageFailure('expected only one template');
+    if (others.length > 0) throw new CommandUsageError('expected only one template');
     const { router } = context;
     context.stdout(
       template === undefined ? await router.reportText() : await router.renderReport(template),

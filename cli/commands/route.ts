@@ -3,7 +3,7 @@
 import type { AdvertisedRouteInfo } from '../../api/rules.js';
 import { LanRouteEndpoints } from '../../api/rules.js';
 import { type Command, joinLines, printResult } from '../command-interface.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 import { waitForGossipAndFetchReport } from './allow.js';
 
@@ -17,7 +17,7 @@ export const route: Command = {
     const { router } = context;
     if (action !== undefined) {
       if ((action !== 'add' && action !== 'remove') || network === undefined || others.length > 0) {
-        throw new UsageFailure("expected 'add NETWORK' or 'remove NETWORK'");
+        throw new CommandUsageError("expected 'add NETWORK' or 'remove NETWORK'");
       }
       await router.call(LanRouteEndpoints.change, { network, action });
       await waitForGossipAndFetchReport(context);

@@ -1,6 +1,6 @@
 /** `weave setup` installs the CNI plugin on this host. Source: docs/reference/cli.md 4. */
 import { type Command, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs } from '../parse-args.js';
 
 export const setup: Command = {
@@ -11,7 +11,7 @@ export const setup: Command = {
     expectNoArgs(args);
     const { host, env, note } = context;
     if (!host.isRoot) {
-      throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
+      throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
     }
     const hairpin = (env['HAIRPIN_MODE'] || 'true') === 'true';
     const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;

@@ -6,7 +6,12 @@ import { escapeUnprintable } from '../../core/text.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { diagnoseRulesAndIpam } from '../doctor/checks.js';
 import { createDoctorDataSources } from '../doctor/sources.js';
-import { CommandFailure, EXIT_CODES, failIfRouterUnreachable, toCommandFailure } from '../exit.js';
+import {
+  CliCommandError,
+  EXIT_CODES,
+  failIfRouterUnreachable,
+  toCliCommandError,
+} from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
@@ -15,7 +20,7 @@ import { printPolicyStatus } from './npc.js';
  * Maps each argument of `weave status VIEW` to the field of the router's JSON report that contains
  * the same data. Used for `--output json`.
  */
-export const STATUS_VIEW_REPORT_FIELDS: ReadonlyMap<string, string> = new Map([
+export const REPORT_FIELD_BY_STATUS_VIEW: ReadonlyMap<string, string> = new Map([
   ['targets', '.Router.Targets'],
   ['connections', '.Router.Connections'],
   ['peers', '.Router.Peers'],
@@ -54,12 +59,12 @@ export const status: Command = {
     const [view = null, ...others] = positionals;
     expectNoArgs(others);
     if (view === 'npc') return await printPolicyStatus(context);
-    if (view !== null && !STATUS_VIEW_REPORT_FIELDS.has(view)) {
+    if (view !== null && !REPORT_FIELD_BY_STATUS_VIEW.has(view)) {
       // Scripts may match this error message, so its first part must stay the same as in Weave Net
       // 2.
-      const near = findClosestWord(view, [...STATUS_VIEW_REPORT_FIELDS.keys(), 'npc']);
+      const near = findClosestWord(view, [...REPORT_FIELD_BY_STATUS_VIEW.keys(), 'npc']);
       const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
-      throw new CommandFailure(
+      throw new CliCommandError(
         EXIT_CODES.failed,
         `Invalid 'weave status' sub-command: ${view}${hint}`,
       );
@@ -102,7 +107,7 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
       await diagnoseRulesAndIpam(createDoctorDataSources(context), report),
     );
   } catch (error) {
-    const failure = toCommandFailure(error);
+    const failure = toCliCommandError(error);
     if (failure === null) throw error;
     note(`UNKNOWN: No health summary (${escapeUnprintable(failure.message)})`);
     return null;
@@ -120,7 +125,7 @@ async function fetchViewAsJson(view: string | null, router: RouterClient): Promi
   // The JSON response alone is ambiguous: it is `null` both for a disabled feature and for an empty
   // list.
   await router.statusPage(view);
-  const text = await part(STATUS_VIEW_REPORT_FIELDS.get(view) as string);
+  const text = await part(REPORT_FIELD_BY_STATUS_VIEW.get(view) as string);
   if (text === 'null') return '[]';
   if (view !== 'connections') return text;
   const connections = JSON.parse(text) as { readonly Address: string }[];

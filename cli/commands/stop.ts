@@ -2,7 +2,7 @@
 import { getMembershipState } from '../../api/host-health.js';
 import { errorText } from '../../core/errors.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
@@ -61,12 +61,15 @@ export const reset: Command = {
       }
     } else {
       if (!context.host.isRoot) {
-        throw new CommandFailure(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
+        throw new CliCommandError(
+          EXIT_CODES.failed,
+          "weave must be run as 'root' when run locally",
+        );
       }
       // No router is running. If the host is already clean, succeed without --force, because
       // scripts often run `weave reset` on such a host.
       if (!switches.has('force') && context.host.findLeftovers().length > 0) {
-        throw new CommandFailure(
+        throw new CliCommandError(
           EXIT_CODES.failed,
           'ERROR: weave is not running; unable to remove from cluster.\n' +
             "Use 'weave reset --force' to clean up this host anyway.",
@@ -86,7 +89,7 @@ export const reset: Command = {
     }
     if (problems.length > 0) {
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
-      throw new CommandFailure(EXIT_CODES.failed, text);
+      throw new CliCommandError(EXIT_CODES.failed, text);
     }
     printResult(context, '', { reset: true });
     return EXIT_CODES.ok;

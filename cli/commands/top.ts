@@ -16,7 +16,7 @@ import {
   type ThroughputRates,
 } from '../../api/overview-format.js';
 import type { Command } from '../command-interface.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { formatTable } from '../table.js';
 
@@ -46,7 +46,9 @@ export const top: Command = {
       const text = values.get(name)?.at(-1);
       const value = text === undefined ? defaultValue : Number(text || Number.NaN);
       if (value >= least) return value;
-      throw new UsageFailure(`--${name}: expected a number of at least ${least}, got "${text}"`);
+      throw new CommandUsageError(
+        `--${name}: expected a number of at least ${least}, got "${text}"`,
+      );
     };
     const seconds = read('interval', DEFAULT_SECONDS, 0.2);
     const rows = host.terminalRows();

@@ -2,7 +2,7 @@
 
 import {
   formatHostLabel,
-  RESOLVE_NAME_ENDPOINT,
+  NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../api/find-endpoint.js';
 import { createSkippedFinding, type DiagnosticFinding } from '../../api/findings.js';
@@ -21,7 +21,7 @@ import {
   diagnoseFirewallDrops,
   type TracedFlow,
 } from '../doctor/firewall-checks.js';
-import { EXIT_CODES, UsageFailure } from '../exit.js';
+import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
 import { parseCommandArgs } from '../parse-args.js';
 
@@ -40,7 +40,7 @@ export const trace: Command = {
   async run(args, context) {
     const [from, to, port = '', ...others] = (await parseCommandArgs(args)).positionals;
     if (from === undefined || to === undefined || others.length > 0) {
-      throw new UsageFailure('expected SOURCE DESTINATION [PORT]');
+      throw new CommandUsageError('expected SOURCE DESTINATION [PORT]');
     }
     const wanted = parsePort(port || `${DEFAULT_PORT}`);
     const { router } = context;
@@ -104,7 +104,7 @@ async function locate(
   nameOrAddress: string,
   { router }: CommandContext,
 ): Promise<ResolvedEndpoint> {
-  const found = await router.call(RESOLVE_NAME_ENDPOINT, { name: nameOrAddress });
+  const found = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: nameOrAddress });
   if (found.peer !== null || found.address === null) return found;
   const { peer } = await router.call(PING_ENDPOINT, { address: found.address });
   return { ...found, peer };

@@ -22,7 +22,7 @@ import {
   parseTargetHost,
   replaceTargetPort,
 } from '../../core/target-address.js';
-import { CommandFailure } from '../exit.js';
+import { CliCommandError } from '../exit.js';
 import { buildFirewallProbes, diagnoseFirewallDrops } from './firewall-checks.js';
 import type { DoctorDataSources } from './sources.js';
 
@@ -172,7 +172,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
       await sources.askName(`doctor.${dns.Domain}`);
       return [createOkFinding('names', `the DNS server at ${dns.Address} responds`)];
     } catch (error) {
-      if (!(error instanceof CommandFailure)) throw error;
+      if (!(error instanceof CliCommandError)) throw error;
       return [
         createFindingFromFaultCode('fault', 'names', 'names-silent', {
           after: `: ${error.message}`,

@@ -12,17 +12,17 @@ import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../../api/workloads.js';
 import {
-  addressBits,
   FAMILIES,
   type Family,
+  getAddressBitLength,
   getCidrBounds,
   ipFromBytes,
   networkOf,
   parseCidr,
   parseEndpoint,
 } from '../../core/ip.js';
-import { MAX_DATA_PLANE_LANES } from '../../core/limits.js';
-import { getLaneUdpPort } from '../../core/ports.js';
+import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
+import { getExtraThreadUdpPort } from '../../core/ports.js';
 import type { HostInspector } from '../host-actions.js';
 
 /**
@@ -131,7 +131,7 @@ function findUnusedAddress(cidr: string, inUse: readonly string[]): string | nul
   const network = networkOf(parseCidr(cidr));
   const [first, last] = getCidrBounds(network);
   for (let address = last - 1n; address > first; address--) {
-    const digits = address.toString(16).padStart(addressBits(network.address) / 4, '0');
+    const digits = address.toString(16).padStart(getAddressBitLength(network.address) / 4, '0');
     const text = ipFromBytes(Buffer.from(digits, 'hex'));
     if (!inUse.includes(text)) return text;
   }
@@ -183,11 +183,11 @@ function blockedLanes(
   const [, lane] = /^lane(\d)/.exec(`${Attrs?.['blocked']}`) ?? [];
   const from = parseEndpoint(Address)?.ip;
   if (State !== 'established' || lane === undefined || from === undefined) return [];
-  const toPort = getLaneUdpPort(meshPort, Number(lane));
+  const toPort = getExtraThreadUdpPort(meshPort, Number(lane));
   const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
   const probe = inboundProbe(packet, [
-    getLaneUdpPort(meshPort, 1),
-    getLaneUdpPort(meshPort, MAX_DATA_PLANE_LANES),
+    getExtraThreadUdpPort(meshPort, 1),
+    getExtraThreadUdpPort(meshPort, MAX_EXTRA_DATA_PLANE_THREADS),
   ]);
   const what = `${probe.traffic.what}, which limits encrypted throughput`;
   return [{ ...probe, traffic: { ...probe.traffic, subject: 'lanes', what, mayBeIntended: true } }];

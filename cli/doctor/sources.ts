@@ -27,7 +27,7 @@ export function createDoctorDataSources({ host, router }: CommandContext) {
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     probeFirewall: async (packets: readonly ProbePacket[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
-    /** Queries the router's DNS server, and throws a `CommandFailure` if it does not respond. */
+    /** Queries the router's DNS server, and throws a `CliCommandError` if it does not respond. */
     askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
     /** Resolves a hostname to an IPv4 address, or null if it has none. */
     resolve: (name: string) => host.resolve(name),

@@ -4,7 +4,7 @@ import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { resolve } from 'node:path';
 import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../api/defaults.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import {
   redactCommandOutput,
   redactConfigFile,
@@ -112,7 +112,7 @@ export function truncateToLastLines(text: string, maxChars: number): string {
 /**
  * Writes the report with mode 0600 and returns its path.
  * @param file The output path, or null to generate a name in the working directory.
- * @throws {CommandFailure} If the file exists or cannot be written.
+ * @throws {CliCommandError} If the file exists or cannot be written.
  */
 export function saveBugReportFile(text: string, file: string | null): string {
   const time = new Date().toISOString().replace(/[-:]|\..*/g, '');
@@ -121,7 +121,7 @@ export function saveBugReportFile(text: string, file: string | null): string {
     writeFileSync(path, text, { mode: 0o600, flag: 'wx' });
   } catch (error) {
     const reason = error instanceof Error ? error.message : String(error);
-    throw new CommandFailure(EXIT_CODES.failed, `failed to write the bug report: ${reason}`);
+    throw new CliCommandError(EXIT_CODES.failed, `failed to write the bug report: ${reason}`);
   }
   return path;
 }

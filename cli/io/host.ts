@@ -11,13 +11,13 @@ import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/stored-files.js';
 import { ApiErrorStatus } from '../../api/transport.js';
-import { DEFAULT_ENGINE_SOCKETS } from '../../core/containers.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/containers.js';
 import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
 import { readPackageVersion } from '../../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../../core/io/router-requirements.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { makePathOptionsAbsolute } from '../absolute-paths.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
 import { findOptionValue } from '../parse-args.js';
 import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './cni-plugin.js';
@@ -90,7 +90,10 @@ export function createHostActions(): HostActions {
       // Use DOCKER_HOST only if it names a Unix socket. A TCP address may belong to a remote Docker
       // engine, whose containers are not on this host.
       const [, given] = /^unix:\/\/(.+)$/.exec(dockerHost) ?? [];
-      const sockets = [...(given === undefined ? [] : [given]), ...DEFAULT_ENGINE_SOCKETS];
+      const sockets = [
+        ...(given === undefined ? [] : [given]),
+        ...DEFAULT_CONTAINER_ENGINE_SOCKETS,
+      ];
       return findContainerHostsFile(container, new Set(sockets), (socket, path) =>
         // A stopped container engine may leave its socket file behind, so treat a connection error
         // as "engine unavailable".
@@ -122,11 +125,11 @@ function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOpti
 
 /**
  * Returns the peer name that the router will use with these options.
- * @throws {CommandFailure} If an option is invalid.
+ * @throws {CliCommandError} If an option is invalid.
  */
 function futurePeerName(request: LaunchRequest): PeerName {
   const { exitCode, stdout, stderr } = runWeaver(['--print-peer-name'], request);
-  if (exitCode !== 0) throw new CommandFailure(exitCode, stderr.trimEnd());
+  if (exitCode !== 0) throw new CliCommandError(exitCode, stderr.trimEnd());
   return parsePeerName(stdout.trim());
 }
 
@@ -201,7 +204,7 @@ async function lookUp(name: string, server: string): Promise<readonly string[]> 
       const { code = '', message } = error as Error & { code?: string };
       if (DNS_NO_RESULT.has(code)) return [];
       const isSilent = code === 'ETIMEOUT' || code === 'ECONNREFUSED';
-      throw new CommandFailure(
+      throw new CliCommandError(
         isSilent ? EXIT_CODES.refused : EXIT_CODES.failed,
         `the query to the DNS server at ${server} failed: ${message}`,
       );

@@ -11,19 +11,19 @@ import { errorText, ProtocolError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { parseTargetAddress, replaceTargetPort } from '../../core/target-address.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
 
 const TIMEOUT_MS = 10_000;
 /**
  * Reads a join token from a file, or from stdin if `file` is null.
- * @throws {CommandFailure} If the file cannot be read.
+ * @throws {CliCommandError} If the file cannot be read.
  */
 export async function readToken(file: string | null): Promise<string> {
   try {
     if (file !== null) return readFileSync(file, 'utf8').trim();
   } catch (error) {
-    throw new CommandFailure(EXIT_CODES.badInput, `--token-file: ${errorText(error)}`);
+    throw new CliCommandError(EXIT_CODES.badInput, `--token-file: ${errorText(error)}`);
   }
   if (process.stdin.isTTY) process.stderr.write('Join token: ');
   for await (const line of createInterface({ input: process.stdin })) return line.trim();
@@ -33,7 +33,7 @@ export async function readToken(file: string | null): Promise<string> {
 /**
  * Generates a new key pair for this host, and uses the join token to get it admitted to the
  * network. On success, stores the key and returns the network password and settings.
- * @throws {CommandFailure} If the join is rejected, in which case nothing is changed on this host.
+ * @throws {CliCommandError} If the join is rejected, in which case nothing is changed on this host.
  */
 export async function redeemJoinToken(
   peer: string,
@@ -42,7 +42,7 @@ export async function redeemJoinToken(
 ): Promise<NetworkSecrets> {
   const token = parseJoinToken(text);
   if (token === null) {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.badInput,
       `invalid join token: expected 'weave-' and ${TOKEN_BASE64_LENGTH} characters, as printed by 'weave join-token'`,
     );
@@ -59,7 +59,7 @@ export async function redeemJoinToken(
     storeHostKey(dbPrefix, seed);
   } catch (error) {
     const text = `failed to store this host's private key: ${errorText(error)}`;
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       `${text}\nThe join token has already been used, so you need a new token to try again`,
     );
@@ -86,7 +86,7 @@ async function runJoinExchange(
     const socket = connect({ host: target.host, port, ...SLOW_LINK_CONNECT_OPTIONS });
     const fail = (message: string, exitCode: number = EXIT_CODES.failed): void => {
       socket.destroy();
-      reject(new CommandFailure(exitCode, message));
+      reject(new CliCommandError(exitCode, message));
     };
     const timer = setTimeout(
       () =>

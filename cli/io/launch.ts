@@ -19,7 +19,7 @@ import {
 } from 'node:fs';
 import { DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { isWeaveRouterUnit } from '../../api/host-resources.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
   checkPathsAccessibleToService,
@@ -37,13 +37,13 @@ const LOG_TAIL_BYTES = 4096;
 
 /**
  * Reports whether the systemd unit is installed.
- * @throws {CommandFailure} If a unit with the same name starts a different program.
+ * @throws {CliCommandError} If a unit with the same name starts a different program.
  */
 function serviceIsInstalled(): boolean {
   const path = findUnit();
   if (path === null) return false;
   if (isWeaveRouterUnit(readFileSync(path, 'utf8'))) return true;
-  throw new CommandFailure(
+  throw new CliCommandError(
     EXIT_CODES.failed,
     `${path} was installed by another version of Weave Net, such as Weave Net 2. ` +
       "Remove it, run 'systemctl daemon-reload', and try again",
@@ -83,7 +83,7 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
     fchmodSync(log, 0o600);
   } catch (error) {
     const text = error instanceof Error ? error.message : String(error);
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.badInput,
       `--log-file: cannot open the log file for writing: ${text}`,
     );
@@ -127,7 +127,7 @@ function readLogTail(fd: number, start: number): string {
  * Saves the settings and starts the router.
  * @param request The launch options. Paths must be absolute.
  * @param program The path of `weaver`.
- * @throws {CommandFailure} If the router cannot be started.
+ * @throws {CliCommandError} If the router cannot be started.
  */
 export function saveSettingsAndStartRouter(
   request: LaunchRequest,
@@ -137,7 +137,7 @@ export function saveSettingsAndStartRouter(
   if (!usesHostConfigFile(request)) {
     if (!isService) return launchDaemon(request, program);
     const text = `the systemd service always reads ${DEFAULT_CONFIG_PATH}; put the settings in that file`;
-    throw new CommandFailure(EXIT_CODES.badInput, `--config: ${text}`);
+    throw new CliCommandError(EXIT_CODES.badInput, `--config: ${text}`);
   }
   if (isService) checkPathsAccessibleToService(request.options);
   if (request.password !== null) assertPasswordIsSingleLine(request.password);
@@ -149,7 +149,7 @@ export function saveSettingsAndStartRouter(
     save(request, program);
   } catch (error) {
     restore();
-    if (!(error instanceof CommandFailure)) throw error;
+    if (!(error instanceof CliCommandError)) throw error;
     // The settings cannot be saved, for example because /etc is read-only. Start the router anyway.
     const given = [...request.options, ...(request.password === null ? [] : ['the password'])];
     const text = `Warning: these settings could not be saved for the next start: ${given.join(' ')} (${error.message})`;
@@ -202,7 +202,7 @@ function readSettings(): string | null {
 
 /**
  * Saves the options and environment settings to the config file, and the password to its own file.
- * @throws {CommandFailure} If they cannot be saved.
+ * @throws {CliCommandError} If they cannot be saved.
  */
 function save({ options, password }: LaunchRequest, program: string): void {
   const args = ['--save-config', ...options];
@@ -214,7 +214,7 @@ function save({ options, password }: LaunchRequest, program: string): void {
   const result = spawnSync(process.execPath, [program, ...args], { encoding: 'utf8', env });
   if (result.status === 0) return;
   const text = (result.error?.message ?? result.stderr).trim();
-  throw new CommandFailure(EXIT_CODES.failed, text);
+  throw new CliCommandError(EXIT_CODES.failed, text);
 }
 
 function startService(request: LaunchRequest, restore: () => void): LaunchedRouter {
@@ -230,7 +230,7 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
     const args = ['--unit', UNIT, '--identifier=weave', '--lines=5', '--output=cat', '--no-pager'];
     const log = spawnSync('journalctl', args, { encoding: 'utf8' }).stdout ?? '';
     const text = `${(result.stderr ?? '').trim()}\n${log}`.trimEnd();
-    throw new CommandFailure(EXIT_CODES.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
+    throw new CliCommandError(EXIT_CODES.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
   }
   const notes: string[] = [];
   const verb = request.isPermanent ? 'enable' : 'disable';

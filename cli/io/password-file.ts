@@ -3,11 +3,11 @@ import { mkdirSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { errorText } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 
 /**
  * Atomically writes the password file, creating its directory if necessary.
- * @throws {CommandFailure} If the password is invalid or cannot be written.
+ * @throws {CliCommandError} If the password is invalid or cannot be written.
  */
 export function savePassword(password: string, path: string): void {
   assertPasswordIsSingleLine(password);
@@ -16,7 +16,7 @@ export function savePassword(password: string, path: string): void {
     mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
     replaceFileSync(path, `${password}\n`);
   } catch (error) {
-    throw new CommandFailure(
+    throw new CliCommandError(
       EXIT_CODES.failed,
       `failed to store the network password: ${errorText(error)}`,
     );
@@ -27,11 +27,11 @@ export function savePassword(password: string, path: string): void {
  * Checks that the password can be stored in the password file. Line breaks are not allowed, because
  * trailing line breaks are stripped when the file is read. A password typically has a line break if
  * it comes from a Kubernetes Secret that was created from a file.
- * @throws {CommandFailure} If the password contains a line break.
+ * @throws {CliCommandError} If the password contains a line break.
  */
 export function assertPasswordIsSingleLine(password: string): void {
   if (!/[\r\n]/.test(password)) return;
-  throw new CommandFailure(
+  throw new CliCommandError(
     EXIT_CODES.badInput,
     'the network password contains a line break (possibly at the end), which cannot be stored in a password file; use a password without line breaks on all hosts',
   );

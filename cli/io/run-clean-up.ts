@@ -6,7 +6,7 @@ import { spawnSync } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { listStateFiles, removeStateFiles } from '../../api/io/stored-files.js';
-import { CommandFailure, EXIT_CODES } from '../exit.js';
+import { CliCommandError, EXIT_CODES } from '../exit.js';
 
 /**
  * Path of the cleanup program, which finds and removes every kind of resource that a router
@@ -23,11 +23,11 @@ function run(...options: string[]): { readonly lines: string[]; readonly fault: 
 
 /**
  * Lists the leftover resources and state files, each as `KIND: NAME`.
- * @throws {CommandFailure} If the cleanup helper fails.
+ * @throws {CliCommandError} If the cleanup helper fails.
  */
 export function findLeftoverResources(): string[] {
   const { lines, fault } = run();
-  if (fault !== null) throw new CommandFailure(EXIT_CODES.failed, fault);
+  if (fault !== null) throw new CliCommandError(EXIT_CODES.failed, fault);
   return [...lines, ...listStateFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
 }
 

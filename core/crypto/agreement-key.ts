@@ -1,6 +1,6 @@
 /** An X25519 key pair for Diffie-Hellman key agreement in handshakes (RFC 7748). */
 import { wipeBytes } from '../bytes.js';
-import { keyPairFromPrivate, scalarMult } from './nacl.js';
+import { keyPairFromPrivateKey, scalarMult } from './nacl.js';
 
 export class X25519KeyPair {
   /** The 32-byte X25519 public key. */
@@ -9,7 +9,7 @@ export class X25519KeyPair {
 
   /** Creates a key pair from 32 secret random bytes. The array is retained, not copied. */
   constructor(privateKey: Uint8Array) {
-    this.publicKey = keyPairFromPrivate(privateKey).publicKey;
+    this.publicKey = keyPairFromPrivateKey(privateKey).publicKey;
     this.#privateKey = privateKey;
   }
 

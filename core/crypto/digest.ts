@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto';
 /**
  * Returns the first 64 bits of the SHA-256 hash. Use this when an attacker may choose the content.
  */
-export function digest64(content: string | Uint8Array): bigint {
+export function sha256TruncatedTo64Bits(content: string | Uint8Array): bigint {
   return createHash('sha256').update(content).digest().readBigUInt64BE(0);
 }
 

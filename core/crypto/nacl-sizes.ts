@@ -6,4 +6,4 @@
 export const NACL_KEY_BYTES = 32;
 export const NONCE_BYTES = 24;
 /** Size of the Poly1305 tag that secretbox puts before the ciphertext. */
-export const SEAL_OVERHEAD_BYTES = 16;
+export const SECRETBOX_OVERHEAD_BYTES = 16;

@@ -8,7 +8,7 @@ import { createHash } from 'node:crypto';
 import sodium from 'libsodium-wrappers';
 import { concatBytes, wipeBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { SEAL_OVERHEAD_BYTES } from './nacl-sizes.js';
+import { SECRETBOX_OVERHEAD_BYTES } from './nacl-sizes.js';
 import './nacl-ready.js';
 
 export interface KeyPair {
@@ -18,7 +18,7 @@ export interface KeyPair {
 }
 
 /** Creates an X25519 key pair from 32 random bytes. The array is retained, not copied. */
-export function keyPairFromPrivate(privateKey: Uint8Array): KeyPair {
+export function keyPairFromPrivateKey(privateKey: Uint8Array): KeyPair {
   return { publicKey: sodium.crypto_scalarmult_base(privateKey), privateKey };
 }
 
@@ -75,7 +75,7 @@ export function secretboxOpen(
   nonce: Uint8Array,
   key: Uint8Array,
 ): Uint8Array | null {
-  if (box.length < SEAL_OVERHEAD_BYTES) return null;
+  if (box.length < SECRETBOX_OVERHEAD_BYTES) return null;
   try {
     return sodium.crypto_secretbox_open_easy(box, nonce, key);
   } catch {

@@ -47,7 +47,7 @@ export const NOISE_KK_PATTERN: NoisePattern = {
 };
 
 /** Labels for key derivation. Keys with different labels are independent. */
-export const KeyPurpose = {
+export const KeyDerivationLabel = {
   /**
    * Labels for deriving the pre-shared key of a Noise handshake. The first label is used when hosts
    * authenticate with the network password. The second is used when a new host authenticates with a
@@ -60,7 +60,7 @@ export const KeyPurpose = {
   /** Label for the key that protects NAT traversal messages (see mesh/pair/). */
   directLink: 'weave-net 3 direct link',
 } as const;
-type KeyPurpose = (typeof KeyPurpose)[keyof typeof KeyPurpose];
+type KeyDerivationLabel = (typeof KeyDerivationLabel)[keyof typeof KeyDerivationLabel];
 
 const SUITE = 'ChaChaPoly_SHA256';
 const CIPHER = 'chacha20-poly1305';
@@ -222,7 +222,7 @@ export class NoiseHandshake {
    * Derives a 32-byte key for the given purpose from the completed handshake. Both sides get the
    * same key.
    */
-  export(purpose: KeyPurpose): Uint8Array {
+  export(purpose: KeyDerivationLabel): Uint8Array {
     return this.#expand(encodeUtf8(purpose), 1)[0] as Uint8Array;
   }
 

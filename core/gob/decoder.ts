@@ -4,7 +4,7 @@
  * error.
  * Source: docs/reference/wire-protocol.md 2.2 to 2.4.
  */
-import { fromUtf8 } from '../bytes.js';
+import { decodeUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './primitives.js';
 import {
@@ -73,7 +73,7 @@ export class GobMessageDecoder {
       case 'float':
         return scalar(id, BUILTIN_TYPE_IDS.float, (reader) => reader.float());
       case 'string':
-        return scalar(id, BUILTIN_TYPE_IDS.string, (reader) => fromUtf8(reader.bytes()));
+        return scalar(id, BUILTIN_TYPE_IDS.string, (reader) => decodeUtf8(reader.bytes()));
       case 'bytes':
         return scalar(id, BUILTIN_TYPE_IDS.bytes, (reader) => reader.bytes());
       case 'uint':

@@ -3,7 +3,7 @@
  * defined later, so IDs are resolved only when a value arrives.
  * Source: docs/reference/wire-protocol.md 2.3.
  */
-import { fromUtf8 } from '../bytes.js';
+import { decodeUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import { BUILTIN_TYPE_IDS, type GobReader, MIN_DEFINABLE_TYPE_ID } from './primitives.js';
 
@@ -246,7 +246,7 @@ function readField(reader: GobReader): WireField {
   let name = '';
   let typeId = 0;
   readGobStruct(reader, 2, (field) => {
-    if (field === 0) name = fromUtf8(reader.bytes());
+    if (field === 0) name = decodeUtf8(reader.bytes());
     else typeId = reader.smallInt();
   });
   return { name, typeId };

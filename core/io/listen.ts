@@ -15,7 +15,7 @@ import { type Server as NetServer, Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import { errorCode, WeaveError } from '../errors.js';
 import { describeBindError, type ListenAddress } from '../listen-address.js';
-import { bindUnix, keepUnixSocketBound } from './unix-socket.js';
+import { bindUnix, recreateUnixSocketWhenDeleted } from './unix-socket.js';
 
 /**
  * Maximum number of connections per listener. At the limit, an idle connection is closed to make
@@ -139,7 +139,7 @@ export async function bindServer(server: NetServer, address: ListenAddress): Pro
   try {
     if (address.kind === 'unix') {
       await bindUnix(server, address.path);
-      keepUnixSocketBound(server, address.path);
+      recreateUnixSocketWhenDeleted(server, address.path);
     } else await bindTcp(server, address.host, address.port);
   } catch (error) {
     if (error instanceof WeaveError) throw error;

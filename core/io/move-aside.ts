@@ -23,7 +23,7 @@ export function renameToBackup(path: string, suffix: string): string | null {
  * Creates a hard link `PATH.SUFFIX-N` to preserve a file that is about to be replaced. Returns the
  * new path, or null if the link cannot be created.
  */
-export function hardLinkToBackup(path: string, suffix: string): string | null {
+export function createBackupHardLink(path: string, suffix: string): string | null {
   const aside = freePath(path, suffix);
   try {
     linkSync(path, aside);

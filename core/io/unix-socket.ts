@@ -76,7 +76,7 @@ const statOf = (path: string): Stats | undefined => statSync(path, { throwIfNoEn
  * repair it. In that case, the timer throws the WeaveError `folder-deleted`, which terminates the
  * process.
  */
-export function keepUnixSocketBound(server: Server, path: string): void {
+export function recreateUnixSocketWhenDeleted(server: Server, path: string): void {
   const directory = dirname(path);
   let [file, directoryStats] = [statOf(path), statOf(directory)];
   let isBinding = false;

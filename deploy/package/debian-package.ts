@@ -15,8 +15,8 @@ import {
 } from './maintainer-scripts.js';
 import { listRequiredSharedLibraries } from './native-code.js';
 import {
-  compress,
   type DistributionInstallPaths,
+  gzipText,
   MAINTAINER,
   normalizeFileModes,
   PACKAGE_DESCRIPTION,
@@ -85,7 +85,7 @@ export function buildDebianPackage(
   const overrides = readFileSync(join(root, 'deploy/package/lintian-overrides'));
   writePackageFile(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);
   writePackageFile(tree, `${PACKAGE_DOC_DIR}/copyright`, COPYRIGHT);
-  writePackageFile(tree, `${PACKAGE_DOC_DIR}/changelog.gz`, compress(renderChangelog(version)));
+  writePackageFile(tree, `${PACKAGE_DOC_DIR}/changelog.gz`, gzipText(renderChangelog(version)));
   const { kibibytes, md5sums } = measure(tree);
   const control = {
     Package: PACKAGE_NAME,

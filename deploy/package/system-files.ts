@@ -67,7 +67,7 @@ managed=0
 `;
 
 /** Compresses text with gzip at the highest level, as Debian Policy 12.1 requires. */
-export const compress = (text: string): Buffer => gzipSync(text, { level: 9 });
+export const gzipText = (text: string): Buffer => gzipSync(text, { level: 9 });
 
 /** Writes a file at `path` within the directory `tree`, creating parent directories as needed. */
 export function writePackageFile(
@@ -117,10 +117,10 @@ export function populatePackageTree(
   write('usr/lib/systemd/system/weave.service', unit);
   write('usr/lib/systemd/network/10-weave-net.network', NOT_FOR_NETWORKD);
   write('usr/lib/NetworkManager/conf.d/10-weave-net.conf', NOT_FOR_NETWORK_MANAGER);
-  write('usr/share/man/man8/weave.8.gz', compress(renderWeaveManPage(version)));
-  write('usr/share/man/man8/weaver.8.gz', compress(renderWeaverManPage(version)));
-  write('usr/share/man/man8/weave-net.8.gz', compress(renderCniPluginManPage(version)));
-  write('usr/share/man/man5/weave.yaml.5.gz', compress(renderConfigFileManPage(version)));
+  write('usr/share/man/man8/weave.8.gz', gzipText(renderWeaveManPage(version)));
+  write('usr/share/man/man8/weaver.8.gz', gzipText(renderWeaverManPage(version)));
+  write('usr/share/man/man8/weave-net.8.gz', gzipText(renderCniPluginManPage(version)));
+  write('usr/share/man/man5/weave.yaml.5.gz', gzipText(renderConfigFileManPage(version)));
   write(
     'usr/share/bash-completion/completions/weave',
     generateCompletionScript('bash', COMMAND_GROUPS),

@@ -13,7 +13,7 @@
  */
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { SOCKET_PATH_HTTP_HEADER } from '../../api/http-paths.js';
-import { STATUS_VIEW_REPORT_FIELDS } from '../../cli/commands/status.js';
+import { REPORT_FIELD_BY_STATUS_VIEW } from '../../cli/commands/status.js';
 
 /** Formats an IPv4 address and port as they appear in /proc/net/tcp on little-endian hosts. */
 function procNetTcpAddress(text: string): string {
@@ -54,7 +54,7 @@ show_status() {
 }
 # On a terminal, plain 'weave status' prints a summary, which only the program can format.
 if [[ $# -le 2 && $1 == status && (\${2-} || ! -t 1) &&
-  \${2-} =~ ^(${[...STATUS_VIEW_REPORT_FIELDS.keys()].join('|')})?$ && ! \${WEAVE_HTTP_ADDR-} ]]
+  \${2-} =~ ^(${[...REPORT_FIELD_BY_STATUS_VIEW.keys()].join('|')})?$ && ! \${WEAVE_HTTP_ADDR-} ]]
 then
   show_status "\${2-}" 2>/dev/null && exit
   exec 3>&-

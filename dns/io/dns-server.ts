@@ -16,7 +16,7 @@ import type { Random } from '../../core/random.js';
 import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.js';
 import {
   classifyDnsQuery,
-  createDnsErrorContent,
+  createDnsErrorResponse,
   type DnsResponseContent,
   encodeDnsResponse,
   getMaxDnsResponseBytes,
@@ -287,7 +287,7 @@ export class DnsServer {
       limitBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
     });
     if (typeof answer === 'string') {
-      this.#answer(query, createDnsErrorContent(answer), client, startedMs);
+      this.#answer(query, createDnsErrorResponse(answer), client, startedMs);
       return;
     }
     client.reply(answer);

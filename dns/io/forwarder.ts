@@ -12,7 +12,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import type { Clock } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
-import { randomBelow } from '../../core/random.js';
+import { randomIntBelow } from '../../core/random.js';
 import type { DnsCounters, DnsUpstreamFailure } from '../dns-counters.js';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
@@ -44,7 +44,7 @@ export interface DnsForwarderDeps {
   readonly random: Random;
 }
 
-export interface ForwardedQueryClient {
+export interface DnsClientInfo {
   readonly client: string;
   readonly transport: DnsTransport;
   /** Maximum UDP response size that the client accepts. */
@@ -70,7 +70,7 @@ export class DnsForwarder {
    * Forwards a well-formed query to the upstream resolvers. Returns the response to send to the
    * client. If there is no response, returns the DNS error code to send instead.
    */
-  async forward(query: Buffer, forwarded: ForwardedQueryClient): Promise<Buffer | Rcode> {
+  async forward(query: Buffer, forwarded: DnsClientInfo): Promise<Buffer | Rcode> {
     const { counters } = this.#deps;
     const clientQueries = [...this.#pending.values()].filter(
       (client) => client === forwarded.client,
@@ -117,7 +117,7 @@ export class DnsForwarder {
     // Use a new random ID for each attempt, so that an attacker who sees one query cannot forge
     // responses to the others.
     const attemptQuery = Buffer.from(query);
-    attemptQuery.writeUInt16BE(randomBelow(this.#deps.random, 0x10000), 0);
+    attemptQuery.writeUInt16BE(randomIntBelow(this.#deps.random, 0x10000), 0);
     return queryUpstream(attemptQuery, { address, port, transport, timeoutMs, signal });
   }
 
@@ -128,7 +128,7 @@ export class DnsForwarder {
    */
   async #queryResolvers(
     query: Buffer,
-    forwarded: ForwardedQueryClient,
+    forwarded: DnsClientInfo,
     signal: AbortSignal,
   ): Promise<Buffer | null> {
     const { upstreams, clock } = this.#deps;
@@ -174,7 +174,7 @@ export class DnsForwarder {
   async #queryResolver(
     query: Buffer,
     server: string,
-    { transport, limitBytes }: ForwardedQueryClient,
+    { transport, limitBytes }: DnsClientInfo,
     signal: AbortSignal,
   ): Promise<Buffer | null> {
     const { upstreams, clock } = this.#deps;
@@ -219,7 +219,7 @@ function isRetryableError(answer: Buffer): boolean {
 function fitToClient(
   answer: Buffer,
   query: Buffer,
-  { transport, limitBytes }: ForwardedQueryClient,
+  { transport, limitBytes }: DnsClientInfo,
 ): Buffer {
   const isTooLong = transport === 'udp' && answer.length > limitBytes;
   const hasQuestion = answer.readUInt16BE(4) === 1;

@@ -5,11 +5,11 @@
  * Source: docs/reference/weavedns.md 4.
  */
 import type { Clock } from '../../core/clock.js';
-import { digest64 } from '../../core/crypto/digest.js';
+import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
 import { splitGobList } from '../../core/gob/split.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
-  DigestComparableState,
+  DigestSyncState,
   GossipChannel,
   GossipData,
   GossipSender,
@@ -20,7 +20,7 @@ import {
   computeNameEntryKey,
   type DnsNameEntry,
   isLiveNameEntry,
-  supersedesNameEntry,
+  isNewerNameEntry,
 } from '../name-entry.js';
 import { DnsNameReplicator } from '../name-records.js';
 import type { DnsNameRegistry } from '../names.js';
@@ -110,7 +110,7 @@ export class DnsGossipUpdate implements GossipData {
 function addNewer(entries: Map<string, DnsNameEntry>, entry: DnsNameEntry): void {
   const identity = computeNameEntryKey(entry);
   const known = entries.get(identity);
-  if (known === undefined || supersedesNameEntry(entry, known)) entries.set(identity, entry);
+  if (known === undefined || isNewerNameEntry(entry, known)) entries.set(identity, entry);
 }
 
 export interface DnsGossipChannelDeps {
@@ -125,7 +125,7 @@ class NameChannel implements GossipChannel {
    * the entries that differ. Hosts that publish their names as signed records are left out, because
    * the record store replicates those names.
    */
-  readonly parts: DigestComparableState;
+  readonly parts: DigestSyncState;
   readonly #deps: DnsGossipChannelDeps;
   /**
    * A cached hash of the DNS entries that each peer has registered. The size of the map is limited
@@ -209,7 +209,7 @@ class NameChannel implements GossipChannel {
     );
     if (live.length === 0) return 0n;
     const texts = live.map((entry) => `${computeNameEntryKey(entry)}\0${entry.version}`);
-    return digest64(texts.sort().join('\n'));
+    return sha256TruncatedTo64Bits(texts.sort().join('\n'));
   }
 
   #nowS(): number {

@@ -5,7 +5,7 @@
  * Source: docs/reference/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { isGroupMac, type Mac } from '../../core/mac.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DropReason } from '../drop-reason.js';
 import { isReachabilityFrame } from '../link/contact-interface.js';
@@ -182,7 +182,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (source === localPeer) return DropReason.sourceIsSelf;
     if (isLane === true) {
       const isDirect = source === link.remotePeer && destination === localPeer;
-      if (!isDirect || isGroupMac(frame.destinationMac as Mac)) return DropReason.notForLane;
+      if (!isDirect || isMulticastOrBroadcastMac(frame.destinationMac as Mac))
+        return DropReason.notForLane;
     }
     link.traffic.framesReceived += 1;
     link.traffic.bytesReceived += frameBytes;

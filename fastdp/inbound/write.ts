@@ -3,14 +3,17 @@
  * bridge, and also forwards broadcasts along the source peer's broadcast tree.
  * Source: docs/reference/wire-protocol.md 12.2 steps 2 to 4.
  */
-import { BROADCAST_MAC, isGroupMac, type Mac } from '../../core/mac.js';
+import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ActivePeerTracker } from '../active-peers.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
-import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from '../outbound/directed-arp.js';
+import {
+  type ArpBroadcastToUnicastConverter,
+  MAX_ARP_FRAME_BYTES,
+} from '../outbound/directed-arp.js';
 import type { FrameForwarder } from '../outbound/forward.js';
 import type { MulticastLinkSelector } from '../outbound/multicast-links.js';
 import { writeU48 } from '../packet/datagram-layout.js';
@@ -25,7 +28,7 @@ export interface BridgeWriteDeps {
   readonly forwarding: FrameForwarder;
   readonly counters: DataPlaneCounters;
   readonly active: ActivePeerTracker;
-  readonly arp: ArpUnicastConverter | null;
+  readonly arp: ArpBroadcastToUnicastConverter | null;
   readonly groups: MulticastLinkSelector;
   readonly loops: ForwardingLoopDetector;
 }
@@ -64,7 +67,7 @@ export function deliverInboundFrame(
     deps.counters.drop(DropReason.looping);
     return false;
   }
-  if (isLocalDestination || !isGroupMac(frame.destinationMac as Mac)) {
+  if (isLocalDestination || !isMulticastOrBroadcastMac(frame.destinationMac as Mac)) {
     writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayBePartial);
   } else writeToGroup(deps, frame);
   if (isLocalDestination) {

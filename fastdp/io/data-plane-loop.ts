@@ -32,7 +32,7 @@ import type {
   DataPlaneThreadOptions,
   SleeveStatus,
 } from './messages.js';
-import type { Offloads } from './offloads.js';
+import type { OffloadStateTracker } from './offloads.js';
 import { SharedMacTable } from './steering.js';
 import { TapDevice } from './tap-device.js';
 import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from './udp-port.js';
@@ -75,7 +75,7 @@ export interface DataPlaneLoopDeps extends AeadCiphers {
    * bit and the other does not.
    */
   readonly udp: readonly UdpSocketPair[];
-  readonly offloads: Offloads;
+  readonly offloads: OffloadStateTracker;
   readonly wake: EventFd;
   readonly secretbox: Secretbox;
   readonly nowMs: () => number;

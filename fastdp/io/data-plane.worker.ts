@@ -9,7 +9,7 @@ import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { createForwardingLogger } from '../../core/log.js';
-import { loadAegis, loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend, loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { enterNetns } from '../../sys/netns.js';
@@ -23,7 +23,7 @@ import type {
   DataPlaneThreadOptions,
 } from './messages.js';
 import { runOffloadSelfTest } from './offload-self-test.js';
-import { Offloads, SELF_TEST_PASSED } from './offloads.js';
+import { OffloadStateTracker, SELF_TEST_PASSED } from './offloads.js';
 import { ThreadStartBarrier } from './thread-gate.js';
 
 /** Startup data passed from the main thread. */
@@ -59,7 +59,7 @@ const log = createForwardingLogger((level, text, fields) =>
   report({ type: 'log', level, text, fields }),
 );
 
-function testOffloads(offloads: Offloads): () => void {
+function testOffloads(offloads: OffloadStateTracker): () => void {
   if (start.options.offloadsTested === true) {
     for (const { name } of offloads.status()) offloads.confirm(name, SELF_TEST_PASSED);
     return () => {};
@@ -81,10 +81,10 @@ async function open(): Promise<DataPlaneLoop> {
   const ciphers = {
     secretbox: await loadSecretbox(),
     aead: loadAesGcmBackend(),
-    aegis: loadAegis(),
+    aegis: loadAndTestAegisBackend(),
   };
   if (options.netnsPath !== undefined) enterNetns(options.netnsPath);
-  const offloads = new Offloads(options.disabled);
+  const offloads = new OffloadStateTracker(options.disabled);
   const endTest = testOffloads(offloads);
   try {
     if (!new ThreadStartBarrier(start.gate).pass()) {
@@ -127,7 +127,7 @@ function openSockets(options: DataPlaneThreadOptions, gro: boolean): UdpSocketPa
 
 function openLoop(
   ciphers: Pick<DataPlaneLoopDeps, 'secretbox' | 'aead' | 'aegis'>,
-  offloads: Offloads,
+  offloads: OffloadStateTracker,
 ): DataPlaneLoop {
   const udp = openSockets(start.options, offloads.enabled('udp-gro'));
   const liveness = new LoopLivenessTimestamp(start.liveness);

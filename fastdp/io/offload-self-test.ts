@@ -14,7 +14,7 @@ import { errorCode } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import { createUnderlayPath } from '../../core/socket-address.js';
 import { addBridge, addBridgePort, setLinkUp } from '../../sys/ethernet/link.js';
-import { Memory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/memory.js';
 import { withNewNetns } from '../../sys/netns.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
@@ -27,7 +27,7 @@ import {
   verifyTapOffloads,
   verifyUdpOffloads,
 } from './offload-test-data.js';
-import { Offloads } from './offloads.js';
+import { OffloadStateTracker } from './offloads.js';
 import { TapDevice } from './tap-device.js';
 
 const LOOPBACKS = ['127.0.0.1', '::1'].map(parseIp);
@@ -41,7 +41,7 @@ const BRIDGE = 'wtest-br';
  * Returns a function that deletes the test devices. Each deletion takes about 20 ms, so call it
  * after startup.
  */
-export function runOffloadSelfTest(offloads: Offloads): () => void {
+export function runOffloadSelfTest(offloads: OffloadStateTracker): () => void {
   /** The TAP devices that the test has opened and that must be closed afterwards. */
   const devices: TapDevice[] = [];
   try {
@@ -65,8 +65,8 @@ export function runOffloadSelfTest(offloads: Offloads): () => void {
  */
 function guard(
   test: () => void,
-  names: readonly Parameters<Offloads['confirm']>[0][],
-  offloads: Offloads,
+  names: readonly Parameters<OffloadStateTracker['confirm']>[0][],
+  offloads: OffloadStateTracker,
 ): void {
   try {
     test();
@@ -79,7 +79,7 @@ function untested(error: unknown): string {
   return `self-test could not be run (${errorCode(error)})`;
 }
 
-function testUdp(offloads: Offloads): void {
+function testUdp(offloads: OffloadStateTracker): void {
   setLinkUp('lo');
   for (const address of LOOPBACKS.filter(isUsable)) {
     verifyUdpOffloads(offloads, {
@@ -114,7 +114,7 @@ function exchangeDatagrams(
   try {
     const path = createUnderlayPath({ ip: address, port: to.port }, address);
     const batch = new SendBatch(from.dfFd, sent.length, grouped);
-    const memory = new Memory(sent.reduce((sum, { length }) => sum + length, 0));
+    const memory = new NativeMemory(sent.reduce((sum, { length }) => sum + length, 0));
     let at = 0;
     for (const bytes of sent) {
       memory.bytes.set(bytes, at);
@@ -140,19 +140,19 @@ function exchangeDatagrams(
   }
 }
 
-function testTap(offloads: Offloads, devices: TapDevice[]): void {
+function testTap(offloads: OffloadStateTracker, devices: TapDevice[]): void {
   if (!offloads.enabled('tap-checksum')) return;
   addBridge(BRIDGE);
-  const open = (name: string, deviceOffloads: Offloads): TapDevice => {
+  const open = (name: string, deviceOffloads: OffloadStateTracker): TapDevice => {
     const device = new TapDevice({ name, persist: false, offloads: deviceOffloads }, () => {});
     devices.push(device);
     addBridgePort(BRIDGE, name);
     setLinkUp(name);
     return device;
   };
-  const writer = open('wtest-writer', new Offloads());
-  const plain = open('wtest-plain', new Offloads(['tap-checksum']));
-  const segmenting = open('wtest-cutting', new Offloads());
+  const writer = open('wtest-writer', new OffloadStateTracker());
+  const plain = open('wtest-plain', new OffloadStateTracker(['tap-checksum']));
+  const segmenting = open('wtest-cutting', new OffloadStateTracker());
   setLinkUp(BRIDGE);
   // Sends frames through the bridge and returns the frames that `reader` receives. The bridge
   // floods frames to both reading devices, so frames left over from the previous call are discarded

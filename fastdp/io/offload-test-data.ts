@@ -5,7 +5,7 @@
 import { checksumAdd, checksumFinish, foldChecksum } from '../packet/checksum.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 import { TCP, type TransportProtocol, UDP } from '../packet/transport.js';
-import { type Offloads, SELF_TEST_PASSED } from './offloads.js';
+import { type OffloadStateTracker, SELF_TEST_PASSED } from './offloads.js';
 
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;
@@ -32,7 +32,7 @@ export type TestPacket = Uint8Array;
 /** Sends packets and returns the packets that arrived. */
 export type TestPacketSender = (sent: readonly TestPacket[]) => readonly TestPacket[];
 
-export interface UdpOffloadTestSenders {
+export interface UdpOffloadSelfTestIo {
   /** Sends with UDP GSO to a socket without GRO, so the kernel segments the batch. */
   readonly cut: TestPacketSender;
   /**
@@ -46,7 +46,7 @@ export interface UdpOffloadTestSenders {
  * Functions that write test frames to one TAP device and read them back from another. Both
  * functions coalesce the segments into a single GSO frame before writing.
  */
-export interface TapOffloadTestSenders {
+export interface TapOffloadSelfTestIo {
   /**
    * Sends to a device without offloads, so the kernel segments the frame and completes the
    * checksums.
@@ -59,7 +59,10 @@ export interface TapOffloadTestSenders {
   readonly toCutting: TestPacketSender;
 }
 
-export function verifyUdpOffloads(offloads: Offloads, exchanges: UdpOffloadTestSenders): void {
+export function verifyUdpOffloads(
+  offloads: OffloadStateTracker,
+  exchanges: UdpOffloadSelfTestIo,
+): void {
   const sent = makeDatagrams();
   if (offloads.enabled('udp-segment')) {
     const mismatch = findPacketMismatch(sent, exchanges.cut(sent));
@@ -76,7 +79,10 @@ export function verifyUdpOffloads(offloads: Offloads, exchanges: UdpOffloadTestS
   }
 }
 
-export function verifyTapOffloads(offloads: Offloads, exchanges: TapOffloadTestSenders): void {
+export function verifyTapOffloads(
+  offloads: OffloadStateTracker,
+  exchanges: TapOffloadSelfTestIo,
+): void {
   if (!offloads.enabled('tap-checksum')) return;
   for (const isIpv6 of [false, true]) {
     const family = isIpv6 ? 'IPv6' : 'IPv4';

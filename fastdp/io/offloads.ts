@@ -63,7 +63,7 @@ export interface OffloadState {
  */
 const NEED_CHECKSUM: readonly OffloadName[] = ['tap-segmentation', 'tap-join', 'tap-udp'];
 
-export class Offloads {
+export class OffloadStateTracker {
   /** The current state of each offload. */
   readonly #states = new Map<OffloadName, OffloadState>();
 

@@ -6,7 +6,7 @@
 import { errorCode } from '../../core/errors.js';
 import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
 import { Errno, errnoName } from '../../sys/libc.js';
-import { BufferAddressCache, Memory } from '../../sys/memory.js';
+import { BufferAddressCache, NativeMemory } from '../../sys/memory.js';
 import { PUNT_HEADER_BYTES } from '../kernel/map-layout.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import type { TapPort } from '../port-interfaces.js';
@@ -24,7 +24,7 @@ import {
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
 } from './offload/vnet-header.js';
-import type { Offloads } from './offloads.js';
+import type { OffloadStateTracker } from './offloads.js';
 
 /**
  * Capture buffer size: the vnet header, a 65,535-byte IP packet, an Ethernet header and two VLAN
@@ -40,7 +40,7 @@ export interface TapDeviceOptions extends Pick<TapOptions, 'isMultiQueue' | 'ste
   readonly name: string;
   readonly persist: boolean;
   /** The offloads to use. The device disables `tap-udp` if the kernel does not support it. */
-  readonly offloads: Offloads;
+  readonly offloads: OffloadStateTracker;
 }
 
 export class TapDevice implements TapPort {
@@ -53,7 +53,7 @@ export class TapDevice implements TapPort {
   malformed = 0;
   readonly #options: TapDeviceOptions;
   readonly #onEvent: (event: DataPlaneDeviceEvent) => void;
-  readonly #memory: Memory;
+  readonly #memory: NativeMemory;
   /**
    * Callback for frames that the kernel fast path passes to user space. It is null while the fast
    * path is not in use.
@@ -62,11 +62,11 @@ export class TapDevice implements TapPort {
   readonly #splitter = new GsoFrameSegmenter();
   readonly #coalescer: SegmentCoalescer;
   readonly #addresses = new BufferAddressCache();
-  readonly #noHeader = new Memory(VNET_HEADER_BYTES);
+  readonly #noHeader = new NativeMemory(VNET_HEADER_BYTES);
   /** The vnet header for a single frame with a partial checksum. */
-  readonly #partialChecksumHeader = new Memory(VNET_HEADER_BYTES);
+  readonly #partialChecksumHeader = new NativeMemory(VNET_HEADER_BYTES);
   /** The iovec array for the next write. */
-  readonly #pieces = new Memory(MAX_PIECES * IOVEC_BYTES);
+  readonly #pieces = new NativeMemory(MAX_PIECES * IOVEC_BYTES);
   readonly #partialChecksum = new PartialChecksum();
   /** Size of the vnet header, or 0 if checksum offload is disabled. */
   readonly #vnetBytes: number;
@@ -85,7 +85,7 @@ export class TapDevice implements TapPort {
   constructor(
     options: TapDeviceOptions,
     onEvent: (event: DataPlaneDeviceEvent) => void,
-    memory = new Memory(CAPTURE_BUFFER_BYTES),
+    memory = new NativeMemory(CAPTURE_BUFFER_BYTES),
   ) {
     this.#memory = memory;
     this.#options = options;
@@ -261,7 +261,7 @@ export class TapDevice implements TapPort {
    * Returns a vnet header that tells the kernel where to complete the frame's checksum. The offsets
    * come from the preceding call to `#partialChecksum.find`.
    */
-  #describePartialChecksum(): Memory {
+  #describePartialChecksum(): NativeMemory {
     const header = this.#partialChecksumHeader;
     header.setShort(VnetHeaderOffset.checksumStart, this.#partialChecksum.transport);
     header.setShort(VnetHeaderOffset.checksumOffset, this.#partialChecksum.field);

@@ -2,10 +2,10 @@
 import type { Family } from '../../core/ip.js';
 import type { UnderlayPath } from '../../core/socket-address.js';
 import { Errno } from '../../sys/libc.js';
-import { Memory } from '../../sys/memory.js';
+import { NativeMemory } from '../../sys/memory.js';
 import { RECEIVE_SLOT_BYTES } from '../../sys/udp/receive-batch.js';
 import { SendBatch, type SendCounters } from '../../sys/udp/send-batch.js';
-import { pathMtu, type UdpSocketPair } from '../../sys/udp/udp-pair.js';
+import { getPathMtu, type UdpSocketPair } from '../../sys/udp/udp-pair.js';
 import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/seal.js';
 import type { DatagramPort, SendFailure } from '../port-interfaces.js';
 import { CAPTURE_BUFFER_BYTES } from './tap-device.js';
@@ -42,13 +42,13 @@ export class UdpPort implements DatagramPort {
    * Buffer for frames read from the TAP device. It shares an allocation with the send buffer, which
    * makes copying between the two buffers faster.
    */
-  readonly captureMemory: Memory;
+  readonly captureMemory: NativeMemory;
   /**
    * Buffer for received datagrams. It shares an allocation with the send buffer, so relaying is
    * cheaper.
    */
-  readonly receiveMemory: Memory;
-  readonly #memory = Memory.low(
+  readonly receiveMemory: NativeMemory;
+  readonly #memory = NativeMemory.low(
     ARENA_BYTES + CAPTURE_BUFFER_BYTES + DATAGRAM_BUILDER_POOL_BYTES + RECEIVE_BYTES,
   );
   readonly #ipv4: Batches | null;
@@ -73,10 +73,10 @@ export class UdpPort implements DatagramPort {
 
   /** Creates the port from one socket pair per address family. `grouping` enables UDP GSO. */
   constructor(pairs: readonly UdpSocketPair[], grouping = true) {
-    this.arena = new Memory(ARENA_BYTES, this.#memory).bytes;
+    this.arena = new NativeMemory(ARENA_BYTES, this.#memory).bytes;
     let at = ARENA_BYTES;
-    const take = (bytes: number): Memory => {
-      const part = new Memory(bytes, this.#memory, at);
+    const take = (bytes: number): NativeMemory => {
+      const part = new NativeMemory(bytes, this.#memory, at);
       at += bytes;
       return part;
     };
@@ -146,7 +146,7 @@ export class UdpPort implements DatagramPort {
     if (path === this.#cachedMtuPath) return this.#cachedMtu;
     this.#cachedMtuPath = path;
     try {
-      this.#cachedMtu = pathMtu(path);
+      this.#cachedMtu = getPathMtu(path);
     } catch {
       // The route may have just been removed. The link treats 0 as an unknown path MTU.
       this.#cachedMtu = 0;

@@ -11,7 +11,7 @@ import type { TimerDeadline } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /** The kernel's MAC address map, implemented in io/mac-map.ts. */
-export interface KernelMacMap {
+export interface BpfMacMapOperations {
   /** Maps a MAC address to a peer's short ID. Returns false if the map is full. */
   setAddress(mac: number, shortId: number): boolean;
   deleteAddress(mac: number): void;
@@ -25,7 +25,7 @@ const SCAN_MS = 60_000;
 
 export class BpfMacTableMirror {
   readonly #localPeer: PeerName;
-  readonly #table: KernelMacMap;
+  readonly #table: BpfMacMapOperations;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   /** The remote MAC addresses in the data plane's MAC table, each with the peer that hosts it. */
   readonly #known = new Map<number, PeerName>();
@@ -36,7 +36,7 @@ export class BpfMacTableMirror {
   readonly #orphaned = new Map<number, number>();
   #scanAtMs: number | null = null;
 
-  constructor(localPeer: PeerName, table: KernelMacMap, nowMs: number) {
+  constructor(localPeer: PeerName, table: BpfMacMapOperations, nowMs: number) {
     this.#localPeer = localPeer;
     this.#table = table;
     for (const mac of table.addresses()) this.#orphaned.set(mac, nowMs);

@@ -31,7 +31,7 @@ import {
   getSourcePeerIdFromVni,
   makeVni,
 } from './map-layout.js';
-import { type KernelPathAction, KernelPathStateMachine } from './path-lifecycle.js';
+import { type VxlanTunnelAction, VxlanTunnelStateMachine } from './path-lifecycle.js';
 import { COUNTER_POLL_INTERVAL_MS } from './reply-monitor.js';
 
 export const STALE_VXLAN_ROUTE_TIMEOUT_MS = 5 * 60_000;
@@ -52,7 +52,7 @@ const LINGER_CHECK_MS = 1_000;
 const MAX_FRAME_BYTES = 65_450 + 14;
 
 /** The VXLAN route to a peer. */
-export interface KernelRoute {
+export interface VxlanPeerRoute {
   readonly remoteIp: Ip;
   /** Tunnel source address. Kernels older than Linux 6.0 ignore it and choose their own. */
   readonly localIp: Ip;
@@ -89,9 +89,9 @@ export interface FrameCounts {
   readonly framesReceived: number;
 }
 
-/** The eBPF map operations that KernelPathManager needs. See io/kernel-tables.ts. */
+/** The eBPF map operations that VxlanTunnelManager needs. See io/kernel-tables.ts. */
 export interface FastPathMapOperations {
-  setRoute(shortId: number, route: KernelRoute): void;
+  setRoute(shortId: number, route: VxlanPeerRoute): void;
   deleteRoute(shortId: number): void;
   allow(pair: VxlanSender, shortId: number): void;
   refuse(pair: VxlanSender): void;
@@ -101,7 +101,7 @@ export interface FastPathMapOperations {
   traffic(shortId: number): FrameCounts;
 }
 
-export interface KernelPathManagerOptions {
+export interface VxlanTunnelManagerOptions {
   readonly localPeer: PeerName;
   /** The TCP port for peer connections. VXLAN uses UDP port `port + 1`. */
   readonly port: number;
@@ -109,7 +109,7 @@ export interface KernelPathManagerOptions {
   readonly workloadMtu: number;
 }
 
-export interface KernelPathManagerDeps {
+export interface VxlanTunnelManagerDeps {
   readonly tables: FastPathMapOperations;
   readonly sendHeartbeat: (
     way: VxlanSender & { readonly localIp: Ip },
@@ -124,7 +124,7 @@ interface Path {
   readonly connId: number;
   readonly peer: PeerName;
   readonly uid: bigint;
-  readonly lifecycle: KernelPathStateMachine;
+  readonly lifecycle: VxlanTunnelStateMachine;
   /**
    * Local address of the TCP connection, used as the tunnel source. With multipath routing the
    * kernel could otherwise choose a different source per flow, and the neighbour would drop those
@@ -145,7 +145,7 @@ interface Path {
    */
   admitted: { readonly remoteIp: Ip; readonly relays: boolean } | null;
   /** The route for outgoing frames, or null if the path is not in use. */
-  used: Omit<KernelRoute, 'vni'> | null;
+  used: Omit<VxlanPeerRoute, 'vni'> | null;
   /**
    * Whether the most recent event for this path was `established`. This prevents duplicate events.
    */
@@ -153,7 +153,7 @@ interface Path {
 }
 
 /** A path that remains in use after its connection has closed. */
-interface Lingering extends Omit<KernelRoute, 'vni'> {
+interface Lingering extends Omit<VxlanPeerRoute, 'vni'> {
   /** The remote peer, or null if the path was inherited from the previous router. */
   readonly peer: PeerName | null;
   readonly localShortId: number;
@@ -162,15 +162,15 @@ interface Lingering extends Omit<KernelRoute, 'vni'> {
 
 /** The VXLAN route and allowed senders that the eBPF maps hold for one peer. */
 interface Entry {
-  readonly route: KernelRoute | null;
+  readonly route: VxlanPeerRoute | null;
   readonly pairs: readonly VxlanSender[];
 }
 
 const NO_ENTRY: Entry = { route: null, pairs: [] };
 
-export class KernelPathManager {
-  readonly #options: KernelPathManagerOptions;
-  readonly #deps: KernelPathManagerDeps;
+export class VxlanTunnelManager {
+  readonly #options: VxlanTunnelManagerOptions;
+  readonly #deps: VxlanTunnelManagerDeps;
   /** The VXLAN path of each unencrypted connection, keyed by connection ID. */
   readonly #paths = new Map<number, Path>();
   /** VXLAN paths that are still in use after their connection closed, keyed by short peer ID. */
@@ -192,7 +192,7 @@ export class KernelPathManager {
   /** The reason the fast path was permanently disabled, or null while it is available. */
   #abandoned: string | null = null;
 
-  constructor(options: KernelPathManagerOptions, deps: KernelPathManagerDeps) {
+  constructor(options: VxlanTunnelManagerOptions, deps: VxlanTunnelManagerDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -203,7 +203,7 @@ export class KernelPathManager {
    * method.
    */
   inherit(
-    routes: ReadonlyMap<number, KernelRoute>,
+    routes: ReadonlyMap<number, VxlanPeerRoute>,
     pairs: readonly VxlanSender[],
     nowMs: number,
   ): void {
@@ -248,7 +248,7 @@ export class KernelPathManager {
       peer: remotePeer,
       uid: connectionUid,
       isPinned: peering.isPinned === true,
-      lifecycle: new KernelPathStateMachine({ remoteIp, maxFrameBytes }),
+      lifecycle: new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes }),
       localIp,
       overheadBytes,
       heartbeats: 0,
@@ -440,7 +440,7 @@ export class KernelPathManager {
    * Performs an action requested by the path's state machine. Returns true if the eBPF maps may
    * need updating.
    */
-  #perform(path: Path, action: KernelPathAction): boolean {
+  #perform(path: Path, action: VxlanTunnelAction): boolean {
     const { connId } = path;
     switch (action.type) {
       case 'send-heartbeat': {
@@ -609,7 +609,7 @@ const longestFrame = (pathMtu: number, overheadBytes: number): number =>
  * Returns the source IP address and VNI that the remote peer uses when it sends frames back along a
  * route.
  */
-const returnSender = ({ remoteIp, vni }: KernelRoute): VxlanSender => ({
+const returnSender = ({ remoteIp, vni }: VxlanPeerRoute): VxlanSender => ({
   remoteIp,
   vni: makeVni(getDestinationPeerIdFromVni(vni), getSourcePeerIdFromVni(vni)),
 });
@@ -617,5 +617,5 @@ const returnSender = ({ remoteIp, vni }: KernelRoute): VxlanSender => ({
 const isSamePair = (a: VxlanSender, b: VxlanSender): boolean =>
   a.remoteIp === b.remoteIp && a.vni === b.vni;
 
-const isSameRoute = (a: KernelRoute, b: KernelRoute): boolean =>
+const isSameRoute = (a: VxlanPeerRoute, b: VxlanPeerRoute): boolean =>
   isSamePair(a, b) && a.localIp === b.localIp && a.maxFrameBytes === b.maxFrameBytes;

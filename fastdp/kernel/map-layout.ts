@@ -15,7 +15,7 @@ export const MAP_LAYOUT_VERSION = 4;
  * Firewall rules use the mark to reject VXLAN packets forged by unprivileged processes, which
  * cannot set a priority above 6.
  */
-export const VXLAN_PRIORITY = 0x574e_0000;
+export const VXLAN_SKB_PRIORITY = 0x574e_0000;
 
 /**
  * Size of the eBPF arrays that are indexed by a peer's short ID. Short IDs have 12 bits.
@@ -28,7 +28,7 @@ export const SHORT_PEER_ID_COUNT = 4096;
  * MAC address followed by two zero bytes. The value is two 32-bit integers: the peer's short ID,
  * and a `seen` flag. The eBPF program sets the flag when it receives a frame from the address.
  */
-export const ADDRESSES_MAP_LAYOUT = { keyBytes: 8, valueBytes: 8, seen: 4 } as const;
+export const MAC_ADDRESS_MAP_LAYOUT = { keyBytes: 8, valueBytes: 8, seen: 4 } as const;
 
 /**
  * Sizes and field offsets of the kernel's `struct bpf_tunnel_key`, in bytes. Before Linux 6.0, the
@@ -92,7 +92,7 @@ export const ANY_VNI = 0xffff_ffff;
  * received frame. It is indexed by short peer ID. Each value is the peer's allowed IP address and
  * VNI, or all zeros if the peer is not allowed.
  */
-export const SENDERS_MAP_LAYOUT = { valueBytes: ALLOWED_SENDERS_MAP_LAYOUT.keyBytes } as const;
+export const SENDER_CACHE_MAP_LAYOUT = { valueBytes: ALLOWED_SENDERS_MAP_LAYOUT.keyBytes } as const;
 
 /**
  * Layout of the `heartbeats` eBPF map, which records the heartbeats received on each connection.

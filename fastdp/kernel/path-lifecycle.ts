@@ -73,9 +73,9 @@ const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
 /** Interval for retrying full-size heartbeats on a path that only carries smaller frames. */
 const RETRY_FULL_MS = 5 * 60_000;
 
-export type KernelPathState = 'prepared' | 'probing' | 'in-use';
+export type VxlanTunnelState = 'prepared' | 'probing' | 'in-use';
 
-export type KernelPathAction =
+export type VxlanTunnelAction =
   | { readonly type: 'send-heartbeat'; readonly frameBytes: number }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
   /**
@@ -89,17 +89,17 @@ export type KernelPathAction =
   /** Stops sending frames over the path. */
   | { readonly type: 'leave'; readonly reason: string };
 
-export interface KernelPathStateMachineOptions {
+export interface VxlanTunnelStateMachineOptions {
   /** Remote address of the TCP connection. */
   readonly remoteIp: Ip;
   /** Largest frame that fits the underlay MTU, including the Ethernet header. */
   readonly maxFrameBytes: number;
 }
 
-export class KernelPathStateMachine {
+export class VxlanTunnelStateMachine {
   #fullBytes: number;
   #remoteIp: Ip;
-  #state: KernelPathState = 'prepared';
+  #state: VxlanTunnelState = 'prepared';
   #heartbeatAtMs: number | null = null;
   #retryFullAtMs: number | null = null;
   #heartbeatRequestAtMs: number | null = null;
@@ -130,14 +130,14 @@ export class KernelPathStateMachine {
   /**
    * Actions waiting to be returned by `pollAction`. The caller empties the queue after every event.
    */
-  readonly #actions: KernelPathAction[] = [];
+  readonly #actions: VxlanTunnelAction[] = [];
 
-  constructor({ remoteIp, maxFrameBytes }: KernelPathStateMachineOptions) {
+  constructor({ remoteIp, maxFrameBytes }: VxlanTunnelStateMachineOptions) {
     this.#remoteIp = remoteIp;
     this.#fullBytes = maxFrameBytes;
   }
 
-  get state(): KernelPathState {
+  get state(): VxlanTunnelState {
     return this.#state;
   }
 
@@ -323,7 +323,7 @@ export class KernelPathStateMachine {
     if (this.#heartbeatAtMs !== null && nowMs >= this.#heartbeatAtMs) this.#sendHeartbeat(nowMs);
   }
 
-  pollAction(): KernelPathAction | null {
+  pollAction(): VxlanTunnelAction | null {
     return this.#actions.shift() ?? null;
   }
 

@@ -93,8 +93,8 @@ export interface ReachabilityMonitor {
   /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
   /**
-   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_INTERVAL_MS while
-   * any link carries frames.
+   * Checks whether the neighbour has gone silent. Call this every PEER_LIVENESS_CHECK_INTERVAL_MS
+   * while any link carries frames.
    */
   watch(nowMs: number): void;
   /**
@@ -108,7 +108,7 @@ export interface ReachabilityMonitor {
 }
 
 /** Interval between checks for silent neighbours while frames are flowing. */
-export const SILENCE_CHECK_INTERVAL_MS = 250;
+export const PEER_LIVENESS_CHECK_INTERVAL_MS = 250;
 
 /** Returns a user-facing message that says in which direction UDP datagrams are being lost. */
 export function describeUdpFailure(

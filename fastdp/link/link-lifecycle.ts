@@ -279,8 +279,8 @@ export class LinkLifecycle {
   }
 
   /**
-   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_INTERVAL_MS while
-   * any link carries frames.
+   * Checks whether the neighbour has gone silent. Call this every PEER_LIVENESS_CHECK_INTERVAL_MS
+   * while any link carries frames.
    */
   watch(nowMs: number): void {
     if (this.#state !== 'established') return;

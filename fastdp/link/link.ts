@@ -19,7 +19,7 @@ import { deriveEpochKeys, getAeadFactory, type KeyDerivationContext } from '../k
 import { NaclReplayWindow } from '../keys/replay-window-nacl.js';
 import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';
-import { RoundTripMeter } from './round-trip-meter.js';
+import { RttProber } from './round-trip-meter.js';
 
 /**
  * Byte offset in the 24-byte NaCl nonce at which the datagram's 64-bit sequence number is stored.
@@ -55,7 +55,7 @@ export class Link {
   readonly headerBytes: number;
   readonly overheadBytes: number;
   readonly path: LinkLifecycle;
-  readonly meter: RoundTripMeter;
+  readonly meter: RttProber;
   readonly traffic: PeerTrafficCounters;
   /**
    * NaCl nonces. Byte 0 identifies the direction, and bytes 16 to 23 hold the datagram's sequence
@@ -126,7 +126,7 @@ export class Link {
       traffic: deps.traffic,
       roundTripMs: () => this.meter.status()?.roundTripMs ?? null,
     });
-    this.meter = new RoundTripMeter(this.partialChecksums);
+    this.meter = new RttProber(this.partialChecksums);
     const { connectionUid, localPeer, remotePeer } = peering;
     this.#outward = { cipher, lane, connectionUid, sender: localPeer, receiver: remotePeer };
     this.#inward = { cipher, lane, connectionUid, sender: remotePeer, receiver: localPeer };

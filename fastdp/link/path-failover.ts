@@ -19,11 +19,11 @@ import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import {
   describeUdpFailure,
   LinkControlMessageType,
+  PEER_LIVENESS_CHECK_INTERVAL_MS,
   type ReachabilityAction,
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-  SILENCE_CHECK_INTERVAL_MS,
 } from './contact-interface.js';
 
 /**
@@ -324,7 +324,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     }
     const isFirst = this.#retries === 0;
     this.#probeAtMs =
-      nowMs + (isFirst ? Math.max(SILENCE_CHECK_INTERVAL_MS, timeoutMs / 2) : REPEAT_MS);
+      nowMs + (isFirst ? Math.max(PEER_LIVENESS_CHECK_INTERVAL_MS, timeoutMs / 2) : REPEAT_MS);
     const { remote } = this.#path as UnderlayPath;
     for (let i = 0; i < (isFirst ? 1 : PROBES_PER_RETRY); i++)
       this.#send(ReachabilityFrame.question, remote);

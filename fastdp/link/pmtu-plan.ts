@@ -39,9 +39,9 @@ export const MTU_SEARCH_REORDER_WAIT_MS = 100;
 export const LOST_PROBE_THRESHOLD = 10;
 export const MAX_MTU_SEARCH_ROUNDS = 12;
 export const MTU_VERIFY_INTERVAL_MS = 1_000;
-export const MTU_RAISE_INTERVAL_MS = 5 * 60_000;
+export const MTU_INCREASE_PROBE_INTERVAL_MS = 5 * 60_000;
 /** Delay between an MTU decrease and the first attempt to raise the MTU again. */
-export const FIRST_MTU_RAISE_DELAY_MS = 10_000;
+export const FIRST_MTU_INCREASE_PROBE_DELAY_MS = 10_000;
 /**
  * Delay before retrying an MTU search in which no probe was acknowledged. The path is then either
  * down or slow.

@@ -27,7 +27,7 @@ import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../core/limits.js'
 import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
 import {
   COMMON_UNDERLAY_MTU,
-  FIRST_MTU_RAISE_DELAY_MS,
+  FIRST_MTU_INCREASE_PROBE_DELAY_MS,
   LATE_MTU_PROBE_ACK_WINDOW_MS,
   listCommonMtusBetween,
   listProbeSizesBetween,
@@ -35,8 +35,8 @@ import {
   MAX_MTU_SEARCH_ROUNDS,
   MIN_IPV4_MTU,
   MIN_IPV6_UNDERLAY_MTU,
+  MTU_INCREASE_PROBE_INTERVAL_MS,
   MTU_PROBE_TIMEOUT_MS,
-  MTU_RAISE_INTERVAL_MS,
   MTU_SEARCH_REORDER_WAIT_MS,
   MTU_SEARCH_RETRY_DELAY_MS,
   MTU_SEARCH_TIMEOUTS_MS,
@@ -159,7 +159,7 @@ export class PathMtuDiscovery {
       // The kernel's path MTU is usually right, so apply it immediately and verify it afterwards.
       // The decrease may be temporary, so try to raise the MTU again soon.
       this.#use(mtu);
-      this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_MTU_RAISE_DELAY_MS);
+      this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_MTU_INCREASE_PROBE_DELAY_MS);
       this.#beginVerify(nowMs);
     } else if (this.#state === 'probe') {
       if (mtu > this.#mtu) this.#beginRaise(mtu, nowMs);
@@ -340,7 +340,7 @@ export class PathMtuDiscovery {
     this.#use(mtu);
     this.#known = true;
     this.#probes = [];
-    if (!keepRaise) this.#raiseAtMs = nowMs + MTU_RAISE_INTERVAL_MS;
+    if (!keepRaise) this.#raiseAtMs = nowMs + MTU_INCREASE_PROBE_INTERVAL_MS;
     this.#deadlineMs = nextRoundMs(nowMs);
   }
 

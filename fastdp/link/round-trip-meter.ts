@@ -117,7 +117,7 @@ interface Pending {
   result: Result | null;
 }
 
-export class RoundTripMeter {
+export class RttProber {
   readonly #isV3Peer: boolean;
   readonly #gsoTest = new UdpGsoLossDetector();
   /**

@@ -16,7 +16,11 @@
  * legacy peers forward them too.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { type AddressResolutionMessage, type IpKey, parseArpOrNdp } from '../packet/arp-ndp.js';
+import {
+  type AddressResolutionMessage,
+  type IpAddressMapKey,
+  parseArpOrNdp,
+} from '../packet/arp-ndp.js';
 import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
 
@@ -41,7 +45,7 @@ const MAX_WAITING = 256;
 
 interface Owner {
   readonly mac: number;
-  askedBy: IpKey | null;
+  askedBy: IpAddressMapKey | null;
   askedMs: number;
 }
 
@@ -51,21 +55,24 @@ interface Waiting {
   readonly untilMs: number;
 }
 
-export class ArpUnicastConverter {
+export class ArpBroadcastToUnicastConverter {
   /**
    * The MAC address of each remote workload, keyed by IP address, oldest first. Holds at most
    * MAX_ADDRESSES entries.
    */
-  readonly #owners = new Map<IpKey, Owner>();
+  readonly #owners = new Map<IpAddressMapKey, Owner>();
   /**
    * The time at which a request from each local workload was last flooded. Holds at most
    * MAX_ADDRESSES entries.
    */
-  readonly #lastFlooded = new Map<IpKey, { readonly mac: number; readonly atMs: number }>();
+  readonly #lastFlooded = new Map<
+    IpAddressMapKey,
+    { readonly mac: number; readonly atMs: number }
+  >();
   /**
    * Unicast requests that are awaiting a reply, oldest first. Holds at most MAX_WAITING entries.
    */
-  readonly #waiting = new Map<IpKey, Waiting>();
+  readonly #waiting = new Map<IpAddressMapKey, Waiting>();
   #unicastCount = 0;
 
   /** Number of requests that were converted to unicast. */
@@ -147,19 +154,19 @@ export class ArpUnicastConverter {
    * flooded.
    */
   #wasFloodedRecently({ ip, mac, target }: AddressResolutionMessage, nowMs: number): boolean {
-    const flooded = this.#lastFlooded.get(ip as IpKey);
+    const flooded = this.#lastFlooded.get(ip as IpAddressMapKey);
     if (target !== null && flooded?.mac === mac && nowMs - flooded.atMs < ARP_REFLOOD_INTERVAL_MS)
       return true;
-    remember(this.#lastFlooded, ip as IpKey, { mac, atMs: nowMs });
+    remember(this.#lastFlooded, ip as IpAddressMapKey, { mac, atMs: nowMs });
     return false;
   }
 }
 
-function remember<T>(map: Map<IpKey, T>, ip: IpKey, value: T): void {
+function remember<T>(map: Map<IpAddressMapKey, T>, ip: IpAddressMapKey, value: T): void {
   map.delete(ip);
   if (map.size >= MAX_ADDRESSES) {
     const [oldest] = map.keys();
-    map.delete(oldest as IpKey);
+    map.delete(oldest as IpAddressMapKey);
   }
   map.set(ip, value);
 }

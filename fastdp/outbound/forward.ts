@@ -14,7 +14,7 @@
  * Source: docs/reference/wire-protocol.md 12.1 to 12.4, note C15.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { isGroupMac, type Mac } from '../../core/mac.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ActivePeerTracker } from '../active-peers.js';
 import type { DataPlaneCounters } from '../counters.js';
@@ -32,7 +32,7 @@ import {
 } from '../packet/sealed-frame.js';
 import type { ForwardingTable } from '../routes.js';
 import { clampMss } from './clamp-mss.js';
-import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
+import { type ArpBroadcastToUnicastConverter, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-limit.js';
 import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
 import type { MulticastLinkSelector } from './multicast-links.js';
@@ -51,7 +51,7 @@ export interface FrameForwarderDeps {
   readonly active: ActivePeerTracker;
   readonly peerSealer: EndToEndFrameEncryptor;
   /** Converts ARP and NDP requests to unicast. If this is null, all requests are flooded. */
-  readonly arp: ArpUnicastConverter | null;
+  readonly arp: ArpBroadcastToUnicastConverter | null;
   readonly groups: MulticastLinkSelector;
 }
 
@@ -63,7 +63,7 @@ export class FrameForwarder implements FragmentSink {
   readonly #counters: DataPlaneCounters;
   readonly #active: ActivePeerTracker;
   readonly #peerSealer: EndToEndFrameEncryptor;
-  readonly #arp: ArpUnicastConverter | null;
+  readonly #arp: ArpBroadcastToUnicastConverter | null;
   readonly #groups: MulticastLinkSelector;
   readonly #partialChecksum = new PartialChecksum();
   readonly #floods = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
@@ -109,7 +109,7 @@ export class FrameForwarder implements FragmentSink {
     if (peer === UNKNOWN_PEER) {
       // Only unknown unicast is rate-limited here. Broadcast and multicast are limited at the
       // workload's bridge port.
-      const isGroup = isGroupMac(frame.destinationMac as Mac);
+      const isGroup = isMulticastOrBroadcastMac(frame.destinationMac as Mac);
       if (isGroup && frame.bytes <= MAX_ARP_FRAME_BYTES && this.#unicastArp(target, frame, nowMs)) {
         return DropReason.none;
       }
@@ -223,7 +223,7 @@ export class FrameForwarder implements FragmentSink {
    * Otherwise returns the reason for the drop.
    */
   broadcast(frame: Frame, source: PeerName, from: Link | null, nowMs: number): DropReason {
-    const isGroup = isGroupMac(frame.destinationMac as Mac);
+    const isGroup = isMulticastOrBroadcastMac(frame.destinationMac as Mac);
     const way = isGroup ? this.#groups.selectLinks(frame, source, nowMs) : null;
     const links = way ?? this.#routes.broadcastLinks(source);
     const target = this.#target;

@@ -4,16 +4,16 @@ import { readU16, readU32, readU48 } from './datagram-layout.js';
 import { type Frame, FrameKind } from './frame.js';
 
 /** An IP address as a map key: an unsigned number for IPv4, or a 16-character string for IPv6. */
-export type IpKey = number | string;
+export type IpAddressMapKey = number | string;
 
 export interface AddressResolutionMessage {
   /** The address being resolved, or null for a reply or an announcement. */
-  readonly target: IpKey | null;
+  readonly target: IpAddressMapKey | null;
   /**
    * The IP address that this message associates with the MAC address in `mac`. It is null if the
    * message has no such mapping, as in duplicate address detection.
    */
-  readonly ip: IpKey | null;
+  readonly ip: IpAddressMapKey | null;
   readonly mac: number;
 }
 

@@ -67,7 +67,7 @@ export function planBridgeSetup(
   if (existing !== undefined) {
     return {
       ...legacyCleanup,
-      changes: planBridgeOptionRepairs(existing),
+      changes: planDisablingStpAndQuerier(existing),
       adopted: true,
       mtuBytes,
     };
@@ -87,7 +87,7 @@ export function planBridgeSetup(
  * the bridges of all hosts would form one spanning tree and block overlay ports. With a querier,
  * the bridge would also filter IPv6 multicast, which neighbour discovery depends on.
  */
-export const planBridgeOptionRepairs = ({
+export const planDisablingStpAndQuerier = ({
   name,
   stp,
   multicastQuerier,

@@ -12,8 +12,8 @@ import {
   type BridgeOptions,
   isDetachedWorkloadPort,
   planBridgeMacChange,
-  planBridgeOptionRepairs,
   planBridgeSetup,
+  planDisablingStpAndQuerier,
   planPortReattachment,
 } from './bridge-plan.js';
 import {
@@ -203,7 +203,7 @@ export class Bridge {
     const found = links.find(({ name }) => name === this.#options.bridge);
     if (found === undefined) return false;
     const { name: bridge, up } = found;
-    const options = planBridgeOptionRepairs(found);
+    const options = planDisablingStpAndQuerier(found);
     if (up && options.length === 0) return false;
     if (!up)
       log.warn('bridge was brought down by another program; bringing it back up', { bridge });

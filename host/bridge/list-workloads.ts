@@ -9,7 +9,7 @@ import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { formatCidr } from '../../core/ip.js';
 import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../linux/host-deps.js';
-import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
+import { type AttachedWorkload, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { Bridge } from './bridge.js';
 
 /**
@@ -40,7 +40,7 @@ export class AttachedWorkloadScanner {
    * names of workloads that are missing from it.
    * @throws {Error} If the host is out of file descriptors or memory.
    */
-  async list(): Promise<Attachment[]> {
+  async list(): Promise<AttachedWorkload[]> {
     const { netns } = this.#deps;
     return (await this.#matches()).map(({ discovered, port, link }) => ({
       target: port.alias === '' ? discovered.target : port.alias,

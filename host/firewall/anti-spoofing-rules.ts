@@ -22,7 +22,7 @@
  * every packet, so they are only attached to netfilter hooks while at least one port is closed.
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
-import { BRIDGE_PORT_NFT_TABLE, INTERFACE_PREFIX } from '../../api/host-resources.js';
+import { BRIDGE_PORT_NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
 import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
@@ -40,9 +40,9 @@ import {
   type PortSecuritySetElement,
 } from './port-elements.js';
 import {
+  BRIDGE_LOOP_MAX_FRAMES_PER_SECOND,
   BRIDGE_PORT_RATE_LIMITS,
   type BridgePortRateLimits,
-  LOOPED_PORT_FRAMES_PER_SECOND,
 } from './traffic-limit.js';
 /**
  * The destination MAC address and interval of the probe frames that detect bridge loops (see
@@ -251,7 +251,7 @@ const buildChains = (
     'accept',
   ],
   'looped-port': [
-    `update @loop-frames { iifname limit rate over ${LOOPED_PORT_FRAMES_PER_SECOND}/second burst 100 packets } ` +
+    `update @loop-frames { iifname limit rate over ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND}/second burst 100 packets } ` +
       'goto flood',
   ],
   segments: [
@@ -266,7 +266,7 @@ const buildChains = (
     `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
     ...(isForPods ? [`meta pkttype other ${IS_PLAIN} ${OWN_IPV4} accept`] : []),
     `meta iifgroup ${WORKLOAD_INTERFACE_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
-    `iifname != "${INTERFACE_PREFIX}*" goto others`,
+    `iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*" goto others`,
     `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
     // Accept frames from known source MAC addresses on ports that have no interface group. Such
     // ports were created by earlier versions of the router, and don't match the fast-path rule

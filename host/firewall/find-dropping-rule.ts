@@ -19,7 +19,7 @@ import {
 import { parseMac } from '../../core/mac.js';
 import type { NftTraceEvent } from '../../core/nftables.js';
 import type { HostDeps } from '../linux/host-deps.js';
-import type { Attachment, LinkState } from '../linux/link-state.js';
+import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
 import {
   buildFirewallProbePacket,
   corruptTcpChecksum,
@@ -54,7 +54,7 @@ const BRIDGE_FILTERS: Readonly<Record<Family, string>> = {
 export interface HostTopology {
   readonly bridge: string;
   readonly links: readonly LinkState[];
-  readonly workloads: readonly Attachment[];
+  readonly workloads: readonly AttachedWorkload[];
 }
 
 /**

@@ -23,7 +23,7 @@ export interface ManagedNftTablesSpec<State> {
 
 type FilterDeps = Pick<HostDeps, 'nft' | 'netns' | 'env'>;
 
-export class FirewallWriter {
+export class NftTableManager {
   readonly #deps: FilterDeps;
   readonly #managedTables = new Set<{ stop(): Promise<void> }>();
 

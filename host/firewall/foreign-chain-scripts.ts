@@ -214,7 +214,7 @@ function reachableRules(rules: readonly NftRuleInfo[]): readonly NftRuleInfo[] {
  * Returns the handle of the last rule that jumps to a kube-proxy or `DOCKER-USER` chain, or null if
  * there is no such rule.
  */
-export const findLastKubeOrDockerJump = (rules: readonly NftRuleInfo[]): number | null =>
+export const findLastKubeProxyOrDockerJumpRule = (rules: readonly NftRuleInfo[]): number | null =>
   reachableRules(rules).findLast(isGuard)?.handle ?? null;
 
 /**

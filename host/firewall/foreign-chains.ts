@@ -20,7 +20,7 @@ import {
   type AcceptRuleConfig,
   chainDropsByDefault,
   createChainJumpMatcher,
-  findLastKubeOrDockerJump,
+  findLastKubeProxyOrDockerJumpRule,
   findLegacyNetworkPolicyRules,
   fingerprintRules,
   getAcceptChainRef,
@@ -266,7 +266,7 @@ export class ThirdPartyFirewallManager {
     const jumps = rules.filter(createChainJumpMatcher(acceptChain.name));
     await nft.apply(
       netns.host,
-      renderAcceptRulesScript(chain, jumps, wanted, findLastKubeOrDockerJump(rules)),
+      renderAcceptRulesScript(chain, jumps, wanted, findLastKubeProxyOrDockerJumpRule(rules)),
     );
     this.#applied.set(chain.key, { text, fingerprint: read() });
     if (applied === undefined || isSame) {

@@ -1,9 +1,9 @@
 /**
  * Firewall rules that block forged ICMP errors and stop local users from impersonating the router.
  */
-import { formatNetworks } from '../../core/host-cidr.js';
+import { formatUniqueSubnets } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, ipBytes } from '../../core/ip.js';
-import { VXLAN_PRIORITY } from '../../fastdp/kernel/map-layout.js';
+import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/map-layout.js';
 
 /**
  * The smallest path MTU accepted from ICMP errors. Smaller MTUs are rare, and the router's path MTU
@@ -61,14 +61,16 @@ export function renderTrustedSubnetEgressRules(
   const ports = `udp dport ${meshPort}-${meshPort + 1}`;
   return [
     'chain router-only {',
-    `meta priority ${(VXLAN_PRIORITY >>> 16).toString(16)}:0 return`,
+    `meta priority ${(VXLAN_SKB_PRIORITY >>> 16).toString(16)}:0 return`,
     'meta skuid 0 return',
     ...(isTracking ? ['ct direction reply return', 'ct status snat counter drop'] : []),
     'meta skuid != 0 counter drop',
     '}',
     'chain to-trusted-hosts {',
     'type filter hook postrouting priority 110; policy accept;',
-    ...formatNetworks(subnets).map((network) => `${ports} ${ip} daddr ${network} goto router-only`),
+    ...formatUniqueSubnets(subnets).map(
+      (network) => `${ports} ${ip} daddr ${network} goto router-only`,
+    ),
     '}',
   ];
 }

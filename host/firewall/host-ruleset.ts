@@ -9,7 +9,7 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
-import { formatNetworks, MULTICAST_NETWORK } from '../../core/host-cidr.js';
+import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -115,7 +115,9 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
   const { trustedSubnets = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
   const keepSourcesTo = input.keepSourcesTo ?? [];
-  const masqueraded = formatNetworks(exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr));
+  const masqueraded = formatUniqueSubnets(
+    exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr),
+  );
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
@@ -341,16 +343,16 @@ function lanChains(
   exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
 ): string[] {
-  const overlay = formatNetworks(exposures.map(({ cidr }) => cidr));
+  const overlay = formatUniqueSubnets(exposures.map(({ cidr }) => cidr));
   if (overlay.length === 0 || offered.length + reached.length === 0) return [];
   const from = `ip saddr { ${overlay.join(', ')} }`;
   const translated = [
     'chain lans {',
     'type nat hook postrouting priority 10; policy accept;',
-    ...formatNetworks(reached).map(
+    ...formatUniqueSubnets(reached).map(
       (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
     ),
-    ...formatNetworks(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
+    ...formatUniqueSubnets(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
     '}',
   ];
   return [
@@ -399,7 +401,7 @@ export const buildMulticastSourceFilter = (
   chain: getMulticastFilterChainName(interfaceName),
   interfaceName,
   // Only IPv4 is filtered, because IPv6 neighbour discovery relies on multicast.
-  networks: formatNetworks(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
+  networks: formatUniqueSubnets(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
 });
 
 export const getMulticastFilterChainName = (interfaceName: string): string =>

@@ -10,9 +10,9 @@ import { parseCidr } from '../../core/ip.js';
 import { toIpv4Cidr } from '../../core/ipv4.js';
 import { NETLINK_NETFILTER, NetfilterSocket } from '../../sys/netlink/netfilter-socket.js';
 import {
-  accept,
+  acceptVerdict,
   counterExpression,
-  drop,
+  dropVerdict,
   matchInputInterface,
   matchNetwork,
   matchProtocol,
@@ -147,17 +147,21 @@ export const nftTool: NftTool = {
     batch.addChain({ ...chain, ...GUARD_HOOK }).deleteRules(chain);
     // Accept IGMP from any source. IGMP queries come from 0.0.0.0, and the workload's group
     // memberships would expire if the queries were dropped.
-    batch.addRule(chain, [...matchProtocol(IGMP), accept]);
+    batch.addRule(chain, [...matchProtocol(IGMP), acceptVerdict]);
     const multicast = [
       ...matchNetwork('destination', toIpv4Cidr(MULTICAST)),
       ...matchInputInterface(interfaceName),
     ];
     for (const network of networks) {
-      batch.addRule(chain, [...multicast, ...matchNetwork('source', toIpv4Cidr(network)), accept]);
+      batch.addRule(chain, [
+        ...multicast,
+        ...matchNetwork('source', toIpv4Cidr(network)),
+        acceptVerdict,
+      ]);
     }
     commit(
       netns,
-      batch.addRule(chain, [...multicast, counterExpression, drop]),
+      batch.addRule(chain, [...multicast, counterExpression, dropVerdict]),
       `update of chain ${name}`,
     );
   },

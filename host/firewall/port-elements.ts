@@ -167,7 +167,7 @@ export function decodePodBridgePorts(
 }
 
 /** A NIC of a VM or LAN device, seen behind a bridge port that Weave Net did not create. */
-export interface ObservedNic {
+export interface DeviceSeenOnBridgePort {
   readonly port: string;
   readonly mac: Mac;
   readonly address: Ip;
@@ -177,7 +177,9 @@ export interface ObservedNic {
  * Decodes the elements of the nftables set `nics`. Each element holds a bridge port's name and the
  * MAC and IPv4 addresses of a NIC that recently sent on that port.
  */
-export const decodeObservedNics = (elements: readonly NftSetElementInfo[]): ObservedNic[] =>
+export const decodeDevicesSeenOnBridgePorts = (
+  elements: readonly NftSetElementInfo[],
+): DeviceSeenOnBridgePort[] =>
   elements.map((one) => ({
     port: nameIn(one),
     mac: one.key.readUIntBE(NAME_BYTES, 6) as Mac,

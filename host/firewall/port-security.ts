@@ -12,7 +12,7 @@ import { parseMac } from '../../core/mac.js';
 import type { NftSetElementInfo } from '../../core/nftables.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
-import type { Attachment } from '../linux/link-state.js';
+import type { AttachedWorkload } from '../linux/link-state.js';
 import {
   type BridgeSnapshot,
   buildTemporaryPortBlock,
@@ -21,12 +21,12 @@ import {
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
 } from './anti-spoofing-rules.js';
-import type { FirewallWriter, ManagedNftTables } from './firewall-writer.js';
+import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
 import {
-  decodeObservedNics,
+  type DeviceSeenOnBridgePort,
+  decodeDevicesSeenOnBridgePorts,
   decodePacketCountsByPort,
   decodePodBridgePorts,
-  type ObservedNic,
   type PodBridgePort,
 } from './port-elements.js';
 import { PortTrafficLimitMonitor } from './traffic-limit.js';
@@ -75,7 +75,7 @@ export class PortSecurity {
   constructor(
     options: PortSecurityOptions,
     deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>,
-    filter: FirewallWriter,
+    filter: NftTableManager,
     onRepaired: () => void,
   ) {
     this.#options = options;
@@ -117,7 +117,7 @@ export class PortSecurity {
    */
   async setUp(
     present: ReadonlySet<string>,
-    attached: () => Promise<readonly Attachment[]>,
+    attached: () => Promise<readonly AttachedWorkload[]>,
     bridge = this.#bridge,
   ): Promise<void> {
     const { checksPods, expectNpc } = this.#options;
@@ -287,8 +287,8 @@ export class PortSecurity {
    * Returns the MAC and IP addresses that VMs and LAN devices on the bridge have sent from in the
    * last few seconds.
    */
-  observedNics(): readonly ObservedNic[] {
-    return this.#list((list) => decodeObservedNics(list('nics'))) ?? [];
+  observedNics(): readonly DeviceSeenOnBridgePort[] {
+    return this.#list((list) => decodeDevicesSeenOnBridgePorts(list('nics'))) ?? [];
   }
 
   /** The bridge's MTU, MAC address and external ports, as last passed to `setUp` or `reconcile`. */
@@ -371,7 +371,7 @@ export class PortSecurity {
  * Converts an attachment to a pod port. Returns an empty list if the workload was not attached
  * through CNI.
  */
-function toPodPorts({ target, portName, mac, cidrs }: Attachment): PodBridgePort[] {
+function toPodPorts({ target, portName, mac, cidrs }: AttachedWorkload): PodBridgePort[] {
   if (!target.startsWith('cni:')) return [];
   const addresses = cidrs.map((cidr) => parseCidr(cidr).address);
   return [{ name: portName, mac: parseMac(mac), addresses, pod: '', isClosed: false }];

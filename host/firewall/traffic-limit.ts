@@ -32,7 +32,7 @@ export const BRIDGE_PORT_RATE_LIMITS: BridgePortRateLimits = {
   newSources: 100,
 };
 /** The maximum frames per second accepted from a port that is part of a bridge loop. */
-export const LOOPED_PORT_FRAMES_PER_SECOND = 1000;
+export const BRIDGE_LOOP_MAX_FRAMES_PER_SECOND = 1000;
 
 /**
  * Detects bridge ports that exceed `PORT_TRAFFIC_LIMITS_PER_SECOND`. It polls the kernel's

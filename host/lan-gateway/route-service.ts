@@ -6,11 +6,11 @@
 import { z } from 'zod';
 import { describeFault } from '../../api/faults.js';
 import type { AdvertisedRouteInfo, LanRouteChangeRequest } from '../../api/rules.js';
-import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
-import { describeReservedOverlap } from '../../core/host-cidr.js';
+import { describeReservedRangeOverlap } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
@@ -25,7 +25,7 @@ import {
 import type { PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { createParsePredicate, truncateForErrorMessage } from '../../core/text.js';
+import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostNetwork } from '../host-network.js';
@@ -60,7 +60,7 @@ const NO_SOURCE = parseCidr('0.0.0.0/32');
 const recordSchema = z.object({
   /** The gateway's overlay addresses. */
   addresses: z.array(z.string().refine((text) => parseIpOrNull(text) !== null)).max(MAX_OFFERS),
-  offers: z.array(z.string().refine(createParsePredicate(parseNetwork))).max(MAX_OFFERS),
+  offers: z.array(z.string().refine(createValidatorFromParser(parseNetwork))).max(MAX_OFFERS),
   /**
    * `keeps` and `lacks` list advertised networks that this host does not route over the overlay. A
    * network is in `keeps` if this host already has its own route to it. A network is in `lacks` if
@@ -235,7 +235,7 @@ export class LanRouteService {
    */
   #offers(): string[] {
     const { store, env } = this.#deps;
-    const stored = store.state.routes.filter(createParsePredicate(parseNetwork));
+    const stored = store.state.routes.filter(createValidatorFromParser(parseNetwork));
     const problems = stored.map((text) => this.#offerProblem(parseNetwork(text)));
     const warnings = problems.flatMap((problem, at) =>
       problem ? `not advertising a route to ${stored[at]}: ${problem}` : [],
@@ -312,7 +312,7 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
 function parseNetwork(text: string): Cidr {
   const invalid = (why: string): RequestError =>
     new RequestError('network-invalid', `cannot route ${truncateForErrorMessage(text)}: ${why}`);
-  if (!createParsePredicate(parseCidr)(text))
+  if (!createValidatorFromParser(parseCidr)(text))
     throw invalid('expected a network like 192.168.1.0/24');
   const network = networkOf(parseCidr(text));
   if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');
@@ -323,7 +323,7 @@ function parseNetwork(text: string): Cidr {
   }
   const reserved = cidrsOverlap(network, LINK_LOCAL)
     ? 'the network contains link-local addresses'
-    : describeReservedOverlap(network);
+    : describeReservedRangeOverlap(network);
   if (reserved !== null) throw invalid(reserved);
   return network;
 }
@@ -334,7 +334,7 @@ function parseNetwork(text: string): Cidr {
  */
 export function decodeRouteRecord(content: Uint8Array): RouteRecord {
   try {
-    const record = recordSchema.parse(JSON.parse(fromUtf8(content)));
+    const record = recordSchema.parse(JSON.parse(decodeUtf8(content)));
     const addresses = record.addresses.flatMap((text) => parseIpOrNull(text) ?? []);
     return {
       ...record,

@@ -7,7 +7,7 @@
 import type { ContainerEngines } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import type { Cidr, Family, Ip } from '../../core/ip.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Mac } from '../../core/mac.js';
 import type {
   NftBaseChainSpec,
@@ -365,7 +365,7 @@ export interface HostDeps {
   /** Whether the kernel supports IPv6, even if the overlay does not use it. */
   readonly hasIpv6: boolean;
   /** Maps overlay IPv4 addresses to their derived IPv6 addresses. */
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly engines: ContainerEngines;
   readonly env: Env;
 }

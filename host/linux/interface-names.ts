@@ -5,7 +5,7 @@
  * Source: docs/reference/host-network.md 3.
  */
 import { createHash } from 'node:crypto';
-import { INTERFACE_PREFIX } from '../../api/host-resources.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
 export const MAX_INTERFACE_NAME_LENGTH = 15;
@@ -24,7 +24,7 @@ export const DOCKER_VETH_NAME_PREFIXES = ['vethwed', 'vethwl'] as const;
  * The name prefix of the bridge ports that lead to other hosts (the TAP and VXLAN devices). All
  * other interfaces that start with `INTERFACE_PREFIX` belong to workloads.
  */
-export const OVERLAY_INTERFACE_NAME_PREFIX = `${INTERFACE_PREFIX}-`;
+export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
 /**
  * The Linux interface group numbers (`ip link set group`) of the bridge ports. The TAP or VXLAN
  * device is in the overlay group, and workload veths are in the workload group. nftables compares
@@ -36,7 +36,8 @@ export const WORKLOAD_INTERFACE_GROUP = 0x574f;
  * Returns whether Weave Net created the bridge port with this name. Other bridge ports belong to
  * VMs or were attached manually.
  */
-export const isWeaveBridgePort = (name: string): boolean => name.startsWith(INTERFACE_PREFIX);
+export const isWeaveBridgePort = (name: string): boolean =>
+  name.startsWith(WEAVE_INTERFACE_NAME_PREFIX);
 /**
  * Returns whether a bridge port that Weave Net did not create leads to a VM. TAP and veth devices
  * are assumed to lead to VMs. Other devices, such as NICs, VLANs and bonds, lead to physical

@@ -11,7 +11,7 @@ import type { LinkSettings, NetworkConfigChange } from './ip-change.js';
 import { syncLanRoutes } from './lan-routes.js';
 import { BatchedLinkRemover } from './link-removal.js';
 import { MAX_BRIDGE_MTU } from './link-state.js';
-import { pinMtu, readEgressDevice, readLink, readLinks, readRoutes } from './links.js';
+import { readEgressDevice, readLink, readLinks, readRoutes, setFixedBridgeMtu } from './links.js';
 import { syncReplyRoutes } from './reply-routes.js';
 import { UnderlayRouteManager } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
@@ -25,7 +25,7 @@ export function createIpTool(host: NetnsHandle): IpTool {
     link: readLink,
     routes: readRoutes,
     egressDevice: readEgressDevice,
-    pinMtu,
+    pinMtu: setFixedBridgeMtu,
     syncReplyRoutes,
     syncLanRoutes,
     syncUnderlayRoutes: (netns, plan) => underlay.sync(netns, plan),

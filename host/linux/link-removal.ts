@@ -10,7 +10,7 @@ import type { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
 
 /** The netlink operations needed to delete interfaces. */
-export type LinkRemovalNetlink = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
+export type LinkRemovalOperations = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
 
 /**
  * The lowest interface group number to use for deleting interfaces. A batch of interfaces is
@@ -21,7 +21,7 @@ const FIRST_GROUP = WORKLOAD_INTERFACE_GROUP + 1;
 const GROUPS_END = 2 ** 31;
 
 export class BatchedLinkRemover {
-  readonly #open: () => LinkRemovalNetlink;
+  readonly #open: () => LinkRemovalOperations;
   /** The indexes of the interfaces that will be deleted in the next batch. */
   #waiting = new Set<number>();
   #next: Promise<void> | null = null;
@@ -31,7 +31,7 @@ export class BatchedLinkRemover {
    * Creates the batch remover.
    * @param open Opens a netlink socket for one batch.
    */
-  constructor(open: () => LinkRemovalNetlink) {
+  constructor(open: () => LinkRemovalOperations) {
     this.#open = open;
   }
 

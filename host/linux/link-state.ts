@@ -45,7 +45,7 @@ export interface LinkState {
 }
 
 /** A workload with an interface on the bridge, as found by host/bridge/list-workloads.ts. */
-export interface Attachment {
+export interface AttachedWorkload {
   /**
    * The workload identifier that was passed to `weave attach`. If that is unknown, it is the
    * namespace's name or a PID.

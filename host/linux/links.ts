@@ -95,7 +95,7 @@ export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[]
  * function first sets a temporary value (see `br_change_mtu`).
  * @throws {SysError} If the netlink request fails.
  */
-export const pinMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): void =>
+export const setFixedBridgeMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): void =>
   withNetlink(netns, (netlink) => {
     const { index } = netlink.link(bridge);
     netlink.setMtu(index, mtuBytes < MAX_BRIDGE_MTU ? mtuBytes + 1 : mtuBytes - 1);

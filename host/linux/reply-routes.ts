@@ -48,7 +48,7 @@ export const syncReplyRoutes = (
   routesChanged: boolean,
 ): void =>
   withNetlink(netns, (netlink) => {
-    const rules = selectReplyRules(netlink.rules(4));
+    const rules = filterReplyRoutingRules(netlink.rules(4));
     const expected = overlayAddress === null ? [] : rulesFor(overlayAddress);
     const isSame = serialise(rules, []) === serialise(expected, []);
     if (isSame && (overlayAddress === null || !routesChanged)) return;
@@ -69,7 +69,7 @@ export const syncReplyRoutes = (
 /** Returns human-readable descriptions of the installed reply routes and rules. */
 export const describeReplyRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) => [
-    ...selectReplyRules(netlink.rules(4)).map(({ priority }) => `rule ${priority}`),
+    ...filterReplyRoutingRules(netlink.rules(4)).map(({ priority }) => `rule ${priority}`),
     ...netlink.routes(4, REPLY_ROUTING_TABLE).map(({ destination }) => formatCidr(destination)),
   ]);
 
@@ -101,7 +101,7 @@ function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
  * are normally recognised by their `protocol` attribute. They are also recognised by their table
  * and destination, because tools that save and restore rules may drop that attribute.
  */
-export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
+export function filterReplyRoutingRules(rules: readonly RoutingRule[]): RoutingRule[] {
   const ranges = rules
     .filter(({ table }) => table === REPLY_ROUTING_TABLE)
     .map(({ destination }) => formatCidr(destination));

@@ -10,17 +10,17 @@ import {
   UNDERLAY_ROUTING_TABLE,
 } from '../../api/host-resources.js';
 import {
-  addressBits,
   type Cidr,
   cidrContains,
   type Family,
   formatCidr,
+  getAddressBitLength,
   ipFamily,
   isLinkLocal,
   parseCidr,
 } from '../../core/ip.js';
-import { MAX_DATA_PLANE_LANES } from '../../core/limits.js';
-import { getLaneUdpPort } from '../../core/ports.js';
+import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
+import { getExtraThreadUdpPort } from '../../core/ports.js';
 import {
   BUILTIN_ROUTING_TABLE_IDS,
   type KernelRouteEntry,
@@ -212,7 +212,7 @@ const listUnderlayAddresses = (
     .addresses(family)
     .filter((one) => one.device !== LOOPBACK && underlay.has(one.device) && !isLinkLocal(one))
     .slice(0, MAX_OWN_ADDRESSES)
-    .map(({ address }) => ({ address, prefixLength: addressBits(address) }));
+    .map(({ address }) => ({ address, prefixLength: getAddressBitLength(address) }));
 
 function rulesFor(
   family: Family,
@@ -222,8 +222,8 @@ function rulesFor(
 ): readonly RoutingRule[] {
   const ports: PortRange = { first: meshPort, last: meshPort + PORTS - 1 };
   const lanes = {
-    first: getLaneUdpPort(meshPort, 1),
-    last: getLaneUdpPort(meshPort, MAX_DATA_PLANE_LANES),
+    first: getExtraThreadUdpPort(meshPort, 1),
+    last: getExtraThreadUdpPort(meshPort, MAX_EXTRA_DATA_PLANE_THREADS),
   };
   // Omit the UDP ports of the additional data plane threads if their range reaches 65535. The
   // kernel rejects a routing rule whose port range includes that port.

@@ -7,7 +7,12 @@
 
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorText, RequestError } from '../../core/errors.js';
-import { formatNetworks, hasAddress, hasCidr, parseHostCidr } from '../../core/host-cidr.js';
+import {
+  cidrListIncludesAddress,
+  cidrListIncludesCidr,
+  formatUniqueSubnets,
+  parseInterfaceCidr,
+} from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
@@ -19,7 +24,7 @@ import {
 } from '../../core/ip.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
-import type { FirewallWriter, ManagedNftTables } from '../firewall/firewall-writer.js';
+import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
 import { listDnsClientInterfaces } from '../firewall/foreign-chain-scripts.js';
 import { ThirdPartyFirewallManager } from '../firewall/foreign-chains.js';
 import {
@@ -128,7 +133,7 @@ export class ExposedAddressManager {
     options: ExposedAddressManagerOptions,
     bridge: Bridge,
     deps: HostDeps,
-    filter: FirewallWriter,
+    filter: NftTableManager,
     onRepaired: () => void,
   ) {
     this.#options = options;
@@ -210,7 +215,7 @@ export class ExposedAddressManager {
   async expose(text: string, options: Omit<ExposedAddressRecord, 'cidr'>): Promise<void> {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const cidr = parseHostCidr(text);
+    const cidr = parseInterfaceCidr(text);
     const key = formatCidr(cidr);
     const { bridge } = this.#bridge.require();
     const before = this.#exposures.get(key);
@@ -248,16 +253,18 @@ export class ExposedAddressManager {
   /** Removes an exposed address. This succeeds even if the address is not exposed. */
   async hide(text: string): Promise<void> {
     const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
-    const cidr = parseHostCidr(text);
+    const cidr = parseInterfaceCidr(text);
     const { bridge } = this.#bridge.require();
     const others = this.list().filter((one) => one.cidr !== formatCidr(cidr));
-    const isShared = hasAddress(
+    const isShared = cidrListIncludesAddress(
       others.map((one) => parseCidr(one.cidr)),
       cidr,
     );
     const leaving = isShared ? [cidr] : ipv6Mapping.withDerived([cidr]);
     const present = bridge.addresses.filter((one) =>
-      isIpv6(one.address) ? hasAddress(leaving, one) : hasCidr(leaving, one),
+      isIpv6(one.address)
+        ? cidrListIncludesAddress(leaving, one)
+        : cidrListIncludesCidr(leaving, one),
     );
     if (present.length > 0) {
       // Set promote_secondaries first, or the kernel would also delete the other addresses in the
@@ -327,7 +334,10 @@ export class ExposedAddressManager {
   #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
     return this.#deps.ipv6Mapping
       .withDerived([exposed])
-      .filter((cidr) => !(isIpv6(cidr.address) ? hasAddress : hasCidr)(addresses, cidr));
+      .filter(
+        (cidr) =>
+          !(isIpv6(cidr.address) ? cidrListIncludesAddress : cidrListIncludesCidr)(addresses, cidr),
+      );
   }
 
   #add({ name }: LinkState, addresses: readonly Cidr[]): void {
@@ -474,6 +484,6 @@ export class ExposedAddressManager {
   }
 
   #networks(): string[] {
-    return formatNetworks(this.#withDerivedIpv6().map(({ cidr }) => cidr));
+    return formatUniqueSubnets(this.#withDerivedIpv6().map(({ cidr }) => cidr));
   }
 }

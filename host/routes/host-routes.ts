@@ -1,10 +1,10 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
 import { errorText } from '../../core/errors.js';
-import { hasCidr, parseHostCidr } from '../../core/host-cidr.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../core/host-cidr.js';
 import {
-  addressBits,
   type Cidr,
   cidrContains,
+  getAddressBitLength,
   type Ip,
   isIpv6,
   networkOf,
@@ -18,8 +18,8 @@ import {
   describeIpRulesShadowingOverlay,
   describeOverlappingRoutes,
   describeRoutesShadowingOverlay,
+  findConflictWithSupernetRoute,
   findSubnetConflict,
-  findWiderRouteConflict,
 } from './route-conflicts.js';
 
 /** Route checks are disabled on hosts with more routes than this, such as Internet routers. */
@@ -95,12 +95,15 @@ export class HostRouteManager {
     const destinations = routes.map(({ destination }) => destination);
     const bare = exposed.filter(
       (cidr) =>
-        cidr.prefixLength < addressBits(cidr.address) && !hasCidr(destinations, networkOf(cidr)),
+        cidr.prefixLength < getAddressBitLength(cidr.address) &&
+        !cidrListIncludesCidr(destinations, networkOf(cidr)),
     );
     const bridge = bare.length === 0 ? null : ip.link(netns.host, dev);
     // If the bridge is in a VRF, its routes are not in the main table.
     const hasRoutes = bridge?.up && bridge.master === null;
-    const lost = hasRoutes ? bridge.addresses.filter((cidr) => hasCidr(bare, cidr)) : [];
+    const lost = hasRoutes
+      ? bridge.addresses.filter((cidr) => cidrListIncludesCidr(bare, cidr))
+      : [];
     if (lost.length === 0) return;
     log.warn('overlay route was removed by another program; restoring it');
     ip.change(netns.host, [
@@ -199,13 +202,13 @@ export class HostRouteManager {
    * route to. Returns an error message if it does, or null otherwise.
    */
   widerRouteConflict(cidr: Cidr): string | null {
-    return findWiderRouteConflict(cidr, this.#foreign());
+    return findConflictWithSupernetRoute(cidr, this.#foreign());
   }
 
   /** Returns a message for each address that is covered by a route through another interface. */
   conflicts(cidrs: readonly string[]): string[] {
     const foreign = this.#foreign();
-    return cidrs.flatMap((text) => describeAddressConflicts(parseHostCidr(text), foreign));
+    return cidrs.flatMap((text) => describeAddressConflicts(parseInterfaceCidr(text), foreign));
   }
 
   /**

@@ -108,7 +108,7 @@ export function findSubnetConflict(
  * VPN's 10.0.0.0/8. Returns null otherwise.
  * @param otherRoutes The routes through interfaces other than the bridge.
  */
-export function findWiderRouteConflict(
+export function findConflictWithSupernetRoute(
   cidr: Cidr,
   otherRoutes: readonly RouteState[],
 ): string | null {

@@ -19,7 +19,7 @@ import type { OwnershipVoteResult } from '../peers/range-claims.js';
 import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
 import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, Ring } from '../ring/ring.js';
 import {
-  breakTieByFreeCount,
+  breakTieByFreeAddressCount,
   checkRingsMergeable,
   mergeRings,
   type RingConflict,
@@ -232,7 +232,7 @@ export class AllocationState {
         if (isHeldBy(theirs.peer, theirs.token)) return 'take';
         return this.#areBothV3(ours.peer, theirs.peer)
           ? byName(ours.peer, theirs.peer)
-          : breakTieByFreeCount(ours, theirs);
+          : breakTieByFreeAddressCount(ours, theirs);
       },
     });
     this.conflicts.settle(received.peer, nowMs);

@@ -4,14 +4,10 @@
  * is sent instead, so that peers never depend on a change that a power failure could undo.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type {
-  DigestComparableState,
-  GossipChannel,
-  GossipData,
-} from '../../mesh/gossip-channel.js';
+import type { DigestSyncState, GossipChannel, GossipData } from '../../mesh/gossip-channel.js';
 
 export class PersistedStateGossipChannel implements GossipChannel {
-  readonly parts: DigestComparableState | undefined;
+  readonly parts: DigestSyncState | undefined;
   readonly #channel: GossipChannel;
   readonly #run: <T>(input: () => T) => T | undefined;
   /** The IPAM state that was last written to disk, encoded as gossip payloads. */

@@ -12,12 +12,13 @@ import type { Clock } from '../../core/clock.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { assertAssignableAddress } from '../../core/host-cidr.js';
 import { type Cidr, type Ip, isIpv6 } from '../../core/ip.js';
-import { formatIpv4, toCidr, toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
-import { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import { formatIpv4, fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
+import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type {
+  AddressInPeerRangeStatus,
   AllocateAddressRequest,
   ClaimAddressRequest,
   ExistingAllocation,
@@ -31,7 +32,6 @@ import type {
   IpamStatus,
   OwnedAddresses,
   PeerRemovalOptions,
-  StrandedAddressStatus,
 } from '../interfaces.js';
 import { mergeIpamChanges } from '../snapshot.js';
 import { PersistedStateGossipChannel } from './durable-gossip.js';
@@ -84,7 +84,7 @@ export interface IpamRunnerDeps {
   /** If omitted, addresses are allocated without probing the network first. */
   readonly prober?: AddressProber;
   /** Maps IPv4 addresses to derived IPv6 addresses. If omitted, only IPv4 is supported. */
-  readonly ipv6Mapping?: Ipv6Mapping;
+  readonly ipv6Mapping?: Ipv4ToIpv6Mapping;
 }
 
 export interface IpamStoreStatus {
@@ -128,10 +128,10 @@ export class IpamRunner {
    * conflicts. `strays` lists the local addresses that must be replaced because other peers own
    * them.
    */
-  onArrived: (strays: readonly StrandedAddressStatus[]) => void = () => {};
+  onArrived: (strays: readonly AddressInPeerRangeStatus[]) => void = () => {};
   readonly #deps: IpamRunnerDeps;
   readonly #gossip: PersistedStateGossipChannel;
-  readonly #ipv6Mapping: Ipv6Mapping;
+  readonly #ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
    * The ARP probes in progress that check whether a newly allocated address is already in use.
    * Their number is capped by the allocator's limit on pending requests.
@@ -181,7 +181,7 @@ export class IpamRunner {
 
   constructor(deps: IpamRunnerDeps) {
     this.#deps = deps;
-    this.#ipv6Mapping = deps.ipv6Mapping ?? new Ipv6Mapping(null);
+    this.#ipv6Mapping = deps.ipv6Mapping ?? new Ipv4ToIpv6Mapping(null);
     this.#clocks = deps.readClocks();
     this.#gossip = new PersistedStateGossipChannel(deps.machine, (input) => this.#run(input));
   }
@@ -237,7 +237,7 @@ export class IpamRunner {
       const { result } = answer;
       assert(result.status === 'granted' && result.request === 'allocate');
       const { fresh } = result;
-      const cidr = toCidr(result.cidr);
+      const cidr = fromNumericIpv4Cidr(result.cidr);
       const probing = fresh ? this.#probe(request.ident, cidr) : this.#probing.get(cidr.address);
       if (probing !== undefined && !(await probing)) continue;
       if (fresh && this.#isOutdated(answer)) {
@@ -420,11 +420,13 @@ export class IpamRunner {
   /** Returns the IPv4 addresses within the subnet that are allocated to the workload `ident`. */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
     const ipv4 = subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(subnet));
-    return this.#machine.lookup(ident, ipv4).map(toCidr);
+    return this.#machine.lookup(ident, ipv4).map(fromNumericIpv4Cidr);
   }
 
   list(): readonly AllocatedAddresses[] {
-    return this.#machine.list().map((owned) => ({ ...owned, cidrs: owned.cidrs.map(toCidr) }));
+    return this.#machine
+      .list()
+      .map((owned) => ({ ...owned, cidrs: owned.cidrs.map(fromNumericIpv4Cidr) }));
   }
 
   /**

@@ -41,7 +41,7 @@ const MAX_IDENT_LENGTH = 256;
  * Maximum number of items in each list of ranges or addresses in an IPAM handshake message. A host
  * needs far fewer, even if its ranges are fragmented.
  */
-export const MAX_HANDSHAKE_ENTRIES = 65_536;
+export const MAX_IPAM_HANDSHAKE_LIST_LENGTH = 65_536;
 
 const peerList = gob.slice(gob.uint48, 'Value', MAX_PAXOS_VOTERS);
 const nodeId = gob.struct('', { Name: gob.uint48, UID: gob.uint64 });
@@ -257,7 +257,7 @@ export interface RangeHandshakeMessage {
   readonly accepted: AddressRange | null;
 }
 
-export type IpamUnicast =
+export type IpamUnicastMessage =
   | { readonly type: 'handshake'; readonly handshake: RangeHandshakeMessage }
   | { readonly type: 'space-request'; readonly range: AddressRange }
   | { readonly type: 'ring-update'; readonly state: IpamGossipState }
@@ -319,7 +319,7 @@ export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
     [value.Ring?.Entries.length ?? 0, MAX_RING_ENTRIES, 'ring entries'],
     [value.Ring?.Seeds.length ?? 0, MAX_PEERS, 'seeds'],
     [value.Healers?.size ?? 0, MAX_PEERS, 'peers'],
-    [value.Word?.Owns.length ?? 0, MAX_HANDSHAKE_ENTRIES, 'ranges'],
+    [value.Word?.Owns.length ?? 0, MAX_IPAM_HANDSHAKE_LIST_LENGTH, 'ranges'],
   ] as const;
   for (const [count, limit, what] of limits) {
     if (count > limit) {
@@ -342,7 +342,7 @@ export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
   };
 }
 
-export function encodeIpamUnicast(message: IpamUnicast): Uint8Array {
+export function encodeIpamUnicast(message: IpamUnicastMessage): Uint8Array {
   if (message.type === 'ring-update') {
     return prefixed(TYPE.ringUpdate, encodeIpamState(message.state));
   }
@@ -358,7 +358,7 @@ export function encodeIpamUnicast(message: IpamUnicast): Uint8Array {
  * Decodes a unicast. Returns null if the message is empty or has an unknown type.
  * @throws {DecodeError} If the message is malformed.
  */
-export function decodeIpamUnicast(bytes: Uint8Array): IpamUnicast | null {
+export function decodeIpamUnicast(bytes: Uint8Array): IpamUnicastMessage | null {
   const body = bytes.subarray(1);
   switch (bytes[0]) {
     case TYPE.spaceRequest:
@@ -437,8 +437,8 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
   const value = new GobDecoder(bytes).next(handshake);
   const { Word, Uses, Wanted, Shared } = value;
   const count = Math.max(Word.Owns.length, Uses.length, Wanted.length, Shared.length);
-  if (count > MAX_HANDSHAKE_ENTRIES) {
-    const text = `too many ranges in IPAM handshake: ${count} exceeds the limit of ${MAX_HANDSHAKE_ENTRIES}`;
+  if (count > MAX_IPAM_HANDSHAKE_LIST_LENGTH) {
+    const text = `too many ranges in IPAM handshake: ${count} exceeds the limit of ${MAX_IPAM_HANDSHAKE_LIST_LENGTH}`;
     throw new DecodeError('ipam-state-too-large', text);
   }
   return {

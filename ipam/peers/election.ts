@@ -4,8 +4,8 @@
  * The quorum is a majority of the expected number of peers. The expected number is set with
  * `--ipalloc-init`. By default, it is the number of hosts that this router was told to connect to,
  * plus one for this router. The quorum is raised if more voters appear than expected. The quorum is
- * never lowered, so that any two quorums overlap even if the routers were started with different
- * lists of peers.
+ * never lowered. This reduces the risk that routers with different lists of peers form separate
+ * quorums, but two groups can still divide the range independently if they expect too few peers.
  * Source: docs/reference/ipam.md 9.3, 9.5, 9.6.
  */
 import type { PeerName } from '../../core/peer-name.js';
@@ -13,12 +13,12 @@ import type { IpamInitMode } from '../interfaces.js';
 import { MAX_PAXOS_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
 import { decodeIpamState, encodePaxosVotes } from './codec.js';
 
-export interface RangeDivisionConsensusOptions {
+export interface InitialRingConsensusOptions {
   readonly localPeer: PeerName;
   readonly init: IpamInitMode;
 }
 
-export interface RangeDivisionConsensusDeps {
+export interface InitialRingConsensusDeps {
   /**
    * Returns the number of hosts that this router was told to connect to. It is used to estimate the
    * number of voters.
@@ -47,9 +47,9 @@ export interface RangeDivisionConsensusDeps {
  */
 const FIRST_REPEAT_MS = 250;
 
-export class RangeDivisionConsensus {
-  readonly #options: RangeDivisionConsensusOptions;
-  readonly #deps: RangeDivisionConsensusDeps;
+export class InitialRingConsensus {
+  readonly #options: InitialRingConsensusOptions;
+  readonly #deps: InitialRingConsensusDeps;
   /** The local Paxos node, or null if this peer is in observer mode and does not vote. */
   #consensus: PaxosNode | null = null;
   #awaiting = false;
@@ -60,7 +60,7 @@ export class RangeDivisionConsensus {
   #over = false;
   #repeat = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
 
-  constructor(options: RangeDivisionConsensusOptions, deps: RangeDivisionConsensusDeps) {
+  constructor(options: InitialRingConsensusOptions, deps: InitialRingConsensusDeps) {
     this.#options = options;
     this.#deps = deps;
   }

@@ -11,13 +11,13 @@ import { type AddressRange, isSameRange } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
 import { subtractRanges } from '../space/space.js';
 import type { AddressWithOwnerId, RangeClaim, RangeHandshakeMessage } from './codec.js';
-import { MIN_UNREACHABLE_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
+import { MIN_DOWNTIME_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
 
 /**
  * How long to wait for a peer's first IPAM message. A peer never sends one if it has IPAM disabled,
  * or if it is a legacy peer without a ring.
  */
-export const FIRST_MESSAGE_TIMEOUT_MS = 5_000;
+export const FIRST_IPAM_MESSAGE_TIMEOUT_MS = 5_000;
 /**
  * How long to wait for more peers to reconnect after one peer has connected, because peers tend to
  * reconnect together when a network partition ends. During this period, unreachable peers still
@@ -322,8 +322,7 @@ export class PeerRangeClaims {
 
   #keepLastClaims(before: ReadonlySet<PeerName>, nowMs: number): void {
     for (const [peer, { atMs }] of this.#lastClaims) {
-      const isOver =
-        nowMs - atMs >= MIN_UNREACHABLE_BEFORE_REMOVAL_MS || !this.#deps.isMember(peer);
+      const isOver = nowMs - atMs >= MIN_DOWNTIME_BEFORE_REMOVAL_MS || !this.#deps.isMember(peer);
       if (isOver) this.#lastClaims.delete(peer);
     }
     for (const peer of before) {
@@ -457,13 +456,13 @@ export class PeerRangeClaims {
   /**
    * Decides between two peers that both appear to own an address. `silent` is the owner according
    * to the local IPAM ring, and `peer` is the challenger. Returns true if `peer` claims the address
-   * and `silent` has sent nothing within FIRST_MESSAGE_TIMEOUT_MS. Without this rule, a fake owner
+   * and `silent` has sent nothing within FIRST_IPAM_MESSAGE_TIMEOUT_MS. Without this rule, a fake owner
    * that never responds would keep its ranges forever.
    */
   outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
     const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];
     if (claimant === undefined || owner === undefined || owner.ring !== null) return false;
-    const hasHadTime = nowMs - owner.sinceMs >= FIRST_MESSAGE_TIMEOUT_MS;
+    const hasHadTime = nowMs - owner.sinceMs >= FIRST_IPAM_MESSAGE_TIMEOUT_MS;
     return hasHadTime && this.#known.has(peer) && claimant.owns.has(address);
   }
 
@@ -551,7 +550,7 @@ export class PeerRangeClaims {
     let isComplete = true;
     for (const [peer, { ring, universe, sinceMs, readiness: theirs }] of this.#all) {
       if (!this.#known.has(peer)) continue;
-      if (ring === null && nowMs - sinceMs < FIRST_MESSAGE_TIMEOUT_MS) isComplete = false;
+      if (ring === null && nowMs - sinceMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS) isComplete = false;
       if (ring === null || !this.#countsForRingChoice(peer)) continue;
       if (universe !== null && !isSameRange(universe, local.universe)) continue;
       others.push(ring);

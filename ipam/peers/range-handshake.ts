@@ -23,9 +23,13 @@
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
-import { MAX_HANDSHAKE_ENTRIES, type RangeClaim, type RangeHandshakeMessage } from './codec.js';
 import {
-  FIRST_MESSAGE_TIMEOUT_MS,
+  MAX_IPAM_HANDSHAKE_LIST_LENGTH,
+  type RangeClaim,
+  type RangeHandshakeMessage,
+} from './codec.js';
+import {
+  FIRST_IPAM_MESSAGE_TIMEOUT_MS,
   type PeerHandshakeState,
   PeerRangeClaims,
   type PeerRangeClaimsDeps,
@@ -541,12 +545,12 @@ export class RangeHandshakeManager {
 
   /**
    * Returns whether to stop waiting for the remote peer to confirm this peer's address ranges. The
-   * normal timeout is CONFIRM_TIMEOUT_MS. The shorter FIRST_MESSAGE_TIMEOUT_MS applies if the
+   * normal timeout is CONFIRM_TIMEOUT_MS. The shorter FIRST_IPAM_MESSAGE_TIMEOUT_MS applies if the
    * remote peer cannot reply, or if it disagrees but has been outvoted.
    */
   #hasTimedOut(peer: PeerName, { sinceMs, vote }: PeerHandshakeState, nowMs: number): boolean {
     const passedMs = nowMs - sinceMs;
-    if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < FIRST_MESSAGE_TIMEOUT_MS)
+    if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < FIRST_IPAM_MESSAGE_TIMEOUT_MS)
       return passedMs >= CONFIRM_TIMEOUT_MS;
     if (!this.#isAnswerable(peer)) return true;
     return vote === false && this.claims.support(nowMs) === 'most';
@@ -624,7 +628,7 @@ export class RangeHandshakeManager {
       universe,
       readiness,
       wantsClaim: isRefresh || !peerState.confirmed || peerState.request !== null,
-      uses: (isKnown ? strays : used()).slice(0, MAX_HANDSHAKE_ENTRIES),
+      uses: (isKnown ? strays : used()).slice(0, MAX_IPAM_HANDSHAKE_LIST_LENGTH),
       wanted: this.shared.wanted,
       transfer: peerState.transfer,
       accepted: peerState.accepted,

@@ -10,13 +10,13 @@ import { type IpamPeerTable, MIN_AUTO_TAKEOVER_DELAY_MS } from './peers.js';
  * How long a peer must be unreachable before it can be removed. This allows time for a reboot or a
  * cable swap.
  */
-export const MIN_UNREACHABLE_BEFORE_REMOVAL_MS = MIN_AUTO_TAKEOVER_DELAY_MS;
+export const MIN_DOWNTIME_BEFORE_REMOVAL_MS = MIN_AUTO_TAKEOVER_DELAY_MS;
 /**
  * How long a peer must be unreachable before `weave rmpeer` is suggested to the user. This is
  * longer than the minimum that the command enforces. The user may run the command on another host,
  * which may have noticed the peer's absence later.
  */
-const ADVISED_ABSENCE_MS = 2 * MIN_UNREACHABLE_BEFORE_REMOVAL_MS;
+const ADVISED_ABSENCE_MS = 2 * MIN_DOWNTIME_BEFORE_REMOVAL_MS;
 
 export interface PeerRemovalInputs {
   readonly peers: IpamPeerTable;
@@ -39,14 +39,16 @@ export type PeerRemovalRefusalReason =
  * Checks whether to advise the user to run `weave rmpeer` for the peer. Returns null if removal is
  * advisable, or otherwise the reason why it is not.
  */
-export function checkPeerRemovalAdvisable(
+export function findReasonNotToSuggestRemoval(
   target: PeerName,
   view: PeerRemovalInputs,
   nowMs: number,
 ): PeerRemovalRefusalReason | null {
   const absentMs = view.peers.goneMs(target, nowMs);
   const isRecent = absentMs < ADVISED_ABSENCE_MS;
-  return isRecent ? { kind: 'recent', absentMs } : checkPeerRemoval(target, view, false, nowMs);
+  return isRecent
+    ? { kind: 'recent', absentMs }
+    : findReasonToRefusePeerRemoval(target, view, false, nowMs);
 }
 
 /**
@@ -55,7 +57,7 @@ export function checkPeerRemovalAdvisable(
  * @param force Whether to allow the removal even if this host cannot reach a majority of range
  *   owners. The peer must still have been unreachable for the minimum time.
  */
-export function checkPeerRemoval(
+export function findReasonToRefusePeerRemoval(
   target: PeerName,
   { peers, owners }: PeerRemovalInputs,
   force: boolean,
@@ -63,7 +65,7 @@ export function checkPeerRemoval(
 ): PeerRemovalRefusalReason | null {
   if (!force && peers.known.size <= 1) return { kind: 'alone' };
   const absentMs = peers.goneMs(target, nowMs);
-  if (absentMs < MIN_UNREACHABLE_BEFORE_REMOVAL_MS) return { kind: 'recent', absentMs };
+  if (absentMs < MIN_DOWNTIME_BEFORE_REMOVAL_MS) return { kind: 'recent', absentMs };
   const reached = [...owners].filter((peer) => peers.known.has(peer)).length;
   if (force || 2 * reached > owners.size) return null;
   return { kind: 'minority', reached, owners: owners.size };

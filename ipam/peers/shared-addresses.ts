@@ -23,7 +23,7 @@ export interface RemoteAddressUsageTrackerDeps {
 }
 
 /** An address that is in use both on this host and on another peer. */
-export interface RemoteAddressUse {
+export interface AddressUsedByPeer {
   readonly address: Ipv4;
   readonly peer: PeerName;
   /** Identifier of the remote workload that uses the address, or empty if it is not known yet. */
@@ -100,7 +100,7 @@ export class RemoteAddressUsageTracker {
   }
 
   /** Returns the addresses that are in use both on this host and on another peer. */
-  list(): RemoteAddressUse[] {
+  list(): AddressUsedByPeer[] {
     return [...this.#claims.all].flatMap(([peer, peerState]) => {
       const names = new Map(peerState.shared.map(({ address, ident }) => [address, ident]));
       const found = this.with(peer, peerState, []);
@@ -155,7 +155,7 @@ export class RemoteAddressUsageTracker {
    * Returns the peer and workload that use the address, or null if no peer uses it. Returns
    * undefined while replies are still outstanding.
    */
-  inquire(address: Ipv4, nowMs: number): RemoteAddressUse | null | undefined {
+  inquire(address: Ipv4, nowMs: number): AddressUsedByPeer | null | undefined {
     let inquiry = this.#inquiries.get(address);
     if (inquiry === undefined) {
       inquiry = { atMs: nowMs, asked: new Map() };

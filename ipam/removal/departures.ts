@@ -12,8 +12,8 @@ import type { IpamActionQueue } from '../outbox.js';
 import type { TakeoverMessage } from '../peers/codec.js';
 import type { IpamPeerTable } from '../peers/peers.js';
 import {
-  checkPeerRemoval,
-  MIN_UNREACHABLE_BEFORE_REMOVAL_MS,
+  findReasonToRefusePeerRemoval,
+  MIN_DOWNTIME_BEFORE_REMOVAL_MS,
   type PeerRemovalRefusalReason,
 } from '../peers/rmpeer-check.js';
 import type { Ring } from '../ring/ring.js';
@@ -86,7 +86,7 @@ export class PeerDepartureHandler {
     const { peer } = found;
     const skipsChecks = isDeleted || peers.known.has(peer);
     const view = { peers, owners: allocationState.ring.owners() };
-    const objection = skipsChecks ? null : checkPeerRemoval(peer, view, force, nowMs);
+    const objection = skipsChecks ? null : findReasonToRefusePeerRemoval(peer, view, force, nowMs);
     if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
     else this.#reportRefusal(peer, request, formatObjection(objection, formatPeerName(peer)));
   }
@@ -164,7 +164,7 @@ function formatObjection(objection: PeerRemovalRefusalReason, name: string): str
     case 'alone':
       return `this host cannot reach any other host, so the problem is probably local. Check its link ('ip -br link'), routes ('ip route') and firewall ('weave doctor'). ${risk}`;
     case 'recent':
-      return `the peer has only been unreachable for ${formatDuration(objection.absentMs)} and may come back; a dead host can be removed after ${formatDuration(MIN_UNREACHABLE_BEFORE_REMOVAL_MS)}`;
+      return `the peer has only been unreachable for ${formatDuration(objection.absentMs)} and may come back; a dead host can be removed after ${formatDuration(MIN_DOWNTIME_BEFORE_REMOVAL_MS)}`;
     case 'minority':
       return `this host can reach only ${objection.reached} of ${objection.owners} range owners, and the others may still be running behind a network partition. Restore connectivity first. ${risk}`;
   }

@@ -16,7 +16,7 @@
  * peer's ring. The score is the sum of the weights whose condition applies to the host. It is
  * always 0 if the host already shares its ring with other range owners.
  */
-export const RING_REPLACEMENT_SCORE_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
+export const RING_DISCARD_SCORE_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
 
 /**
  * Returns the ID of the IPAM ring to keep, or null if no peer has a ring.

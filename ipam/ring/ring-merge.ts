@@ -73,7 +73,10 @@ export interface RingMergeResult {
  * Chooses between two IPAM ring entries of equal version in the same way as Weave Net 2. The entry
  * with more free addresses wins. If the counts are equal, the local entry wins.
  */
-export function breakTieByFreeCount(ours: RingEntry, theirs: RingEntry): RingConflictResolution {
+export function breakTieByFreeAddressCount(
+  ours: RingEntry,
+  theirs: RingEntry,
+): RingConflictResolution {
   return theirs.free > ours.free ? 'take' : 'keep';
 }
 
@@ -81,7 +84,11 @@ export function breakTieByFreeCount(ours: RingEntry, theirs: RingEntry): RingCon
  * Resolves a conflict between v3 peers when the other owners' votes do not decide it. The newer
  * entry wins, and the lower peer name breaks a tie, so both peers reach the same result.
  */
-export function resolveV3Conflict({ kind, ours, theirs }: RingConflict): RingConflictResolution {
+export function resolveRingConflictBetweenV3Peers({
+  kind,
+  ours,
+  theirs,
+}: RingConflict): RingConflictResolution {
   return kind === 'same-version' && ours.peer < theirs.peer ? 'counter' : 'take';
 }
 

@@ -1,8 +1,8 @@
 /**
  * The IPAM ring records which peer owns each part of the allocation range. It is a sorted list of
  * entries. Each entry has a token, which is the first address of a range that extends to the next
- * entry's token. Entries are never removed. An entry is modified only by the peer that owns it, and
- * every change increments the entry's version.
+ * entry's token. Entries are never removed. An entry is modified only by the peer that owns it,
+ * except in takeovers and conflict resolution. Every change increments the entry's version.
  *
  * This file operates on the local copy of the ring. ring-merge.ts merges copies from other peers.
  * Source: docs/reference/ipam.md 2.3, 3.

@@ -3,14 +3,14 @@
  * 255.255.255.255 without wrapping. Source: docs/reference/ipam.md 2.1.
  */
 import { RequestError } from '../../core/errors.js';
-import { describeReservedOverlap } from '../../core/host-cidr.js';
+import { describeReservedRangeOverlap } from '../../core/host-cidr.js';
 import {
   formatIpv4,
   formatIpv4Cidr,
+  fromNumericIpv4Cidr,
   type Ipv4,
   type NumericIpv4Cidr,
   parseIpv4Cidr,
-  toCidr,
 } from '../../core/ipv4.js';
 
 export const IPV4_ADDRESS_COUNT = 2 ** 32;
@@ -71,7 +71,7 @@ export function formatRangeAsCidr(range: AddressRange): string {
   return formatIpv4Cidr({ address: range.start as Ipv4, prefixLength: 32 - bits });
 }
 
-export function isSubnet(cidr: NumericIpv4Cidr): boolean {
+export function isAlignedToPrefix(cidr: NumericIpv4Cidr): boolean {
   return cidr.address % cidrSize(cidr) === 0;
 }
 
@@ -86,8 +86,8 @@ export function parseSubnet(text: string): NumericIpv4Cidr {
   const invalid = (why: string): RequestError =>
     new RequestError('ipam-subnet-invalid', `invalid subnet - ${why}: ${text.slice(0, 64)}`);
   if (cidrSize(cidr) < MIN_SUBNET_ADDRESSES) throw invalid('smaller than minimum size 4');
-  if (!isSubnet(cidr)) throw invalid('bits after network prefix are not all zero');
-  const reserved = describeReservedOverlap(toCidr(cidr));
+  if (!isAlignedToPrefix(cidr)) throw invalid('bits after network prefix are not all zero');
+  const reserved = describeReservedRangeOverlap(fromNumericIpv4Cidr(cidr));
   if (reserved !== null) throw invalid(`${reserved}; choose a network like 10.32.0.0/12`);
   return cidr;
 }

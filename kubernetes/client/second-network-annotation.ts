@@ -39,7 +39,7 @@ export interface PodCondition {
   readonly message?: string | null | undefined;
 }
 
-export const buildConnectedCondition = (interfaces: readonly PodInterface[]): PodCondition => ({
+export const buildPodConnectedCondition = (interfaces: readonly PodInterface[]): PodCondition => ({
   type: POD_NETWORK_ANNOTATION,
   status: 'True',
   reason: 'Connected',
@@ -52,7 +52,7 @@ export const buildConnectedCondition = (interfaces: readonly PodInterface[]): Po
  * Builds the status condition for a pod that could not be attached to Weave Net. `problem` becomes
  * the condition's message, which users see in the pod's status.
  */
-export const buildNotConnectedCondition = (problem: string): PodCondition => ({
+export const buildPodNotConnectedCondition = (problem: string): PodCondition => ({
   type: POD_NETWORK_ANNOTATION,
   status: 'False',
   reason: 'NotConnected',

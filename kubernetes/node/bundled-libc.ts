@@ -8,14 +8,14 @@
 import { existsSync } from 'node:fs';
 import { mkdir, readFile } from 'node:fs/promises';
 import { basename, join } from 'node:path';
-import { LIBC_DIRECTORY } from '../../api/cni-conflist.js';
+import { BUNDLED_LIBC_DIRECTORY } from '../../api/cni-conflist.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 
 /**
  * The directory on the host into which the image's glibc libraries are copied. The path is fixed,
  * even if the container runtime loads CNI plugins from a different directory.
  */
-const HOST_LIBRARY_DIRECTORY = join('/opt/cni/bin', LIBC_DIRECTORY);
+const HOST_LIBRARY_DIRECTORY = join('/opt/cni/bin', BUNDLED_LIBC_DIRECTORY);
 const LOADER = 'ld.so';
 
 /**
@@ -47,7 +47,7 @@ export async function patchBinaryForBundledLibc(
   const header = program.subarray(0, MAX_HEADER_BYTES);
   const source = SOURCES.find(({ loader }) => header.includes(`${loader}\0`));
   if (source === undefined || !existsSync(join(source.folder, 'libc.so.6'))) return false;
-  const folder = join(cniBinDirectory, LIBC_DIRECTORY);
+  const folder = join(cniBinDirectory, BUNDLED_LIBC_DIRECTORY);
   await mkdir(folder, { recursive: true, mode: 0o755 });
   const libraries = LIBRARIES.map((name) => join(source.folder, name));
   for (const path of [source.loader, ...libraries]) {

@@ -18,7 +18,7 @@ import { AddressRangeReclaimer, type AddressReclaimAction } from './address-recl
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { NodeList, type NodeState } from './node-list.js';
 import { DeletedNodeTracker } from './remove-deleted-nodes.js';
-import type { RouterMembershipControl, RouterPeerControl } from './router-interface.js';
+import type { RouterMembershipOperations, RouterPeerOperations } from './router-interface.js';
 
 export interface ClusterMembershipOptions {
   readonly nodeName: string;
@@ -62,7 +62,7 @@ export class ClusterMembershipController {
    */
   readonly kinds: readonly WatchedResource[];
   /** The running router, or null if it is stopped. */
-  #router: RouterPeerControl | null = null;
+  #router: RouterPeerOperations | null = null;
   #reclaim: AddressRangeReclaimer | null = null;
   #deleted: DeletedNodeTracker | null = null;
   #timer: NodeJS.Timeout | undefined;
@@ -157,7 +157,7 @@ export class ClusterMembershipController {
    * @param isEncrypted Whether the router has a network password. If so, the ConfigMap marks the
    *   network as encrypted.
    */
-  join(peer: string, router: RouterPeerControl, isEncrypted: boolean): void {
+  join(peer: string, router: RouterPeerOperations, isEncrypted: boolean): void {
     const { clock } = this.#deps.env;
     const random = (): number => this.#deps.env.random.float();
     const self = { peer, node: this.#options.nodeName };
@@ -198,7 +198,7 @@ export class ClusterMembershipController {
    * Removes the peers of deleted Kubernetes nodes from the mesh. Only one node in the cluster
    * performs these removals. On all other nodes, this method changes nothing.
    */
-  async removeDeletedNodes(members: RouterMembershipControl): Promise<void> {
+  async removeDeletedNodes(members: RouterMembershipOperations): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;
     const [deletedNodes, reclaim] = [this.#deleted, this.#reclaim];
@@ -289,7 +289,7 @@ export class ClusterMembershipController {
   async #perform(
     reclaim: AddressRangeReclaimer,
     action: AddressReclaimAction,
-    router: RouterPeerControl,
+    router: RouterPeerOperations,
   ): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;

@@ -6,7 +6,7 @@
  * Source: the status response of containerd's `cri` plugin.
  */
 import { statSync } from 'node:fs';
-import { fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8 } from '../../core/bytes.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { CriClient } from '../runtime/cri-client.js';
@@ -44,7 +44,7 @@ export async function findCniDirectories(
     if (runtime === null) return mounted;
     const { root, socketPath } = runtime;
     const status = await withRetries(() => new CriClient(socketPath).status(), sleep);
-    const settings = CNI_SETTINGS.exec(fromUtf8(status));
+    const settings = CNI_SETTINGS.exec(decodeUtf8(status));
     if (settings === null) return mounted;
     const plugins = JSON.parse(settings[1] ?? '') as readonly string[];
     const directories = {

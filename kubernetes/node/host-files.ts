@@ -16,9 +16,9 @@ import {
 import { DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import {
   DEFAULT_BRIDGE_NAME,
-  INTERFACE_PREFIX,
   LEGACY_DATABASE_FILES,
   StateFileName,
+  WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../api/host-resources.js';
 import { createSpoolDirectory } from '../../api/io/cni-spool.js';
 import { WeaveError } from '../../core/errors.js';
@@ -26,7 +26,7 @@ import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { createCniConfigCleanup } from '../../host/leftovers.js';
+import { createCniConfigRemover } from '../../host/leftovers.js';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { Environment } from '../options.js';
 import { type CniDirectories, findCniDirectories } from './cni-directories.js';
@@ -97,13 +97,13 @@ function withRoutes(work: (netlink: RouteNetlink) => void): void {
 }
 
 /** The name prefix of a pod's host-side veth, both in this version and in Weave Net 2. */
-const POD_PREFIX = `${INTERFACE_PREFIX}pl`;
+const POD_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}pl`;
 
 /**
  * Reports whether any network interface has a name that starts with `prefix`. With the default
  * prefix, the result shows whether a Weave Net router has run since boot.
  */
-function hasInterfaces(prefix = INTERFACE_PREFIX): boolean {
+function hasInterfaces(prefix = WEAVE_INTERFACE_NAME_PREFIX): boolean {
   const lines = readFileSync('/proc/thread-self/net/dev', 'utf8').split('\n');
   return lines.some((line) => line.trimStart().startsWith(prefix));
 }
@@ -372,7 +372,10 @@ export class NodeFileManager {
       const next = () =>
         netlink
           .links()
-          .find(({ name }) => name === DEFAULT_BRIDGE_NAME || name.startsWith(INTERFACE_PREFIX));
+          .find(
+            ({ name }) =>
+              name === DEFAULT_BRIDGE_NAME || name.startsWith(WEAVE_INTERFACE_NAME_PREFIX),
+          );
       for (let link = next(); link !== undefined; link = next()) netlink.deleteLink(link.index);
     });
   }
@@ -383,7 +386,7 @@ export class NodeFileManager {
    * removed.
    */
   async remove(): Promise<string[]> {
-    const configuration = createCniConfigCleanup(this.#configDirectory);
+    const configuration = createCniConfigRemover(this.#configDirectory);
     const isConfigured = existsSync(this.#configuredPath) || configuration.find().length > 0;
     configuration.remove();
     // Detach the pods only if Weave Net was the node's primary network. Otherwise their firewall

@@ -30,7 +30,7 @@ import { ResourceWatcher, type WatchedResource } from '../client/resource-watche
 import type { Environment, KubernetesConfig } from '../options.js';
 import { assertNoClusterOverlap } from '../second-network/cluster-ranges.js';
 import type { PodCniOperations } from '../second-network/connect-pods.js';
-import { SecondNetworkController } from '../second-network/second-network.js';
+import { SecondaryNetworkController } from '../second-network/second-network.js';
 import { ClusterApi } from './cluster-api.js';
 import { ClusterMembershipController } from './cluster-member.js';
 import { createNodeFileManager, type NodeFileManager } from './host-files.js';
@@ -41,11 +41,16 @@ import {
   syncPasswordSecret,
   waitForNetworkPassword,
 } from './provide-password.js';
-import { raiseCpuShare } from './raise-cpu-share.js';
+import { raisePodCpuWeight } from './raise-cpu-share.js';
 import { ReadinessFile } from './ready-file.js';
 import type { NodeConfig, NodeRouterServices } from './router-interface.js';
 import { findServiceRangeOverlap } from './service-range-overlap.js';
-import { explainMissingQuorum, setUpNode, setUpSecondNetwork, waitForCondition } from './set-up.js';
+import {
+  explainMissingQuorum,
+  setUpNode,
+  setUpSecondaryNetwork,
+  waitForCondition,
+} from './set-up.js';
 import { StaleStateCheck } from './stale-state-check.js';
 import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby.js';
 
@@ -87,7 +92,7 @@ interface NodeComponents extends NodeDeps {
    * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
    * Net is the cluster's primary network.
    */
-  readonly second: SecondNetworkController | null;
+  readonly second: SecondaryNetworkController | null;
   /** The network password, or an empty string if encryption is disabled. It must not be logged. */
   readonly password: string;
   /**
@@ -121,7 +126,7 @@ export async function prepareNode(
   const isRestart = wasReady && !readyFile.isStandby;
   if (readyFile.isStandby) await standBy(running, { config, readyFile, env });
   readyFile.write(STARTING);
-  await raiseCpuShare(config.procPath, log);
+  await raisePodCpuWeight(config.procPath, log);
   // Don't await this promise yet. It queries the container runtime, and a runtime that hangs must
   // not prevent the router from restarting.
   const host = createNodeFileManager(config, processEnv, log);
@@ -188,7 +193,7 @@ export async function prepareNode(
     assertNoClusterOverlap(config.ipam.universe, { ...member.ranges(), services });
   }
   const second = kubernetes.isSecond
-    ? new SecondNetworkController({ nodeName, procPath: config.procPath }, { client, env })
+    ? new SecondaryNetworkController({ nodeName, procPath: config.procPath }, { client, env })
     : null;
   second?.listen();
   const variables: Record<string, string> = { WEAVE_PASSWORD: password };
@@ -484,7 +489,12 @@ export class KubernetesNode {
     if (second === null)
       await this.#setUpPrimary({ router, notReadyReason, pause, scheduler, signal });
     else {
-      await setUpSecondNetwork({ router: { notReadyReason }, cluster: member, log, sleep: pause });
+      await setUpSecondaryNetwork({
+        router: { notReadyReason },
+        cluster: member,
+        log,
+        sleep: pause,
+      });
       const host = await this.#components.host;
       const install = async (): Promise<void> =>
         health.set('Multus', await host.installForMultus());

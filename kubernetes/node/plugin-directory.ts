@@ -13,7 +13,7 @@ import {
 } from '../../api/cni-conflist.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';
-import { createCniPluginCleanup } from '../../host/leftovers.js';
+import { createCniPluginRemover } from '../../host/leftovers.js';
 import { patchBinaryForBundledLibc } from './bundled-libc.js';
 import type { HostCommandRunner } from './host-commands.js';
 
@@ -150,7 +150,7 @@ export class CniPluginDirectory {
 
   remove(): void {
     for (const folder of [this.path, this.#cniBinDirectory])
-      createCniPluginCleanup(folder).remove();
+      createCniPluginRemover(folder).remove();
   }
 }
 

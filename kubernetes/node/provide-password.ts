@@ -13,7 +13,7 @@ import type { PasswordSecret } from '../options.js';
 import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
 import { loadOrGeneratePassword, maintainPasswordSecret } from './network-password.js';
-import type { RouterMembershipControl } from './router-interface.js';
+import type { RouterMembershipOperations } from './router-interface.js';
 
 /**
  * The path at which the network password is cached, in the pod's memory-backed volume. The cache
@@ -96,7 +96,7 @@ export async function waitForNetworkPassword(
  * @param count Returns the number of nodes in the cluster, which determines how often to poll.
  */
 export async function syncPasswordSecret(
-  members: RouterMembershipControl | null,
+  members: RouterMembershipOperations | null,
   { secret, api, log }: PasswordSecretContext,
   count: () => number,
   sleep: (ms: number) => Promise<void>,
@@ -121,7 +121,7 @@ export async function syncPasswordSecret(
  * mistake or was offline for a long time.
  */
 export async function canRejoinWithNewPassword(
-  members: RouterMembershipControl,
+  members: RouterMembershipOperations,
   { secret, api }: Pick<PasswordSecretContext, 'secret' | 'api'>,
 ): Promise<boolean> {
   if (secret === null || !members.isExcluded()) return false;

@@ -19,7 +19,7 @@ const TIMEOUT_MS = 10_000;
  * Raises this pod's CPU weight. A failure is only logged. `procPath` is the mount point of the
  * host's /proc.
  */
-export async function raiseCpuShare(procPath: string, log: Logger): Promise<void> {
+export async function raisePodCpuWeight(procPath: string, log: Logger): Promise<void> {
   try {
     // Read /proc/self/cgroup from within the host's cgroup namespace, to get this container's full
     // cgroup path. In the container's own namespace, the path would just be "/".

@@ -24,7 +24,7 @@ export interface ClusterMembershipSnapshot {
   readonly isMember: (peer: string) => boolean;
 }
 
-export interface DeletedNodePeer {
+export interface PeerOfDeletedNode {
   /** The peer name, formatted as a MAC address. */
   readonly peer: string;
   readonly node: string;
@@ -53,7 +53,7 @@ export class DeletedNodeTracker {
   due(
     { record, nodes, isReady, isMember }: ClusterMembershipSnapshot,
     nowMs: number,
-  ): readonly DeletedNodePeer[] {
+  ): readonly PeerOfDeletedNode[] {
     const known = [
       ...record.peers.map(({ peer, node }) => [peer, node] as const),
       ...record.former,

@@ -3,8 +3,8 @@ import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members
 import type { RouterStatusReport } from '../../api/report.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
-import type { AttachControl } from '../../workloads/attach-control.js';
-import type { DnsNameControl } from '../../workloads/names/names-control.js';
+import type { AttachOperations } from '../../workloads/attach-control.js';
+import type { DnsNameOperations } from '../../workloads/names/names-control.js';
 import type { KubernetesConfig } from '../options.js';
 
 export interface NodeConfig {
@@ -20,15 +20,15 @@ export interface NodeConfig {
 
 /** The services of a router that has started. */
 export interface NodeRouterServices {
-  readonly peers: RouterPeerControl;
+  readonly peers: RouterPeerOperations;
   /**
    * The service that tracks which hosts are members of the mesh and rotates the network password.
    * Null if the network has no password.
    */
-  readonly members: RouterMembershipControl | null;
-  readonly attachments: Pick<AttachControl, 'expose' | 'hide' | 'list'>;
+  readonly members: RouterMembershipOperations | null;
+  readonly attachments: Pick<AttachOperations, 'expose' | 'hide' | 'list'>;
   /** The name service, or null if it is disabled. */
-  readonly names: DnsNameControl | null;
+  readonly names: DnsNameOperations | null;
   readonly reporter: {
     report(): Promise<RouterStatusReport>;
     /**
@@ -47,7 +47,7 @@ interface ProbeResult {
   readonly text: string;
 }
 
-export interface RouterPeerControl {
+export interface RouterPeerOperations {
   /**
    * Adds or replaces the peer addresses that the router dials. Returns an error message for each
    * invalid address.
@@ -57,7 +57,7 @@ export interface RouterPeerControl {
   removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;
 }
 
-export interface RouterMembershipControl {
+export interface RouterMembershipOperations {
   change(request: ChangeMembersRequest): Promise<ChangeMembersReply>;
   /**
    * Reports whether a peer is a member of the mesh. The peer name is formatted as a MAC address.

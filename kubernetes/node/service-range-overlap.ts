@@ -7,7 +7,7 @@ import {
   networkOf,
   parseIpOrNull,
 } from '../../core/ip.js';
-import { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 
 /**
@@ -28,7 +28,9 @@ export function findServiceRangeOverlap(
 ): string | null {
   const address = parseIpOrNull(service ?? '');
   if (address === null || ipam === null || ipam.allowOverlap) return null;
-  const networks = new Ipv6Mapping(ipam.ipv6Range).withDerived([networkOf(ipam.defaultSubnet)]);
+  const networks = new Ipv4ToIpv6Mapping(ipam.ipv6Range).withDerived([
+    networkOf(ipam.defaultSubnet),
+  ]);
   const network = networks.find((one) => cidrContains(one, address));
   if (network === undefined || nodeAddresses.includes(address)) return null;
   return `pods would be unable to reach Services because the "kubernetes" Service address ${address} is inside the pod network ${formatCidr(network)}; set ${isIpv6(address) ? 'IPALLOC_RANGE6' : 'IPALLOC_RANGE'} to a different range on all nodes`;

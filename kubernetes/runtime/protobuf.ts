@@ -4,7 +4,7 @@
  * its library would be much larger than the few messages that we need.
  * Source: protobuf.dev, "Encoding".
  */
-import { fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 
 const VARINT = 0;
@@ -97,7 +97,7 @@ export class ProtobufMessage {
   }
 
   text(field: number): string {
-    return fromUtf8(this.bytes(field));
+    return decodeUtf8(this.bytes(field));
   }
 
   /** Returns the value of a varint field, or 0 if the field is absent. */

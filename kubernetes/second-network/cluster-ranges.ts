@@ -5,7 +5,7 @@
  */
 import { WeaveError } from '../../core/errors.js';
 import { type Cidr, cidrsOverlap, formatCidr, parseCidr } from '../../core/ip.js';
-import { createParsePredicate } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/text.js';
 
 /**
  * The addresses that the cluster uses, as CIDRs or single addresses. Invalid entries are ignored.
@@ -30,7 +30,7 @@ export function assertNoClusterOverlap(range: Cidr, ranges: ClusterAddressRanges
   for (const [kind, owner] of Object.entries(OWNERS)) {
     const taken = ranges[kind as keyof ClusterAddressRanges].find((text) => {
       const cidr = text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`;
-      return createParsePredicate(parseCidr)(cidr) && cidrsOverlap(range, parseCidr(cidr));
+      return createValidatorFromParser(parseCidr)(cidr) && cidrsOverlap(range, parseCidr(cidr));
     });
     if (taken === undefined) continue;
     throw new WeaveError(

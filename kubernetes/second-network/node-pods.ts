@@ -31,7 +31,7 @@ const podSchema = z.object({
     .nullish(),
 });
 
-export interface NodePod {
+export interface LocalPod {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
@@ -70,14 +70,14 @@ export interface LocalPodCacheEvents {
 export class LocalPodCache implements ReflectorSink {
   readonly #events: LocalPodCacheEvents;
   /** The pods on this node, keyed by UID. */
-  #pods = new Map<string, NodePod>();
+  #pods = new Map<string, LocalPod>();
   #isComplete = false;
 
   constructor(events: LocalPodCacheEvents) {
     this.#events = events;
   }
 
-  get all(): readonly NodePod[] {
+  get all(): readonly LocalPod[] {
     return [...this.#pods.values()];
   }
 
@@ -87,7 +87,7 @@ export class LocalPodCache implements ReflectorSink {
   }
 
   /** Looks up a pod by the UID that the container runtime uses for it. */
-  find(runtimeUid: string): NodePod | undefined {
+  find(runtimeUid: string): LocalPod | undefined {
     return this.all.find((pod) => pod.runtimeUid === runtimeUid);
   }
 

@@ -2,7 +2,7 @@
 
 import type { KubernetesClient } from '../client/client.js';
 import type { PodCondition } from '../client/second-network-annotation.js';
-import type { NodePod } from './node-pods.js';
+import type { LocalPod } from './node-pods.js';
 
 /**
  * Maximum number of concurrent requests to the API server. A node may start a hundred pods after a
@@ -26,7 +26,7 @@ export class PodApi {
    * Sets a condition in a pod's status. This has no effect if the pod was deleted or replaced.
    * @throws {KubernetesApiError} If the API server rejects the request for another reason.
    */
-  async setCondition({ namespace, name, uid }: NodePod, condition: PodCondition): Promise<void> {
+  async setCondition({ namespace, name, uid }: LocalPod, condition: PodCondition): Promise<void> {
     const lastTransitionTime = now();
     const conditions = [{ ...condition, lastTransitionTime }];
     const call = this.#client.json({
@@ -48,7 +48,7 @@ export class PodApi {
    * Records an event for a pod, which `kubectl describe pod` shows.
    * @throws {KubernetesApiError} If the API server rejects the request.
    */
-  async addEvent(pod: NodePod, type: 'Normal' | 'Warning', reason: string, message: string) {
+  async addEvent(pod: LocalPod, type: 'Normal' | 'Warning', reason: string, message: string) {
     const { namespace, name, uid } = pod;
     const time = now();
     await this.#client.json({

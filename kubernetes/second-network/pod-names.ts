@@ -3,8 +3,8 @@
  * network can resolve them.
  */
 import { parseAddressRecord } from '../../dns/record-data.js';
-import type { DnsNameControl } from '../../workloads/names/names-control.js';
-import type { ConnectedNodePod } from './pod-tasks.js';
+import type { DnsNameOperations } from '../../workloads/names/names-control.js';
+import type { LocalPodWithInterfaces } from './pod-tasks.js';
 
 /**
  * The prefix that is added to a pod's UID to form the owner ID of its DNS records. It distinguishes
@@ -13,7 +13,7 @@ import type { ConnectedNodePod } from './pod-tasks.js';
 const PREFIX = 'pod:';
 
 export class PodDnsRegistrar {
-  readonly #names: Pick<DnsNameControl, 'domain' | 'add' | 'remove' | 'list'>;
+  readonly #names: Pick<DnsNameOperations, 'domain' | 'add' | 'remove' | 'list'>;
   /** The IP addresses that are registered in DNS for each local pod, keyed by the pod's UID. */
   readonly #registered = new Map<string, string>();
 
@@ -21,7 +21,7 @@ export class PodDnsRegistrar {
    * Creates the registrar. It takes over any pod DNS records that were registered before the router
    * restarted, so that `update` can remove the obsolete ones.
    */
-  constructor(names: Pick<DnsNameControl, 'domain' | 'add' | 'remove' | 'list'>) {
+  constructor(names: Pick<DnsNameOperations, 'domain' | 'add' | 'remove' | 'list'>) {
     this.#names = names;
     for (const { containerId } of names.list()) {
       if (containerId.startsWith(PREFIX))
@@ -29,7 +29,7 @@ export class PodDnsRegistrar {
     }
   }
 
-  async update(pods: readonly ConnectedNodePod[]): Promise<void> {
+  async update(pods: readonly LocalPodWithInterfaces[]): Promise<void> {
     const wanted = new Map(pods.map((one) => [one.pod.uid, one]));
     for (const uid of this.#registered.keys()) {
       if (wanted.has(uid)) continue;

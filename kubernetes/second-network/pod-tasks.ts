@@ -6,12 +6,12 @@
  */
 import { errorText } from '../../core/errors.js';
 import {
-  buildConnectedCondition,
-  buildNotConnectedCondition,
+  buildPodConnectedCondition,
+  buildPodNotConnectedCondition,
   type PodCondition,
   type PodInterface,
 } from '../client/second-network-annotation.js';
-import type { NodePod } from './node-pods.js';
+import type { LocalPod } from './node-pods.js';
 import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
 
 const FIRST_RETRY_MS = 1_000;
@@ -30,20 +30,20 @@ const LOST = "the pod's interface on the second network no longer exists";
 export type PodInterfaceWithOwner = PodInterface & { readonly pod: string };
 
 /** A local pod together with its interfaces on the second network. */
-export interface ConnectedNodePod {
-  readonly pod: NodePod;
+export interface LocalPodWithInterfaces {
+  readonly pod: LocalPod;
   readonly interfaces: readonly PodInterface[];
 }
 
 export interface PodReconcilePlan {
-  readonly connected: readonly ConnectedNodePod[];
+  readonly connected: readonly LocalPodWithInterfaces[];
   /** The number of pods that have requested an interface but don't have one. */
   readonly waiting: number;
   readonly connect: readonly {
-    readonly pod: NodePod;
+    readonly pod: LocalPod;
     readonly interfaceRequest: PodInterfaceRequest;
   }[];
-  readonly statusUpdates: readonly { readonly pod: NodePod; readonly condition: PodCondition }[];
+  readonly statusUpdates: readonly { readonly pod: LocalPod; readonly condition: PodCondition }[];
 }
 
 interface Failure {
@@ -66,7 +66,7 @@ export class PodReconciler {
    * pods to attach and the pod statuses to update.
    */
   due(
-    pods: readonly NodePod[],
+    pods: readonly LocalPod[],
     ownedInterfaces: readonly PodInterfaceWithOwner[],
     nowMs: number,
   ): PodReconcilePlan {
@@ -79,7 +79,7 @@ export class PodReconciler {
     const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
     const connect: PodReconcilePlan['connect'][number][] = [];
     const statusUpdates: PodReconcilePlan['statusUpdates'][number][] = [];
-    const connected: ConnectedNodePod[] = [];
+    const connected: LocalPodWithInterfaces[] = [];
     let waiting = 0;
     for (const pod of pods) {
       if (pod.isTerminating) continue;
@@ -99,8 +99,8 @@ export class PodReconciler {
       const failureReason = fault ?? (isLost ? LOST : (failure?.fault ?? null));
       const condition =
         podInterfaces.length > 0
-          ? buildConnectedCondition(podInterfaces)
-          : failureReason && buildNotConnectedCondition(failureReason);
+          ? buildPodConnectedCondition(podInterfaces)
+          : failureReason && buildPodNotConnectedCondition(failureReason);
       if (condition && this.#needsUpdate(pod, condition, nowMs))
         statusUpdates.push({ pod, condition });
     }
@@ -123,7 +123,11 @@ export class PodReconciler {
     this.#written.set(uid, { text: conditionKey(condition), untilMs: nowMs + WATCH_LAG_MS });
   }
 
-  #needsUpdate({ uid, condition: present }: NodePod, wanted: PodCondition, nowMs: number): boolean {
+  #needsUpdate(
+    { uid, condition: present }: LocalPod,
+    wanted: PodCondition,
+    nowMs: number,
+  ): boolean {
     const text = conditionKey(wanted);
     if (present !== null && conditionKey(present) === text) return false;
     const written = this.#written.get(uid);
@@ -141,7 +145,7 @@ const conditionKey = ({ status, message }: PodCondition): string => `${status} $
 function validateRequest({
   annotation,
   hostNetwork,
-}: NodePod): readonly [PodInterfaceRequest | null, string | null] {
+}: LocalPod): readonly [PodInterfaceRequest | null, string | null] {
   try {
     const interfaceRequest = parseNetworkAnnotation(annotation);
     if (interfaceRequest === null || !hostNetwork) return [interfaceRequest, null];

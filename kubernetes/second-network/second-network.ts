@@ -13,12 +13,12 @@
 
 import { join } from 'node:path';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
-import type { ConnectedPod } from '../../cni/pod-network.js';
+import type { AttachedPodInterface } from '../../cni/pod-network.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { SerialQueue } from '../../core/serial-queue.js';
-import type { DnsNameControl } from '../../workloads/names/names-control.js';
+import type { DnsNameOperations } from '../../workloads/names/names-control.js';
 import type { KubernetesClient } from '../client/client.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
@@ -29,7 +29,7 @@ import type { Sandbox } from '../runtime/sandbox.js';
 import { type PodCniOperations, PodConnector } from './connect-pods.js';
 import { runWithConcurrencyLimit } from './in-parallel.js';
 import { LeakedAttachmentTracker } from './lost-attachments.js';
-import { LocalPodCache, type NodePod } from './node-pods.js';
+import { type LocalPod, LocalPodCache } from './node-pods.js';
 import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
 import { MAX_CONCURRENT_API_REQUESTS, PodApi } from './pod-api.js';
 import { PodDnsRegistrar } from './pod-names.js';
@@ -48,20 +48,20 @@ const NRI_SOCKET = '1/root/run/nri/nri.sock';
 /** The NRI plugin name that appears in the runtime's log. */
 const PLUGIN_NAME = 'weave-net';
 
-export interface SecondNetworkOptions {
+export interface SecondaryNetworkOptions {
   readonly nodeName: string;
   /** The mount point of the host's /proc. */
   readonly procPath: string;
 }
 
-export interface SecondNetworkDeps {
+export interface SecondaryNetworkDeps {
   readonly client: KubernetesClient;
   readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
 }
 
-export class SecondNetworkController implements NriListener {
-  readonly #options: SecondNetworkOptions;
-  readonly #deps: SecondNetworkDeps;
+export class SecondaryNetworkController implements NriListener {
+  readonly #options: SecondaryNetworkOptions;
+  readonly #deps: SecondaryNetworkDeps;
   readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
@@ -89,7 +89,7 @@ export class SecondNetworkController implements NriListener {
   #reconcileAtMs = Number.NEGATIVE_INFINITY;
   #waitingPods = 0;
 
-  constructor(options: SecondNetworkOptions, deps: SecondNetworkDeps) {
+  constructor(options: SecondaryNetworkOptions, deps: SecondaryNetworkDeps) {
     const { nodeName, procPath } = options;
     this.#options = options;
     this.#deps = deps;
@@ -131,7 +131,7 @@ export class SecondNetworkController implements NriListener {
   }
 
   /** Starts attaching pods. Call this once the router can allocate addresses. */
-  begin(cni: PodCniOperations, names: DnsNameControl | null, scheduler: Scheduler): void {
+  begin(cni: PodCniOperations, names: DnsNameOperations | null, scheduler: Scheduler): void {
     this.#cni = cni;
     this.#names = names === null ? null : new PodDnsRegistrar(names);
     this.#connector = new PodConnector(cni);
@@ -227,7 +227,9 @@ export class SecondNetworkController implements NriListener {
    * runtime. The router itself records which pod owns an interface only when port security is
    * enabled.
    */
-  async #resolveOwners(connected: readonly ConnectedPod[]): Promise<readonly ConnectedPod[]> {
+  async #resolveOwners(
+    connected: readonly AttachedPodInterface[],
+  ): Promise<readonly AttachedPodInterface[]> {
     if (connected.every(({ pod }) => pod !== '')) return connected;
     const sandboxes = await this.#findRuntime().sandboxes();
     const owners = new Map(sandboxes.map(({ id, uid }) => [id, uid]));
@@ -261,7 +263,7 @@ export class SecondNetworkController implements NriListener {
   }
 
   async #connect(
-    pod: NodePod,
+    pod: LocalPod,
     interfaceRequest: PodInterfaceRequest,
     found: Omit<Sandbox, 'netns'>,
     runtime: CriClient,
@@ -305,7 +307,7 @@ export class SecondNetworkController implements NriListener {
     );
   }
 
-  #recordLateAttach(pod: NodePod, interfaces: readonly PodInterface[]): void {
+  #recordLateAttach(pod: LocalPod, interfaces: readonly PodInterface[]): void {
     const names = interfaces.map(({ interface: name, ips }) => `${name} (${ips.join(', ')})`);
     const text = `the interface ${names.join(', ')} was added after the pod's containers had started`;
     this.#recordEvent(pod, 'Normal', 'NetworkLate', text);
@@ -315,7 +317,7 @@ export class SecondNetworkController implements NriListener {
    * Records a Kubernetes event for a pod. A failure is logged but not retried, because the pod's
    * status carries the same information.
    */
-  #recordEvent(pod: NodePod, type: 'Normal' | 'Warning', reason: string, text: string): void {
+  #recordEvent(pod: LocalPod, type: 'Normal' | 'Warning', reason: string, text: string): void {
     const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
     this.#events.run('', add).catch((error: unknown) => {
       const fields = { pod: `${pod.namespace}/${pod.name}`, error: errorText(error) };

@@ -8,7 +8,7 @@ import { createHash } from 'node:crypto';
 import { z } from 'zod';
 import type { ReflectorSink } from '../client/reflector.js';
 import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
-import type { ConnectedNodePod } from './pod-tasks.js';
+import type { LocalPodWithInterfaces } from './pod-tasks.js';
 
 /** The API server's limit on the number of endpoints in one EndpointSlice. */
 const MAX_ENDPOINTS = 1000;
@@ -110,7 +110,7 @@ export const formatEndpointSliceNodeLabel = (node: string): string =>
  */
 export function buildEndpointSlices(
   services: readonly AnnotatedService[],
-  pods: readonly ConnectedNodePod[],
+  pods: readonly LocalPodWithInterfaces[],
   node: { readonly name: string; readonly uid: string },
 ): ServiceEndpointSlice[] {
   return services.flatMap((service) => {
@@ -129,7 +129,7 @@ export function buildEndpointSlices(
 
 function buildEndpoint(
   { areAllReady }: AnnotatedService,
-  { pod, interfaces }: ConnectedNodePod,
+  { pod, interfaces }: LocalPodWithInterfaces,
   family: 'IPv4' | 'IPv6',
 ) {
   const ips = interfaces.flatMap((one) => one.ips);

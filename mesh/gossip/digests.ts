@@ -33,10 +33,10 @@
  *   whole     nothing more
  *   others    rest: length u8 ‖ channel each
  */
-import { ByteReader, ByteWriter, concatBytes, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, concatBytes, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { hashNumbers } from '../../core/crypto/digest.js';
 import { DecodeError } from '../../core/errors.js';
-import type { DigestComparableState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
+import type { DigestSyncState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /**
  * The handshake feature in which a router lists the digest protocol versions that it supports,
@@ -74,7 +74,7 @@ const MAX_BATCHED_COMPARES = 16;
  * requested after the next digest comparison.
  */
 const MAX_WANTED = 65_536;
-const NO_PARTS: DigestComparableState = { digests: () => new Map(), stateOf: () => null };
+const NO_PARTS: DigestSyncState = { digests: () => new Map(), stateOf: () => null };
 
 interface Message {
   readonly step: Step;
@@ -149,18 +149,18 @@ export const hasStateToCompare = ({ parts }: PartialGossipChannel): boolean =>
   (parts?.digests().size ?? 0) > 0;
 
 /** Creates the `compare` message that starts a comparison. */
-export const createDigestCompareMessage = (channel: PartialGossipChannel, count = 1): GossipData =>
+export const createDigestSyncRequest = (channel: PartialGossipChannel, count = 1): GossipData =>
   toGossipData({ step: 'compare', channel, count, chosen: new Set() });
 
 /**
  * Creates a message that asks the neighbour to start a digest comparison for the remaining gossip
  * channels. `done` lists the channels that have already been compared.
  */
-export const createCompareRemainingChannelsMessage = (done: readonly string[]): GossipData =>
+export const createRemainingChannelsSyncRequest = (done: readonly string[]): GossipData =>
   toGossipData({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
 
 /** Creates a `want` message, which asks a neighbour to send the state parts with the given keys. */
-export const createStatePartsRequest = (
+export const createStateRequestForKeys = (
   channel: PartialGossipChannel,
   keys: ReadonlySet<number>,
 ): GossipData => toGossipData({ step: 'want', channel, count: 0, chosen: keys });
@@ -194,16 +194,16 @@ function respondToStep(
 ): DigestResponse {
   const step = STEPS[reader.u8()];
   if (step === undefined) throw invalid('unknown message type');
-  const name = fromUtf8(reader.bytes(reader.u8()));
+  const name = decodeUtf8(reader.bytes(reader.u8()));
   const channel = channels.get(name);
   const nothing = { channel: name, state: null, reply: null };
   if (step === 'others') {
     const done = new Set<string>();
-    while (reader.remaining > 0) done.add(fromUtf8(reader.bytes(reader.u8())));
+    while (reader.remaining > 0) done.add(decodeUtf8(reader.bytes(reader.u8())));
     const rest = [...channels.values()].filter(
       (one) => hasStateToCompare(one) && !done.has(one.name),
     );
-    const replies = rest.map((one) => createDigestCompareMessage(one));
+    const replies = rest.map((one) => createDigestSyncRequest(one));
     return { ...nothing, reply: replies.reduce<GossipData | null>(merged, null) };
   }
   if (step === 'whole') return { ...nothing, state: channel?.completeState?.() ?? null };
@@ -227,7 +227,7 @@ function respondToStep(
     for (let i = 0; i < count; i++) if (reader.u64be() !== sums[i]) chosen.add(i);
     if (chosen.size === 0) return nothing;
     const buckets = bucketsFor(channel);
-    if (count < buckets) return { ...nothing, reply: createDigestCompareMessage(channel, buckets) };
+    if (count < buckets) return { ...nothing, reply: createDigestSyncRequest(channel, buckets) };
     return { ...nothing, reply: toGossipData({ step: 'ask', channel, count, chosen }) };
   }
   for (let left = reader.u16be(); left > 0; left--) chosen.add(reader.u16be());
@@ -249,7 +249,7 @@ function respondToStep(
   return {
     channel: name,
     state,
-    reply: wanted.size === 0 ? null : createStatePartsRequest(channel, wanted),
+    reply: wanted.size === 0 ? null : createStateRequestForKeys(channel, wanted),
   };
 }
 

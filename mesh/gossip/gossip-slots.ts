@@ -8,7 +8,7 @@
  *   offerBroadcast ──> [slot per source]     ├─ per channel ─> next() ─> one message
  *   offerUnicast ──> [queue of payloads]     ┘
  */
-import { compactBytes } from '../../core/bytes.js';
+import { copyIfBackedByLargeBuffer } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData } from '../gossip-channel.js';
@@ -113,7 +113,7 @@ export class GossipSendQueue {
       this.#unicasts.length >= MAX_QUEUED_UNICASTS ||
       this.#unicastBytes + payload.length > MAX_UNICAST_BYTES;
     if (full) return false;
-    const held = compactBytes(payload);
+    const held = copyIfBackedByLargeBuffer(payload);
     this.#unicasts.push({ kind: 'unicast', channel, source, destination, payload: held });
     this.#unicastBytes += held.length;
     return true;

@@ -9,9 +9,9 @@ import { TokenBucket } from '../../core/rate-limit.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import {
-  createCompareRemainingChannelsMessage,
-  createDigestCompareMessage,
-  createStatePartsRequest,
+  createDigestSyncRequest,
+  createRemainingChannelsSyncRequest,
+  createStateRequestForKeys,
   DIGEST_CHANNEL_NAME,
   hasStateToCompare,
   respondToDigests,
@@ -158,7 +158,7 @@ export class Gossip {
       fetch: (peer, keys) => {
         const connId = this.#deps.connectionTo(peer);
         if (connId === undefined || !this.#comparing.has(connId)) return;
-        this.#offerState(connId, DIGEST_CHANNEL_NAME, createStatePartsRequest(channel, keys));
+        this.#offerState(connId, DIGEST_CHANNEL_NAME, createStateRequestForKeys(channel, keys));
       },
     };
   }
@@ -199,11 +199,7 @@ export class Gossip {
         this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
     }
     if (compares && isInitiator)
-      this.#offerState(
-        connId,
-        DIGEST_CHANNEL_NAME,
-        createCompareRemainingChannelsMessage(compared),
-      );
+      this.#offerState(connId, DIGEST_CHANNEL_NAME, createRemainingChannelsSyncRequest(compared));
   }
 
   /**
@@ -334,7 +330,7 @@ export class Gossip {
     if (channel.parts === undefined) {
       this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
     } else if (hasStateToCompare(channel)) {
-      this.#offerState(connId, DIGEST_CHANNEL_NAME, createDigestCompareMessage(channel));
+      this.#offerState(connId, DIGEST_CHANNEL_NAME, createDigestSyncRequest(channel));
     }
   }
 

@@ -4,7 +4,7 @@
  * opaque, so loops are prevented by remembering a hash of each relayed payload.
  */
 import { createHash } from 'node:crypto';
-import { compactBytes } from '../../core/bytes.js';
+import { copyIfBackedByLargeBuffer } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
@@ -97,10 +97,10 @@ export class RelayOnlyGossipChannel implements PartialGossipChannel {
       this.#remembered.delete(old);
     }
     this.#remembered.set(digest, nowMs);
-    return new OpaqueGossipData(compactBytes(payload));
+    return new OpaqueGossipData(copyIfBackedByLargeBuffer(payload));
   }
 
   onGossipBroadcast(payload: Uint8Array): OpaqueGossipData {
-    return new OpaqueGossipData(compactBytes(payload));
+    return new OpaqueGossipData(copyIfBackedByLargeBuffer(payload));
   }
 }

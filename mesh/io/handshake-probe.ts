@@ -4,7 +4,7 @@
  * closes the connection, and does not report the probe as an error.
  */
 import { connect } from 'node:net';
-import { HOST_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
+import { HOST_KEY_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
 import type { NetworkPassword } from '../../core/crypto/network-password.js';
 import { ProtocolError } from '../../core/errors.js';
 import { type Ip, ipFamily, parseEndpoint } from '../../core/ip.js';
@@ -50,7 +50,7 @@ export function probeHandshake(
   deps: { readonly random: Random },
 ): Promise<HandshakeProbeResult> {
   // Use a throwaway key, so that the remote router does not mistake the probe for a known host.
-  const hostKey = new HostKey(deps.random.bytes(HOST_SEED_BYTES));
+  const hostKey = new HostKey(deps.random.bytes(HOST_KEY_SEED_BYTES));
   const credentials = password === null ? null : createHandshakeCredentials(hostKey, password);
   const handshake = new Handshake(
     {

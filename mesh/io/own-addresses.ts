@@ -11,7 +11,7 @@ import {
   type LocalIpv6Address,
   parseStableIpv6Addresses,
 } from '../../core/stable-ipv6.js';
-import { sourceAddress } from '../../sys/udp/udp-pair.js';
+import { selectSourceAddress } from '../../sys/udp/udp-pair.js';
 
 /**
  * One IPv4 and one IPv6 address from the ranges reserved for documentation (RFC 5737, RFC 3849).
@@ -53,7 +53,7 @@ export function listAdvertisedAddresses(configured: readonly Ip[], local: Ip): r
 
 function sourceFor(remote: Ip): Ip[] {
   try {
-    const ip = sourceAddress(remote);
+    const ip = selectSourceAddress(remote);
     return ipFamily(ip) === ipFamily(remote) ? [ip] : [];
   } catch {
     return [];

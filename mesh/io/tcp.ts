@@ -15,8 +15,8 @@ import {
   parseIpOrNull,
 } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { IPPROTO_TCP, TCP_MAXSEG, trySetIntOption } from '../../sys/socket.js';
-import { sourceAddress } from '../../sys/udp/udp-pair.js';
+import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../sys/socket.js';
+import { selectSourceAddress } from '../../sys/udp/udp-pair.js';
 import type { DialAction } from '../peer/dial.js';
 import { HappyEyeballs } from './happy-eyeballs.js';
 import { listAdvertisedAddresses } from './own-addresses.js';
@@ -91,8 +91,8 @@ export class TcpTransport {
   /** Open connections by ID. The size of the map is limited by the mesh's connection limits. */
   readonly #sessions = new Map<number, TcpSession>();
   /**
-   * For each connection, its remote address and the source address that the last route lookup
-   * returned for that remote address.
+   * For each connection, its remote address and the last known source address for reaching it.
+   * The source address starts as the socket's local address, and `rerouted` updates it.
    */
   readonly #routes = new Map<number, { readonly remoteIp: Ip; localIp: Ip }>();
   /** Pending outbound connections. There is at most one attempt for each dial target. */
@@ -200,7 +200,7 @@ export class TcpTransport {
     const own = addresses.find((ip) => ipFamily(ip) === ipFamily(remoteIp));
     if (own !== undefined) return own;
     if (addresses.length > 0) throw new WeaveError('EAFNOSUPPORT', remoteIp);
-    return isIpv6(remoteIp) ? sourceAddress(remoteIp) : null;
+    return isIpv6(remoteIp) ? selectSourceAddress(remoteIp) : null;
   }
 
   /**
@@ -319,7 +319,7 @@ export class TcpTransport {
 /** Returns the source address for reaching `remoteIp`, or null if there is currently no route. */
 function localAddressFor(remoteIp: Ip): Ip | null {
   try {
-    return sourceAddress(remoteIp);
+    return selectSourceAddress(remoteIp);
   } catch {
     return null;
   }
@@ -329,7 +329,7 @@ function limitSegments(server: Server): void {
   // Node.js has no public API for a socket's file descriptor.
   const { _handle: handle } = server as unknown as { _handle?: { fd?: number } | null };
   if (handle?.fd !== undefined) {
-    trySetIntOption(handle.fd, IPPROTO_TCP, TCP_MAXSEG, TCP_MSS_BYTES);
+    trySetIntSocketOption(handle.fd, IPPROTO_TCP, TCP_MAXSEG, TCP_MSS_BYTES);
   }
 }
 

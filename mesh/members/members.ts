@@ -10,7 +10,7 @@
  */
 import { createHash } from 'node:crypto';
 import { encodeUtf8, equalBytes, fromHex, toHex } from '../../core/bytes.js';
-import { digest64 } from '../../core/crypto/digest.js';
+import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
 import {
   ALL_ZERO_HOST_KEY,
   formatFingerprint,
@@ -728,7 +728,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const { id, turn, letInBy } = card;
     const known = this.#hosts.get(id);
     const isListed = this.#list.members.has(id);
-    const digest = digest64([id, turn, letInBy, vote?.version ?? 0].join());
+    const digest = sha256TruncatedTo64Bits([id, turn, letInBy, vote?.version ?? 0].join());
     if (known?.digest === digest) return;
     if (known === undefined || known.card.turn !== turn) this.keyChanges++;
     this.#hosts.set(id, { ...record, mark: isListed ? '' : record.mark, digest, seenMs });

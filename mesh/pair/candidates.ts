@@ -51,7 +51,7 @@ const NON_UNICAST_RANGES = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127',
  * This host's address on a connection to a neighbour, both as it is configured locally and as the
  * neighbour sees it. The two differ if there is a NAT in between.
  */
-export interface AddressObservation {
+export interface LocalAndObservedAddress {
   /** The local address of the connection. */
   readonly local: Ip;
   /** The source address that the neighbour observes, or null if it has not reported one. */
@@ -65,7 +65,7 @@ export interface AddressObservation {
  */
 export function listLocalNatCandidates(
   port: number,
-  observations: Iterable<AddressObservation>,
+  observations: Iterable<LocalAndObservedAddress>,
 ): readonly NatCandidate[] {
   const found = new Map<string, NatCandidate>();
   const add = (endpoint: Endpoint, isObserved: boolean): void => {

@@ -22,7 +22,7 @@
  */
 import { ByteReader, ByteWriter, concatBytes, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { computeHostId, extractX25519PublicKey } from '../../core/crypto/host-key.js';
-import { KeyPurpose, NOISE_KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
+import { KeyDerivationLabel, NOISE_KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -284,9 +284,9 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     count('pair-requests-answered');
     // Install the key before sending the response, because encrypted frames may arrive as soon as
     // the peer receives it.
-    onKey(peer, { cipher, key: noise.export(KeyPurpose.data), epoch, isReady: false });
+    onKey(peer, { cipher, key: noise.export(KeyDerivationLabel.data), epoch, isReady: false });
     this.sender.unicast(peer, response);
-    const linkKey = noise.export(KeyPurpose.directLink);
+    const linkKey = noise.export(KeyDerivationLabel.directLink);
     noise.dispose();
     const agreed = { peer, linkKey, epoch, cipher };
     this.#deps.onPaired({ ...agreed, roundTripMs: null, ours, theirs }, nowMs);
@@ -307,8 +307,13 @@ export class EndToEndKeyExchange implements PartialGossipChannel {
     exchange.request = null;
     exchange.epoch = epoch;
     count('pair-keys-agreed');
-    onKey(peer, { cipher, key: request.noise.export(KeyPurpose.data), epoch, isReady: true });
-    const linkKey = request.noise.export(KeyPurpose.directLink);
+    onKey(peer, {
+      cipher,
+      key: request.noise.export(KeyDerivationLabel.data),
+      epoch,
+      isReady: true,
+    });
+    const linkKey = request.noise.export(KeyDerivationLabel.directLink);
     request.noise.dispose();
     const [ours, roundTripMs] = [request.candidates, nowMs - request.sentMs];
     this.#deps.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);

@@ -12,7 +12,7 @@ import type { ForwardingTables } from '../overlay.js';
 import type { TransportSelector } from '../overlay-switch.js';
 import type { SessionTable } from '../peer/session-table.js';
 import {
-  type AddressObservation,
+  type LocalAndObservedAddress,
   listLocalNatCandidates,
   type NatCandidate,
 } from './candidates.js';
@@ -136,7 +136,7 @@ export class RelayedPeerManager {
     return listLocalNatCandidates(this.#options.port, this.#observations());
   }
 
-  #observations(): readonly AddressObservation[] {
+  #observations(): readonly LocalAndObservedAddress[] {
     return [...this.#deps.sessions.admitted()].flatMap(({ localAddr, observedEndpoint }) => {
       const local = parseEndpoint(localAddr)?.ip;
       return local === undefined ? [] : [{ local, seen: observedEndpoint }];

@@ -82,7 +82,7 @@ export interface AdmissionMeshState {
   readonly ciphers: readonly Cipher[];
 }
 
-export interface AdmitPeerDecision {
+export interface PeerAdmittedDecision {
   readonly type: 'admit';
   /**
    * The reason for closing the existing connection to this peer, or null if there is no such
@@ -94,7 +94,7 @@ export interface AdmitPeerDecision {
 }
 
 export type AdmissionDecision =
-  | AdmitPeerDecision
+  | PeerAdmittedDecision
   /**
    * The peer is refused. `closes` is the ID of an existing connection to the same peer that must
    * also be closed.
@@ -123,7 +123,7 @@ export function decideAdmission(
     // Of two connections to the same peer, both ends keep the one with the lower UID. If the UIDs
     // are equal, the ends cannot agree on which to keep, so both connections are closed.
     const closes = request.connectionUid === existing.connectionUid ? existing.connId : null;
-    return { type: 'refuse', reason: createDuplicateConnectionReason(request), closes };
+    return { type: 'refuse', reason: closeReasonForDuplicateConnection(request), closes };
   }
   // An older connection to the same peer will be replaced, so it does not count towards the
   // connection limit.
@@ -137,7 +137,7 @@ export function decideAdmission(
     };
   }
   const replaces =
-    existing === null ? null : existing.isLost ? LOST : createDuplicateConnectionReason(request);
+    existing === null ? null : existing.isLost ? LOST : closeReasonForDuplicateConnection(request);
   return { type: 'admit', replaces, cipher };
 }
 
@@ -147,7 +147,7 @@ const LOST = createLocalCloseReason(
 );
 
 /** Returns the close reason for a duplicate connection. */
-export function createDuplicateConnectionReason(peer: {
+export function closeReasonForDuplicateConnection(peer: {
   name: PeerName;
   nickname: string;
 }): CloseReason {
@@ -167,7 +167,10 @@ function refuseIdentity(request: AdmissionRequest, view: AdmissionMeshState): Cl
     );
   }
   if (isLocalName && request.uid !== self.uid) {
-    return createNameCollisionReason(request, `this host (${self.nickname}, ${request.localAddr})`);
+    return closeReasonForDuplicatePeerName(
+      request,
+      `this host (${self.nickname}, ${request.localAddr})`,
+    );
   }
   if (isLocalName)
     return createLocalCloseReason(CLOSE_CODE_CONNECTED_TO_SELF, 'cannot connect to ourself');
@@ -185,7 +188,7 @@ function refuseIdentity(request: AdmissionRequest, view: AdmissionMeshState): Cl
  * automatically by taking a new name, but a legacy peer does not.
  * @param otherHost A description of the other host with the same name.
  */
-export function createNameCollisionReason(
+export function closeReasonForDuplicatePeerName(
   peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'seniorityMs'>,
   otherHost: string,
 ): CloseReason {

@@ -40,7 +40,7 @@ export function closeReasonFromError(error: unknown): CloseReason {
 }
 
 /** The input that a session was waiting for when it timed out. */
-export type AwaitedSessionInput =
+export type SessionTimeoutStage =
   | 'protocol header'
   | 'handshake'
   | 'password proof'
@@ -55,9 +55,9 @@ export type AwaitedSessionInput =
 const PROOF_HINT =
   '; unless the peer runs Weave Net 2, the handshake may have been altered in transit';
 
-export function createTimeoutCloseReason(
+export function closeReasonForTimeout(
   endpoints: ConnectionEndpoints,
-  awaited: AwaitedSessionInput,
+  awaited: SessionTimeoutStage,
 ): CloseReason {
   const hint = awaited === 'password proof' ? PROOF_HINT : '';
   return createLocalCloseReason(
@@ -88,7 +88,7 @@ const HINTS: Readonly<Record<SessionPhase, string>> = {
  * Creates the reason for a connection that the peer or the network closed.
  * @param error The socket error, or null after a clean close.
  */
-export function createSocketCloseReason(
+export function closeReasonForSocketErrorOrEof(
   endpoints: ConnectionEndpoints,
   error: Error | null,
   phase: SessionPhase,

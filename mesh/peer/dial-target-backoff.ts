@@ -15,7 +15,7 @@ export const SELF_DIAL_BACKOFF_MS = 30_000;
  * maximum to stay at about ten attempts per second in total.
  */
 export const MAX_UNREACHABLE_BACKOFF_MS = 10_000;
-export const DIAL_SPACING_MS = 100;
+export const DIAL_BACKOFF_PER_TARGET_MS = 100;
 /**
  * If a session ends more than this long after it was dialled, the backoff is reset and the target
  * is redialled immediately.

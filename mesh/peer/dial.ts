@@ -29,7 +29,7 @@ import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from '
 import { ConfiguredPeers, type ResolvedTarget } from './configured-peers.js';
 import {
   BACKOFF_RESET_AFTER_MS,
-  DIAL_SPACING_MS,
+  DIAL_BACKOFF_PER_TARGET_MS,
   type DialError,
   DialTarget,
   type DialTargetState,
@@ -330,7 +330,7 @@ export class Dialer {
     if (target !== undefined) {
       target.lastAddress = address;
       this.#counters['dial-failures'] += 1;
-      const spreadMs = this.#targets.size * DIAL_SPACING_MS;
+      const spreadMs = this.#targets.size * DIAL_BACKOFF_PER_TARGET_MS;
       const longestMs = Math.max(MAX_UNREACHABLE_BACKOFF_MS, spreadMs);
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
     }
@@ -569,7 +569,7 @@ export class Dialer {
     this.#isFull = isFull;
     const directPeers = this.#directPeers.all();
     const count = directPeers.length;
-    const spreadMs = count > MANY_DIRECT_PEERS ? count * DIAL_SPACING_MS : 0;
+    const spreadMs = count > MANY_DIRECT_PEERS ? count * DIAL_BACKOFF_PER_TARGET_MS : 0;
     for (const { target: address, ips, port } of directPeers) {
       // Check by peer name rather than by address, because the peer may already be connected at a
       // different address.

@@ -35,9 +35,9 @@ import {
   ByteReader,
   ByteWriter,
   concatBytes,
+  decodeUtf8,
   encodeUtf8,
   equalBytes,
-  fromUtf8,
 } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
 import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
@@ -187,7 +187,7 @@ export function decodePeerNameMessage(payload: Uint8Array): PeerNameMessage {
   const seniorityMs = Number(reader.u64be());
   const about = reader.u64be();
   const proof = reader.bytes(SIGNATURE_BYTES).slice();
-  const nickname = truncateText(fromUtf8(reader.rest()), MAX_NICKNAME_LENGTH);
+  const nickname = truncateText(decodeUtf8(reader.rest()), MAX_NICKNAME_LENGTH);
   return { kind, name, uid, seniorityMs, about, proof, nickname };
 }
 
@@ -196,7 +196,7 @@ export function decodePeerNameMessage(payload: Uint8Array): PeerNameMessage {
  * @param address The address of the host that owns the name, or an empty string if unknown.
  * @param answer The encoded reply in which that host said that it keeps the name.
  */
-export function encodeNameTakenRefusal(address: string, answer: Uint8Array): Uint8Array {
+export function encodePeerNameInUseMessage(address: string, answer: Uint8Array): Uint8Array {
   const bytes = encodeUtf8(address).subarray(0, 255);
   return concatBytes(Uint8Array.of(bytes.length), bytes, answer);
 }
@@ -204,7 +204,7 @@ export function encodeNameTakenRefusal(address: string, answer: Uint8Array): Uin
 /**
  * Parses the `Seniority` feature. Returns null if it is invalid or missing, as with legacy peers.
  */
-export const parseNamePriorityFeature = (feature: string | undefined): number | null =>
+export const parseNamePriorityHandshakeField = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
 
 /**
@@ -509,7 +509,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    */
   handleRefusal(refusal: Uint8Array, nowMs: number): void {
     const reader = new ByteReader(refusal);
-    const address = fromUtf8(reader.bytes(reader.u8()));
+    const address = decodeUtf8(reader.bytes(reader.u8()));
     const message = decodePeerNameMessage(reader.rest());
     // While this host is connected to the network, it never gives up its name to a clone that has
     // the same host key. Otherwise, an attacker with a copy of the disk could evict it.
@@ -522,7 +522,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * Returns the refusal to send to a connecting host that has the same peer name as this router.
    */
   refusalFor(uid: bigint, nowMs: number): Uint8Array {
-    return encodeNameTakenRefusal(
+    return encodePeerNameInUseMessage(
       '',
       encodePeerNameMessage(this.#signedMessage('kept', uid, nowMs)),
     );

@@ -23,16 +23,22 @@ import { truncateForErrorMessage } from '../../core/text.js';
 import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/digests.js';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
-  parseFullMeshLimitFeature,
+  parseFullMeshLimitHandshakeField,
 } from '../topology/chosen-links.js';
-import { NAME_PRIORITY_FEATURE_KEY, parseNamePriorityFeature } from './duplicate-peer-name.js';
+import {
+  NAME_PRIORITY_FEATURE_KEY,
+  parseNamePriorityHandshakeField,
+} from './duplicate-peer-name.js';
 import {
   CIPHERS_FEATURE_KEY,
   type Cipher,
-  formatCiphersFeature,
+  formatCiphersHandshakeField,
   parseCiphers,
 } from './negotiate-cipher.js';
-import { OPEN_CONNECTIONS_FEATURE_KEY, parseOpenConnectionsFeature } from './open-connections.js';
+import {
+  OPEN_CONNECTIONS_FEATURE_KEY,
+  parseOpenConnectionsHandshakeField,
+} from './open-connections.js';
 
 /** How this router identifies itself to all peers. */
 export interface LocalIdentity {
@@ -111,13 +117,13 @@ const PEER_NAME_FLAVOUR = 'mac';
 const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] as const;
 /**
  * The feature map keys that protocol version 1 supports. If the network has a password, a protocol
- * 1 handshake also includes PUBLIC_KEY_FEATURE_NAME.
+ * 1 handshake also includes PUBLIC_KEY_FEATURE_KEY.
  */
 const PROTOCOL_1_KEYS: readonly string[] = REQUIRED_KEYS;
 const ADDRESSES_FEATURE = 'Addresses';
 const MAX_ADDRESSES = 8;
 /** Feature map key for the hex-encoded public key, used by protocol 1 with a password. */
-export const PUBLIC_KEY_FEATURE_NAME = 'PublicKey';
+export const PUBLIC_KEY_FEATURE_KEY = 'PublicKey';
 
 const MAX_UINT64 = 2n ** 64n - 1n;
 const MAX_SHORT_ID = 0xfffn;
@@ -140,14 +146,14 @@ export function buildHandshakeFeatureMap(options: HandshakeFeatureOptions): Hand
     UID: identity.uid.toString(),
   };
   if (identity.shortId !== null) features['ShortID'] = identity.shortId.toString();
-  const ciphers = formatCiphersFeature(options.ciphers);
+  const ciphers = formatCiphersHandshakeField(options.ciphers);
   if (ciphers !== null) features[CIPHERS_FEATURE_KEY] = ciphers;
   if (options.digests) features[DIGEST_SYNC_FEATURE_KEY] = DIGEST_PROTOCOL_VERSION;
   return new Map(Object.entries(features).sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 
 /** Returns only the features that protocol 1 supports. */
-export function keepProtocol1Features(features: HandshakeFeatureMap): Map<string, string> {
+export function filterToProtocolV1Features(features: HandshakeFeatureMap): Map<string, string> {
   return new Map([...features].filter(([key]) => PROTOCOL_1_KEYS.includes(key)));
 }
 
@@ -208,9 +214,9 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
     ciphers: parseCiphers(features.get(CIPHERS_FEATURE_KEY)),
     digests:
       features.get(DIGEST_SYNC_FEATURE_KEY)?.split(' ').includes(DIGEST_PROTOCOL_VERSION) ?? false,
-    eager: parseFullMeshLimitFeature(features.get(FULL_MESH_LIMIT_FEATURE_KEY)),
-    connections: parseOpenConnectionsFeature(features.get(OPEN_CONNECTIONS_FEATURE_KEY)),
-    seniorityMs: parseNamePriorityFeature(features.get(NAME_PRIORITY_FEATURE_KEY)),
+    eager: parseFullMeshLimitHandshakeField(features.get(FULL_MESH_LIMIT_FEATURE_KEY)),
+    connections: parseOpenConnectionsHandshakeField(features.get(OPEN_CONNECTIONS_FEATURE_KEY)),
+    seniorityMs: parseNamePriorityHandshakeField(features.get(NAME_PRIORITY_FEATURE_KEY)),
     addresses: parseAddresses(features.get(ADDRESSES_FEATURE)),
     ipv6Range: parseRange(features.get(IPV6_RANGE_FEATURE_KEY)),
     connectionId,
@@ -218,7 +224,10 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
 }
 
 /** Returns the feature map entry that advertises this host's addresses. */
-export function buildAddressesFeature(ips: readonly Ip[], port: number): Record<string, string> {
+export function buildAddressListHandshakeField(
+  ips: readonly Ip[],
+  port: number,
+): Record<string, string> {
   const texts = ips.slice(0, MAX_ADDRESSES).map((ip) => formatEndpoint({ ip, port }));
   return texts.length === 0 ? {} : { [ADDRESSES_FEATURE]: texts.join(' ') };
 }

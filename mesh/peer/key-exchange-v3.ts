@@ -28,7 +28,7 @@ import { Cpace, deriveCpaceGenerator, deriveKey } from '../../core/crypto/cpace.
 import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
 import { isGuessablePsk } from '../../core/crypto/network-password.js';
 import {
-  KeyPurpose,
+  KeyDerivationLabel,
   NOISE_XX_FIRST_MESSAGE_BYTES,
   NOISE_XX_PATTERN,
   NoiseHandshake,
@@ -151,7 +151,7 @@ export class V3KeyExchange implements KeyExchange {
       // first.
       prologue: concatBytes(...(outbound ? sent : [...sent.slice(2), ...sent.slice(0, 2)])),
       localStatic: credentials.hostKey.agreement,
-      psks: [deriveKey(secret, KeyPurpose.door)],
+      psks: [deriveKey(secret, KeyDerivationLabel.door)],
       random: this.#deps.random,
     });
     if (outbound)
@@ -189,7 +189,7 @@ export class V3KeyExchange implements KeyExchange {
         ...parsed,
         features,
         version: 3,
-        sessionKey: noise.export(KeyPurpose.data),
+        sessionKey: noise.export(KeyDerivationLabel.data),
         hostKey,
         binding: noise.hash,
         connectionUid: this.#options.connectionId ^ connectionId,

@@ -22,7 +22,7 @@ const LEGACY_CIPHERS: readonly string[] = ['nacl'];
  * Returns the value of the `Ciphers` feature, or null if only NaCl is supported and the feature is
  * omitted.
  */
-export function formatCiphersFeature(ciphers: readonly Cipher[]): string | null {
+export function formatCiphersHandshakeField(ciphers: readonly Cipher[]): string | null {
   const text = ciphers.join(' ');
   return text === LEGACY_CIPHERS.join(' ') ? null : text;
 }

@@ -18,7 +18,7 @@ const MAX_ANNOUNCED = 256;
 const shortUid = (connectionUid: bigint): string => BigInt.asUintN(32, connectionUid).toString(16);
 
 /** Returns the feature map entry that lists the given connection UIDs. */
-export function buildOpenConnectionsFeature(
+export function buildOpenConnectionsHandshakeField(
   connectionUids: readonly bigint[],
 ): Record<string, string> {
   if (connectionUids.length > MAX_ANNOUNCED) return {};
@@ -26,7 +26,7 @@ export function buildOpenConnectionsFeature(
 }
 
 /** Parses the `Connections` feature. Returns null if the feature is missing. */
-export const parseOpenConnectionsFeature = (
+export const parseOpenConnectionsHandshakeField = (
   feature: string | undefined,
 ): ReadonlySet<string> | null => (feature === undefined ? null : new Set(feature.split(' ')));
 

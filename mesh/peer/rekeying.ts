@@ -16,7 +16,7 @@
 import { ByteWriter, concatBytes, encodeUtf8 } from '../../core/bytes.js';
 import type { TimerDeadline } from '../../core/clock.js';
 import {
-  KeyPurpose,
+  KeyDerivationLabel,
   NOISE_KK_PATTERN,
   NoiseHandshake,
   type NoiseOptions,
@@ -169,7 +169,7 @@ export class SessionRekeyer {
     this.#next = noise.split();
     this.#binding = noise.hash;
     this.#state = 'preparing';
-    const key = noise.export(KeyPurpose.data);
+    const key = noise.export(KeyDerivationLabel.data);
     noise.dispose();
     this.#deps.onAction({ type: 'renew-key', epoch: this.#epoch + 1, key });
     return this.#next;

@@ -17,7 +17,7 @@ import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import {
-  type DigestComparableState,
+  type DigestSyncState,
   type GossipChannel,
   type GossipData,
   type GossipSender,
@@ -134,7 +134,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * Lets neighbours compare their record stores efficiently. There is one digest for all the
    * records of each publishing host.
    */
-  readonly parts: DigestComparableState = {
+  readonly parts: DigestSyncState = {
     digests: () =>
       new Map([...this.#origins].flatMap(([name, { digest }]) => (digest ? [[name, digest]] : []))),
     stateOf: (origins) => toUpdate([...origins].flatMap((name) => this.#slotsOf(name as PeerName))),

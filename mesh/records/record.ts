@@ -11,7 +11,7 @@
  * network without a password, hosts have no keys and the signature is empty.
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
-import { digest64 } from '../../core/crypto/digest.js';
+import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';
 import type { HostKey, isSignedBy } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -143,7 +143,8 @@ export const isRecordSignedBy = (
   record.signature !== null && isSigned(publicKey, record.signature, LABEL, unsigned(record));
 
 /** Returns the digest that neighbours use to compare their copies of a record. */
-export const computeRecordDigest = (record: UnsignedRecord): bigint => digest64(unsigned(record));
+export const computeRecordDigest = (record: UnsignedRecord): bigint =>
+  sha256TruncatedTo64Bits(unsigned(record));
 
 function unsigned(record: UnsignedRecord): Uint8Array {
   const writer = new ByteWriter();

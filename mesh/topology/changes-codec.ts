@@ -21,7 +21,7 @@
  * wrong base version. Versions, counts and indexes are LEB128 integers. Strings have a u16 length
  * prefix.
  */
-import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatEndpoint, ipBytes, ipFromBytes, isIpv6, parseEndpoint } from '../../core/ip.js';
 import { MAX_PEERS } from '../../core/limits.js';
@@ -272,7 +272,7 @@ class ChangesReader {
       const connections = new Map<PeerName, PeerLink>();
       this.#readLinks((link) => connections.set(link.remotePeer, link));
       const known = { name, uid, version, shortId, connections };
-      const text = truncateText(fromUtf8(nickname), MAX_NICKNAME_LENGTH);
+      const text = truncateText(decodeUtf8(nickname), MAX_NICKNAME_LENGTH);
       return { kind: 'complete', entry: { ...known, nickname: text } };
     }
     const head = { kind: 'changes', name, version, uidMark: bytes.u16be() } as const;
@@ -320,7 +320,7 @@ class ChangesReader {
         // a million times.
         this.#hosts[nameIndex] =
           (flags & LINK_FLAG.ipv4) === 0
-            ? truncateText(fromUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
+            ? truncateText(decodeUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
             : bytes.u32be();
       }
       const port = (flags & LINK_FLAG.port) === 0 ? DEFAULT_MESH_PORT : bytes.u16be();

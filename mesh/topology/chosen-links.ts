@@ -37,11 +37,11 @@ const MAX_RINGS = 4;
 /** How long a connection is kept after it last carried workload traffic. */
 export const LINK_IDLE_TIMEOUT_MS = 5 * 60_000;
 /** How long a connection is kept once neither end needs it. */
-export const UNSELECTED_LINK_GRACE_MS = 60_000;
+export const UNNEEDED_LINK_GRACE_PERIOD_MS = 60_000;
 /**
- * A shorter grace period that replaces UNSELECTED_LINK_GRACE_MS when a neighbour has just closed an
- * unneeded connection. This router then closes its other unneeded connections early, so that a
- * single topology update announces all the closures.
+ * A shorter grace period that replaces UNNEEDED_LINK_GRACE_PERIOD_MS when a neighbour has just
+ * closed an unneeded connection. This router then closes its other unneeded connections early, so
+ * that a single topology update announces all the closures.
  */
 const FOLLOWING_MS = 45_000;
 /** How long a router may have too few links before it dials every peer. */
@@ -64,7 +64,7 @@ export const FULL_MESH_LIMIT_FEATURE_KEY = 'Eager';
  * Parses a peer's full mesh limit from the `Eager` handshake feature. Returns Infinity if the value
  * is invalid or missing. Weave Net 2 peers omit it, and always want a full mesh.
  */
-export const parseFullMeshLimitFeature = (feature: string | undefined): number =>
+export const parseFullMeshLimitHandshakeField = (feature: string | undefined): number =>
   feature !== undefined && /^\d{1,6}$/.test(feature) ? Number(feature) : Number.POSITIVE_INFINITY;
 
 type Peers = ReadonlyMap<PeerName, PeerEntry>;
@@ -204,7 +204,7 @@ export class LinkSelector {
    * @param eagerOf Returns the largest network size at which a neighbour wants a full mesh.
    */
   review(peers: Peers, eagerOf: (neighbour: PeerName) => number, nowMs: number): PeerName[] {
-    const waitMs = this.#isFollowing ? FOLLOWING_MS : UNSELECTED_LINK_GRACE_MS;
+    const waitMs = this.#isFollowing ? FOLLOWING_MS : UNNEEDED_LINK_GRACE_PERIOD_MS;
     this.#isFollowing = false;
     this.#reviewAtMs = this.#nextReviewMs(peers, nowMs);
     const links = linksOf(this.#self, peers);

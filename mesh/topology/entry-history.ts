@@ -157,7 +157,7 @@ export function applyTopologyDelta(
  * Compares two versions of a topology entry. Returns the peer at the far end of each link that was
  * added, changed or removed.
  */
-export function listChangedLinkPeers(before: PeerEntry, after: PeerEntry): PeerName[] {
+export function listPeersWithChangedLinks(before: PeerEntry, after: PeerEntry): PeerName[] {
   const names: PeerName[] = [];
   for (const link of after.connections.values()) {
     const old = before.connections.get(link.remotePeer);

@@ -20,7 +20,11 @@ import {
   type TopologyEntryHeader,
   truncateUid,
 } from './changes-codec.js';
-import { applyTopologyDelta, listChangedLinkPeers, TopologyEntryHistory } from './entry-history.js';
+import {
+  applyTopologyDelta,
+  listPeersWithChangedLinks,
+  TopologyEntryHistory,
+} from './entry-history.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 import { ShortIdRegistry } from './short-ids.js';
 import {
@@ -118,7 +122,7 @@ export interface GarbageCollectionResult extends TopologyChangeEffects {
  * authenticated, so a neighbour could invent any number of them. The limit only applies in networks
  * that use host keys.
  */
-export const MAX_KEYLESS_PEERS = 1_000;
+export const MAX_PEERS_WITHOUT_HOST_KEY = 1_000;
 const MAX_PREMATURE = 100;
 const MAX_VERSION = 2n ** 64n - 1n;
 const MAX_UID = MAX_VERSION;
@@ -542,9 +546,9 @@ export class PeerTable {
   }
 
   /**
-   * Enforces MAX_KEYLESS_PEERS, the limit on peers without a host key. Returns the new peers in the
-   * update that exceed the limit. They get no entry in the table, so links to them are not used for
-   * routing.
+   * Enforces MAX_PEERS_WITHOUT_HOST_KEY, the limit on peers without a host key. Returns the new
+   * peers in the update that exceed the limit. They get no entry in the table, so links to them are
+   * not used for routing.
    */
   #excessKeylessPeers(update: readonly DecodedPeer[]): ReadonlySet<PeerName> {
     const fresh = new Set<PeerName>();
@@ -554,9 +558,10 @@ export class PeerTable {
         if (!this.#peers.has(one) && isKeyless(one)) fresh.add(one);
       }
     }
-    if (fresh.size === 0 || this.#peers.size + fresh.size <= MAX_KEYLESS_PEERS) return new Set();
+    if (fresh.size === 0 || this.#peers.size + fresh.size <= MAX_PEERS_WITHOUT_HOST_KEY)
+      return new Set();
     const known = [...this.#peers.keys()].filter(isKeyless).length;
-    const refused = [...fresh].slice(Math.max(0, MAX_KEYLESS_PEERS - known));
+    const refused = [...fresh].slice(Math.max(0, MAX_PEERS_WITHOUT_HOST_KEY - known));
     this.#counters['topology-keyless-peers-refused'] += refused.length;
     return new Set(refused);
   }
@@ -657,7 +662,7 @@ export class PeerTable {
       if (!peer.connections.has(remote)) this.#mayHaveGarbage = true;
     }
     if (entry.uid === peer.uid && entry.version <= peer.version)
-      entry.history.noteLinks(peer.version, listChangedLinkPeers(entry, peer));
+      entry.history.noteLinks(peer.version, listPeersWithChangedLinks(entry, peer));
     else entry.history = new TopologyEntryHistory(peer.version);
     this.#linkCount += peer.connections.size - entry.connections.size;
     entry.version = peer.version;

@@ -5,7 +5,7 @@
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { type Random, randomBelow } from '../../core/random.js';
+import { type Random, randomIntBelow } from '../../core/random.js';
 
 /**
  * The number of short IDs that fit in the 12 bits of a VXLAN header field. Gossip may contain IDs
@@ -116,11 +116,11 @@ export class ShortIdRegistry {
   /** Returns a random unowned ID, or null if all 4096 are taken. */
   choose(random: Random): number | null {
     for (let i = 0; i < RANDOM_DRAWS; i++) {
-      const drawn = randomBelow(random, SHORT_ID_COUNT);
+      const drawn = randomIntBelow(random, SHORT_ID_COUNT);
       if (this.ownerOf(drawn) === null) return drawn;
     }
     const free: number[] = [];
     for (let id = 0; id < SHORT_ID_COUNT; id++) if (this.ownerOf(id) === null) free.push(id);
-    return free.length === 0 ? null : (free[randomBelow(random, free.length)] as number);
+    return free.length === 0 ? null : (free[randomIntBelow(random, free.length)] as number);
   }
 }

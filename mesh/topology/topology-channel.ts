@@ -6,7 +6,7 @@
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { splitGobValues } from '../../core/gob/split.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { DigestComparableState, GossipChannel, GossipData } from '../gossip-channel.js';
+import type { DigestSyncState, GossipChannel, GossipData } from '../gossip-channel.js';
 import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './changes-codec.js';
 import type { PeerTable, TopologyUpdateResult } from './peer-table.js';
 
@@ -169,7 +169,7 @@ export class TopologyChannel implements GossipChannel {
    * Lets neighbours compare their topologies efficiently. There is one digest for each peer's
    * entry.
    */
-  readonly parts: DigestComparableState;
+  readonly parts: DigestSyncState;
   readonly #deps: TopologyChannelDeps;
 
   constructor(deps: TopologyChannelDeps) {

@@ -8,7 +8,7 @@ import { isContainerId } from '../../core/containers.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { isWeaveBridgePort, isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { isVmAssignedDnsName, type RuleEvaluator } from './rule-evaluator.js';
+import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import type { AllowRuleCompilerInput, BridgePort } from './rule-tables.js';
 
 /**
@@ -113,7 +113,7 @@ export class BridgePortTracker {
     // and get the access that the rules grant to that workload.
     const remoteSources = evaluator.rules
       .flatMap(({ from }) => evaluator.entriesOf(from))
-      .filter((entry) => !isVmAssignedDnsName(entry) && !isLocal(entry.origin));
+      .filter((entry) => !isDnsNameChosenByVm(entry) && !isLocal(entry.origin));
     const taken = new Set(evaluator.addressesOf(remoteSources));
     return vms.map(({ mac, target, cidrs }) => ({
       port: this.#nicPorts.get(mac),

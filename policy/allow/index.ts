@@ -23,13 +23,16 @@ export interface AllowRulesConfig {
  * before any frame is forwarded, so that traffic to workloads is blocked initially. Call `connect`
  * once DNS and the mesh are available, so that the traffic which the rules permit can flow.
  */
-export interface AllowRules
+export interface AllowRulesFeature
   extends RouterFeature,
     Pick<RuleService, 'start' | 'connect' | 'admit'> {
   stop(): Promise<void>;
 }
 
-export function createAllowRules(config: AllowRulesConfig, deps: RuleServiceDeps): AllowRules {
+export function createAllowRulesFeature(
+  config: AllowRulesConfig,
+  deps: RuleServiceDeps,
+): AllowRulesFeature {
   const { bridge, dns } = config;
   const dnsPort = dns?.listen.clientPort ?? null;
   const service = new RuleService({ bridge, dnsPort, exemption: exemptionReason(config) }, deps);

@@ -30,7 +30,7 @@ import { BlockedFlowHistory } from './blocked-flows.js';
 import { BridgePortTracker } from './bridge-ports.js';
 import { type AllowRule, stripDnsDomain } from './rule.js';
 import { type AllowRuleIdentity, type DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
-import { type BridgePort, compileAllowTables, RULE_TABLES } from './rule-tables.js';
+import { ALLOW_RULE_NFT_TABLE_REFS, type BridgePort, compileAllowTables } from './rule-tables.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -102,7 +102,7 @@ export class AllowRuleEnforcer {
     this.#drops.poll();
     const compile = (): readonly NftTableSpec[] => this.#compile();
     this.#managedTables = host.filter.keep({
-      tables: RULE_TABLES,
+      tables: ALLOW_RULE_NFT_TABLE_REFS,
       gatherMs: DEBOUNCE_MS,
       rules: {
         start: compile,
@@ -189,7 +189,7 @@ export class AllowRuleEnforcer {
   }
 
   self(): AllowRuleIdentity | null {
-    return this.#identities && getLocalHostRuleIdentity(this.#deps, this.#identities);
+    return this.#identities && getLocalHostIdentityForRules(this.#deps, this.#identities);
   }
 
   #createEvaluator(): RuleEvaluator {
@@ -255,7 +255,7 @@ export class AllowRuleEnforcer {
  * Returns the addresses and the name by which allow rules can match this host. The name is derived
  * from the host's nickname, so it matches even before it has been registered in DNS.
  */
-export function getLocalHostRuleIdentity(
+export function getLocalHostIdentityForRules(
   { host, hostDeps }: EnforcerDeps,
   { nickname }: LocalIdentitySources,
 ): AllowRuleIdentity {

@@ -7,7 +7,7 @@
  * rule, but never the source.
  */
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../core/ip.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
@@ -48,14 +48,14 @@ export class RuleEvaluator {
   readonly rules: readonly AllowRule[];
   readonly targets: readonly string[];
   readonly #names: DnsNameLookup;
-  readonly #derivedIpv6: Ipv6Mapping;
+  readonly #derivedIpv6: Ipv4ToIpv6Mapping;
   /**
    * Caches the results of `trustedAddresses`, keyed by DNS name. Holds one entry for each name that
    * the rules mention.
    */
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
 
-  constructor(rules: readonly AllowRule[], names: DnsNameLookup, ipv6Mapping: Ipv6Mapping) {
+  constructor(rules: readonly AllowRule[], names: DnsNameLookup, ipv6Mapping: Ipv4ToIpv6Mapping) {
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
     this.#names = names;
@@ -95,7 +95,7 @@ export class RuleEvaluator {
   trustedAddresses(name: string): ReadonlySet<Ip> {
     const addresses =
       this.#trustedAddresses.get(name) ??
-      new Set(this.addressesOf(this.entriesOf(name).filter((one) => !isVmAssignedDnsName(one))));
+      new Set(this.addressesOf(this.entriesOf(name).filter((one) => !isDnsNameChosenByVm(one))));
     this.#trustedAddresses.set(name, addresses);
     return addresses;
   }
@@ -153,13 +153,13 @@ export class RuleEvaluator {
   subjectAt(address: Ip): AllowRuleIdentity {
     const entries = this.#entriesAt(address);
     const siblings = entries
-      .filter((entry) => !isVmAssignedDnsName(entry) && !entry.containerId.startsWith('weave:'))
+      .filter((entry) => !isDnsNameChosenByVm(entry) && !entry.containerId.startsWith('weave:'))
       .flatMap(({ origin, containerId }) =>
         [...this.#names.table.entriesOf(origin)].filter(
           (one) => one.containerId === containerId && one.tombstone === 0,
         ),
       );
-    const selfAssigned = siblings.length > 0 ? [] : entries.filter(isVmAssignedDnsName);
+    const selfAssigned = siblings.length > 0 ? [] : entries.filter(isDnsNameChosenByVm);
     return {
       addresses: [address, ...this.addressesOf(siblings)],
       labels: selfAssigned.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain)),
@@ -188,4 +188,4 @@ export class RuleEvaluator {
  * Reports whether a DNS record contains a name that a VM chose for itself. Such a name is not
  * trusted, because a VM can choose any name.
  */
-export const isVmAssignedDnsName = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);
+export const isDnsNameChosenByVm = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);

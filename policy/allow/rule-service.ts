@@ -12,7 +12,7 @@ import type {
   AllowRulesReport,
 } from '../../api/rules.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
-import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { RequestError } from '../../core/errors.js';
 import { type Ip, parseCidr, parseIpOrNull } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -27,11 +27,11 @@ import {
   AllowRuleEnforcer,
   type EnforcerDeps,
   type EnforcerOptions,
-  getLocalHostRuleIdentity,
+  getLocalHostIdentityForRules,
   type LocalIdentitySources,
 } from './rule-enforcer.js';
 import { type AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
-import { RULE_TABLES } from './rule-tables.js';
+import { ALLOW_RULE_NFT_TABLE_REFS } from './rule-tables.js';
 import { AllowRuleReplicator, listActiveRules, type RuleRecord } from './shared-rules.js';
 import type { AllowRulesState } from './state.js';
 import { listIncomingTcpConnections } from './tcp-connections.js';
@@ -95,7 +95,8 @@ export class RuleService {
   async start(): Promise<void> {
     const { store, hostDeps } = this.#deps;
     const { nft, netns } = hostDeps;
-    const isRuleTable = ({ table }: { table: string }): boolean => table === RULE_TABLES[0].name;
+    const isRuleTable = ({ table }: { table: string }): boolean =>
+      table === ALLOW_RULE_NFT_TABLE_REFS[0].name;
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
     this.#rules = listActiveRules(store.state.rules);
@@ -125,7 +126,7 @@ export class RuleService {
       onChange: (records) => this.#applyRecords(records),
     });
     recordStore.subscribe(HOST_RECORD_TYPE.ruleFault, {
-      decode: (content) => escapeUnprintable(truncateText(fromUtf8(content), MAX_TEXT_CHARS)),
+      decode: (content) => escapeUnprintable(truncateText(decodeUtf8(content), MAX_TEXT_CHARS)),
       onRecords: (host, [text]) =>
         text ? this.#remoteProblems.set(host, text) : this.#remoteProblems.delete(host),
     });
@@ -212,7 +213,7 @@ export class RuleService {
         const last = this.#enforcer;
         this.#enforcer = null;
         await last?.stop();
-        await host.filter.apply(renderDeleteTablesScript(RULE_TABLES));
+        await host.filter.apply(renderDeleteTablesScript(ALLOW_RULE_NFT_TABLE_REFS));
         const filter = { setBridge: bridge, filtersPackets: false };
         if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
         this.#hasTables = false;
@@ -264,7 +265,9 @@ export class RuleService {
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isLocalHost = getLocalHostRuleIdentity(this.#deps, identities).labels.includes(rule.to);
+    const isLocalHost = getLocalHostIdentityForRules(this.#deps, identities).labels.includes(
+      rule.to,
+    );
     const unknown = [
       ...(before.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
       ...(isLocalHost || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
@@ -289,7 +292,7 @@ export class RuleService {
   ) {
     const { host, hostDeps } = this.#deps;
     const { table } = identities.names;
-    const self = getLocalHostRuleIdentity(this.#deps, identities);
+    const self = getLocalHostIdentityForRules(this.#deps, identities);
     const blockedConnections = (path: string | null, identity: AllowRuleIdentity): string[] =>
       (isNarrowed(identity) ? listIncomingTcpConnections(path, hostDeps.netns) : [])
         .filter(({ from, to }) => from !== to)

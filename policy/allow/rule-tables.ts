@@ -14,7 +14,7 @@
  * source address was verified. Otherwise, an attacker could spoof a request from the target and
  * have its own packets pass as replies.
  */
-import { ALLOW_RULES_NFT_TABLE, INTERFACE_PREFIX } from '../../api/host-resources.js';
+import { ALLOW_RULES_NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
 import type { NftTableSpec } from '../../host/firewall/table-change.js';
 import {
@@ -27,11 +27,11 @@ import type { Rule } from '../compiler/ruleset.js';
 import { type AllowRule, ANY_SOURCE_KEYWORD, isNamedEndpoint } from './rule.js';
 import {
   type AllowRuleIdentity,
-  isVmAssignedDnsName,
+  isDnsNameChosenByVm,
   type RuleEvaluator,
 } from './rule-evaluator.js';
 
-export const RULE_TABLES = [
+export const ALLOW_RULE_NFT_TABLE_REFS = [
   { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
   { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
 ] as const;
@@ -145,8 +145,8 @@ export function compileAllowTables(
   );
   const chains = sharedChains(evaluator);
   return [
-    { ...RULE_TABLES[0], ...hostTable(evaluator, state, sets, chains) },
-    { ...RULE_TABLES[1], ...portTable(evaluator, state, sets, chains) },
+    { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, sets, chains) },
+    { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, sets, chains) },
   ];
 }
 
@@ -164,7 +164,7 @@ function addressesOfTarget(
   return [
     ...evaluator.trustedAddresses(to),
     ...evaluator
-      .addressesOf(evaluator.entriesOf(to).filter(isVmAssignedDnsName))
+      .addressesOf(evaluator.entriesOf(to).filter(isDnsNameChosenByVm))
       .filter((one) => !isLocalVmAddress(one)),
     ...vms.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
   ];
@@ -404,7 +404,7 @@ function portTable(
               `${matchProtocol(ip)} iif . ${ip} saddr @port-addresses${f} meta priority set ${VERIFIED} accept`,
           ),
           // This hook also sees the host's other bridges, whose traffic must not be filtered.
-          `iif != @known iifname != "${INTERFACE_PREFIX}*" accept`,
+          `iif != @known iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*" accept`,
           `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           'meta priority set none',
           ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),
@@ -421,7 +421,7 @@ function portTable(
         rules: [
           'oif vmap @ports',
           `oifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
-          `oifname "${INTERFACE_PREFIX}*" goto closed`,
+          `oifname "${WEAVE_INTERFACE_NAME_PREFIX}*" goto closed`,
           // Any other port belongs to another bridge, or to a VM that started while the router was
           // down. Filter packets whose destination is a known VM address, and leave all other
           // traffic unfiltered.

@@ -6,14 +6,14 @@ import { parseHostName, ROOT_DOMAIN } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
 import { isUnicastNetwork } from '../../core/host-cidr.js';
 import {
-  addressBits,
   type Cidr,
   formatCidr,
+  getAddressBitLength,
   networkOf,
   parseCidr,
   parseIpOrNull,
 } from '../../core/ip.js';
-import { createParsePredicate, truncateForErrorMessage } from '../../core/text.js';
+import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
 import type { Protocol } from '../compiler/objects.js';
 
 export const ANY_SOURCE_KEYWORD = 'any';
@@ -74,8 +74,8 @@ export function parseRule(source: string, target: string, domain = ROOT_DOMAIN):
 
 function parseRuleEndpoint(text: string, domain: string): string {
   const ip = parseIpOrNull(text);
-  const cidr = ip === null ? text : `${ip}/${addressBits(ip)}`;
-  if (cidr.includes('/') && createParsePredicate(parseCidr)(cidr)) {
+  const cidr = ip === null ? text : `${ip}/${getAddressBitLength(ip)}`;
+  if (cidr.includes('/') && createValidatorFromParser(parseCidr)(cidr)) {
     const network = networkOf(parseCidr(cidr));
     if (!isUnicastNetwork(network))
       throw invalid(`${text} is not a valid unicast address or network`);
@@ -86,7 +86,7 @@ function parseRuleEndpoint(text: string, domain: string): string {
   }
   const name = stripDnsDomain(text, domain);
   const isValid = name.length <= MAX_NAME_CHARS && /^(?![\d.]+$)\w[\w.-]*$/.test(name);
-  if (!isValid || !createParsePredicate(parseHostName)(text)) {
+  if (!isValid || !createValidatorFromParser(parseHostName)(text)) {
     throw invalid(
       `expected a name, an address or a network, got "${truncateForErrorMessage(text)}"`,
     );
@@ -128,7 +128,7 @@ export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
  */
 export function parseCanonicalRule(text: string): AllowRule | null {
   const [source = '', target = ''] = text.split(' ');
-  const rule = createParsePredicate(() => parseRule(source, target))(text)
+  const rule = createValidatorFromParser(() => parseRule(source, target))(text)
     ? parseRule(source, target)
     : null;
   return rule !== null && formatCanonicalRule(rule) === text ? rule : null;

@@ -14,7 +14,7 @@
  * The edition is a version number: for the same rule text, the higher edition wins. Hosts that have
  * received the same records therefore have the same rules, regardless of the order of arrival.
  */
-import { ByteReader, ByteWriter, encodeUtf8, equalBytes, fromUtf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
@@ -276,7 +276,7 @@ export function decodeRuleRecords(content: Uint8Array): RuleRecord[] {
     if (count > RULES_PER_BATCH)
       throw new DecodeError('rules-invalid', 'too many rules in one record');
     const [edition, isOn] = [reader.u48be(), reader.u8() === 1];
-    const text = fromUtf8(reader.bytes(reader.u8()));
+    const text = decodeUtf8(reader.bytes(reader.u8()));
     records.push({ text, edition, isOn });
   }
   return records;

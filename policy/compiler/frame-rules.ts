@@ -14,7 +14,7 @@
  * Well-formed ARP and neighbour discovery always pass. IGMP and MLD reports may reach only the
  * Weave Net router. The rules match IPv4 first, because nearly all frames are IPv4.
  */
-import { INTERFACE_PREFIX } from '../../api/host-resources.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { FAMILIES } from '../../core/ip.js';
 import { type BridgePortFilterSets, DIRECTIONS, type Ruleset } from './ruleset.js';
 
@@ -54,7 +54,7 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
     neighbours: ['ip6 nexthdr icmpv6 ip6 hoplimit 255 ip6 length <= 64 return', 'drop'],
     // Deliver IGMP and MLD membership reports only to the Weave Net router's own bridge ports.
     // Otherwise, isolated pods could use the reports as a covert channel to other pods.
-    reports: [`oifname "${INTERFACE_PREFIX}-*" accept`, 'drop'],
+    reports: [`oifname "${WEAVE_INTERFACE_NAME_PREFIX}-*" accept`, 'drop'],
     'from-isolated': [
       `${MULTICAST_REPORT_MATCHES.ipv6} goto reports`,
       'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',

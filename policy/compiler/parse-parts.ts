@@ -1,10 +1,10 @@
 /** Result types, errors and schemas that the Kubernetes object parsers share. */
 import { z } from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import { createParsePredicate } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/text.js';
 import type { LabelRequirement, LabelSelector } from './objects.js';
 
-export type Parsed<T> =
+export type ObjectParseResult<T> =
   | {
       readonly ok: true;
       readonly value: T;
@@ -69,7 +69,10 @@ export const selectorSchema = z.object({
   ),
 });
 
-export function tryParseObject<T>(raw: unknown, parse: (warnings: string[]) => T): Parsed<T> {
+export function tryParseObject<T>(
+  raw: unknown,
+  parse: (warnings: string[]) => T,
+): ObjectParseResult<T> {
   const warnings: string[] = [];
   try {
     return { ok: true, value: parse(warnings), warnings };
@@ -98,7 +101,7 @@ function objectName(raw: unknown): string {
 }
 
 export function parseIpBlockCidr(text: string, warnings: string[]): Cidr {
-  if (!createParsePredicate(parseCidr)(text)) {
+  if (!createValidatorFromParser(parseCidr)(text)) {
     throw new ObjectParseError('block-invalid', `"${text.slice(0, 64)}" is not a valid CIDR`);
   }
   const cidr = parseCidr(text);

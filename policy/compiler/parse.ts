@@ -3,8 +3,8 @@
  * reason why the object is unusable. Unknown fields are ignored, because newer servers add fields.
  */
 import { z } from 'zod';
-import { addressBits, type Ip, parseIpOrNull } from '../../core/ip.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import { getAddressBitLength, type Ip, parseIpOrNull } from '../../core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../kubernetes/client/bridge-address.js';
 import {
   getPodRuntimeUid,
@@ -29,7 +29,7 @@ import {
   boundedListSchema,
   metadataSchema,
   ObjectParseError,
-  type Parsed,
+  type ObjectParseResult,
   parseIpBlockCidr,
   parseLabelSelector,
   selectorSchema,
@@ -133,16 +133,17 @@ const policySchema = z.object({
 });
 
 /** Strips the fields that `parsePod` does not use. A malformed pod is returned unchanged. */
-export const trimPod = (raw: unknown): unknown => podSchema.safeParse(raw).data ?? raw;
+export const stripUnusedPodFields = (raw: unknown): unknown => podSchema.safeParse(raw).data ?? raw;
 
 /** Strips the fields that `parseNode` does not use. A malformed node is returned unchanged. */
-export const trimNode = (raw: unknown): unknown => nodeSchema.safeParse(raw).data ?? raw;
+export const stripUnusedNodeFields = (raw: unknown): unknown =>
+  nodeSchema.safeParse(raw).data ?? raw;
 
 /**
  * Parses a Kubernetes Node object. A node's annotation contains only the IPv4 address of its
  * bridge, so the bridge's IPv6 address is computed with `derivedIpv6`.
  */
-export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> {
+export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectParseResult<Node> {
   return tryParseObject(raw, (warnings) => {
     const { metadata: meta, status } = nodeSchema.parse(raw);
     const reported = (status?.addresses ?? []).filter(({ type }) => /^(In|Ex)ternalIP$/.test(type));
@@ -151,7 +152,8 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> 
     if (text !== null && bridge === null) {
       warnings.push(`invalid bridge address "${text.slice(0, 64)}"`);
     }
-    const bridges = bridge === null ? [] : [{ address: bridge, prefixLength: addressBits(bridge) }];
+    const bridges =
+      bridge === null ? [] : [{ address: bridge, prefixLength: getAddressBitLength(bridge) }];
     return {
       name: meta.name,
       uid: meta.uid ?? '',
@@ -161,14 +163,14 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> 
   });
 }
 
-export const parsePod = (raw: unknown): Parsed<Pod> =>
+export const parsePod = (raw: unknown): ObjectParseResult<Pod> =>
   parsePodWith(raw, ({ status }) => [status?.podIP, ...(status?.podIPs ?? []).map(({ ip }) => ip)]);
 
 /**
  * Parses a Pod for use when Weave Net is a secondary pod network. The pod's addresses are read from
  * its `weave.works/network` status condition instead of from `status.podIPs`.
  */
-export const parseSecondNetworkPod = (raw: unknown): Parsed<Pod> =>
+export const parseSecondaryNetworkPod = (raw: unknown): ObjectParseResult<Pod> =>
   parsePodWith(raw, ({ status }) =>
     parsePodInterfaces(status?.conditions ?? []).flatMap(({ ips }) => ips),
   );
@@ -176,7 +178,7 @@ export const parseSecondNetworkPod = (raw: unknown): Parsed<Pod> =>
 function parsePodWith(
   raw: unknown,
   addressesIn: (pod: z.infer<typeof podSchema>) => readonly (string | null | undefined)[],
-): Parsed<Pod> {
+): ObjectParseResult<Pod> {
   return tryParseObject(raw, (warnings) => {
     const pod = podSchema.parse(raw);
     const { metadata: meta, spec, status } = pod;
@@ -214,7 +216,7 @@ function parsePodWith(
   });
 }
 
-export function parseNamespace(raw: unknown): Parsed<Namespace> {
+export function parseNamespace(raw: unknown): ObjectParseResult<Namespace> {
   return tryParseObject(raw, () => {
     const { metadata: meta } = namespaceSchema.parse(raw);
     const all = new Map(Object.entries(meta.labels ?? {}));
@@ -235,7 +237,7 @@ export function parseNamespace(raw: unknown): Parsed<Namespace> {
 export const parseResourceVersion = (text: unknown): number =>
   typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;
 
-export function parsePolicy(raw: unknown): Parsed<Policy> {
+export function parsePolicy(raw: unknown): ObjectParseResult<Policy> {
   return tryParseObject(raw, (warnings) => {
     const { metadata: meta, spec } = policySchema.parse(raw);
     const ingress = (spec.ingress ?? []).flatMap(({ from, ports }, at) =>
@@ -280,13 +282,13 @@ const policyNetworks = (raw: unknown): readonly string[] =>
  * the policy names no network at all. Such a policy is then reported as invalid by
  * `parseMultiNetworkPolicy` instead of being silently ignored.
  */
-export function isPolicyForSecondNetwork(raw: unknown): boolean {
+export function isPolicyForSecondaryNetwork(raw: unknown): boolean {
   const networks = policyNetworks(raw);
   return networks.length === 0 || networks.some((name) => name.split('/').at(-1) === NETWORK_NAME);
 }
 
 /** Parses a `MultiNetworkPolicy`, which has the same spec as a `NetworkPolicy`. */
-export function parseMultiNetworkPolicy(raw: unknown): Parsed<Policy> {
+export function parseMultiNetworkPolicy(raw: unknown): ObjectParseResult<Policy> {
   const parsed = parsePolicy(raw);
   if (!parsed.ok || policyNetworks(raw).length > 0) return parsed;
   const reason = `the policy does not apply to any network because the annotation ${POLICY_FOR} is missing`;

@@ -4,10 +4,10 @@
  */
 import { createHash } from 'node:crypto';
 import {
-  addressBits,
   type Cidr,
   FAMILIES,
   type Family,
+  getAddressBitLength,
   getCidrBounds,
   type Ip,
   ipFamily,
@@ -216,7 +216,7 @@ function nodeSet(
   const contains = ([first, last]: readonly [bigint, bigint], address: bigint): boolean =>
     first <= address && address <= last;
   const isIn = (ip: Ip): boolean => {
-    const [address] = getCidrBounds({ address: ip, prefixLength: addressBits(ip) });
+    const [address] = getCidrBounds({ address: ip, prefixLength: getAddressBitLength(ip) });
     return spans.some(
       ({ span, except }) =>
         contains(span, address) && !except.some((one) => contains(one, address)),

@@ -3,24 +3,24 @@
  * a secondary pod network, the controller watches MultiNetworkPolicy instead of NetworkPolicy, and
  * uses the pods' addresses on that network.
  */
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
 import type { ClusterObjectKind, ClusterObjectTypes } from '../compiler/cluster.js';
 import {
-  isPolicyForSecondNetwork,
+  isPolicyForSecondaryNetwork,
   parseMultiNetworkPolicy,
   parseNamespace,
   parseNode,
   parsePod,
   parsePolicy,
-  parseSecondNetworkPod,
-  trimNode,
-  trimPod,
+  parseSecondaryNetworkPod,
+  stripUnusedNodeFields,
+  stripUnusedPodFields,
 } from '../compiler/parse.js';
-import type { Parsed } from '../compiler/parse-parts.js';
+import type { ObjectParseResult } from '../compiler/parse-parts.js';
 
 interface ObjectSource<T> extends Pick<WatchedResource, 'path' | 'isOptional'> {
-  readonly parse: (raw: unknown, ipv6Mapping: Ipv6Mapping) => Parsed<T>;
+  readonly parse: (raw: unknown, ipv6Mapping: Ipv4ToIpv6Mapping) => ObjectParseResult<T>;
   /**
    * Removes the unused fields from a Kubernetes object to save memory. It is provided only for pods
    * and nodes, which are large and numerous.
@@ -39,18 +39,18 @@ export type WatchedClusterResources = {
 
 export const PRIMARY_NETWORK_RESOURCES: WatchedClusterResources = {
   namespaces: { path: '/api/v1/namespaces', parse: parseNamespace },
-  nodes: { path: '/api/v1/nodes', parse: parseNode, trim: trimNode },
-  pods: { path: '/api/v1/pods', parse: parsePod, trim: trimPod },
+  nodes: { path: '/api/v1/nodes', parse: parseNode, trim: stripUnusedNodeFields },
+  pods: { path: '/api/v1/pods', parse: parsePod, trim: stripUnusedPodFields },
   policies: { path: '/apis/networking.k8s.io/v1/networkpolicies', parse: parsePolicy },
 };
 
-export const SECOND_NETWORK_RESOURCES: WatchedClusterResources = {
+export const SECONDARY_NETWORK_RESOURCES: WatchedClusterResources = {
   ...PRIMARY_NETWORK_RESOURCES,
-  pods: { ...PRIMARY_NETWORK_RESOURCES.pods, parse: parseSecondNetworkPod },
+  pods: { ...PRIMARY_NETWORK_RESOURCES.pods, parse: parseSecondaryNetworkPod },
   policies: {
     path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
     isOptional: true,
     parse: parseMultiNetworkPolicy,
-    concerns: isPolicyForSecondNetwork,
+    concerns: isPolicyForSecondaryNetwork,
   },
 };

@@ -8,11 +8,11 @@ import type { Env } from '../../core/env.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { DELETE_POLICY_TABLES_SCRIPT } from '../compiler/render.js';
 import type { PolicyClusterWatch, PolicyHostServices, PolicyService } from './policy-service.js';
-import { createPolicyRoutes, type FindEndpoint } from './routes.js';
+import { createPolicyRoutes, type EndpointResolver } from './routes.js';
 
-export type { FindEndpoint };
+export type { EndpointResolver };
 
-export interface NetworkPoliciesConfig {
+export interface NetworkPolicyFeatureConfig {
   readonly expectNpc: boolean;
   readonly allowMulticast: boolean;
   readonly bridge: string;
@@ -20,13 +20,13 @@ export interface NetworkPoliciesConfig {
   readonly kubernetes: { readonly isSecond: boolean } | null;
 }
 
-export interface NetworkPoliciesDeps {
+export interface NetworkPolicyFeatureDeps {
   readonly env: Env;
   readonly version: string;
   readonly processEnv: Readonly<Record<string, string | undefined>>;
   readonly host: PolicyHostServices['network'];
   readonly hostDeps: HostDeps;
-  readonly findEndpoint: FindEndpoint;
+  readonly findEndpoint: EndpointResolver;
 }
 
 /**
@@ -34,7 +34,7 @@ export interface NetworkPoliciesDeps {
  * message while policies are not being enforced, and null otherwise. The router reports that it is
  * not ready while there is such an error.
  */
-export interface NetworkPolicies
+export interface NetworkPolicyFeature
   extends RouterFeature,
     Pick<PolicyService, 'kinds' | 'fault' | 'podAddresses'> {
   /**
@@ -50,10 +50,10 @@ export interface NetworkPolicies
  * it instead deletes any nftables rules that are left from when they were enabled, and returns
  * null.
  */
-export async function createNetworkPolicies(
-  { expectNpc, bridge, nickname, allowMulticast, kubernetes }: NetworkPoliciesConfig,
-  { env, version, processEnv, host, hostDeps, findEndpoint }: NetworkPoliciesDeps,
-): Promise<NetworkPolicies | null> {
+export async function createNetworkPolicyFeature(
+  { expectNpc, bridge, nickname, allowMulticast, kubernetes }: NetworkPolicyFeatureConfig,
+  { env, version, processEnv, host, hostDeps, findEndpoint }: NetworkPolicyFeatureDeps,
+): Promise<NetworkPolicyFeature | null> {
   if (!expectNpc) {
     await removeLeftoverRules(hostDeps);
     return null;

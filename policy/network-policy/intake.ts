@@ -4,12 +4,12 @@
  * objects are not affected.
  */
 import type { Env } from '../../core/env.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { truncateText } from '../../core/text.js';
 import type { ReflectorSink } from '../../kubernetes/client/reflector.js';
 import type { ClusterObjectKind, ClusterObjectTypes, ClusterState } from '../compiler/cluster.js';
 import { parseResourceVersion } from '../compiler/parse.js';
-import type { Parsed } from '../compiler/parse-parts.js';
+import type { ObjectParseResult } from '../compiler/parse-parts.js';
 import type { WatchedClusterResources } from './cluster-sources.js';
 import type { NetworkPolicyCounters } from './counters.js';
 import type { InvalidKubernetesObjectReport } from './report.js';
@@ -17,7 +17,7 @@ import type { InvalidKubernetesObjectReport } from './report.js';
 export interface ClusterObjectLoaderDeps {
   readonly sources: WatchedClusterResources;
   readonly cluster: ClusterState;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly counters: NetworkPolicyCounters;
   readonly env: Env;
   /** Called when the cluster state may have changed. */
@@ -126,7 +126,7 @@ export class ClusterObjectLoader {
   #recordProblem(
     kind: ClusterObjectKind,
     raw: unknown,
-    parsed: Parsed<unknown>,
+    parsed: ObjectParseResult<unknown>,
     shouldLog: boolean,
   ): boolean {
     const name = objectName(raw);

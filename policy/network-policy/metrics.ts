@@ -6,11 +6,11 @@
 
 import {
   buildHistogramSamples,
+  buildLabelledSamples,
   counter,
   gauge,
   type MetricFamily,
   renderMetrics,
-  samplesByLabel,
 } from '../../core/metrics.js';
 import { ENFORCEMENT_DELAY_BUCKETS_SECONDS } from './counters.js';
 import type { NetworkPolicyReport } from './report.js';
@@ -40,7 +40,7 @@ const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
   gauge(
     'weavenpc_objects',
     'Kubernetes objects known to the policy controller, by kind.',
-    ({ objects }) => samplesByLabel('kind', objects),
+    ({ objects }) => buildLabelledSamples('kind', objects),
   ),
   gauge(
     'weavenpc_invalid_objects',
@@ -50,12 +50,13 @@ const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
   counter(
     'weavenpc_transactions_total',
     'Number of successful nftables transactions, by kind.',
-    ({ rules }) => samplesByLabel('kind', { change: rules.changeApplies, full: rules.fullApplies }),
+    ({ rules }) =>
+      buildLabelledSamples('kind', { change: rules.changeApplies, full: rules.fullApplies }),
   ),
   counter(
     'weavenpc_transaction_failures_total',
     'Number of failed nftables transactions and table reads, by error code.',
-    ({ rules }) => samplesByLabel('code', rules.failures),
+    ({ rules }) => buildLabelledSamples('code', rules.failures),
   ),
   counter(
     'weavenpc_repairs_total',
@@ -80,7 +81,7 @@ const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
   counter(
     'weavenpc_nflog_errors_total',
     'Number of NFLOG queue overflows and malformed NFLOG messages.',
-    ({ lost }) => samplesByLabel('what', lost),
+    ({ lost }) => buildLabelledSamples('what', lost),
   ),
   [
     'histogram',

@@ -4,7 +4,7 @@
 import { DEFAULT_NPC_METRICS_ADDRESS } from '../../api/defaults.js';
 import {
   flagOption,
-  listenAddress,
+  listenAddressSchema,
   type ParsedOptions,
   valueOption,
 } from '../../core/option-spec.js';
@@ -13,7 +13,7 @@ export const networkPolicyOptions = {
   'expect-npc': flagOption('enforce Kubernetes network policies on this node'),
   'allow-mcast': flagOption('allow IP multicast to pods that a network policy isolates'),
   'npc-metrics-addr': valueOption(
-    listenAddress,
+    listenAddressSchema,
     'listen address for network policy metrics, if policies are enforced (empty to disable)',
     DEFAULT_NPC_METRICS_ADDRESS,
   ),

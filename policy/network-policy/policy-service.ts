@@ -14,7 +14,7 @@ import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -39,7 +39,7 @@ import {
 import { DroppedPacketReader } from '../drop-watch.js';
 import { ConntrackFlusher } from '../flush-conntrack.js';
 import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
-import { PRIMARY_NETWORK_RESOURCES, SECOND_NETWORK_RESOURCES } from './cluster-sources.js';
+import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './cluster-sources.js';
 import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
 import { ClusterObjectLoader } from './intake.js';
@@ -60,7 +60,7 @@ export interface PolicyOptions {
   readonly nodeName: string;
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
    * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
    * objects instead of NetworkPolicy objects.
@@ -114,7 +114,7 @@ export class PolicyService {
     const { log, clock } = env;
     this.#options = options;
     this.#env = env;
-    const sources = options.isSecond ? SECOND_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
+    const sources = options.isSecond ? SECONDARY_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
     this.#intake = new ClusterObjectLoader({
       sources,
       cluster: this.#cluster,

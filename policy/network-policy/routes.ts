@@ -8,7 +8,7 @@ import { createGetRoute, type Route, sendText } from '../../core/io/route-helper
 import { parseIpOrNull } from '../../core/ip.js';
 
 /** The part of `PolicyService` that the routes call. */
-export interface PolicyControl {
+export interface NetworkPolicyOperations {
   page(): string;
   report(): unknown;
   metrics(): Promise<string>;
@@ -16,9 +16,12 @@ export interface PolicyControl {
 }
 
 /** Looks up a host or workload by name, as `GET /endpoint` does. */
-export type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
+export type EndpointResolver = (name: string) => Promise<ResolvedEndpoint>;
 
-export function createPolicyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint): Route[] {
+export function createPolicyRoutes(
+  policies: NetworkPolicyOperations,
+  findEndpoint: EndpointResolver,
+): Route[] {
   const podOrAddress = async (end: string): Promise<string> =>
     end.includes('/') || parseIpOrNull(end) !== null
       ? end

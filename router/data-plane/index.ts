@@ -11,9 +11,9 @@ import { singleFlight } from '../../core/io/single-flight.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
-import type { Lane } from '../../fastdp/io/lanes/lane.js';
+import type { ExtraThreadTransport } from '../../fastdp/io/lanes/lane.js';
 import {
-  defaultExtraThreadCount,
+  getDefaultExtraThreadCount,
   startExtraDataPlaneThreads,
 } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
@@ -30,7 +30,7 @@ import { FlowSampler } from './flow-sampler.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 import { KernelSelfTestCache } from './kernel-tests.js';
 import { dataPlaneMetrics } from './metrics.js';
-import { probeDevice } from './probe-device.js';
+import { probeTapDevice } from './probe-device.js';
 import {
   buildFlowReport,
   collectDataPlaneReportInput,
@@ -68,7 +68,7 @@ export interface DataPlaneFeatureDeps {
 
 export interface DataPlaneFeature extends RouterFeature {
   readonly overlay: SleeveOverlay;
-  readonly lanes: readonly Lane[];
+  readonly lanes: readonly ExtraThreadTransport[];
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
   /**
@@ -124,7 +124,7 @@ export async function startDataPlane(
     status: singleFlight(() => overlay.status().catch(() => null)),
     updateWarnings: (status, mesh) => updateDataPlaneWarnings(env.health, status, mesh),
     reportInput: (status) => collectDataPlaneReportInput(status, overlay, kernel),
-    probeDevice: () => probeDevice(overlay),
+    probeDevice: () => probeTapDevice(overlay),
     startSampling: () => {
       if (config.sampleFlows) sampler.start();
       shutdown.add('flow sampler', () => sampler.stop());
@@ -144,11 +144,11 @@ async function startOverlay(
   context: DataPlaneContext,
   { name, prepareHost }: DataPlaneFeatureDeps,
   kernelTests: KernelSelfTestCache,
-): Promise<{ readonly overlay: SleeveOverlay; readonly lanes: readonly Lane[] }> {
+): Promise<{ readonly overlay: SleeveOverlay; readonly lanes: readonly ExtraThreadTransport[] }> {
   const { config, hasPassword, shutdown, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
-  const wanted = hasPassword ? (config.lanes ?? defaultExtraThreadCount()) : 0;
+  const wanted = hasPassword ? (config.lanes ?? getDefaultExtraThreadCount()) : 0;
   const count = Math.min(wanted, config.maxLanes);
   const steering = count === 0 ? null : openSteering(context);
   const options = {

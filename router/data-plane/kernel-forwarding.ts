@@ -6,8 +6,8 @@
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { removeKernelDevice, VXLAN_MTU } from '../../fastdp/kernel/io/kernel-device.js';
-import { KernelOverlay } from '../../fastdp/kernel/io/kernel-overlay.js';
+import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/kernel-device.js';
+import { VxlanTransport } from '../../fastdp/kernel/io/kernel-overlay.js';
 import { testKernelForwarding } from '../../fastdp/kernel/io/self-test.js';
 
 export interface KernelForwardingOptions {
@@ -36,7 +36,7 @@ export interface KernelForwarding {
   /**
    * The object that controls kernel forwarding, or null if all frames are forwarded in userspace.
    */
-  readonly overlay: KernelOverlay | null;
+  readonly overlay: VxlanTransport | null;
   /** A short, human-readable reason why kernel forwarding is enabled or disabled. */
   readonly reason: string;
 }
@@ -54,7 +54,7 @@ export function openKernelForwarding(
       // them if a network password is set, because they could send unencrypted frames to a peer
       // that now requires encryption.
       const mayInherit = !options.hasPassword;
-      const overlay = KernelOverlay.open({ ...options, mayInherit }, log);
+      const overlay = VxlanTransport.open({ ...options, mayInherit }, log);
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
       return {
         overlay,
@@ -68,7 +68,7 @@ export function openKernelForwarding(
   }
   log.info('kernel forwarding disabled; forwarding all frames in userspace', { reason });
   try {
-    removeKernelDevice(deviceName, tapName);
+    removeVxlanDevice(deviceName, tapName);
   } catch (error) {
     // Log this as an error, because the leftover device could keep sending unencrypted frames.
     const fields = { device: deviceName, error: errorText(error) };

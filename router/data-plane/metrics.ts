@@ -1,11 +1,11 @@
 /** The Prometheus metrics of the data plane. Source: docs/reference/metrics.md 4. */
 import type { ExtendedStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
+  buildLabelledSamples,
   counter,
   gauge,
   type MetricFamily,
   type MetricSample,
-  samplesByLabel,
 } from '../../core/metrics.js';
 
 export const dataPlaneMetrics: readonly MetricFamily<RouterStatusReport>[] = [
@@ -70,7 +70,7 @@ export const dataPlaneMetrics: readonly MetricFamily<RouterStatusReport>[] = [
     ({ WeaveNet: extras }) => extras?.DataPlane?.UnicastArpRequests,
   ),
   counter('weave_drops_total', 'Frames and datagrams dropped, by reason.', ({ WeaveNet: extras }) =>
-    samplesByLabel('reason', extras?.DataPlane?.Drops),
+    buildLabelledSamples('reason', extras?.DataPlane?.Drops),
   ),
   gauge(
     'weave_offload_enabled',
@@ -89,7 +89,7 @@ export const dataPlaneMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   counter(
     'weave_fastdp_drops_total',
     'Received VXLAN frames that were dropped, by reason.',
-    ({ WeaveNet: extras }) => samplesByLabel('reason', extras?.Fastdp?.Refused),
+    ({ WeaveNet: extras }) => buildLabelledSamples('reason', extras?.Fastdp?.Refused),
   ),
 ];
 

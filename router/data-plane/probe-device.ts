@@ -15,7 +15,7 @@ const NO_ADDRESS = 0;
  * Tests the TAP device by sending a frame through it. Returns true if the data plane receives any
  * frame from the device within about a second.
  */
-export async function probeDevice(overlay: SleeveOverlay): Promise<boolean> {
+export async function probeTapDevice(overlay: SleeveOverlay): Promise<boolean> {
   try {
     const before = (await overlay.status()).framesCaptured;
     sendGratuitousArp(overlay.tapName, NO_ADDRESS);

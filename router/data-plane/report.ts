@@ -4,7 +4,7 @@
  */
 
 import type { ExtendedStatusReport } from '../../api/report.js';
-import { toGoMap } from '../../core/exact-json.js';
+import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
@@ -83,7 +83,7 @@ export function buildDataPlaneReport(
       Enabled: enabled,
       Reason: reason,
     })),
-    Drops: toGoMap(dataPlane.drops),
+    Drops: toSortedDictionary(dataPlane.drops),
     Traffic: dataPlane.traffic.map((traffic) => ({
       Peer: formatPeerName(traffic.peer),
       NickName: names.get(traffic.peer) ?? '',
@@ -115,7 +115,7 @@ export function buildKernelForwardingReport(
   return {
     Enabled: status !== null,
     Reason: reason,
-    Refused: toGoMap<number>(status?.refused ?? {}),
+    Refused: toSortedDictionary<number>(status?.refused ?? {}),
   };
 }
 

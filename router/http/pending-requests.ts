@@ -3,7 +3,7 @@
  * for an IP address. Without the limit, they could use up all API connections, and commands such as
  * `weave status` would fail.
  */
-import { MAX_BLOCKED_API_REQUESTS } from '../../api/limits.js';
+import { MAX_WAITING_API_REQUESTS } from '../../api/limits.js';
 import { RequestError } from '../../core/errors.js';
 
 export class BlockingRequestLimiter {
@@ -15,10 +15,10 @@ export class BlockingRequestLimiter {
    *   `work` is not called in that case.
    */
   async run<T>(work: () => Promise<T>): Promise<T> {
-    if (this.#count >= MAX_BLOCKED_API_REQUESTS) {
+    if (this.#count >= MAX_WAITING_API_REQUESTS) {
       throw new RequestError(
         'too-many-waiting',
-        `${MAX_BLOCKED_API_REQUESTS} requests are already waiting for IP addresses; run "weave ipam check" to find out why`,
+        `${MAX_WAITING_API_REQUESTS} requests are already waiting for IP addresses; run "weave ipam check" to find out why`,
         503,
       );
     }

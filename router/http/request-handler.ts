@@ -91,8 +91,8 @@ export function createApiHandler(
 }
 
 /**
- * Wraps a route's handler with two checks. Requests with unknown parameters are rejected. If the
- * route can block, the number of concurrent requests is limited.
+ * Wraps a route's handler with two checks. If the route lists its parameters, requests with unknown
+ * parameters are rejected. If the route can block, the number of concurrent requests is limited.
  */
 function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
   const { parameters, mayBlock = false, handle } = route;

@@ -1,8 +1,8 @@
 /** Detects options that would make two of the router's listeners use the same port or socket. */
 import { ConfigError } from '../../core/errors.js';
-import { MAX_DATA_PLANE_LANES } from '../../core/limits.js';
+import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
 import type { ListenAddress } from '../../core/listen-address.js';
-import { getLaneUdpPort } from '../../core/ports.js';
+import { getExtraThreadUdpPort } from '../../core/ports.js';
 import type { OptionName, RouterOptionValues } from './option-table.js';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
@@ -53,10 +53,14 @@ export function findListenerConflicts(values: RouterOptionValues): ConfigError[]
  * thread needs its own UDP port, which is derived from `--port`. The derived port must not be the
  * DNS server's port and must not exceed 65535.
  */
-export function countAvailableDataPlaneThreadPorts(values: RouterOptionValues): number {
+export function countPortsForExtraThreads(values: RouterOptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
   const isFree = (port: number): boolean => port <= 65_535 && port !== taken;
   let count = 0;
-  while (count < MAX_DATA_PLANE_LANES && isFree(getLaneUdpPort(values.port, count + 1))) count++;
+  while (
+    count < MAX_EXTRA_DATA_PLANE_THREADS &&
+    isFree(getExtraThreadUdpPort(values.port, count + 1))
+  )
+    count++;
   return count;
 }

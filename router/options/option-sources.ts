@@ -6,7 +6,7 @@
 import { createRequire } from 'node:module';
 import { findClosestWord } from '../../core/did-you-mean.js';
 import { ConfigError } from '../../core/errors.js';
-import type { CollectedOptionSettings, OptionSetting } from '../../core/option-spec.js';
+import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
 import { type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
 function isSwitch(option: string): boolean | undefined {
@@ -32,8 +32,8 @@ export function suggestSimilarOption(name: string, dashes: '--' | ''): string {
  * single dash. Arguments that are not options, and all arguments after `--`, are peer addresses. If
  * an option is repeated, the last value wins.
  */
-export function parseCommandLineSettings(argv: readonly string[]): CollectedOptionSettings {
-  const settings: OptionSetting[] = [];
+export function parseCommandLineSettings(argv: readonly string[]): OptionValuesAndPeers {
+  const settings: OptionValueWithSource[] = [];
   const peers: string[] = [];
   const errors: ConfigError[] = [];
   let unknownFlag: string | null = null;
@@ -72,7 +72,7 @@ export function parseCommandLineSettings(argv: readonly string[]): CollectedOpti
 
 /** Reads settings from environment variables. Empty variables count as unset, as in Weave Net 2. */
 export function readEnvironmentSettings(env: Readonly<Record<string, string | undefined>>) {
-  const settings: OptionSetting[] = [];
+  const settings: OptionValueWithSource[] = [];
   for (const [option, spec] of Object.entries(optionSpecs)) {
     const given = spec.env === undefined ? undefined : env[spec.env];
     if (given === undefined || given === '') continue;
@@ -103,8 +103,8 @@ export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
  *   other option has a list as its value, the items are joined into a comma-separated string.
  * @param path The file's path, for error messages.
  */
-export function parseConfigFileSettings(text: string, path: string): CollectedOptionSettings {
-  const settings: OptionSetting[] = [];
+export function parseConfigFileSettings(text: string, path: string): OptionValuesAndPeers {
+  const settings: OptionValueWithSource[] = [];
   const errors: ConfigError[] = [];
   let peers: string[] = [];
   const fail = (field: string, message: string): void => {

@@ -15,21 +15,21 @@ import {
 import { parseUnicastIpOrNull } from '../../core/host-cidr.js';
 import { ipFamily, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
-import { isGroupMac, type Mac } from '../../core/mac.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../core/mac.js';
 import {
-  absolutePath,
+  absolutePathSchema,
   anyStringSchema,
+  commaSeparatedListSchema,
   createOptionSchema,
-  filePath,
+  enumOptionSchema,
+  filePathSchema,
   flagOption,
-  integerInRange,
-  listenAddress,
-  listOf,
+  integerRangeSchema,
+  listenAddressSchema,
   type OptionSpec,
-  oneOf,
   type ParsedOptions,
   parseSourceNetwork,
-  socketPath,
+  socketPathSchema,
   valueOption,
 } from '../../core/option-spec.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
@@ -44,9 +44,12 @@ import { ipamOptions } from '../../workloads/addresses/options.js';
 import { dnsOptions } from '../../workloads/names/options.js';
 import { workloadOptions } from '../../workloads/options.js';
 
-const trustedSubnets = listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork);
+const trustedSubnets = commaSeparatedListSchema(
+  'networks like 10.1.0.0/16 or 2001:db8::/64',
+  parseSourceNetwork,
+);
 
-const disabledParts = listOf(`any of ${DATA_PATH_FEATURES.join(', ')}`, (item) =>
+const disabledParts = commaSeparatedListSchema(`any of ${DATA_PATH_FEATURES.join(', ')}`, (item) =>
   DATA_PATH_FEATURES.find((part) => part === item),
 );
 
@@ -87,7 +90,9 @@ const peerName = createOptionSchema<PeerName | null>(
   'six hex octets, such as 82:00:00:00:00:01',
   (value) => {
     const name = value === '' ? null : parsePeerName(value);
-    return name === 0 || (name !== null && isGroupMac(name as number as Mac)) ? undefined : name;
+    return name === 0 || (name !== null && isMulticastOrBroadcastMac(name as number as Mac))
+      ? undefined
+      : name;
   },
 );
 
@@ -104,7 +109,7 @@ const general = {
   help: flagOption('print this help'),
   version: flagOption('print the version'),
   config: valueOption(
-    filePath,
+    filePathSchema,
     'path of the configuration file',
     DEFAULT_CONFIG_PATH,
     'WEAVE_CONFIG',
@@ -123,7 +128,7 @@ const hosts = {
   // The highest allowed value is 65534, because kernel forwarding (fastdp) also uses the next UDP
   // port number, as in Weave Net 2.
   port: valueOption(
-    integerInRange(1, 65534),
+    integerRangeSchema(1, 65534),
     'port for peer connections (TCP for control, UDP for data)',
     String(DEFAULT_MESH_PORT),
     'WEAVE_PORT',
@@ -137,18 +142,18 @@ const hosts = {
   'no-discovery': flagOption('disable peer discovery; connect only to the given peers'),
   'no-port-mapping': flagOption('do not request a port mapping from the NAT gateway (NAT-PMP)'),
   discovery: valueOption(
-    oneOf(['gossip', 'multicast']),
+    enumOptionSchema(['gossip', 'multicast']),
     'peer discovery method: gossip, or multicast to also find routers on the local network',
     'gossip',
     'WEAVE_DISCOVERY',
   ),
   eager: valueOption(
-    integerInRange(0, 100_000),
+    integerRangeSchema(0, 100_000),
     'connect all hosts in a full mesh up to this many hosts; in larger networks, hosts connect on demand',
     String(DEFAULT_FULL_MESH_LIMIT),
   ),
   'conn-limit': valueOption(
-    integerInRange(0, 100_000),
+    integerRangeSchema(0, 100_000),
     'maximum number of peer connections (0 = unlimited); the limit may be exceeded to keep a host from being isolated',
     String(DEFAULT_CONNECTION_LIMIT),
   ),
@@ -195,45 +200,45 @@ const kubernetes = { ...kubernetesOptions, ...networkPolicyOptions };
 
 const operation = {
   socket: valueOption(
-    socketPath,
+    socketPathSchema,
     'root-only Unix socket for the control API; empty to disable',
     DEFAULT_SOCKET_PATH,
     'WEAVE_SOCKET',
   ),
   'http-addr': valueOption(
-    listenAddress,
+    listenAddressSchema,
     'TCP address of the control API; empty to disable',
     DEFAULT_HTTP_ADDRESS,
     'WEAVE_HTTP_ADDR',
   ),
   'http-changes': valueOption(
-    oneOf(['root', 'any']),
+    enumOptionSchema(['root', 'any']),
     'clients allowed to make changes through the TCP control API: "root" for the local root user only, or "any" for all clients',
     'root',
     'WEAVE_HTTP_CHANGES',
   ),
   'status-addr': valueOption(
-    listenAddress,
+    listenAddressSchema,
     'listen address for the read-only dashboard, status and metrics; empty to disable',
     DEFAULT_STATUS_ADDRESS,
     'WEAVE_STATUS_ADDR',
   ),
   'metrics-addr': valueOption(
-    listenAddress,
+    listenAddressSchema,
     'additional listen address that serves only /metrics',
     '',
     'WEAVE_METRICS_ADDR',
   ),
   'sample-flows': flagOption('sample traffic to show the busiest flows', 'WEAVE_SAMPLE_FLOWS'),
   'log-level': valueOption(
-    oneOf(['debug', 'info', 'warning', 'error']),
+    enumOptionSchema(['debug', 'info', 'warning', 'error']),
     'minimum log level: debug, info, warning or error',
     'info',
   ),
-  'log-format': valueOption(oneOf(['text', 'json']), 'log format: text or json', 'text'),
-  'db-prefix': valueOption(filePath, 'path prefix for the state files', DEFAULT_DB_PREFIX),
+  'log-format': valueOption(enumOptionSchema(['text', 'json']), 'log format: text or json', 'text'),
+  'db-prefix': valueOption(filePathSchema, 'path prefix for the state files', DEFAULT_DB_PREFIX),
   'host-root': valueOption(
-    absolutePath,
+    absolutePathSchema,
     "mount point of the host's root file system when running in a container",
   ),
   ...procPathOptions,
@@ -245,7 +250,7 @@ const dataPath = {
     'WEAVE_NO_FASTDP',
   ),
   lanes: valueOption(
-    oneOf(['auto', '0', '1', '2', '3']),
+    enumOptionSchema(['auto', '0', '1', '2', '3']),
     'number of extra threads for encrypted traffic: 0 to 3, or auto (1 thread on hosts with 8+ cores, 3 with 16+ cores)',
     'auto',
     'WEAVE_LANES',

@@ -5,11 +5,11 @@
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
-import { fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
 import { formatHelpTable } from '../../core/help-table.js';
 import { isLoopback } from '../../core/listen-address.js';
-import type { CollectedOptionSettings, OptionSetting } from '../../core/option-spec.js';
+import type { OptionValuesAndPeers, OptionValueWithSource } from '../../core/option-spec.js';
 import { formatOptionHelp, type OptionSpec } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { buildDockerConfig } from '../../docker/options.js';
@@ -27,7 +27,7 @@ import {
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
-import { countAvailableDataPlaneThreadPorts, findListenerConflicts } from './listener-conflicts.js';
+import { countPortsForExtraThreads, findListenerConflicts } from './listener-conflicts.js';
 import {
   parseCommandLineSettings,
   parseConfigFileSettings,
@@ -88,7 +88,7 @@ function buildConfig(
     disabled: Object.freeze(values.disable),
     /** The number of additional forwarding threads, or null to choose it from the CPU count. */
     lanes: values.lanes === 'auto' ? null : Number(values.lanes),
-    maxLanes: countAvailableDataPlaneThreadPorts(values),
+    maxLanes: countPortsForExtraThreads(values),
     /** Whether the kernel may forward the frames of unencrypted connections. */
     fastdp: !values['no-fastdp'],
     ...buildWorkloadsConfig(values),
@@ -238,7 +238,7 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
   return { kind: asked('print-peer-name') ? 'print-peer-name' : 'run', loaded };
 }
 
-function saveRequest(input: ConfigInput, argv: CollectedOptionSettings): StartupAction {
+function saveRequest(input: ConfigInput, argv: OptionValuesAndPeers): StartupAction {
   const settings = [...readEnvironmentSettings(input.env), ...argv.settings];
   const secret = settings.find(({ option, value }) => option === 'password' && value !== '');
   if (secret !== undefined) {
@@ -259,7 +259,7 @@ function exit(code: number, stdout: string, stderr: string): StartupAction {
 
 function loadConfig(
   input: ConfigInput,
-  argv: CollectedOptionSettings,
+  argv: OptionValuesAndPeers,
 ): { loaded: LoadedConfig | null; errors: readonly ConfigError[] } {
   const env = readEnvironmentSettings(input.env);
   const file = readConfigFile(input, [...env, ...argv.settings]);
@@ -305,7 +305,7 @@ function loadConfig(
   const config = buildConfig(values, peers, { ipam, kubernetes }, input.hostName);
   warnings.push(...exposureWarnings(config), ...getIpamConfigWarnings(ipam, config.name));
   if (isPasswordUnset) warnings.push(NO_PASSWORD);
-  else if (password !== null && isWeakPassword(fromUtf8(password))) warnings.push(WEAK_PASSWORD);
+  else if (password !== null && isWeakPassword(decodeUtf8(password))) warnings.push(WEAK_PASSWORD);
   if (isUnencrypted && config.trustedSubnets.length > 0) {
     warnings.push('--trusted-subnets has no effect without a password');
   }
@@ -328,8 +328,8 @@ function loadConfig(
 function peerError(
   peer: string,
   problem: string,
-  argv: CollectedOptionSettings,
-  file: CollectedOptionSettings,
+  argv: OptionValuesAndPeers,
+  file: OptionValuesAndPeers,
 ): ConfigError {
   const isGiven = argv.peers.includes(peer);
   const field = isGiven ? 'peers' : (file.peersField ?? 'peers');
@@ -343,8 +343,8 @@ function peerError(
  */
 function readConfigFile(
   input: ConfigInput,
-  settings: readonly OptionSetting[],
-): CollectedOptionSettings {
+  settings: readonly OptionValueWithSource[],
+): OptionValuesAndPeers {
   const none = { settings: [], peers: [], errors: [], unknownFlag: null };
   const { asked, path, reading } = findConfigFile(input, settings);
   if (reading.ok) return parseConfigFileSettings(reading.text, path);
@@ -352,7 +352,7 @@ function readConfigFile(
   return { ...none, errors: [new ConfigFault(asked?.field ?? '--config', reading.text)] };
 }
 
-function findConfigFile({ readFile }: ConfigInput, settings: readonly OptionSetting[]) {
+function findConfigFile({ readFile }: ConfigInput, settings: readonly OptionValueWithSource[]) {
   const asked = settings.findLast((setting) => setting.option === 'config');
   const path = asked?.value ?? optionSpecs.config.default;
   return { asked, path, reading: readFile(path) };
@@ -360,9 +360,9 @@ function findConfigFile({ readFile }: ConfigInput, settings: readonly OptionSett
 
 /** Returns a warning for each setting in the configuration file that another source overrides. */
 function settingsWithoutEffect(
-  file: CollectedOptionSettings,
-  given: readonly OptionSetting[],
-  argv: CollectedOptionSettings,
+  file: OptionValuesAndPeers,
+  given: readonly OptionValueWithSource[],
+  argv: OptionValuesAndPeers,
 ): string[] {
   const overridden = file.settings.flatMap(({ option, value, field }) => {
     const winner = given.findLast((setting) => setting.option === option);
@@ -378,7 +378,7 @@ function settingsWithoutEffect(
 }
 
 function parseValues(
-  settings: readonly OptionSetting[],
+  settings: readonly OptionValueWithSource[],
   errors: ConfigError[],
 ): RouterOptionValues | null {
   const values: Record<string, unknown> = {};
@@ -399,7 +399,10 @@ function parseValues(
  * Checks for unsupported Weave Net 2 options. Returns a warning for each option that can be
  * ignored, and appends an error to `errors` for each option that cannot.
  */
-function checkAbsentOptions(settings: readonly OptionSetting[], errors: ConfigError[]): string[] {
+function checkAbsentOptions(
+  settings: readonly OptionValueWithSource[],
+  errors: ConfigError[],
+): string[] {
   const warnings = new Map<string, string>();
   for (const { option, value, field } of settings) {
     const absent = unsupportedOptions.get(option);
@@ -432,7 +435,7 @@ function checkOptionConflicts(
 
 function loadIpam(
   values: RouterOptionValues,
-  settings: readonly OptionSetting[],
+  settings: readonly OptionValueWithSource[],
   errors: ConfigError[],
 ): IpamConfig | null {
   const given = settings.filter(({ value }) => value !== '').map(({ option }) => option);
@@ -452,9 +455,9 @@ function loadIpam(
  * file does not exist.
  */
 function passwordSource(
-  file: readonly OptionSetting[],
-  env: readonly OptionSetting[],
-  argv: readonly OptionSetting[],
+  file: readonly OptionValueWithSource[],
+  env: readonly OptionValueWithSource[],
+  argv: readonly OptionValueWithSource[],
   input: ConfigInput,
 ): PasswordSource | null {
   for (const sourceSettings of [argv, env, file]) {
@@ -496,7 +499,10 @@ function exposureWarnings({ http, httpChanges }: RouterConfig): string[] {
 
 const SECRET_OPTIONS = new Set(['password', 'token']);
 
-function describeGiven(settings: readonly OptionSetting[], peers: readonly string[]): string {
+function describeGiven(
+  settings: readonly OptionValueWithSource[],
+  peers: readonly string[],
+): string {
   const last = new Map(settings.map((setting) => [setting.option, setting.value]));
   const parts = [...last].map(([option, value]) =>
     SECRET_OPTIONS.has(option) ? `${option}=<redacted>` : `${option}=${value}`,
@@ -504,7 +510,7 @@ function describeGiven(settings: readonly OptionSetting[], peers: readonly strin
   return [...parts, ...peers].join(' ');
 }
 
-const toArguments = (settings: readonly OptionSetting[]): string[] =>
+const toArguments = (settings: readonly OptionValueWithSource[]): string[] =>
   [...new Map(settings.map(({ option, value }) => [option, value]))]
     .filter(([option]) => !/^(password|kubernetes$)/.test(option))
     .map(([option, value]) => `${option === 'H' ? '-' : '--'}${option}=${value}`);

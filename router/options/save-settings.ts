@@ -3,7 +3,7 @@
  * start. Existing comments and other settings in the configuration file are preserved.
  */
 import { createRequire } from 'node:module';
-import type { OptionSetting } from '../../core/option-spec.js';
+import type { OptionValueWithSource } from '../../core/option-spec.js';
 
 /**
  * The YAML comment appended to each setting that `weave launch` saves. `weave reset` removes the
@@ -18,7 +18,7 @@ const TRANSIENT_OPTIONS: ReadonlySet<string> = new Set([
 ]);
 
 export interface SettingsToSave {
-  readonly settings: readonly OptionSetting[];
+  readonly settings: readonly OptionValueWithSource[];
   /** The peers to save. If the list is empty, the peers in the file are kept. */
   readonly peers: readonly string[];
 }

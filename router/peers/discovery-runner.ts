@@ -3,7 +3,7 @@
  * them.
  */
 
-import { INTERFACE_PREFIX } from '../../api/host-resources.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -113,5 +113,5 @@ export const isWorkloadInterface = (
   dockerBridges: readonly string[],
 ): boolean =>
   interfaceName === bridge ||
-  interfaceName.startsWith(INTERFACE_PREFIX) ||
+  interfaceName.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
   isDockerBridge(interfaceName, dockerBridges);

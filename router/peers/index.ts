@@ -88,7 +88,7 @@ export function createPeerManagementFeature(
   };
 }
 
-export interface Membership extends RouterFeature {
+export interface MembershipFeature extends RouterFeature {
   readonly service: MemberService;
 }
 
@@ -97,7 +97,7 @@ export function startMembership(
   { env, store, members: { passwordFile } }: PeerManagementContext,
   { members, peering }: PeerManagementFeature,
   { ipam, nodeOf }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf'>,
-): Membership | null {
+): MembershipFeature | null {
   if (members === null) return null;
   const mesh = peering.runner;
   const service = new MemberService({ env, store, members, mesh, ipam, passwordFile, nodeOf });

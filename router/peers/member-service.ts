@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
-import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
@@ -180,7 +180,7 @@ export class MemberService {
   }
 
   password(): string {
-    return fromUtf8(this.#deps.members.passwordForLegacyPeers());
+    return decodeUtf8(this.#deps.members.passwordForLegacyPeers());
   }
 
   isKnownPassword(password: string): boolean {

@@ -5,7 +5,7 @@
 import { realpathSync } from 'node:fs';
 import { z } from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
-import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { Env } from '../../core/env.js';
 import { DecodeError, errorText } from '../../core/errors.js';
@@ -129,7 +129,7 @@ export class MembersStore {
    */
   #syncPasswordFile(): void {
     const newest = this.members?.password() ?? null;
-    if (newest === null || fromUtf8(this.#password ?? new Uint8Array(0)) === newest) return;
+    if (newest === null || decodeUtf8(this.#password ?? new Uint8Array(0)) === newest) return;
     this.#password = encodeUtf8(newest);
     if (this.passwordFile === null) return;
     const { log, health } = this.#env;

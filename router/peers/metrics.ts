@@ -2,11 +2,11 @@
 import { assessHostHealth, HOST_STATES } from '../../api/host-health.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
+  buildLabelledSamples,
   counter,
   gauge,
   type MetricFamily,
   type MetricSample,
-  samplesByLabel,
 } from '../../core/metrics.js';
 
 /**
@@ -76,7 +76,7 @@ export const peerMetrics: readonly MetricFamily<RouterStatusReport>[] = [
     'weave_mesh_events_total',
     'Number of control plane events, by event name.',
     ({ WeaveNet: extras }) =>
-      samplesByLabel('event', extras?.Counters).filter(
+      buildLabelledSamples('event', extras?.Counters).filter(
         ([{ event = '' }]) => !HANDSHAKE.test(event),
       ),
   ),

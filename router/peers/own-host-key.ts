@@ -1,6 +1,6 @@
 /** Loads this host's key, or generates and stores one on first start. */
 import { readHostKey, storeHostKey } from '../../api/io/host-key-file.js';
-import { HOST_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
+import { HOST_KEY_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { Random } from '../../core/random.js';
@@ -9,7 +9,7 @@ export function loadOrCreateHostKey(
   dbPrefix: string,
   { random, log }: { readonly random: Random; readonly log: Logger },
 ): HostKey {
-  const fresh = random.bytes(HOST_SEED_BYTES);
+  const fresh = random.bytes(HOST_KEY_SEED_BYTES);
   try {
     const stored = readHostKey(dbPrefix);
     if (stored !== null) return new HostKey(stored);

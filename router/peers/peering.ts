@@ -8,7 +8,7 @@ import type { Env } from '../../core/env.js';
 import { openOptionalListener } from '../../core/io/optional-listeners.js';
 import { cidrContains, formatCidr, parseEndpointIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { randomBelow } from '../../core/random.js';
+import { randomIntBelow } from '../../core/random.js';
 import type { ShutdownCoordinator } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { parseTargetPort } from '../../core/target-address.js';
@@ -299,7 +299,7 @@ export class PeerConnectionService {
         uid: random.uint64() || 1n,
         // Keep the 12-bit short peer ID of the previous router process, if there was one. The
         // kernel continues to forward frames during a restart, and tags them with that ID.
-        shortId: fastdp?.inheritedShortId ?? randomBelow(random, SHORT_IDS),
+        shortId: fastdp?.inheritedShortId ?? randomIntBelow(random, SHORT_IDS),
         port: config.port,
         members,
         minVersion: config.minProtocolVersion,

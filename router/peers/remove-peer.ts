@@ -5,7 +5,7 @@
 
 import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { createParsePredicate } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/text.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { AddressService } from '../../workloads/index.js';
@@ -41,7 +41,9 @@ export async function removePeer(
   const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === nameOrNickname);
   const peer =
     owner?.peer ??
-    (createParsePredicate(parsePeerName)(nameOrNickname) ? parsePeerName(nameOrNickname) : null);
+    (createValidatorFromParser(parsePeerName)(nameOrNickname)
+      ? parsePeerName(nameOrNickname)
+      : null);
   const addresses = (await ipam?.runner.takeOver(nameOrNickname, options)) ?? 0;
   const wasTarget = peer !== null && mesh.removePeer(peer);
   await store.flush();

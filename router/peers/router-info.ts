@@ -7,7 +7,7 @@
  * followed by the bridge port names, separated by spaces.
  */
 import type { ExtendedStatusReport } from '../../api/report.js';
-import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable, truncateText } from '../../core/text.js';
@@ -95,7 +95,7 @@ export class RouterInfoExchange {
 function decodeRouterInfo(content: Uint8Array): RouterInfo {
   const reader = new ByteReader(content);
   const startedSeconds = reader.u48be();
-  const [version = '', ...loopedPorts] = fromUtf8(reader.bytes(reader.remaining))
+  const [version = '', ...loopedPorts] = decodeUtf8(reader.bytes(reader.remaining))
     .split(' ', 1 + MAX_PORTS)
     .map((text) => escapeUnprintable(truncateText(text, MAX_TEXT_CHARS)));
   return { version, startedSeconds, loopedPorts };

@@ -8,7 +8,7 @@ import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js
 import type { PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { HostNetwork } from '../../host/index.js';
-import { LOOPED_PORT_FRAMES_PER_SECOND } from '../../host/index.js';
+import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import type { RouterInfo } from './router-info.js';
 
@@ -53,7 +53,7 @@ export function updateForwardingLoopWarning(
     ...localPorts.map((port) => `${port} on this host`),
     ...others.slice(0, MAX_NAMED),
   ];
-  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${LOOPED_PORT_FRAMES_PER_SECOND} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`;
+  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`;
   health.set('loop', localPorts.length === 0 ? null : text);
 }
 

@@ -14,9 +14,9 @@ import { DRY_RUN_DIRECTORY, StateFileName } from '../../api/host-resources.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { listStateFiles } from '../../api/io/stored-files.js';
 import { RouterClient } from '../../api/router-client.js';
-import { fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8 } from '../../core/bytes.js';
 import { errorText } from '../../core/errors.js';
-import { addressBits, type Ip, isLinkLocal } from '../../core/ip.js';
+import { getAddressBitLength, type Ip, isLinkLocal } from '../../core/ip.js';
 import { listLocalAddresses, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
 import { PASSWORD_ENV_VAR_NAME } from '../options/password.js';
@@ -121,7 +121,7 @@ function spawnIsolated(
       // The IPC channel exists only so that the child notices if this process is killed. The child
       // then exits (see signals.ts).
       stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
-      env: { ...others, [PASSWORD_ENV_VAR_NAME]: password === null ? '' : fromUtf8(password) },
+      env: { ...others, [PASSWORD_ENV_VAR_NAME]: password === null ? '' : decodeUtf8(password) },
     });
   });
 }
@@ -133,7 +133,7 @@ function addLoopbackAddresses(addresses: readonly Ip[]): void {
     netlink.setUp(index);
     for (const address of new Set(addresses)) {
       if (isLinkLocal({ address }) || /^(127\.|::1$)/.test(address)) continue;
-      netlink.addAddress(index, { address, prefixLength: addressBits(address) });
+      netlink.addAddress(index, { address, prefixLength: getAddressBitLength(address) });
     }
   } finally {
     netlink.close();

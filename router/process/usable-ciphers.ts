@@ -1,7 +1,7 @@
 /** Determines which of the configured ciphers this host supports. */
 import { WeaveError } from '../../core/errors.js';
 import type { Cipher } from '../../mesh/peer/negotiate-cipher.js';
-import { loadAegis } from '../../sys/crypto/load-aead.js';
+import { loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
 
 /**
  * Returns the configured ciphers that this host can use. Only AEGIS-256 can be unavailable,
@@ -10,7 +10,7 @@ import { loadAegis } from '../../sys/crypto/load-aead.js';
  */
 export function filterSupportedCiphers(
   configuredCiphers: readonly Cipher[],
-  hasAegis = loadAegis() !== null,
+  hasAegis = loadAndTestAegisBackend() !== null,
 ): readonly Cipher[] {
   const usable = configuredCiphers.filter((cipher) => cipher !== 'aegis-256' || hasAegis);
   if (usable.length > 0) return usable;

@@ -7,11 +7,11 @@
  */
 import type { ExtendedStatusReport, RouterStatusReport } from '../../api/report.js';
 import {
+  buildLabelledSamples,
   counter,
   gauge,
   type MetricFamily,
   renderMetrics,
-  samplesByLabel,
 } from '../../core/metrics.js';
 
 export interface ProcessStats {
@@ -72,7 +72,7 @@ const PROCESS: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_event_loop_delay_seconds',
     'Event loop delay of the control thread since the last scrape.',
-    ({ process }) => samplesByLabel('statistic', process.eventLoopDelay),
+    ({ process }) => buildLabelledSamples('statistic', process.eventLoopDelay),
   ),
 ];
 
@@ -80,7 +80,7 @@ const DAEMON: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_build_info',
     'Build information, with the router version as a label. The value is always 1.',
-    ({ report }) => samplesByLabel('version', { [report.Version]: 1 }),
+    ({ report }) => buildLabelledSamples('version', { [report.Version]: 1 }),
   ),
   gauge(
     'weave_ready',
@@ -95,7 +95,7 @@ const DAEMON: readonly MetricFamily<Scrape>[] = [
   counter(
     'weave_api_rejections_total',
     'Number of rejected API requests, by reason.',
-    ({ extras }) => samplesByLabel('reason', extras.ApiRejections),
+    ({ extras }) => buildLabelledSamples('reason', extras.ApiRejections),
   ),
 ];
 

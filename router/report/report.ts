@@ -15,7 +15,7 @@ import type {
   RoundTripTimeReport,
   RouterStatusReport,
 } from '../../api/report.js';
-import { preserveEmptyJsonArrays, toGoMap } from '../../core/exact-json.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
@@ -102,12 +102,12 @@ function buildRouter(input: ReportInput): MeshRouterReport {
     Connections: mesh.connections.map((connection) => buildConnection(connection, mesh.encryption)),
     TerminationCount: mesh.terminationCount,
     Targets: mesh.targets.map(escapeUnprintable),
-    OverlayDiagnostics: toGoMap({
+    OverlayDiagnostics: toSortedDictionary({
       sleeve: { ...input.diagnostics, ...merged(input, 'diagnostics') },
     }),
     TrustedSubnets: preserveEmptyJsonArrays([...mesh.trustedSubnets]),
     Interface: `${input.tapName} (via TAP)`,
-    CaptureStats: toGoMap<number>(
+    CaptureStats: toSortedDictionary<number>(
       dataPlane === null
         ? {}
         : {
@@ -185,7 +185,7 @@ function buildConnection(connection: ConnectionStatus, password: boolean): Conne
     Outbound: connection.outbound,
     State: connection.state,
     Info: connectionInfo(connection, password),
-    Attrs: overlay === null ? null : toGoMap({ name: overlay, ...attributes }),
+    Attrs: overlay === null ? null : toSortedDictionary({ name: overlay, ...attributes }),
   };
 }
 
@@ -304,13 +304,13 @@ function buildExtras(input: ReportInput): ExtendedStatusReport {
     })),
     Members: null,
     Routers: [],
-    Counters: toGoMap({ ...mesh.counters, ...merged(input, 'counters') }),
+    Counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
     Flows: null,
     Ports: null,
     PodNetwork: null,
     Dhcp: null,
     Multicast: undefined,
-    ApiRejections: toGoMap(input.apiRejections),
+    ApiRejections: toSortedDictionary(input.apiRejections),
     DataPlane: dataPlane && buildDataPlaneReport(dataPlane, input.offloads ?? [], names),
     Fastdp: input.kernel == null ? null : buildKernelForwardingReport(input.kernel),
     Dns: null,

@@ -8,7 +8,7 @@ import type { RouterStatusReport } from '../../api/report.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { singleFlight } from '../../core/io/single-flight.js';
-import type { NetworkPolicies } from '../../policy/network-policy/index.js';
+import type { NetworkPolicyFeature } from '../../policy/network-policy/index.js';
 import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterHttpApi } from '../http/index.js';
@@ -39,7 +39,7 @@ export interface ReportSources {
   readonly dataPlane: DataPlaneFeature;
   readonly peers: PeerManagementFeature;
   readonly workloads: Pick<WorkloadsFeature, 'ipam' | 'attachments'>;
-  readonly policies: Pick<NetworkPolicies, 'fault' | 'podAddresses'> | null;
+  readonly policies: Pick<NetworkPolicyFeature, 'fault' | 'podAddresses'> | null;
   readonly api: Pick<RouterHttpApi, 'counters' | 'fault'>;
   /** Returns false while the router is starting or being reset. */
   readonly isReady: () => boolean;

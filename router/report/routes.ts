@@ -6,7 +6,7 @@
 
 import {
   findEndpoint,
-  RESOLVE_NAME_ENDPOINT,
+  NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../api/find-endpoint.js';
 import { ApiPath, fillPathPlaceholders } from '../../api/http-paths.js';
@@ -154,4 +154,4 @@ export function createEndpointResolver(sources: EndpointLookupSources): FindEndp
 }
 
 export const createEndpointLookupRoute = (find: FindEndpoint): Route =>
-  createGetRoute(RESOLVE_NAME_ENDPOINT, ({ name = '' }) => find(name));
+  createGetRoute(NAME_LOOKUP_API_ENDPOINT, ({ name = '' }) => find(name));

@@ -7,7 +7,7 @@
  * access fields of the current value, so its length bounds the amount of work.
  */
 import { RequestError } from '../../core/errors.js';
-import { isGoMap, stringifyReportJson } from '../../core/exact-json.js';
+import { isDictionaryObject, stringifyReportJson } from '../../core/exact-json.js';
 
 const MAX_TEMPLATE_CHARS = 4096;
 const MAX_OUTPUT_CHARS = 16 * 1024 * 1024;
@@ -114,7 +114,7 @@ function valueAt(value: unknown, field: string): unknown {
 function itemsOf(value: unknown, field: string): unknown[] {
   if (value === null || value === undefined) return [];
   if (Array.isArray(value)) return value;
-  if (typeof value === 'object' && isGoMap(value)) return Object.values(value);
+  if (typeof value === 'object' && isDictionaryObject(value)) return Object.values(value);
   throw templateError(`${field} is not a list`);
 }
 

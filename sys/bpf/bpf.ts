@@ -5,7 +5,7 @@
  */
 import { type SysError, WeaveError } from '../../core/errors.js';
 import { declareCFunction, Errno, errno, libc, sysError } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { BPF_INSTRUCTION_BYTES } from './bpf-assembler.js';
 
 const BPF_SYSCALL: Readonly<Record<string, number>> = { x64: 321, arm64: 280 };
@@ -67,8 +67,8 @@ export interface BpfMapSpec {
  * points to, so that they are not garbage-collected.
  */
 export class BpfAttr {
-  readonly memory = new Memory(ATTRIBUTE_BYTES);
-  readonly #pointedTo: Memory[] = [];
+  readonly memory = new NativeMemory(ATTRIBUTE_BYTES);
+  readonly #pointedTo: NativeMemory[] = [];
 
   /** Writes consecutive 32-bit fields, starting at `offset`. */
   set(offset: number, ...values: readonly number[]): this {
@@ -76,7 +76,7 @@ export class BpfAttr {
     return this;
   }
 
-  point(offset: number, to: Memory): this {
+  point(offset: number, to: NativeMemory): this {
     this.memory.setWord(offset, to.address);
     this.#pointedTo.push(to);
     return this;
@@ -93,9 +93,9 @@ export class BpfMap {
   readonly fd: number;
   readonly name: string;
   readonly shape: BpfMapSpec;
-  readonly #key: Memory;
-  readonly #next: Memory;
-  readonly #value: Memory;
+  readonly #key: NativeMemory;
+  readonly #next: NativeMemory;
+  readonly #value: NativeMemory;
   /** Preallocated `bpf_attr` arguments for lookups and updates, deletions, and key iteration. */
   readonly #elementAttr: BpfAttr;
   readonly #deleteAttr: BpfAttr;
@@ -105,9 +105,9 @@ export class BpfMap {
     this.fd = fd;
     this.name = name;
     this.shape = shape;
-    this.#key = new Memory(shape.keyBytes);
-    this.#next = new Memory(shape.keyBytes);
-    this.#value = new Memory(shape.valueBytes);
+    this.#key = new NativeMemory(shape.keyBytes);
+    this.#next = new NativeMemory(shape.keyBytes);
+    this.#value = new NativeMemory(shape.valueBytes);
     this.#elementAttr = new BpfAttr().set(0, fd).point(8, this.#key).point(16, this.#value);
     this.#deleteAttr = new BpfAttr().set(0, fd).point(8, this.#key);
     this.#nextKeyAttr = new BpfAttr().set(0, fd).point(16, this.#next);
@@ -145,10 +145,10 @@ export class BpfMap {
    */
   values(): Uint8Array {
     const { keyBytes, valueBytes, maxEntries } = this.shape;
-    const values = new Memory(maxEntries * valueBytes);
+    const values = new NativeMemory(maxEntries * valueBytes);
     const attribute = new BpfAttr()
       .point(8, this.#next)
-      .point(16, new Memory(maxEntries * keyBytes))
+      .point(16, new NativeMemory(maxEntries * keyBytes))
       .point(24, values)
       .set(32, maxEntries, this.fd);
     const isWhole = tryBpfSyscall(BpfCommand.lookupBatch, attribute) >= 0;
@@ -222,9 +222,9 @@ export class BpfProgram {
     code: Uint8Array,
     type: keyof typeof PROGRAM_TYPES = 'traffic-control',
   ): BpfProgram {
-    const instructions = new Memory(code.length);
+    const instructions = new NativeMemory(code.length);
     instructions.bytes.set(code);
-    const license = new Memory(4);
+    const license = new NativeMemory(4);
     license.setText(0, 'GPL');
     const attribute = new BpfAttr()
       .set(0, PROGRAM_TYPES[type], code.length / BPF_INSTRUCTION_BYTES)
@@ -235,7 +235,7 @@ export class BpfProgram {
     if (fd >= 0) return new BpfProgram(fd, name);
     // Loading failed, so retry with the verifier log enabled to find out why. The first attempt
     // runs without the log, because logging is slow and a log overflow makes the load fail.
-    const log = new Memory(LOG_BYTES);
+    const log = new NativeMemory(LOG_BYTES);
     attribute.set(24, 1, LOG_BYTES).point(32, log);
     fd = tryBpfSyscall(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
@@ -250,9 +250,9 @@ export class BpfProgram {
    * @throws {SysError} On kernels before 4.12, or if the packet is shorter than an Ethernet header.
    */
   test(packet: Uint8Array): { readonly result: number; readonly packet: Uint8Array } {
-    const sent = new Memory(packet.length);
+    const sent = new NativeMemory(packet.length);
     sent.bytes.set(packet);
-    const changed = new Memory(packet.length + TEST_GROWTH_BYTES);
+    const changed = new NativeMemory(packet.length + TEST_GROWTH_BYTES);
     const attribute = new BpfAttr()
       .set(0, this.fd, 0, packet.length, changed.bytes.length)
       .point(16, sent)
@@ -276,8 +276,8 @@ export class BpfProgram {
 export function openProgramMaps(programId: number): BpfMap[] {
   const program = openBpfObjectById(BpfCommand.programById, programId, 'program');
   try {
-    const ids = new Memory(MAX_MAPS * 4);
-    const info = new Memory(INFO_BYTES);
+    const ids = new NativeMemory(MAX_MAPS * 4);
+    const info = new NativeMemory(INFO_BYTES);
     info.setInt(52, MAX_MAPS);
     info.setWord(56, ids.address);
     readInfo(program, info);
@@ -292,14 +292,14 @@ export function openProgramMaps(programId: number): BpfMap[] {
 
 /** Returns the name of the program with the given descriptor. */
 export function getBpfProgramName(fd: number): string {
-  const info = new Memory(INFO_BYTES);
+  const info = new NativeMemory(INFO_BYTES);
   readInfo(fd, info);
   return info.getText(64, NAME_BYTES + 1);
 }
 
 function openMap(id: number): BpfMap {
   const fd = openBpfObjectById(BpfCommand.mapById, id, 'map');
-  const info = new Memory(INFO_BYTES);
+  const info = new NativeMemory(INFO_BYTES);
   try {
     readInfo(fd, info);
   } catch (error) {
@@ -320,7 +320,7 @@ export function openBpfObjectById(command: number, id: number, description: stri
   return bpf(command, new BpfAttr().set(0, id), `open ${description} ${id}`);
 }
 
-function readInfo(fd: number, info: Memory): void {
+function readInfo(fd: number, info: NativeMemory): void {
   bpf(BpfCommand.info, new BpfAttr().set(0, fd, INFO_BYTES).point(8, info), 'describe');
 }
 
@@ -367,7 +367,7 @@ export function tryBpfSyscall(command: number, attribute: BpfAttr): number {
  */
 function raiseMemoryLimit(): void {
   limitRaised = true;
-  const limits = new Memory(16);
+  const limits = new NativeMemory(16);
   limits.bytes.fill(0xff);
   // The result is ignored. An unprivileged process cannot raise RLIMIT_MEMLOCK, and Linux 5.11 and
   // later do not apply the limit to eBPF maps.

@@ -6,7 +6,7 @@
  * Source: linux/bpf.h, kernel/bpf/tcx.c.
  */
 import { Errno, errno, libc } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import {
   BpfAttr,
   BpfCommand,
@@ -73,7 +73,7 @@ export function listTcxPrograms(
   device: number,
   direction: Direction,
 ): { readonly id: number; readonly name: string }[] {
-  const ids = new Memory(MAX_PROGRAMS * 4);
+  const ids = new NativeMemory(MAX_PROGRAMS * 4);
   const attribute = new BpfAttr()
     .set(0, device, ATTACH_TYPES[direction])
     .point(16, ids)

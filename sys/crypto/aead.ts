@@ -190,7 +190,11 @@ class Opener implements AeadOpener {
  * Writes the plaintext length into the AEAD associated data, as a big-endian 16-bit integer after
  * the fixed prefix.
  */
-export function setAadLength(aad: Uint8Array, offset: number, textBytes: number): void {
+export function writePlaintextLengthToAad(
+  aad: Uint8Array,
+  offset: number,
+  textBytes: number,
+): void {
   aad[offset + AEAD_AAD_PREFIX_BYTES] = textBytes >>> 8;
   aad[offset + AEAD_AAD_PREFIX_BYTES + 1] = textBytes;
 }

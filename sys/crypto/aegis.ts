@@ -12,7 +12,7 @@
 import { readFileSync } from 'node:fs';
 import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
 import { resolvePackageFile } from '../../core/io/package-file.js';
-import { BufferAddressCache, Memory } from '../memory.js';
+import { BufferAddressCache, NativeMemory } from '../memory.js';
 import {
   AAD_BYTES,
   AEAD_KEY_BYTES,
@@ -21,8 +21,8 @@ import {
   AEAD_OVERHEAD_BYTES,
   type AeadBackendKey,
   createAeadFactory,
-  setAadLength,
   TAG_BYTES,
+  writePlaintextLengthToAad,
 } from './aead.js';
 import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
 
@@ -43,7 +43,7 @@ export function loadAegisBackend(
     const sharedFor = (name: string): Shared => ({
       calls: createCallBatch(),
       cipher: findNativeFunctionAddress(name, library),
-      nonces: Memory.low(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
+      nonces: NativeMemory.low(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
       buffers: new BufferAddressCache(),
     });
     const sealing = sharedFor('aegis256_encrypt_detached');
@@ -66,21 +66,21 @@ export function loadAegisBackend(
 interface Shared {
   readonly calls: NativeCallBatch;
   readonly cipher: number;
-  readonly nonces: Memory;
+  readonly nonces: NativeMemory;
   readonly buffers: BufferAddressCache;
 }
 
 class AegisKey implements AeadBackendKey {
   readonly #shared: Shared;
   readonly #isSealing: boolean;
-  readonly #key = new Memory(AEAD_KEY_BYTES);
+  readonly #key = new NativeMemory(AEAD_KEY_BYTES);
   readonly #salt: Uint8Array;
   /**
    * Two copies of the associated data, which includes the plaintext length. The first copy is used
    * for every datagram of a batch except the last. The second copy is used for the last datagram,
    * which may be shorter.
    */
-  readonly #aads = new Memory(2 * AAD_SPACE);
+  readonly #aads = new NativeMemory(2 * AAD_SPACE);
   readonly #ownerId: number;
 
   constructor(
@@ -108,8 +108,8 @@ class AegisKey implements AeadBackendKey {
     results: Uint8Array,
   ): void {
     const { buffers, calls, nonces } = this.#shared;
-    setAadLength(this.#aads.bytes, 0, bytes - AEAD_OVERHEAD_BYTES);
-    setAadLength(this.#aads.bytes, AAD_SPACE, lastBytes - AEAD_OVERHEAD_BYTES);
+    writePlaintextLengthToAad(this.#aads.bytes, 0, bytes - AEAD_OVERHEAD_BYTES);
+    writePlaintextLengthToAad(this.#aads.bytes, AAD_SPACE, lastBytes - AEAD_OVERHEAD_BYTES);
     const view = buffers.viewOf(buffer);
     const address = buffers.of(buffer);
     // The encrypt function takes the tag before the input, and the decrypt function takes it after.

@@ -10,7 +10,7 @@
  */
 import koffi from 'koffi';
 import { declareCFunction } from '../libc.js';
-import { Memory, mmap } from '../memory.js';
+import { mmap, NativeMemory } from '../memory.js';
 
 const ENTRY_WORDS = 12;
 /** Maximum number of calls in one batch. */
@@ -106,7 +106,7 @@ export class NativeCallBatch {
    * only if the machine code trampoline is unavailable.
    */
   readonly #functions = new Map<number, AnyFunction>();
-  readonly #memory = Memory.low(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
+  readonly #memory = NativeMemory.low(MAX_NATIVE_CALLS_PER_BATCH * ENTRY_WORDS * 8);
   readonly #halves = new Int32Array(
     this.#memory.bytes.buffer,
     0,

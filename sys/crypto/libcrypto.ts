@@ -9,7 +9,7 @@
  */
 import koffi from 'koffi';
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
-import { BufferAddressCache, Memory } from '../memory.js';
+import { BufferAddressCache, NativeMemory } from '../memory.js';
 import {
   AAD_BYTES,
   AEAD_KEY_BYTES,
@@ -18,7 +18,7 @@ import {
   AEAD_OVERHEAD_BYTES,
   type AeadBackendKey,
   createAeadFactory,
-  setAadLength,
+  writePlaintextLengthToAad,
 } from './aead.js';
 import { findNativeFunctionAddress, NativeCallBatch } from './call-list.js';
 
@@ -104,8 +104,8 @@ const OSSL_PARAM_OCTET_STRING = 5;
  * Builds the memory block that passes the associated data to OpenSSL as an OSSL_PARAM array. The
  * block is built when a key is created, and is reused for every datagram.
  */
-function aadParameters(context: Uint8Array): Memory {
-  const memory = new Memory(PARAMETERS_OFFSET + 2 * OSSL_PARAM_BYTES);
+function aadParameters(context: Uint8Array): NativeMemory {
+  const memory = new NativeMemory(PARAMETERS_OFFSET + 2 * OSSL_PARAM_BYTES);
   memory.bytes.set(context);
   memory.setText(AAD_NAME_OFFSET, AAD_NAME);
   memory.setWord(PARAMETERS_OFFSET, memory.address + AAD_NAME_OFFSET);
@@ -123,8 +123,8 @@ class EvpKey implements AeadBackendKey {
    * The OSSL_PARAM blocks that hold the associated data. The last datagram of a batch has its own
    * block, because the associated data includes the length and that datagram may be shorter.
    */
-  readonly #aad: Memory;
-  readonly #lastAad: Memory;
+  readonly #aad: NativeMemory;
+  readonly #lastAad: NativeMemory;
   readonly #ownerId: number;
   readonly #isSealing: boolean;
 
@@ -140,7 +140,9 @@ class EvpKey implements AeadBackendKey {
     this.#lastAad = aadParameters(context);
     this.#ownerId = evp.calls.newOwner();
     this.#isSealing = isSealing;
-    const secret = new Memory(AEAD_KEY_BYTES + AEAD_NONCE_SALT_BYTES + AEAD_NONCE_COUNTER_BYTES);
+    const secret = new NativeMemory(
+      AEAD_KEY_BYTES + AEAD_NONCE_SALT_BYTES + AEAD_NONCE_COUNTER_BYTES,
+    );
     secret.bytes.set(key);
     secret.bytes.set(salt, AEAD_KEY_BYTES);
     const iv = secret.address + AEAD_KEY_BYTES;
@@ -199,8 +201,8 @@ class EvpKey implements AeadBackendKey {
    * include the 8-byte counter, and also the tag when decrypting. OpenSSL subtracts those sizes
    * itself.
    */
-  #setLength(aad: Memory, bytes: number): void {
-    setAadLength(
+  #setLength(aad: NativeMemory, bytes: number): void {
+    writePlaintextLengthToAad(
       aad.bytes,
       0,
       this.#isSealing ? bytes - AEAD_OVERHEAD_BYTES + AEAD_NONCE_COUNTER_BYTES : bytes,

@@ -38,7 +38,7 @@ export function loadAesGcmBackend(): AeadFactory {
 }
 
 /** Returns the AEGIS-256 backend, or null if it is unavailable or fails the self-test. */
-export function loadAegis(aead = loadAegisBackend()): AeadFactory | null {
+export function loadAndTestAegisBackend(aead = loadAegisBackend()): AeadFactory | null {
   return aead !== null && passesSelfTest(aead, () => AEGIS) ? aead : null;
 }
 

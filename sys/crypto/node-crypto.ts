@@ -11,8 +11,8 @@ import {
   AEAD_OVERHEAD_BYTES,
   type AeadBackendKey,
   createAeadFactory,
-  setAadLength,
   TAG_BYTES,
+  writePlaintextLengthToAad,
 } from './aead.js';
 
 export function createNodeCryptoGcmBackend(): AeadFactory {
@@ -45,7 +45,7 @@ class PortableKey implements AeadBackendKey {
       const at = offset + i * stride;
       const datagram = buffer.subarray(at, at + (i === count - 1 ? lastBytes : bytes));
       this.#nonce.set(datagram.subarray(0, AEAD_NONCE_COUNTER_BYTES), AEAD_NONCE_SALT_BYTES);
-      setAadLength(this.#aad, 0, datagram.length - AEAD_OVERHEAD_BYTES);
+      writePlaintextLengthToAad(this.#aad, 0, datagram.length - AEAD_OVERHEAD_BYTES);
       const text = datagram.subarray(AEAD_NONCE_COUNTER_BYTES, datagram.length - TAG_BYTES);
       const tag = datagram.subarray(datagram.length - TAG_BYTES);
       results[i] = (this.#isSealing ? this.#seal(text, tag) : this.#open(text, tag)) ? 1 : 0;

@@ -5,12 +5,16 @@
  */
 import koffi from 'koffi';
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { NACL_KEY_BYTES, NONCE_BYTES, SEAL_OVERHEAD_BYTES } from '../../core/crypto/nacl-sizes.js';
+import {
+  NACL_KEY_BYTES,
+  NONCE_BYTES,
+  SECRETBOX_OVERHEAD_BYTES,
+} from '../../core/crypto/nacl-sizes.js';
 import { BufferAddressCache } from '../memory.js';
 
 /** Sonames of libsodium 1.0.18 and later. */
 const SYSTEM_LIBRARIES = ['libsodium.so.23', 'libsodium.so.26'];
-const TAG = SEAL_OVERHEAD_BYTES;
+const TAG = SECRETBOX_OVERHEAD_BYTES;
 
 /** Returns the fastest available backend. The WebAssembly fallback is always available. */
 export async function loadSecretbox(): Promise<Secretbox> {

@@ -7,9 +7,13 @@ import type { Ip } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
 import { checkSyscall, Errno, errno, libc } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { SO_ATTACH_FILTER } from '../socket.js';
-import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from '../udp/socket-filter.js';
+import {
+  attachSocketFilter,
+  type ClassicBpfInstruction,
+  ClassicBpfOpcode,
+} from '../udp/socket-filter.js';
 import { ARP_FRAME_BYTES, ETH_P_ARP, getInterfaceMac, writeArpRequest } from './arp.js';
 import { openPacketSocket } from './packet-socket.js';
 
@@ -19,12 +23,12 @@ const REPLY = 2;
  * A socket filter that accepts only ARP replies addressed to 0.0.0.0, which are replies to probes.
  */
 const PROBE_REPLY_FILTER: readonly ClassicBpfInstruction[] = [
-  [Bpf.loadHalf, 0, 0, 20],
-  [Bpf.jumpIfEqual, 0, 3, REPLY],
-  [Bpf.loadWord, 0, 0, 38],
-  [Bpf.jumpIfEqual, 0, 1, 0],
-  [Bpf.returnConstant, 0, 0, ARP_FRAME_BYTES],
-  [Bpf.returnConstant, 0, 0, 0],
+  [ClassicBpfOpcode.loadHalf, 0, 0, 20],
+  [ClassicBpfOpcode.jumpIfEqual, 0, 3, REPLY],
+  [ClassicBpfOpcode.loadWord, 0, 0, 38],
+  [ClassicBpfOpcode.jumpIfEqual, 0, 1, 0],
+  [ClassicBpfOpcode.returnConstant, 0, 0, ARP_FRAME_BYTES],
+  [ClassicBpfOpcode.returnConstant, 0, 0, 0],
 ];
 
 export interface ArpReply {
@@ -39,7 +43,7 @@ export interface ArpReply {
 export class ArpProbeSocket {
   readonly #fd: number;
   readonly #mac: Mac;
-  readonly #frame = new Memory(ARP_FRAME_BYTES);
+  readonly #frame = new NativeMemory(ARP_FRAME_BYTES);
 
   /**
    * Opens a probe socket on an interface.

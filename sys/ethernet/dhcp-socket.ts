@@ -3,9 +3,13 @@
  * servers and bypasses the firewall. Source: packet(7).
  */
 import { checkSyscall, Errno, errno, libc } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { SO_ATTACH_FILTER } from '../socket.js';
-import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from '../udp/socket-filter.js';
+import {
+  attachSocketFilter,
+  type ClassicBpfInstruction,
+  ClassicBpfOpcode,
+} from '../udp/socket-filter.js';
 import { openPacketSocket } from './packet-socket.js';
 
 const ETH_P_IPV4 = 0x0800;
@@ -15,20 +19,20 @@ const MAX_FRAMES = 256;
 
 /** A socket filter that accepts UDP to port 67 or 68 in IPv4 packets without IP options. */
 const DHCP_ONLY: readonly ClassicBpfInstruction[] = [
-  [Bpf.loadByte, 0, 0, 14],
-  [Bpf.jumpIfEqual, 0, 5, 0x45],
-  [Bpf.loadByte, 0, 0, 23],
-  [Bpf.jumpIfEqual, 0, 3, 17],
-  [Bpf.loadHalf, 0, 0, 36],
-  [Bpf.jumpIfEqual, 2, 0, 67],
-  [Bpf.jumpIfEqual, 1, 0, 68],
-  [Bpf.returnConstant, 0, 0, 0],
-  [Bpf.returnConstant, 0, 0, MAX_BYTES],
+  [ClassicBpfOpcode.loadByte, 0, 0, 14],
+  [ClassicBpfOpcode.jumpIfEqual, 0, 5, 0x45],
+  [ClassicBpfOpcode.loadByte, 0, 0, 23],
+  [ClassicBpfOpcode.jumpIfEqual, 0, 3, 17],
+  [ClassicBpfOpcode.loadHalf, 0, 0, 36],
+  [ClassicBpfOpcode.jumpIfEqual, 2, 0, 67],
+  [ClassicBpfOpcode.jumpIfEqual, 1, 0, 68],
+  [ClassicBpfOpcode.returnConstant, 0, 0, 0],
+  [ClassicBpfOpcode.returnConstant, 0, 0, MAX_BYTES],
 ];
 
 export class DhcpSocket {
   readonly #fd: number;
-  readonly #frame = new Memory(MAX_BYTES);
+  readonly #frame = new NativeMemory(MAX_BYTES);
 
   /**
    * Opens a DHCP capture socket on an interface.

@@ -3,7 +3,7 @@
  * linux/ethtool.h, netdevice(7).
  */
 
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { createIfreq, runInterfaceIoctl } from './link.js';
 
 const SIOCETHTOOL = 0x8946;
@@ -36,8 +36,8 @@ export function setTxChecksumOffload(name: string, isEnabled: boolean): void {
   command(name, SET_TRANSMIT_CHECKSUMS, isEnabled ? 1 : 0);
 }
 
-function command(name: string, number: number, value: number): Memory {
-  const argument = new Memory(COMMAND_BYTES);
+function command(name: string, number: number, value: number): NativeMemory {
+  const argument = new NativeMemory(COMMAND_BYTES);
   argument.setInt(0, number);
   argument.setInt(4, value);
   const request = createIfreq(name);

@@ -7,7 +7,7 @@ import { SocketAddress } from '../../core/socket-address.js';
 import { BpfProgram } from '../bpf/bpf.js';
 import { BpfAssembler } from '../bpf/bpf-assembler.js';
 import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { AF_INET, AF_INET6, SOCK_CLOEXEC, SOCK_RAW } from '../socket.js';
 
 const CLONE_REDIRECT = 13;
@@ -44,10 +44,10 @@ export function sendRawIpPacket(packet: Uint8Array): boolean {
   const domain = isIpv6 ? AF_INET6 : AF_INET;
   const fd = checkSyscall(libc.socket(domain, type, IPPROTO_RAW), 'socket', 'raw');
   try {
-    const data = new Memory(packet.length);
+    const data = new NativeMemory(packet.length);
     data.bytes.set(packet);
     const destination = isIpv6 ? packet.subarray(24, 40) : packet.subarray(16, 20);
-    const to = new Memory(SOCKADDR_IN6_BYTES);
+    const to = new NativeMemory(SOCKADDR_IN6_BYTES);
     // Raw sockets do not use a port number.
     const bytes = to.setSocketAddress(
       0,

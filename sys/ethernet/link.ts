@@ -3,7 +3,7 @@
  * bring interfaces up. Source: netdevice(7), linux/sockios.h.
  */
 import { checkSyscall, libc } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket.js';
 
 const SIOCGIFFLAGS = 0x8913;
@@ -35,8 +35,8 @@ export function addBridgePort(bridge: string, port: string): void {
 }
 
 /** Allocates a `struct ifreq` for the named interface. */
-export function createIfreq(name: string): Memory {
-  const request = new Memory(IFREQ_BYTES);
+export function createIfreq(name: string): NativeMemory {
+  const request = new NativeMemory(IFREQ_BYTES);
   request.setText(0, name);
   return request;
 }
@@ -45,7 +45,11 @@ export function createIfreq(name: string): Memory {
  * Runs an interface ioctl on a temporary socket.
  * @param operation Describes the operation in the SysError that is thrown on failure.
  */
-export function runInterfaceIoctl(request: number, argument: Memory, operation: string): void {
+export function runInterfaceIoctl(
+  request: number,
+  argument: NativeMemory,
+  operation: string,
+): void {
   const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
   try {
     checkSyscall(libc.ioctl(fd, request, argument.address), 'ioctl', operation);

@@ -1,6 +1,6 @@
 /** Sends and captures raw Ethernet frames with AF_PACKET sockets. Source: packet(7). */
 import { checkSyscall, libc, sysError } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../socket.js';
 
 const SOCKADDR_LL_BYTES = 20;
@@ -19,9 +19,9 @@ export function sendFrame(interfaceName: string, frame: Uint8Array): void {
     'AF_PACKET',
   );
   try {
-    const memory = new Memory(frame.length);
+    const memory = new NativeMemory(frame.length);
     memory.bytes.set(frame);
-    const to = new Memory(SOCKADDR_LL_BYTES);
+    const to = new NativeMemory(SOCKADDR_LL_BYTES);
     to.setShort(0, AF_PACKET);
     // Copy the EtherType from the frame, where it is already in network byte order.
     to.bytes.set(frame.subarray(12, 14), 2);
@@ -54,7 +54,7 @@ export function openPacketSocket(
   const fd = checkSyscall(libc.socket(AF_PACKET, type, 0), 'socket', 'AF_PACKET');
   try {
     prepare(fd);
-    const place = new Memory(SOCKADDR_LL_BYTES);
+    const place = new NativeMemory(SOCKADDR_LL_BYTES);
     place.setShort(0, AF_PACKET);
     place.view.setUint16(2, protocol);
     place.setInt(4, index);

@@ -6,7 +6,7 @@
 import { totalmem } from 'node:os';
 import { type SysError, WeaveError } from '../../core/errors.js';
 import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket.js';
 
 const DEVICE_NODE = '/dev/net/tun';
@@ -106,7 +106,7 @@ export class Tap {
       tap.#setSteering(options.steeringFd);
       // Clear any MAC address filter that a previous process left on the device. The router must
       // receive frames for all destination addresses.
-      libc.ioctl(fd, TUNSETTXFILTER, new Memory(8).address);
+      libc.ioctl(fd, TUNSETTXFILTER, new NativeMemory(8).address);
       setQueue(tap.name);
       tap.#setOffloads(options);
       if (options.persist !== undefined) tap.setPersist(options.persist);
@@ -122,7 +122,7 @@ export class Tap {
    * program left by a previous process is removed.
    */
   #setSteering(programFd: number | undefined): void {
-    const request = new Memory(IFREQ_BYTES);
+    const request = new NativeMemory(IFREQ_BYTES);
     request.setInt(0, programFd ?? -1);
     const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.address);
     if (programFd === undefined) return;
@@ -148,7 +148,7 @@ export class Tap {
       libc.ioctl(this.fd, TUNSETOFFLOAD, 0);
       return;
     }
-    const size = new Memory(8);
+    const size = new NativeMemory(8);
     size.setInt(0, VNET_HEADER_BYTES);
     const result = libc.ioctl(this.fd, TUNSETVNETHDRSZ, size.address);
     checkSyscall(
@@ -207,7 +207,7 @@ export class Tap {
 
 /** Creates the device or attaches to an existing one, and returns its name. */
 function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions): string {
-  const request = new Memory(IFREQ_BYTES);
+  const request = new NativeMemory(IFREQ_BYTES);
   request.setText(0, name);
   const tryAs = (queues: number): boolean => {
     const flags = queues | IFF_TAP | IFF_NO_PI | (offloads === true ? IFF_VNET_HDR : 0);
@@ -231,7 +231,7 @@ function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions
  */
 function setQueue(name: string): void {
   const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
-  const request = new Memory(IFREQ_BYTES);
+  const request = new NativeMemory(IFREQ_BYTES);
   request.setText(0, name);
   request.setInt(FLAGS_OFFSET, QUEUED_FRAMES);
   libc.ioctl(fd, SIOCSIFTXQLEN, request.address);

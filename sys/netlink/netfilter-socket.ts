@@ -5,7 +5,7 @@
  * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */
 import { checkSyscall, declareCFunction, Errno, errno, libc } from '../libc.js';
-import { getNativeAddress, Memory } from '../memory.js';
+import { getNativeAddress, NativeMemory } from '../memory.js';
 import {
   SO_RCVBUF,
   SO_RCVBUFFORCE,
@@ -13,8 +13,8 @@ import {
   SOCK_NONBLOCK,
   SOCK_RAW,
   SOL_SOCKET,
-  setIntOption,
-  trySetIntOption,
+  setIntSocketOption,
+  trySetIntSocketOption,
 } from '../socket.js';
 import { closeInBackground } from './background-close.js';
 
@@ -55,11 +55,11 @@ export type NetlinkReceiveResult = Uint8Array | 'nothing' | 'lost';
 
 export class NetfilterSocket {
   readonly fd: number;
-  readonly #buffer: Memory;
+  readonly #buffer: NativeMemory;
 
   private constructor(fd: number, receiveBytes: number) {
     this.fd = fd;
-    this.#buffer = new Memory(receiveBytes);
+    this.#buffer = new NativeMemory(receiveBytes);
   }
 
   /**
@@ -76,12 +76,13 @@ export class NetfilterSocket {
     const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
     const fd = checkSyscall(libc.socket(AF_NETLINK, type, protocol), 'socket', 'netlink');
     try {
-      const address = new Memory(SOCKADDR_NL_BYTES);
+      const address = new NativeMemory(SOCKADDR_NL_BYTES);
       address.setShort(0, AF_NETLINK);
       checkSyscall(libc.bind(fd, address.address, SOCKADDR_NL_BYTES), 'bind', 'netfilter');
-      for (const group of groups) setIntOption(fd, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, group);
-      if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)) {
-        trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, RECEIVE_BUFFER_BYTES);
+      for (const group of groups)
+        setIntSocketOption(fd, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, group);
+      if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)) {
+        trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUF, RECEIVE_BUFFER_BYTES);
       }
       return new NetfilterSocket(fd, receiveBytes);
     } catch (error) {
@@ -92,7 +93,7 @@ export class NetfilterSocket {
 
   /** The socket's netlink port ID. The kernel includes it in events caused by this socket. */
   get port(): number {
-    const memory = new Memory(SOCKADDR_NL_BYTES + 4);
+    const memory = new NativeMemory(SOCKADDR_NL_BYTES + 4);
     memory.setInt(SOCKADDR_NL_BYTES, SOCKADDR_NL_BYTES);
     const length = memory.address + SOCKADDR_NL_BYTES;
     checkSyscall(libc.getsockname(this.fd, memory.address, length), 'getsockname', 'netfilter');
@@ -101,7 +102,7 @@ export class NetfilterSocket {
 
   /** Sends one datagram of complete netlink messages to the kernel. */
   send(bytes: Uint8Array): void {
-    const kernel = new Memory(SOCKADDR_NL_BYTES);
+    const kernel = new NativeMemory(SOCKADDR_NL_BYTES);
     kernel.setShort(0, AF_NETLINK);
     const sent = libc.sendto(
       this.fd,
@@ -138,7 +139,7 @@ export function waitReadable(
   sockets: readonly NetfilterSocket[],
   timeoutMs: number,
 ): Promise<void> {
-  const entries = new Memory(Math.max(1, sockets.length) * POLL_ENTRY_BYTES);
+  const entries = new NativeMemory(Math.max(1, sockets.length) * POLL_ENTRY_BYTES);
   for (const [slot, { fd }] of sockets.entries()) {
     entries.setInt(slot * POLL_ENTRY_BYTES, fd);
     entries.setShort(slot * POLL_ENTRY_BYTES + 4, POLLIN);

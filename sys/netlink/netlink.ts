@@ -13,8 +13,8 @@ import {
   libc,
   sysError,
 } from '../libc.js';
-import { Memory } from '../memory.js';
-import { SOCK_CLOEXEC, SOCK_RAW, trySetIntOption } from '../socket.js';
+import { NativeMemory } from '../memory.js';
+import { SOCK_CLOEXEC, SOCK_RAW, trySetIntSocketOption } from '../socket.js';
 import { closeInBackground } from './background-close.js';
 import { NETLINK_NETFILTER } from './netfilter-socket.js';
 import {
@@ -46,12 +46,12 @@ const MAX_ATTEMPTS = 5;
  * Receive buffer shared by all sockets of this thread. Each response is copied out before the next
  * read.
  */
-const received = new Memory(RECEIVE_BYTES);
+const received = new NativeMemory(RECEIVE_BYTES);
 /**
  * Send buffer shared by all netlink sockets of this thread. Sharing is safe because the kernel has
  * finished reading a request by the time `write` returns.
  */
-const sent = new Memory(8192);
+const sent = new NativeMemory(8192);
 
 interface AsyncWrite {
   async(
@@ -74,8 +74,8 @@ export class Netlink {
     this.#fd = checkSyscall(libc.socket(AF_NETLINK, type, protocol), 'socket', 'AF_NETLINK');
     this.#protocol = protocol;
     // Enable extended ACKs if available. Older kernels return less detailed errors.
-    trySetIntOption(this.#fd, SOL_NETLINK, NETLINK_CAP_ACK, 1);
-    trySetIntOption(this.#fd, SOL_NETLINK, NETLINK_EXT_ACK, 1);
+    trySetIntSocketOption(this.#fd, SOL_NETLINK, NETLINK_CAP_ACK, 1);
+    trySetIntSocketOption(this.#fd, SOL_NETLINK, NETLINK_EXT_ACK, 1);
   }
 
   /**
@@ -102,7 +102,7 @@ export class Netlink {
   #exchange(writer: NetlinkWriter, operation: string): NetlinkMessage[] {
     this.#sequence += 1;
     const bytes = writer.finish(this.#sequence);
-    const message = bytes.length <= sent.bytes.length ? sent : new Memory(bytes.length);
+    const message = bytes.length <= sent.bytes.length ? sent : new NativeMemory(bytes.length);
     message.bytes.set(bytes);
     const written = libc.write(this.#fd, message.address, bytes.length);
     // Zero both copies of the request, because some requests contain secret keys.
@@ -120,7 +120,7 @@ export class Netlink {
   async requestAsync(writer: NetlinkWriter, operation: string): Promise<NetlinkMessage[]> {
     this.#sequence += 1;
     const bytes = writer.finish(this.#sequence);
-    const message = new Memory(bytes.length);
+    const message = new NativeMemory(bytes.length);
     message.bytes.set(bytes);
     const written = await new Promise((resolve) => {
       // Reference the buffer in the callback, so that it is not garbage-collected during the call.

@@ -4,7 +4,7 @@
  * Source: rtnetlink(7), `RTM_GETNSID` in linux/rtnetlink.h, linux/net_namespace.h.
  */
 import { checkSyscall, libc, sysError } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { SOCK_CLOEXEC, SOCK_RAW } from '../socket.js';
 
 const AF_NETLINK = 16;
@@ -34,7 +34,7 @@ export function getNetnsId(fd: number): number | null {
     'AF_NETLINK',
   );
   try {
-    const memory = new Memory(REPLY_BYTES);
+    const memory = new NativeMemory(REPLY_BYTES);
     memory.setInt(0, REQUEST_BYTES);
     memory.setShort(4, RTM_GETNSID);
     memory.setShort(6, NLM_F_REQUEST);
@@ -55,7 +55,7 @@ export function getNetnsId(fd: number): number | null {
   }
 }
 
-function parseReply(memory: Memory, bytes: number): number | null {
+function parseReply(memory: NativeMemory, bytes: number): number | null {
   if (memory.getShort(4) === NLMSG_ERROR) {
     throw sysError('RTM_GETNSID', '', -memory.getInt(16));
   }

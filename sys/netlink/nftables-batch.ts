@@ -188,9 +188,9 @@ const verdict = (code: number, chain?: string): Expression => ({
   },
 });
 
-export const accept: Expression = verdict(ACCEPT);
-export const drop: Expression = verdict(DROP);
-export const goto = (chain: string): Expression => verdict(GOTO, chain);
+export const acceptVerdict: Expression = verdict(ACCEPT);
+export const dropVerdict: Expression = verdict(DROP);
+export const gotoVerdict = (chain: string): Expression => verdict(GOTO, chain);
 export const counterExpression: Expression = { name: 'counter', write: () => {} };
 
 const equals = (value: Uint8Array): Expression => ({

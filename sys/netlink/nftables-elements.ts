@@ -31,7 +31,7 @@ import {
   NFT_USERDATA_COMMENT_TYPE,
   NFTA_LIST_ELEM,
 } from './nftables-attributes.js';
-import { goto, NftablesBatch } from './nftables-batch.js';
+import { gotoVerdict, NftablesBatch } from './nftables-batch.js';
 
 const MESSAGE_NEW_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 12;
 const MESSAGE_GET_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 13;
@@ -86,7 +86,7 @@ export class NftablesSetClient {
       // First make sure that the chain exists and is empty. The next step can then add the rule
       // without duplicating it, or delete the chain without failing.
       batch.addChain({ ...place, hook, priority }).deleteRules(place);
-      if (hooks?.isHooked === true) batch.addRule(place, [goto(chain)]);
+      if (hooks?.isHooked === true) batch.addRule(place, [gotoVerdict(chain)]);
       else batch.deleteChain(place);
     }
     batch.commit(this.#socket, 'update set elements');

@@ -3,9 +3,9 @@
  * Source: rtnetlink(7), linux/rtnetlink.h, linux/fib_rules.h.
  */
 import {
-  addressBits,
   type Cidr,
   type Family,
+  getAddressBitLength,
   type Ip,
   ipBytes,
   ipFamily,
@@ -176,7 +176,7 @@ const portsOf = <Name extends string>(
 /** Builds a request that looks up the route to an address, like `ip route get`. */
 export const buildRouteLookupRequest = (type: number, flags: number, address: Ip): NetlinkWriter =>
   new NetlinkWriter(type, flags)
-    .u8(ADDRESS_FAMILIES[ipFamily(address)], addressBits(address), 0, 0, 0, 0, 0, 0)
+    .u8(ADDRESS_FAMILIES[ipFamily(address)], getAddressBitLength(address), 0, 0, 0, 0, 0, 0)
     .u32(0)
     .attribute(RTA_DST, ipBytes(address));
 

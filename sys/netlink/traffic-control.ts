@@ -50,7 +50,7 @@ export interface AttachedProgram {
 }
 
 /** Return values of a tc program. See `TC_ACT_…` in linux/pkt_cls.h. */
-export const Verdict = { pass: 0, drop: 2 } as const;
+export const TcVerdict = { pass: 0, drop: 2 } as const;
 
 interface LoadedProgram {
   readonly fd: number;
@@ -91,7 +91,11 @@ export function attachFilter(device: number, direction: TcDirection, program: Lo
  * already in use for a different EtherType.
  * @param fd The descriptor of any loaded eBPF program.
  */
-export function blockTcFilters(device: number, direction: TcDirection, fd: number): void {
+export function installPlaceholderTcFilter(
+  device: number,
+  direction: TcDirection,
+  fd: number,
+): void {
   putFilter(device, direction, { fd, name: 'none' }, NO_PROTOCOL_INFO);
 }
 

@@ -10,7 +10,7 @@
  */
 import type { SocketAddress } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
-import { Memory, SOCKADDR_BYTES } from '../memory.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../memory.js';
 import { MSG_DONTWAIT } from '../socket.js';
 import { SenderAddressCache } from './senders.js';
 
@@ -57,19 +57,19 @@ export type GroBatchHandler = (
 export class ReceiveBatch {
   readonly #fd: number;
   readonly #slots: number;
-  readonly #memory: Memory;
+  readonly #memory: NativeMemory;
   readonly #metadataOffset: number;
-  readonly #data: Memory;
+  readonly #data: NativeMemory;
   readonly #senders = new SenderAddressCache();
 
   /**
    * Creates a receiver for the socket `fd`. `data` is the receive buffer, and must hold `slots` ×
    * RECEIVE_SLOT_BYTES bytes.
    */
-  constructor(fd: number, slots: number, data = new Memory(slots * RECEIVE_SLOT_BYTES)) {
+  constructor(fd: number, slots: number, data = new NativeMemory(slots * RECEIVE_SLOT_BYTES)) {
     this.#fd = fd;
     this.#slots = slots;
-    this.#memory = new Memory(slots * (HEADER_BYTES + METADATA_BYTES));
+    this.#memory = new NativeMemory(slots * (HEADER_BYTES + METADATA_BYTES));
     this.#metadataOffset = slots * HEADER_BYTES;
     this.#data = data;
     for (let slot = 0; slot < slots; slot++) this.#initSlot(slot);

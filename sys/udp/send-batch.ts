@@ -14,7 +14,7 @@
  */
 import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { POLLOUT, PollSet } from '../poll.js';
 import { MSG_DONTWAIT, MSG_NOSIGNAL } from '../socket.js';
 import { GsoFailureTracker } from './gso-failures.js';
@@ -41,7 +41,7 @@ const PIECES = 96;
 const METADATA_BYTES = PIECES + 16 * MAX_SEGMENTS;
 /**
  * Number of recently queued messages to search when looking for a message to the same destination.
- * If there is a match, the new datagram is appended to that message.
+ * If there is a match, the new datagram is appended to that message, provided that it fits.
  */
 const LOOK_BACK = 16;
 const MAX_MESSAGE_BYTES = 65507;
@@ -67,7 +67,7 @@ export class SendBatch {
   readonly counters: SendCounters = { datagrams: 0, messages: 0, failures: 0, groupRefusals: 0 };
   readonly #fd: number;
   readonly #limit: number;
-  readonly #memory: Memory;
+  readonly #memory: NativeMemory;
   readonly #metadataOffset: number;
   readonly #writable: PollSet;
   // The queued messages, stored as parallel arrays.
@@ -101,7 +101,7 @@ export class SendBatch {
     // MAX_SEGMENTS messages. One further slot is used to resend the datagrams of a failed GSO
     // message individually.
     const slots = limit + MAX_SEGMENTS + 1;
-    this.#memory = new Memory(slots * (HEADER_BYTES + METADATA_BYTES));
+    this.#memory = new NativeMemory(slots * (HEADER_BYTES + METADATA_BYTES));
     this.#metadataOffset = slots * HEADER_BYTES;
     this.#writable = new PollSet([-1]);
     this.#writable.watch(0, fd, POLLOUT);

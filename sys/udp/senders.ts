@@ -4,7 +4,7 @@
  * entries but cannot increase memory use.
  */
 import type { SocketAddress } from '../../core/socket-address.js';
-import type { Memory } from '../memory.js';
+import type { NativeMemory } from '../memory.js';
 import { AF_INET6 } from '../socket.js';
 
 const SLOT_BITS = 10;
@@ -15,7 +15,7 @@ export class SenderAddressCache {
   /**
    * Returns the SocketAddress for the sockaddr at `offset`, reusing the cached object if possible.
    */
-  find(memory: Memory, offset: number): SocketAddress {
+  find(memory: NativeMemory, offset: number): SocketAddress {
     const { view } = memory;
     const lastWord = view.getInt32(offset + (memory.getShort(offset) === AF_INET6 ? 20 : 4));
     const hash = Math.imul(lastWord ^ view.getUint16(offset + 2), 0x9e37_79b1);

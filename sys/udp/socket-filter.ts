@@ -3,7 +3,7 @@
  * or to filter received packets. Source: socket(7), linux/filter.h, linux/bpf_common.h.
  */
 import { checkSyscall, libc } from '../libc.js';
-import { Memory } from '../memory.js';
+import { NativeMemory } from '../memory.js';
 import { SO_ATTACH_REUSEPORT_CBPF, SOL_SOCKET } from '../socket.js';
 
 const INSTRUCTION_BYTES = 8;
@@ -12,7 +12,7 @@ const INSTRUCTION_BYTES = 8;
  * Classic BPF opcodes. A reuseport program sees the UDP payload, and a packet socket filter sees
  * the whole frame.
  */
-export const Bpf = {
+export const ClassicBpfOpcode = {
   /** Big-endian loads at a fixed offset. If the packet is too short, the program returns 0. */
   loadWord: 0x20,
   loadHalf: 0x28,
@@ -42,7 +42,7 @@ export function attachSocketFilter(
   instructions: readonly ClassicBpfInstruction[],
   option = SO_ATTACH_REUSEPORT_CBPF,
 ): void {
-  const program = new Memory(instructions.length * INSTRUCTION_BYTES);
+  const program = new NativeMemory(instructions.length * INSTRUCTION_BYTES);
   for (const [i, [code, jumpTrue, jumpFalse, operand]] of instructions.entries()) {
     const at = i * INSTRUCTION_BYTES;
     program.setShort(at, code);
@@ -52,7 +52,7 @@ export function attachSocketFilter(
   }
   // Build a `struct sock_fprog`, which holds the instruction count and a pointer to the
   // instructions.
-  const argument = new Memory(16);
+  const argument = new NativeMemory(16);
   argument.setShort(0, instructions.length);
   argument.setWord(8, program.address);
   const result = libc.setsockopt(fd, SOL_SOCKET, option, argument.address, argument.bytes.length);

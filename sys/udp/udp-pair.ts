@@ -8,11 +8,11 @@ import { WeaveError } from '../../core/errors.js';
 import { type Family, formatEndpoint, type Ip } from '../../core/ip.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { checkSyscall, Errno, libc, sysError } from '../libc.js';
-import { Memory, SOCKADDR_BYTES } from '../memory.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../memory.js';
 import {
   AF_INET,
   AF_INET6,
-  getIntOption,
+  getIntSocketOption,
   SO_RCVBUF,
   SO_RCVBUFFORCE,
   SO_REUSEPORT,
@@ -22,10 +22,14 @@ import {
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   SOL_SOCKET,
-  setIntOption,
-  trySetIntOption,
+  setIntSocketOption,
+  trySetIntSocketOption,
 } from '../socket.js';
-import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from './socket-filter.js';
+import {
+  attachSocketFilter,
+  type ClassicBpfInstruction,
+  ClassicBpfOpcode,
+} from './socket-filter.js';
 
 const IPPROTO_UDP = 17;
 const IPPROTO_IPV6 = 41;
@@ -78,7 +82,7 @@ export interface UdpSocketPairOptions {
  * A classic BPF program for the SO_REUSEPORT group. It delivers every incoming datagram to socket 0
  * of the group, which is the socket that allows fragmentation (`plainFd`).
  */
-const TO_PLAIN: readonly ClassicBpfInstruction[] = [[Bpf.returnConstant, 0, 0, 0]];
+const TO_PLAIN: readonly ClassicBpfInstruction[] = [[ClassicBpfOpcode.returnConstant, 0, 0, 0]];
 
 export class UdpSocketPair {
   readonly family: Family;
@@ -94,7 +98,7 @@ export class UdpSocketPair {
     this.plainFd = plainFd;
     this.dfFd = dfFd;
     this.port = port;
-    this.receiveBufferBytes = getIntOption(plainFd, SOL_SOCKET, SO_RCVBUF);
+    this.receiveBufferBytes = getIntSocketOption(plainFd, SOL_SOCKET, SO_RCVBUF);
   }
 
   /**
@@ -109,22 +113,23 @@ export class UdpSocketPair {
     try {
       const plain = openSocket(fds, family, PMTUDISC_DONT, options);
       if (family === 6) {
-        setIntOption(plain, IPPROTO_IPV6, OPTIONS[6].mtu, IPV6_FRAGMENT_BYTES);
+        setIntSocketOption(plain, IPPROTO_IPV6, OPTIONS[6].mtu, IPV6_FRAGMENT_BYTES);
       }
       // Bind the first socket before setting SO_REUSEPORT, so that the bind fails if another
       // process is using the UDP port. Setting the option afterwards lets the second socket share
       // the port. The kernel allows such sharing only between sockets of the same user.
       bind(plain, SocketAddress.of({ ip: address, port }));
-      setIntOption(plain, SOL_SOCKET, SO_REUSEPORT, 1);
+      setIntSocketOption(plain, SOL_SOCKET, SO_REUSEPORT, 1);
       const bound = SocketAddress.of({ ip: address, port: localAddress(plain).port });
       const df = openSocket(fds, family, PMTUDISC_DO, options);
-      setIntOption(df, SOL_SOCKET, SO_REUSEPORT, 1);
+      setIntSocketOption(df, SOL_SOCKET, SO_REUSEPORT, 1);
       bind(df, bound);
       attachSocketFilter(plain, TO_PLAIN);
       // Enable UDP GRO if available (Linux 5.0 and later). Set the option on both sockets, even
       // though only one receives traffic, because the kernel may check either socket when it
       // decides whether to coalesce datagrams.
-      if (options.gro !== false) for (const fd of fds) trySetIntOption(fd, IPPROTO_UDP, UDP_GRO, 1);
+      if (options.gro !== false)
+        for (const fd of fds) trySetIntSocketOption(fd, IPPROTO_UDP, UDP_GRO, 1);
       return new UdpSocketPair(family, plain, df, bound.port);
     } catch (error) {
       for (const fd of fds) libc.close(fd);
@@ -148,23 +153,23 @@ function openSocket(
   const kind = SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC;
   const fd = checkSyscall(libc.socket(domain, kind, 0), 'socket', 'UDP');
   fds.push(fd);
-  if (family === 6) setIntOption(fd, IPPROTO_IPV6, IPV6_V6ONLY, 1);
-  setIntOption(fd, level, mtuDiscover, discovery);
+  if (family === 6) setIntSocketOption(fd, IPPROTO_IPV6, IPV6_V6ONLY, 1);
+  setIntSocketOption(fd, level, mtuDiscover, discovery);
   const receiveBytes = options.bufferBytes ?? RECEIVE_BUFFER_BYTES;
   const sendBytes = options.bufferBytes ?? SEND_BUFFER_BYTES;
   // SO_RCVBUFFORCE and SO_SNDBUFFORCE can exceed the system's buffer size limits, but they require
   // CAP_NET_ADMIN. If they fail, fall back to SO_RCVBUF and SO_SNDBUF.
-  if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
-    trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
+  if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
+    trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
   }
-  if (!trySetIntOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, sendBytes)) {
-    trySetIntOption(fd, SOL_SOCKET, SO_SNDBUF, sendBytes);
+  if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, sendBytes)) {
+    trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUF, sendBytes);
   }
   return fd;
 }
 
 function bind(fd: number, to: SocketAddress): void {
-  const address = new Memory(SOCKADDR_BYTES);
+  const address = new NativeMemory(SOCKADDR_BYTES);
   const length = address.setSocketAddress(0, to);
   if (libc.bind(fd, address.address, length) === 0) return;
   const where = formatEndpoint(to);
@@ -178,7 +183,7 @@ function bind(fd: number, to: SocketAddress): void {
 }
 
 function localAddress(fd: number): SocketAddress {
-  const memory = new Memory(SOCKADDR_BYTES + 4);
+  const memory = new NativeMemory(SOCKADDR_BYTES + 4);
   memory.setInt(SOCKADDR_BYTES, SOCKADDR_BYTES);
   checkSyscall(
     libc.getsockname(fd, memory.address, memory.address + SOCKADDR_BYTES),
@@ -196,14 +201,14 @@ function withRoute<T>(
   const { domain, level, mtuDiscover } = OPTIONS[remote.family];
   const fd = checkSyscall(libc.socket(domain, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
   try {
-    const address = new Memory(SOCKADDR_BYTES);
+    const address = new NativeMemory(SOCKADDR_BYTES);
     if (source !== null) {
       const length = address.setSocketAddress(0, source);
       checkSyscall(libc.bind(fd, address.address, length), 'bind', 'route query');
     } else if (remote.family === 6) {
-      setIntOption(fd, IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC);
+      setIntSocketOption(fd, IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC);
     }
-    setIntOption(fd, level, mtuDiscover, PMTUDISC_DO);
+    setIntSocketOption(fd, level, mtuDiscover, PMTUDISC_DO);
     const length = address.setSocketAddress(0, remote);
     checkSyscall(libc.connect(fd, address.address, length), 'connect', 'route query');
     return query(fd);
@@ -216,9 +221,9 @@ function withRoute<T>(
  * Returns the kernel's path MTU to a destination, as an IP packet size in bytes.
  * @throws {SysError} `ENETUNREACH` if there is no route.
  */
-export function pathMtu({ remote, source }: UnderlayPath): number {
+export function getPathMtu({ remote, source }: UnderlayPath): number {
   const { level, mtu } = OPTIONS[remote.family];
-  return withRoute(remote, source, (fd) => getIntOption(fd, level, mtu));
+  return withRoute(remote, source, (fd) => getIntSocketOption(fd, level, mtu));
 }
 
 /**
@@ -226,7 +231,7 @@ export function pathMtu({ remote, source }: UnderlayPath): number {
  * stable address to a temporary one (RFC 8981).
  * @throws {SysError} `ENETUNREACH` if there is no route.
  */
-export function sourceAddress(remote: Ip): Ip {
+export function selectSourceAddress(remote: Ip): Ip {
   const to = SocketAddress.of({ ip: remote, port: ANY_PORT });
   return withRoute(to, null, (fd) => localAddress(fd).ip);
 }

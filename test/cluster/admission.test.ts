@@ -12,8 +12,8 @@ import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
 import { type KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
 import {
-  buildConnectedCondition,
-  buildNotConnectedCondition,
+  buildPodConnectedCondition,
+  buildPodNotConnectedCondition,
 } from '../../kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
 import { LocalPodCache } from '../../kubernetes/second-network/node-pods.js';
@@ -240,7 +240,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     const labels = { ...slice.metadata.labels, 'endpointslice.kubernetes.io/managed-by': 'x' };
     await check('beside/weave-beside.yaml', own, {
       refused: [
-        () => conditions.setCondition(find('foreign'), buildConnectedCondition([])),
+        () => conditions.setCondition(find('foreign'), buildPodConnectedCondition([])),
         // A slice with ports would attract the service's traffic to the pod.
         () => write({ ...slice, ports: [{ port: 80, protocol: 'TCP' }] }),
         () => write({ ...slice, metadata: { ...slice.metadata, labels } }),
@@ -249,8 +249,8 @@ test('a router has only the Kubernetes API write permissions that it needs for i
         () => remove(foreignName),
       ],
       writes: [
-        () => conditions.setCondition(find('mine'), buildNotConnectedCondition('no address')),
-        () => conditions.setCondition(find('mine'), buildConnectedCondition([])),
+        () => conditions.setCondition(find('mine'), buildPodNotConnectedCondition('no address')),
+        () => conditions.setCondition(find('mine'), buildPodConnectedCondition([])),
         () => conditions.addEvent(find('mine'), 'Normal', 'NetworkLate', 'a test'),
         ...[connected('mine', '10.32.0.5'), connected('mine', '10.32.0.6', 'fd00::1')].map(
           (member) => () => writer.write(slices(member)),

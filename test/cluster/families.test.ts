@@ -11,7 +11,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { addressBits, type Family, type Ip, ipFamily, parseIp } from '../../core/ip.js';
+import { type Family, getAddressBitLength, type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
 import { buildProgramImage } from '../support/cluster/images.js';
@@ -148,7 +148,7 @@ const policy = (name: string, spec: object): object => ({
   spec,
 });
 const selecting = (app: string): object => ({ podSelector: { matchLabels: { app } } });
-const block = (ip: Ip): object => ({ ipBlock: { cidr: `${ip}/${addressBits(ip)}` } });
+const block = (ip: Ip): object => ({ ipBlock: { cidr: `${ip}/${getAddressBitLength(ip)}` } });
 
 /**
  * Returns the sources and address families that can reach the pod `far`, for example `a/4 a/6

@@ -6,7 +6,7 @@ import { parseCidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import {
   classifyDnsQuery,
-  createDnsErrorContent,
+  createDnsErrorResponse,
   encodeDnsResponse,
   getMaxDnsResponseBytes,
 } from '../../dns/encode-answer.js';
@@ -59,7 +59,7 @@ function queryTarget(): FuzzTarget {
       if (verdict.kind === 'drop') return;
       const isError = verdict.kind === 'forward' || verdict.isError;
       const content =
-        verdict.kind === 'forward' ? createDnsErrorContent('SERVFAIL') : verdict.content;
+        verdict.kind === 'forward' ? createDnsErrorResponse('SERVFAIL') : verdict.content;
       for (const transport of ['udp', 'tcp'] as const) {
         const limit = getMaxDnsResponseBytes(verdict.query, transport);
         const answer = encodeDnsResponse(verdict.query, content, limit, random);

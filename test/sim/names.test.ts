@@ -9,7 +9,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
 import { computeNameEntryKey, isLiveNameEntry } from '../../dns/name-entry.js';
-import { type DnsNameRegistry, LOST_PEER_DNS_GRACE_MS } from '../../dns/names.js';
+import { type DnsNameRegistry, UNREACHABLE_PEER_DNS_RETENTION_MS } from '../../dns/names.js';
 import { converge } from './world/expect.js';
 import { addNames } from './world/machines.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
@@ -150,7 +150,11 @@ test('the DNS names of a crashed peer are removed after the grace period', () =>
     mesh.network.runUntil(() => mesh.agrees(), MINUTE, 'agreement');
     const [dead] = mesh.peers.splice(2, 1);
     dead?.node.kill();
-    mesh.network.runUntil(() => mesh.agrees(), LOST_PEER_DNS_GRACE_MS + 5_000, 'its names gone');
+    mesh.network.runUntil(
+      () => mesh.agrees(),
+      UNREACHABLE_PEER_DNS_RETENTION_MS + 5_000,
+      'its names gone',
+    );
   });
 });
 

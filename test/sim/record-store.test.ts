@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { searchSize } from '../support/thoroughness.js';
 import { converge } from './world/expect.js';
@@ -29,7 +29,7 @@ test('all hosts converge on the genuine replicated records despite restarts, par
       received.set(name, records);
       const node = network.addNode({ name, channels: [] });
       node.mesh.records.subscribe(RECORD_TYPES[0], {
-        decode: fromUtf8,
+        decode: decodeUtf8,
         onRecords: (author, texts) => void records.set(author, texts),
       });
       return node;

@@ -27,7 +27,7 @@ import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js
 import { EndToEndKeyring } from '../../fastdp/keys/pair-keys.js';
 import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
-import { createDigestCompareMessage, respondToDigests } from '../../mesh/gossip/digests.js';
+import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digests.js';
 import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import * as lan from '../../mesh/lan/lan-announcement.js';
 import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
@@ -50,7 +50,7 @@ import {
 } from '../../multicast/group-subscriptions.js';
 import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { RouterInfoExchange } from '../../router/peers/router-info.js';
-import { loadAegis, loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
+import { loadAesGcmBackend, loadAndTestAegisBackend } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';
 import { loadVectors, projectRoot } from '../support/vectors.js';
@@ -60,7 +60,7 @@ type Input = any;
 
 const FILE = 'protocol-3.json';
 const vectors = loadVectors<Record<string, { input: Input; output?: unknown }[]>>(FILE);
-const ciphers = { aead: loadAesGcmBackend(), aegis: loadAegis() };
+const ciphers = { aead: loadAesGcmBackend(), aegis: loadAndTestAegisBackend() };
 
 const keyOf = ({ seed }: Input): HostKey => new HostKey(fromHex(seed));
 const passwordOf = ({ password }: Input) => parseNetworkPassword(encodeUtf8(password));
@@ -207,8 +207,8 @@ function digests({ channel: name, count, parts }: Input): object {
     const [answer] = respondToDigests(payload, new Map([[name, channel]]));
     return concatBytes(...(answer?.reply?.encode() ?? []));
   };
-  const compare = concatBytes(...createDigestCompareMessage(ours, count).encode());
-  const ask = replyOf(ours, concatBytes(...createDigestCompareMessage(theirs, count).encode()));
+  const compare = concatBytes(...createDigestSyncRequest(ours, count).encode());
+  const ask = replyOf(ours, concatBytes(...createDigestSyncRequest(theirs, count).encode()));
   return { compare, ask_if_the_neighbour_has_nothing: ask, its_want: replyOf(theirs, ask) };
 }
 
@@ -426,7 +426,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
       claims.encodePeerNameMessage,
       claims.decodePeerNameMessage,
     );
-    return { message: bytes, name_taken: claims.encodeNameTakenRefusal(address, bytes) };
+    return { message: bytes, name_taken: claims.encodePeerNameInUseMessage(address, bytes) };
   },
   '12 join': joining,
   '13 announcement': ({ door, name, port, time }) => {

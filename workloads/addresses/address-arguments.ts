@@ -4,9 +4,9 @@
  */
 
 import { RequestError } from '../../core/errors.js';
-import { parseHostCidr } from '../../core/host-cidr.js';
+import { parseInterfaceCidr } from '../../core/host-cidr.js';
 import { type Cidr, parseCidr } from '../../core/ip.js';
-import { toCidr } from '../../core/ipv4.js';
+import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
 import { parseSubnet } from '../../ipam/space/range.js';
 
 export type AddressArgument =
@@ -30,7 +30,7 @@ export function parseAddressArguments(args: readonly string[]): AddressArgument[
         subnet: IPV6_NETWORK.test(text) ? parseCidr(text) : parseNetwork(text),
       };
     }
-    return { kind: 'exact', cidr: parseHostCidr(arg.replace(/^ip:/, '')) };
+    return { kind: 'exact', cidr: parseInterfaceCidr(arg.replace(/^ip:/, '')) };
   });
 }
 
@@ -46,7 +46,7 @@ export function parseNetwork(text: string): Cidr {
     throw new RequestError('cidr-invalid', `invalid Non-IPv4 address not supported: ${text}`);
   }
   try {
-    return toCidr(parseSubnet(text));
+    return fromNumericIpv4Cidr(parseSubnet(text));
   } catch (error) {
     if (error instanceof RequestError) throw error;
     throw new RequestError('cidr-invalid', (error as Error).message);

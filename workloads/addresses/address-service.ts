@@ -10,16 +10,16 @@ import { isDeepStrictEqual } from 'node:util';
 import type { Env } from '../../core/env.js';
 import { errorCode, RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
-import { formatIpv4, type Ipv4, toCidr, toIpv4Cidr } from '../../core/ipv4.js';
+import { formatIpv4, fromNumericIpv4Cidr, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { Allocator } from '../../ipam/allocator.js';
 import {
+  type AddressInPeerRangeStatus,
   EXPOSED_HOST_OWNER_ID,
   type IpamMeshView,
-  type StrandedAddressStatus,
 } from '../../ipam/interfaces.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
@@ -30,12 +30,12 @@ import type { WorkloadStore } from '../registry/workload-store.js';
 import type { StoredIpamRangeState } from '../state.js';
 import type { ArpAddressProber } from './address-probes.js';
 import {
-  findAbandonedAddresses,
+  findAddressesNoLongerConfigured,
   findConfiguredAddresses,
   findExistingAllocations,
   getStoredAddressOwners,
 } from './addresses-in-use.js';
-import type { IpamControl } from './ipam-control.js';
+import type { IpamOperations } from './ipam-control.js';
 import { IpamFileStore } from './ipam-store.js';
 import type { IpamConfig } from './options.js';
 import { formatRenumberedWorkload, type WorkloadRenumberer } from './renumber.js';
@@ -75,7 +75,7 @@ export interface AddressServiceDeps {
   readonly targetCount: () => number;
 }
 
-export class AddressService implements IpamControl {
+export class AddressService implements IpamOperations {
   readonly defaultSubnet;
   /** The whole allocation range. */
   readonly universe;
@@ -91,7 +91,7 @@ export class AddressService implements IpamControl {
    * The addresses of local workloads that turned out to be in a range owned by another peer. These
    * workloads are waiting to be given new addresses.
    */
-  #stranded: readonly StrandedAddressStatus[] = [];
+  #stranded: readonly AddressInPeerRangeStatus[] = [];
   #renumbering: WorkloadRenumberer | null = null;
   #isRenumbering = false;
   /**
@@ -267,9 +267,9 @@ export class AddressService implements IpamControl {
     if (duplicates.length === 0) return;
     const { host, hostDeps } = this.#deps;
     const { log } = this.#deps.env;
-    const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: toCidr(cidr) }));
+    const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: fromNumericIpv4Cidr(cidr) }));
     const used = await findConfiguredAddresses(host, hostDeps.ipv6Mapping);
-    for (const { ident, address } of findAbandonedAddresses(held, used)) {
+    for (const { ident, address } of findAddressesNoLongerConfigured(held, used)) {
       if (this.runner.findOwner(address) !== ident) continue;
       log.info('released an address that moved to another host', {
         address,

@@ -2,7 +2,7 @@
 
 import { type Cidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { isWeaveBridgePort } from '../../host/linux/interface-names.js';
@@ -56,7 +56,7 @@ export const getStoredAddressOwners = (
 export async function findExistingAllocations(
   host: HostAddressInspector,
   storedOwners: StoredOwners,
-  ipv6Mapping: Ipv6Mapping,
+  ipv6Mapping: Ipv4ToIpv6Mapping,
 ): Promise<{ readonly claims: ExistingAllocation[]; readonly ports: ReadonlyMap<string, string> }> {
   const claims: ExistingAllocation[] = [];
   const ports = new Map<string, string>();
@@ -92,7 +92,7 @@ export async function findExistingAllocations(
  */
 export async function findConfiguredAddresses(
   host: Pick<HostNetwork, 'bridgeState' | 'attachments'>,
-  ipv6Mapping: Ipv6Mapping,
+  ipv6Mapping: Ipv4ToIpv6Mapping,
 ): Promise<ReadonlyMap<string, readonly Ip[]>> {
   const used = new Map<string, Ip[]>();
   const note = (ident: string, cidrs: readonly string[]): void => {
@@ -108,7 +108,7 @@ export async function findConfiguredAddresses(
  * Returns the allocated addresses that are no longer on their owner's interface. Owners without an
  * interface are skipped, because they may be about to start or may use the address elsewhere.
  */
-export function findAbandonedAddresses(
+export function findAddressesNoLongerConfigured(
   held: readonly { readonly ident: string; readonly cidr: Cidr }[],
   used: ReadonlyMap<string, readonly Ip[]>,
 ): { readonly ident: string; readonly address: Ip }[] {

@@ -14,7 +14,7 @@ import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
@@ -35,7 +35,7 @@ export interface AddressAssignerDeps {
   readonly weaveAttach: WorkloadInterfaceManager;
   readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'identify'>;
   readonly probes: Pick<ArpAddressProber, 'expectUnused'>;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
 }
 
 interface AddressOwner {

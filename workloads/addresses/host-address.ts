@@ -8,7 +8,7 @@
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
-import { toCidr } from '../../core/ipv4.js';
+import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposures.js';
 import type { IpamStatus } from '../../ipam/interfaces.js';
 import { cidrSize } from '../../ipam/space/range.js';
@@ -129,7 +129,7 @@ export class HostAddressAssigner {
    * address would divert that traffic to the bridge, which could disconnect an administrator.
    */
   #findsConflict(status: IpamStatus): boolean {
-    const defaultSubnet = toCidr(status.defaultSubnet);
+    const defaultSubnet = fromNumericIpv4Cidr(status.defaultSubnet);
     const { correspondents } = this.#deps;
     const lost = correspondents().find((address) => cidrContains(defaultSubnet, address));
     if (lost === undefined) return false;

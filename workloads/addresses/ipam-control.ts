@@ -6,7 +6,7 @@ import type { IpamRunner } from '../../ipam/io/runner.js';
  * The allocator operations used by the API. Errors that the client can correct are reported as
  * `RequestError`.
  */
-export interface IpamControl {
+export interface IpamOperations {
   readonly defaultSubnet: Cidr;
   /**
    * Whether connections from outside the overlay to local workloads keep their original source IP

@@ -3,13 +3,13 @@
  * of 0 would trigger alerts. Source: docs/reference/metrics.md 2, 4.
  */
 import type { RouterStatusReport } from '../../api/report.js';
-import { counter, gauge, type MetricFamily, samplesByLabel } from '../../core/metrics.js';
+import { buildLabelledSamples, counter, gauge, type MetricFamily } from '../../core/metrics.js';
 
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 
 export const ipamMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   gauge('weave_ips', 'Number of IP addresses in use on this peer.', ({ IPAM: ipam }) =>
-    ipam == null ? [] : samplesByLabel('state', { 'local-used': ipam.ActiveIPs }),
+    ipam == null ? [] : buildLabelledSamples('state', { 'local-used': ipam.ActiveIPs }),
   ),
   gauge(
     'weave_max_ips',
@@ -78,14 +78,14 @@ export const ipamMetrics: readonly MetricFamily<RouterStatusReport>[] = [
     ({ WeaveNet: extras }) => extras?.Ipam?.RingEntries,
   ),
   counter('weave_ipam_events_total', 'Address allocator events, by type.', ({ WeaveNet: extras }) =>
-    samplesByLabel('event', extras?.Ipam?.Counters),
+    buildLabelledSamples('event', extras?.Ipam?.Counters),
   ),
   counter(
     'weave_ipam_saves_total',
     'Writes of the allocator state to disk, by result.',
     ({ WeaveNet: extras }) => {
       const ipam = extras?.Ipam;
-      return samplesByLabel('result', ipam && { ok: ipam.Saves, failed: ipam.SaveFailures });
+      return buildLabelledSamples('result', ipam && { ok: ipam.Saves, failed: ipam.SaveFailures });
     },
   ),
 ];

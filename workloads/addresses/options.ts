@@ -14,11 +14,11 @@ import {
   networkOf,
   parseCidr,
 } from '../../core/ip.js';
-import { toCidr } from '../../core/ipv4.js';
+import { fromNumericIpv4Cidr } from '../../core/ipv4.js';
 import { DERIVED_IPV6_PREFIX_BITS, deriveDefaultIpv6Range } from '../../core/ipv6-mapping.js';
 import {
-  createOptionSchemaWithErrors,
   flagOption,
+  optionSchemaFromThrowingParser,
   type ParsedOptions,
   valueOption,
 } from '../../core/option-spec.js';
@@ -37,7 +37,7 @@ const MAX_PEERS = 10_000;
 
 /** Parses a subnet, or returns null for an empty string. Throws if the subnet is invalid. */
 function parseOptionalSubnet(text: string): Cidr | null {
-  return text === '' ? null : toCidr(parseSubnet(text));
+  return text === '' ? null : fromNumericIpv4Cidr(parseSubnet(text));
 }
 
 /**
@@ -117,28 +117,28 @@ function parseReclaimAfter(text: string): number | null {
 
 export const ipamOptions = {
   'ipalloc-range': valueOption(
-    createOptionSchemaWithErrors(parseOptionalSubnet),
+    optionSchemaFromThrowingParser(parseOptionalSubnet),
     'IP range to allocate addresses from; must match on all hosts; empty disables allocation',
     '10.32.0.0/12',
     'WEAVE_IPALLOC_RANGE',
   ),
   'ipalloc-range6': valueOption(
-    createOptionSchemaWithErrors(parseIpv6Range),
+    optionSchemaFromThrowingParser(parseIpv6Range),
     'IPv6 prefix for workloads (/96 or shorter), which must match on all hosts. A workload gets this prefix followed by its IPv4 address. "auto" generates a private prefix, and an empty value disables IPv6',
     'auto',
     'WEAVE_IPALLOC_RANGE6',
   ),
   'ipalloc-default-subnet': valueOption(
-    createOptionSchemaWithErrors(parseOptionalSubnet),
+    optionSchemaFromThrowingParser(parseOptionalSubnet),
     'subnet to allocate addresses from when a request does not specify a subnet (default: the whole allocation range)',
   ),
   'ipalloc-init': valueOption(
-    createOptionSchemaWithErrors(parseIpamInit),
+    optionSchemaFromThrowingParser(parseIpamInit),
     'how the allocation range is initially divided among peers: consensus[=PEERS], seed=NAME,... or observer',
     'consensus',
   ),
   'ipalloc-reclaim-after': valueOption(
-    createOptionSchemaWithErrors(parseReclaimAfter),
+    optionSchemaFromThrowingParser(parseReclaimAfter),
     'take over the IP ranges of a peer that has been unreachable for this long; 0 = never',
     '0',
   ),

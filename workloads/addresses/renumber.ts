@@ -16,11 +16,11 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { formatCidr, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
-import type { Attachment } from '../../host/linux/link-state.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposures.js';
-import { EXPOSED_HOST_OWNER_ID, type StrandedAddressStatus } from '../../ipam/interfaces.js';
-import type { AttachControl } from '../attach-control.js';
+import { type AddressInPeerRangeStatus, EXPOSED_HOST_OWNER_ID } from '../../ipam/interfaces.js';
+import type { AttachOperations } from '../attach-control.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 
 /**
@@ -48,9 +48,9 @@ export interface RenumberedWorkload {
 
 export interface WorkloadRenumbererDeps {
   readonly env: Env;
-  readonly control: Pick<AttachControl, 'attach' | 'detach' | 'expose' | 'hide'>;
+  readonly control: Pick<AttachOperations, 'attach' | 'detach' | 'expose' | 'hide'>;
   readonly host: {
-    attachments(): Promise<readonly Attachment[]>;
+    attachments(): Promise<readonly AttachedWorkload[]>;
     exposures(): readonly ExposedAddressRecord[];
   };
   readonly engines: Pick<ContainerEngines, 'names'>;
@@ -72,7 +72,7 @@ export interface WorkloadRenumbererDeps {
     follow(before: string, after: string): void;
   } | null;
   readonly cni: { discard(ident: string): Promise<void> };
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
 }
 
 export class WorkloadRenumberer {
@@ -95,11 +95,14 @@ export class WorkloadRenumberer {
    * thrown.
    * @param taken The addresses that are known to be in use on another host.
    */
-  async replace(stranded: readonly StrandedAddressStatus[], taken: ReadonlySet<Ip>): Promise<void> {
+  async replace(
+    stranded: readonly AddressInPeerRangeStatus[],
+    taken: ReadonlySet<Ip>,
+  ): Promise<void> {
     const { log } = this.#deps.env;
     this.#limitMs = LIMIT_MS;
     // Renumber the host first, because it is the workloads' gateway.
-    const order = (one: StrandedAddressStatus): number =>
+    const order = (one: AddressInPeerRangeStatus): number =>
       one.ident === EXPOSED_HOST_OWNER_ID ? 0 : 1;
     for (const conflict of [...stranded].sort((a, b) => order(a) - order(b))) {
       const address = formatIpv4(conflict.cidr.address);
@@ -116,7 +119,7 @@ export class WorkloadRenumberer {
     }
   }
 
-  async #replaceOne(conflict: StrandedAddressStatus, isTaken: boolean) {
+  async #replaceOne(conflict: AddressInPeerRangeStatus, isTaken: boolean) {
     const { host, docker, ipv6Mapping } = this.#deps;
     const address = formatIpv4(conflict.cidr.address);
     const { prefixLength } = conflict.cidr;
@@ -145,7 +148,10 @@ export class WorkloadRenumberer {
       this.#record(name, cidr, await this.#renumberWorkload(conflict, attachment, cidr));
   }
 
-  async #renumberHost(conflict: StrandedAddressStatus, { cidr, ...options }: ExposedAddressRecord) {
+  async #renumberHost(
+    conflict: AddressInPeerRangeStatus,
+    { cidr, ...options }: ExposedAddressRecord,
+  ) {
     const { control, names } = this.#deps;
     await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {
@@ -156,7 +162,11 @@ export class WorkloadRenumberer {
     return after;
   }
 
-  async #renumberWorkload(conflict: StrandedAddressStatus, { target }: Attachment, cidr: string) {
+  async #renumberWorkload(
+    conflict: AddressInPeerRangeStatus,
+    { target }: AttachedWorkload,
+    cidr: string,
+  ) {
     const { control, registry, names } = this.#deps;
     const spec = registry.getSpec(conflict.ident);
     const options = {
@@ -197,14 +207,14 @@ export class WorkloadRenumberer {
   }
 
   /** Releases an address if it is still allocated. */
-  async #release({ cidr }: StrandedAddressStatus): Promise<void> {
+  async #release({ cidr }: AddressInPeerRangeStatus): Promise<void> {
     const address = formatIpv4(cidr.address);
     const { runner } = this.#deps;
     const holder = runner.findOwner(address);
     if (holder !== null) await runner.free(holder, address);
   }
 
-  async #nameOf({ ident, target }: Attachment): Promise<string> {
+  async #nameOf({ ident, target }: AttachedWorkload): Promise<string> {
     return (await this.#deps.engines.names()).get(ident) ?? target;
   }
 

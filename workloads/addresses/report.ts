@@ -3,7 +3,7 @@
  * and the fields added in version 3.
  */
 import type { ExtendedIpamReport, IpamStatusReport } from '../../api/report.js';
-import { toGoMap } from '../../core/exact-json.js';
+import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatIpv4, formatIpv4Cidr } from '../../core/ipv4.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
@@ -50,7 +50,7 @@ export function buildIpamReport(status: IpamStatus): IpamStatusReport {
   };
 }
 
-export function buildIpamReportExtras(input: IpamReportInput): ExtendedIpamReport {
+export function buildExtendedIpamReport(input: IpamReportInput): ExtendedIpamReport {
   const { status, store, counters, renumbered } = input;
   return {
     Summary: status.summary,
@@ -88,6 +88,6 @@ export function buildIpamReportExtras(input: IpamReportInput): ExtendedIpamRepor
     RingEntries: status.entries.length,
     Saves: store.saves,
     SaveFailures: store.failures,
-    Counters: toGoMap(counters),
+    Counters: toSortedDictionary(counters),
   };
 }

@@ -22,12 +22,12 @@ import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_OWNER_ID } from '../../ipam/interfaces.js';
 import { parseNetwork } from './address-arguments.js';
-import type { IpamControl } from './ipam-control.js';
+import type { IpamOperations } from './ipam-control.js';
 
 /** The maximum length of an identifier. Container IDs have 64 characters. */
 const MAX_IDENT_CHARS = 256;
 
-export function ipamRoutes(ipam: IpamControl): Route[] {
+export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
   return [
     ...allocationRoutes(ipam).map((route) => ({ ...route, mayBlock: true })),
     ...lookupRoutes(ipam),
@@ -59,7 +59,7 @@ export function ipamRoutes(ipam: IpamControl): Route[] {
   ];
 }
 
-function allocationRoutes(ipam: IpamControl): Route[] {
+function allocationRoutes(ipam: IpamOperations): Route[] {
   const parseOwner = (request: HttpRequest) => {
     return { ident: identOf(request), watched: isParameterTrue(request, 'check-alive') };
   };
@@ -111,7 +111,7 @@ function allocationRoutes(ipam: IpamControl): Route[] {
   ];
 }
 
-function lookupRoutes(ipam: IpamControl): Route[] {
+function lookupRoutes(ipam: IpamOperations): Route[] {
   const lookup = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
     const cidrs = ipam.runner.lookup(identOf(request), subnet);
     return sendText(reply, 200, cidrs.map(formatCidr).join(' '));
@@ -141,7 +141,7 @@ function lookupRoutes(ipam: IpamControl): Route[] {
   ];
 }
 
-function releaseRoutes(ipam: IpamControl): Route[] {
+function releaseRoutes(ipam: IpamOperations): Route[] {
   return [
     {
       method: 'DELETE',

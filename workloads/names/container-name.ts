@@ -4,7 +4,7 @@
  */
 import type { ContainerInfo } from '../../core/containers.js';
 import { parseHostName } from '../../core/domain-name.js';
-import { replaceAllWithGoTemplate } from './go-regexp.js';
+import { replaceAllGoStyle } from './go-regexp.js';
 import type { ContainerNamingRules } from './options.js';
 
 /** The maximum hostname length on Linux (HOST_NAME_MAX). */
@@ -35,7 +35,7 @@ export function deriveContainerFqdn(
     return validName(domainname === '' ? hostname : `${hostname}.${domainname}`);
   }
   const base = label ?? (isChosen ? hostname : name);
-  const host = replaceAllWithGoTemplate(base, naming.match, naming.replacement);
+  const host = replaceAllGoStyle(base, naming.match, naming.replacement);
   if (host === '' || host.length + domain.length > MAX_CHARS) return null;
   return validName(`${host}.${domain}`);
 }

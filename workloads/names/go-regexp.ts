@@ -4,7 +4,7 @@
  */
 
 /**
- * Compiles a Go regular expression for use with `replaceAllWithGoTemplate`.
+ * Compiles a Go regular expression for use with `replaceAllGoStyle`.
  * @throws {SyntaxError} If the expression is invalid.
  */
 export function parseGoRegexp(text: string): RegExp {
@@ -16,11 +16,7 @@ export function parseGoRegexp(text: string): RegExp {
  * Replaces all matches, like Go's `ReplaceAllString`. The template may refer to groups as `$1`,
  * `${1}`, `$name` or `${name}`.
  */
-export function replaceAllWithGoTemplate(
-  text: string,
-  expression: RegExp,
-  template: string,
-): string {
+export function replaceAllGoStyle(text: string, expression: RegExp, template: string): string {
   let result = '';
   let end = 0;
   for (const found of text.matchAll(expression)) {

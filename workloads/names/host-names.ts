@@ -4,7 +4,7 @@
  * name resolves to a single host.
  */
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
-import { canonicalizeDomainName, isHostLabel } from '../../core/domain-name.js';
+import { canonicalizeDomainName, isValidHostnameLabel } from '../../core/domain-name.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
@@ -83,7 +83,7 @@ export class HostDnsNameRegistrar {
       // Validate the hostname, because a malicious peer could otherwise inject lines into
       // /etc/hosts.
       const label = hostname.slice(0, -names.domain.length - 1);
-      if (!names.isLocal(hostname) || !isHostLabel(label)) continue;
+      if (!names.isLocal(hostname) || !isValidHostnameLabel(label)) continue;
       hosts.set(origin, { peer: origin, hostname, address: data });
     }
     const sorted = [...hosts.values()].sort((a, b) => (a.hostname < b.hostname ? -1 : 1));

@@ -5,10 +5,10 @@
 import type { RouterStatusReport } from '../../api/report.js';
 import {
   buildHistogramSamples,
+  buildLabelledSamples,
   counter,
   gauge,
   type MetricFamily,
-  samplesByLabel,
 } from '../../core/metrics.js';
 
 export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
@@ -32,17 +32,17 @@ export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
     ({ WeaveNet: extras }) => extras?.Dns?.Forwarded,
   ),
   counter('weave_dns_drops_total', 'DNS queries dropped, by reason.', ({ WeaveNet: extras }) =>
-    samplesByLabel('reason', extras?.Dns?.Drops),
+    buildLabelledSamples('reason', extras?.Dns?.Drops),
   ),
   counter(
     'weave_dns_upstream_failures_total',
     'Failed queries to upstream resolvers, by reason.',
-    ({ WeaveNet: extras }) => samplesByLabel('reason', extras?.Dns?.UpstreamFailures),
+    ({ WeaveNet: extras }) => buildLabelledSamples('reason', extras?.Dns?.UpstreamFailures),
   ),
   counter(
     'weave_dns_events_total',
     'Events in the table of DNS names, by type.',
-    ({ WeaveNet: extras }) => samplesByLabel('event', extras?.Dns?.Events),
+    ({ WeaveNet: extras }) => buildLabelledSamples('event', extras?.Dns?.Events),
   ),
   gauge(
     'weave_dns_known_entries',

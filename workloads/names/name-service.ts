@@ -12,7 +12,7 @@ import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { formatHostsLine } from '../../core/etc-hosts-of-host.js';
-import { hasCidr } from '../../core/host-cidr.js';
+import { cidrListIncludesCidr } from '../../core/host-cidr.js';
 import type { ResolverConfig } from '../../core/io/netns-resolver.js';
 import {
   type Cidr,
@@ -42,7 +42,7 @@ import { inspectContainer } from '../registry/container-inspector.js';
 import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
 import { HostDnsNameRegistrar } from './host-names.js';
-import type { AddDnsNameOptions, DnsNameControl } from './names-control.js';
+import type { AddDnsNameOptions, DnsNameOperations } from './names-control.js';
 import type { DnsConfig } from './options.js';
 import type { DnsReportInput, HostDnsNameEntry } from './report.js';
 import { VmDnsNameRegistrar } from './vm-names.js';
@@ -90,7 +90,7 @@ export interface NameServiceDeps {
   readonly targetCount: () => number;
 }
 
-export class NameService implements DnsNameControl {
+export class NameService implements DnsNameOperations {
   /**
    * Called after a workload's DNS names have been registered. The attach operation does not finish
    * until the returned promise resolves.
@@ -435,7 +435,9 @@ export class NameService implements DnsNameControl {
     await this.#workloads.attached(id, cidrs, names, former);
     // Add this workload's subnets to the list of overlay subnets. Rebuilding the whole list on
     // every attach would be too slow.
-    const fresh = networksOf(cidrs).filter((network) => !hasCidr(this.#networks, network));
+    const fresh = networksOf(cidrs).filter(
+      (network) => !cidrListIncludesCidr(this.#networks, network),
+    );
     this.#networks = [...this.#networks, ...fresh];
     await this.onNamed(id);
   }

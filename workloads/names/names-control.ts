@@ -15,7 +15,7 @@ export interface AddDnsNameOptions {
  * The DNS operations used by the API. Errors that the client can correct are reported as
  * `RequestError`.
  */
-export interface DnsNameControl {
+export interface DnsNameOperations {
   /** The DNS domain, with a trailing dot. */
   readonly domain: string;
   /** Returns the DNS server address that workloads should use. */

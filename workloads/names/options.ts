@@ -8,12 +8,12 @@ import { parseDuration } from '../../core/duration.js';
 import { formatCidr, parseIpOrNull } from '../../core/ip.js';
 import { parseListenAddress } from '../../core/listen-address.js';
 import {
-  absolutePath,
+  absolutePathSchema,
   anyStringSchema,
-  createOptionSchemaWithErrors,
+  commaSeparatedListSchema,
   flagOption,
-  integerInRange,
-  listOf,
+  integerRangeSchema,
+  optionSchemaFromThrowingParser,
   type ParsedOptions,
   parseSourceNetwork,
   valueOption,
@@ -94,26 +94,30 @@ function parseDnsTimeout(text: string): number {
 export const dnsOptions = {
   'no-dns': flagOption('disable the DNS server'),
   'dns-domain': valueOption(
-    createOptionSchemaWithErrors(parseDnsDomain),
+    optionSchemaFromThrowingParser(parseDnsDomain),
     'DNS domain for workload and host names',
     'weave.local.',
   ),
   'dns-listen-address': valueOption(
-    createOptionSchemaWithErrors(parseDnsListenAddress),
+    optionSchemaFromThrowingParser(parseDnsListenAddress),
     'UDP and TCP listen address of the DNS server (default: port 53 on the workload bridges)',
   ),
-  'dns-ttl': valueOption(integerInRange(0, MAX_DNS_TTL_S), 'TTL of DNS answers, in seconds', '1'),
+  'dns-ttl': valueOption(
+    integerRangeSchema(0, MAX_DNS_TTL_S),
+    'TTL of DNS answers, in seconds',
+    '1',
+  ),
   'dns-allow': valueOption(
-    listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork),
+    commaSeparatedListSchema('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork),
     "networks allowed to query the DNS server, in addition to this host's local networks",
   ),
   'resolv-conf': valueOption(
-    absolutePath,
+    absolutePathSchema,
     'file that lists the upstream DNS resolvers; empty disables forwarding',
     '/etc/resolv.conf',
   ),
   'dns-fallback-timeout': valueOption(
-    createOptionSchemaWithErrors(parseDnsTimeout),
+    optionSchemaFromThrowingParser(parseDnsTimeout),
     'timeout for queries to upstream DNS resolvers',
     '5s',
   ),
@@ -122,7 +126,7 @@ export const dnsOptions = {
     "container label whose value is used as the container's DNS name",
   ),
   'hostname-match': valueOption(
-    createOptionSchemaWithErrors(parseGoRegexp),
+    optionSchemaFromThrowingParser(parseGoRegexp),
     "regular expression that is matched against a container's name to derive its DNS name",
     '(.*)',
   ),

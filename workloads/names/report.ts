@@ -3,7 +3,7 @@
  * and the fields added in version 3.
  */
 import type { DnsStatusReport, ExtendedDnsReport } from '../../api/report.js';
-import { toGoMap } from '../../core/exact-json.js';
+import { toSortedDictionary } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import { DNS_LATENCY_BUCKETS_SECONDS } from '../../dns/dns-counters.js';
@@ -62,7 +62,7 @@ function dataText({ type, data }: DnsNameEntry): string {
   return type === 'A' || type === 'AAAA' ? data : `${type} ${escapeUnprintable(data)}`;
 }
 
-export function buildDnsReportExtras(input: DnsReportInput): ExtendedDnsReport {
+export function buildExtendedDnsReport(input: DnsReportInput): ExtendedDnsReport {
   const { counts, addresses } = input.server;
   return {
     Addresses: [...addresses],
@@ -74,9 +74,9 @@ export function buildDnsReportExtras(input: DnsReportInput): ExtendedDnsReport {
       Count: count,
     })),
     Forwarded: counts.forwarded,
-    Drops: toGoMap(counts.drops),
-    UpstreamFailures: toGoMap(counts.upstreamFailures),
-    Events: toGoMap(input.counters),
+    Drops: toSortedDictionary(counts.drops),
+    UpstreamFailures: toSortedDictionary(counts.upstreamFailures),
+    Events: toSortedDictionary(input.counters),
     DurationBuckets: [...DNS_LATENCY_BUCKETS_SECONDS],
     DurationCounts: [...counts.durationCounts],
     DurationSum: counts.durationSumS,

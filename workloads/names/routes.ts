@@ -13,7 +13,7 @@ import {
   type Route,
   sendText,
 } from '../../core/io/route-helpers.js';
-import { addressBits, parseIp } from '../../core/ip.js';
+import { getAddressBitLength, parseIp } from '../../core/ip.js';
 import {
   compareNameEntriesForDisplay,
   type DnsNameEntry,
@@ -25,14 +25,14 @@ import {
   parseAddressRecord,
   parseDnsRecordData,
 } from '../../dns/record-data.js';
-import type { DnsNameControl } from './names-control.js';
+import type { DnsNameOperations } from './names-control.js';
 
 interface Path {
   readonly container?: string;
   readonly ip?: string;
 }
 
-export function createDnsNameRoutes(names: DnsNameControl): Route[] {
+export function createDnsNameRoutes(names: DnsNameOperations): Route[] {
   const text = (path: string, value: () => string): Route => ({
     method: 'GET',
     path,
@@ -73,7 +73,7 @@ export function createDnsNameRoutes(names: DnsNameControl): Route[] {
   ];
 }
 
-async function addName(names: DnsNameControl, request: HttpRequest, reply: HttpResponse) {
+async function addName(names: DnsNameOperations, request: HttpRequest, reply: HttpResponse) {
   const { container = '' } = request.params as Path;
   const record = recordOf(request);
   if (record === undefined) {
@@ -90,14 +90,14 @@ async function addName(names: DnsNameControl, request: HttpRequest, reply: HttpR
   }
   if (record.type === 'A' || record.type === 'AAAA') {
     const address = parseIp(record.data);
-    assertAssignableAddress({ address, prefixLength: addressBits(address) });
+    assertAssignableAddress({ address, prefixLength: getAddressBitLength(address) });
   }
   const checkAlive = parseBooleanParameter(request, 'check-alive');
   await names.add(container, record, nameOf(request) ?? null, { checkAlive });
   return sendText(reply, 204, '');
 }
 
-async function listNames(names: DnsNameControl, request: HttpRequest, reply: HttpResponse) {
+async function listNames(names: DnsNameOperations, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept !== 'application/json') return sendText(reply, 405, '');
   const entries = [...names.list()].sort(compareNameEntriesForDisplay).map(viewOf);
   return sendText(reply, 200, `${entries.length === 0 ? 'null' : JSON.stringify(entries)}\n`);

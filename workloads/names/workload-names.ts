@@ -7,7 +7,7 @@
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';
 import { canonicalizeDomainName, isSingleLabel } from '../../core/domain-name.js';
 import { errorText } from '../../core/errors.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
 import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/names.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
@@ -27,7 +27,7 @@ export interface WorkloadDnsNameRegistrarDeps {
   /** Inspects a container, or returns null if no engine knows it. */
   readonly inspect: (container: string) => Promise<ContainerInfo | null>;
   readonly registry: Pick<WorkloadRegistry, 'getSpec'>;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly log: Logger;
 }
 

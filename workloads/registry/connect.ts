@@ -11,7 +11,7 @@
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../api/cni.js';
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
-import { hasAddress, hasCidr } from '../../core/host-cidr.js';
+import { cidrListIncludesAddress, cidrListIncludesCidr } from '../../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../core/ip.js';
 import { type Mac, parseMac } from '../../core/mac.js';
 import { SerialQueue } from '../../core/serial-queue.js';
@@ -260,7 +260,7 @@ export class WorkloadConnector {
     { port, link }: WorkloadVeth,
     removed: readonly Cidr[],
   ): Promise<void> {
-    const gone = link.addresses.filter((cidr) => hasCidr(removed, cidr));
+    const gone = link.addresses.filter((cidr) => cidrListIncludesCidr(removed, cidr));
     const rest = link.addresses.filter((cidr) => !gone.includes(cidr));
     const place = { netns, interfaceName: link.name, port, guardsMulticast: true };
     await this.#removeFrom(place, rest, gone);
@@ -306,7 +306,8 @@ export class WorkloadConnector {
   #missing(present: readonly Cidr[], wanted: readonly Cidr[]): readonly Cidr[] {
     const missing: Cidr[] = [];
     for (const cidr of wanted) {
-      if (!hasAddress(present, cidr) && !hasAddress(missing, cidr)) missing.push(cidr);
+      if (!cidrListIncludesAddress(present, cidr) && !cidrListIncludesAddress(missing, cidr))
+        missing.push(cidr);
     }
     const count = this.#deps.ipv6Mapping.withoutDerived([...present, ...missing]).length;
     if (count <= MAX_WORKLOAD_ADDRESSES) return missing;

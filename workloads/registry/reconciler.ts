@@ -12,12 +12,12 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import type { ResolverConfig } from '../../core/io/netns-resolver.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
-import type { Attachment } from '../../host/linux/link-state.js';
+import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import type { WorkloadConnector } from './connect.js';
 import {
   computeDesiredNetworkConfig,
@@ -35,7 +35,7 @@ export interface ReconcilerDeps {
   readonly host: Pick<HostNetwork, 'attachments' | 'exposures' | 'expose' | 'ipv6Forwarding'>;
   readonly hostDeps: Pick<HostDeps, 'netns' | 'engines'>;
   readonly connector: Pick<WorkloadConnector, 'find' | 'moveRoutes' | 'syncDerivedIpv6'>;
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   /**
    * The IPAM allocation range, or null if IPAM is disabled. The warning about a missing gateway is
    * only raised for workloads in this range.
@@ -122,7 +122,7 @@ export class WorkloadReconciler {
     );
     await this.#promoteGateways(all);
     const errors = new Map<string, string>();
-    let attachments: readonly Attachment[] | null = null;
+    let attachments: readonly AttachedWorkload[] | null = null;
     for (const one of due) {
       const { entry, wanted, key } = one;
       try {
@@ -180,7 +180,10 @@ export class WorkloadReconciler {
     }
   }
 
-  async #apply({ entry, wanted }: DesiredState, attachments: readonly Attachment[]): Promise<void> {
+  async #apply(
+    { entry, wanted }: DesiredState,
+    attachments: readonly AttachedWorkload[],
+  ): Promise<void> {
     const { hostDeps, connector, setResolver } = this.#deps;
     const { id, port, spec, routes } = entry;
     const place = attachments.find(({ portName }) => portName === port);

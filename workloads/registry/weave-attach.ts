@@ -4,7 +4,11 @@
  * docs/reference/host-network.md 4.
  */
 import { RequestError } from '../../core/errors.js';
-import { hasCidr, MULTICAST_NETWORK, parseHostCidr } from '../../core/host-cidr.js';
+import {
+  cidrListIncludesCidr,
+  MULTICAST_NETWORK,
+  parseInterfaceCidr,
+} from '../../core/host-cidr.js';
 import { type Cidr, formatCidr, parseCidr } from '../../core/ip.js';
 import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
 import {
@@ -74,7 +78,7 @@ export class WorkloadInterfaceManager {
     cidrs: readonly string[],
     { multicastRoute }: { readonly multicastRoute: boolean },
   ): Promise<string[]> {
-    const addresses = cidrs.map(parseHostCidr);
+    const addresses = cidrs.map(parseInterfaceCidr);
     if (addresses.length === 0) {
       throw new RequestError('address-missing', 'expected at least one address like 10.2.1.5/24');
     }
@@ -113,7 +117,7 @@ export class WorkloadInterfaceManager {
    *   changed.
    */
   async detach(target: string, cidrs: readonly string[]): Promise<string[]> {
-    const wanted = cidrs.map(parseHostCidr);
+    const wanted = cidrs.map(parseInterfaceCidr);
     return await this.#inside(target, async (netns) => {
       const found = this.#connector.find(netns, WORKLOAD_INTERFACE_NAME, '');
       if (found === null) {
@@ -122,7 +126,7 @@ export class WorkloadInterfaceManager {
       }
       const { ipv6Mapping } = this.#deps;
       const addresses = ipv6Mapping.withoutDerived(found.link.addresses);
-      const absent = wanted.find((cidr) => !hasCidr(addresses, cidr));
+      const absent = wanted.find((cidr) => !cidrListIncludesCidr(addresses, cidr));
       if (absent !== undefined) {
         throw new RequestError(
           'address-not-attached',
@@ -130,7 +134,8 @@ export class WorkloadInterfaceManager {
           409,
         );
       }
-      const isSelected = (cidr: Cidr): boolean => wanted.length === 0 || hasCidr(wanted, cidr);
+      const isSelected = (cidr: Cidr): boolean =>
+        wanted.length === 0 || cidrListIncludesCidr(wanted, cidr);
       const removed = addresses.filter(isSelected);
       await this.#connector.removeAddresses(netns, found, ipv6Mapping.withDerived(removed));
       return removed.map(formatCidr);

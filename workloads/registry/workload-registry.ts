@@ -97,7 +97,7 @@ export type WorkloadRegistryAction =
   | { readonly type: 'save' };
 
 /** The host state that the registry can query at any time. */
-export interface WorkloadRegistryView {
+export interface WorkloadRegistryHostState {
   /**
    * Returns the state of the container with the given full ID, or null if its engine is
    * unreachable.
@@ -169,12 +169,12 @@ const ADDRESS_TAKEN_ERRORS = new Set([
 ]);
 
 export class WorkloadRegistry {
-  readonly #view: WorkloadRegistryView;
+  readonly #view: WorkloadRegistryHostState;
   /** The entries by workload ID. The size is limited by the number of workloads on this host. */
   readonly #entries = new Map<string, Entry>();
   #actions: WorkloadRegistryAction[] = [];
 
-  constructor(stored: readonly StoredWorkload[], view: WorkloadRegistryView) {
+  constructor(stored: readonly StoredWorkload[], view: WorkloadRegistryHostState) {
     this.#view = view;
     for (const { id, port, engine, spec, routes } of stored) {
       Object.assign(this.#getOrCreate(id), { port, engine, spec, routes });

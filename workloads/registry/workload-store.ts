@@ -9,7 +9,7 @@ import { StateFileName } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
 import { DebouncedSaver } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { hardLinkToBackup } from '../../core/io/move-aside.js';
+import { createBackupHardLink } from '../../core/io/move-aside.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DNS_RECORD_TYPES } from '../../dns/record-data.js';
 
@@ -133,7 +133,7 @@ export class WorkloadStore {
     if (peer === localPeer || stored.names.length === 0) return;
     // The stored peer name differs, so either this host is a clone or its peer name has changed.
     const text = 'stored DNS names belong to a different peer name; discarding them';
-    log.warn(text, { file: path, kept: hardLinkToBackup(path, 'other-peer') });
+    log.warn(text, { file: path, kept: createBackupHardLink(path, 'other-peer') });
     this.loaded = { ...stored, names: [] };
     this.touch();
   }

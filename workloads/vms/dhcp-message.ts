@@ -3,7 +3,7 @@
  * do not have an IP address yet.
  * Source: RFC 791, 951, 2131, 2132.
  */
-import { ByteReader, ByteWriter, encodeUtf8, fromUtf8 } from '../../core/bytes.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
@@ -133,7 +133,7 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
     type: options.get(Option.type)?.[0] ?? 0,
     wanted: address(Option.wanted),
     server: address(Option.server),
-    hostName: fromUtf8(options.get(Option.hostName) ?? new Uint8Array()),
+    hostName: decodeUtf8(options.get(Option.hostName) ?? new Uint8Array()),
     client: options.get(Option.client) ?? new Uint8Array(),
   };
 }

@@ -16,7 +16,7 @@ import type { Mac } from '../../core/mac.js';
 import { type DhcpMessage, DhcpMessageType } from './dhcp-message.js';
 
 /** The host state that the DHCP server can query at any time. */
-export interface DhcpLeaseView {
+export interface DhcpServerHostState {
   /** Returns this host's overlay address, or null if it has none. */
   readonly ownAddress: () => Ip | null;
   /** Returns the addresses allocated to the MAC address on this host. */
@@ -43,14 +43,14 @@ const REPLY_DELAY_MS = 500;
 const MAX_WAITING = 1000;
 
 export class DhcpServer {
-  readonly #view: DhcpLeaseView;
+  readonly #view: DhcpServerHostState;
   /**
    * The pending requests by client MAC address, oldest first. Holds at most MAX_WAITING entries.
    */
   readonly #waiting = new Map<Mac, { readonly message: DhcpMessage; readonly atMs: number }>();
   readonly #actions: DhcpAction[] = [];
 
-  constructor(view: DhcpLeaseView) {
+  constructor(view: DhcpServerHostState) {
     this.#view = view;
   }
 

@@ -8,7 +8,7 @@ import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { type Mac, parseMac } from '../../core/mac.js';
-import { randomBelow } from '../../core/random.js';
+import { randomIntBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
@@ -221,7 +221,7 @@ export class DhcpService {
   }
 
   #probeForServers(nowMs: number): void {
-    const number = 1 + randomBelow(this.#deps.env.random, 0xffff_fffe);
+    const number = 1 + randomIntBelow(this.#deps.env.random, 0xffff_fffe);
     const { reach } = this.#reach();
     if (reach > this.#search.reach) this.#certainMs = nowMs + PROBE_TIMEOUT_MS;
     this.#search = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames, reach };

@@ -9,7 +9,7 @@
  */
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
-import type { ObservedNic } from '../../host/firewall/port-elements.js';
+import type { DeviceSeenOnBridgePort } from '../../host/firewall/port-elements.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 
 /** The stored form of a VM. */
@@ -189,7 +189,7 @@ export class VmRegistry {
    */
   update(
     ports: ReadonlyMap<string, ExternalBridgePort>,
-    nics: readonly ObservedNic[],
+    nics: readonly DeviceSeenOnBridgePort[],
     wallMs: number,
   ): VmAction[] {
     const actions: VmAction[] = [];

@@ -5,7 +5,7 @@
  */
 
 import type { PeerName } from '../../../core/peer-name.js';
-import { getLaneUdpPort } from '../../../core/ports.js';
+import { getExtraThreadUdpPort } from '../../../core/ports.js';
 import type {
   ForwardingTables,
   OverlayConnectionParams,
@@ -37,7 +37,7 @@ interface LaneLink {
 const isLinkUsable = (link: LaneLink): boolean =>
   link.isUpLocally && link.isUpRemotely && link.hasMtu;
 
-export class Lane implements OverlayTransport {
+export class ExtraThreadTransport implements OverlayTransport {
   readonly name: string;
   readonly isPartial = true;
   readonly isLane = true;
@@ -68,7 +68,7 @@ export class Lane implements OverlayTransport {
 
   prepare(peering: OverlayConnectionParams): void {
     const { connId, remotePeer: peer, remotePort, alternativeEndpoints: others = [] } = peering;
-    const port = remotePort === null ? null : getLaneUdpPort(remotePort, this.#number);
+    const port = remotePort === null ? null : getExtraThreadUdpPort(remotePort, this.#number);
     const failureReason =
       (port ?? 0) > MAX_PORT
         ? "the peer's UDP port for this data plane thread would exceed 65535"
@@ -79,7 +79,10 @@ export class Lane implements OverlayTransport {
       return;
     }
     this.#links.set(connId, { peer, isUpLocally: false, isUpRemotely: false, hasMtu: false });
-    const moved = others.map(({ ip, port }) => ({ ip, port: getLaneUdpPort(port, this.#number) }));
+    const moved = others.map(({ ip, port }) => ({
+      ip,
+      port: getExtraThreadUdpPort(port, this.#number),
+    }));
     const usable = moved.filter(({ port }) => port <= MAX_PORT);
     this.#plane.prepare({ ...peering, remotePort: port, alternativeEndpoints: usable });
     this.#steer();

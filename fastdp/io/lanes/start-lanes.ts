@@ -6,21 +6,21 @@
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
-import { MAX_DATA_PLANE_LANES } from '../../../core/limits.js';
+import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
-import { getLaneUdpPort } from '../../../core/ports.js';
+import { getExtraThreadUdpPort } from '../../../core/ports.js';
 import type { DataPlaneThreadOptions } from '../messages.js';
 import { SleeveOverlay } from '../sleeve-overlay.js';
 import type { TapQueueSteering } from '../steering.js';
-import { Lane } from './lane.js';
+import { ExtraThreadTransport } from './lane.js';
 
 /**
  * Returns the default number of lanes (additional data plane threads) for this host's CPU count.
  * Each lane uses about 18 MB and competes with workloads for CPU.
  */
-export function defaultExtraThreadCount(): number {
+export function getDefaultExtraThreadCount(): number {
   const cores = availableParallelism();
-  return cores >= 16 ? MAX_DATA_PLANE_LANES : cores >= 8 ? 1 : 0;
+  return cores >= 16 ? MAX_EXTRA_DATA_PLANE_THREADS : cores >= 8 ? 1 : 0;
 }
 
 export interface ExtraThreadStartupDeps {
@@ -46,7 +46,7 @@ export async function startExtraDataPlaneThreads(
   count: number,
   options: DataPlaneThreadOptions,
   { starting, steering, log, onError: onFault }: ExtraThreadStartupDeps,
-): Promise<readonly Lane[]> {
+): Promise<readonly ExtraThreadTransport[]> {
   // Do not start additional threads if an offload failed its self-test on the primary thread.
   // Offloads are settings of the shared TAP device, so all threads must use the same offloads.
   let previous: Promise<unknown> = starting.then(({ failedOffloads: [failed] }) => {
@@ -60,7 +60,7 @@ export async function startExtraDataPlaneThreads(
     const laneOptions = {
       ...options,
       lane,
-      port: getLaneUdpPort(options.port, lane),
+      port: getExtraThreadUdpPort(options.port, lane),
       offloadsTested: true,
     };
     const start = SleeveOverlay.start(laneOptions, { log, openAfter: previous.then(() => {}) });
@@ -72,7 +72,7 @@ export async function startExtraDataPlaneThreads(
   const planes = results.flatMap((result) => (result.status === 'fulfilled' ? result.value : []));
   const refused = results[planes.length];
   if (refused?.status === 'rejected') onFault(planes.length, errorText(refused.reason));
-  const lanes = planes.map((plane, index) => new Lane(index + 1, plane, steering));
+  const lanes = planes.map((plane, index) => new ExtraThreadTransport(index + 1, plane, steering));
   for (const [index, plane] of planes.entries()) {
     plane.onHeard = (heard) => first.learnFromLane(heard);
     plane.onDeviceEvent = (event) => {

@@ -14,22 +14,22 @@
  */
 import { BpfAssembler, type Register } from '../../../sys/bpf/bpf-assembler.js';
 import { Errno } from '../../../sys/libc.js';
-import { Verdict } from '../../../sys/netlink/traffic-control.js';
+import { TcVerdict } from '../../../sys/netlink/traffic-control.js';
 import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/segment-limit.js';
 import {
-  ADDRESSES_MAP_LAYOUT,
   ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,
   BPF_TUNNEL_KEY_LAYOUT,
   HEARTBEATS_MAP_LAYOUT,
   KERNEL_DROP_REASONS,
   type KernelDropReason,
+  MAC_ADDRESS_MAP_LAYOUT,
   PUNT_HEADER_BYTES,
   ROUTES_MAP_LAYOUT,
   SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
   TunnelFlag,
-  VXLAN_PRIORITY,
+  VXLAN_SKB_PRIORITY,
 } from '../map-layout.js';
 
 /** File descriptors of the maps that the programs use. */
@@ -118,9 +118,9 @@ export function buildEgressProgram(maps: FastPathMapFds, tapIfindex: number): Ui
   code.jumpIf(0, '==', 0, 'sent');
   setTunnelKey(code, BPF_TUNNEL_KEY_LAYOUT.oldBytes);
   code.jumpIf(0, '!=', 0, 'router').label('sent');
-  code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
+  code.set(1, VXLAN_SKB_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
   count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.sent);
-  code.label('pass').set(0, Verdict.pass).exit();
+  code.label('pass').set(0, TcVerdict.pass).exit();
   // Redirect the frame to user space through the TAP device. Drop it instead if its destination MAC
   // address is all zeros. User space relies on an all-zero address to recognise frames received
   // over VXLAN, so a workload must not be able to send such a frame.
@@ -133,7 +133,7 @@ export function buildEgressProgram(maps: FastPathMapFds, tapIfindex: number): Ui
     .call(Helper.redirect)
     .exit()
     .label('drop')
-    .set(0, Verdict.drop)
+    .set(0, TcVerdict.drop)
     .exit();
   return code.assemble();
 }
@@ -316,11 +316,11 @@ export function buildIngressProgram(maps: FastPathMapFds, tapIfindex: number): U
     // to other peers.
     .load(1, 1, 10, Stack.destination)
     .jumpIf(1, 'bits', 1, 'router')
-    .load(4, 1, 0, ADDRESSES_MAP_LAYOUT.seen)
+    .load(4, 1, 0, MAC_ADDRESS_MAP_LAYOUT.seen)
     .jumpIf(1, '!=', 0, 'pass')
-    .storeConstant(4, 0, ADDRESSES_MAP_LAYOUT.seen, 1)
+    .storeConstant(4, 0, MAC_ADDRESS_MAP_LAYOUT.seen, 1)
     .label('pass')
-    .set(0, Verdict.pass)
+    .set(0, TcVerdict.pass)
     .exit();
   code
     .label('relayed')
@@ -392,7 +392,7 @@ function recordHeartbeat(code: BpfAssembler, maps: FastPathMapFds): void {
     // Increment the count last, so that any reader that sees the new count also sees the new data.
     .set(1, 1)
     .atomicAdd(8, 0, 0, 1)
-    .set(0, Verdict.drop)
+    .set(0, TcVerdict.drop)
     .exit();
 }
 
@@ -404,14 +404,14 @@ function refuse(
 ): void {
   code.label(label).storeConstant(4, 10, Stack.index, KERNEL_DROP_REASONS.indexOf(reason));
   lookUp(code, maps.refused, Stack.index, `${label} uncounted`);
-  code.set(1, 1).atomicAdd(8, 0, 0, 1).label(`${label} uncounted`).set(0, Verdict.drop).exit();
+  code.set(1, 1).atomicAdd(8, 0, 0, 1).label(`${label} uncounted`).set(0, TcVerdict.drop).exit();
 }
 
 /**
  * Assembles an eBPF program that tests whether the tunnel source address can be set, which requires
  * Linux 6.0 or later. The program returns 0 if the kernel supports this.
  */
-export function buildTunnelSourceProbeProgram(): Uint8Array {
+export function buildTunnelSourceIpFeatureProbe(): Uint8Array {
   const code = new BpfAssembler();
   for (let at = 0; at < 48; at += 8) code.storeConstant(8, 10, Stack.tunnelKey + at, 0);
   return code

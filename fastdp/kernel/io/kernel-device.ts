@@ -12,8 +12,8 @@ import { type NetlinkLink, RouteNetlink } from '../../../sys/netlink/rtnetlink.j
 import {
   attachFilter,
   attachProgram,
-  blockTcFilters,
   detachProgram,
+  installPlaceholderTcFilter,
   listAttachedPrograms,
   type TcDirection,
 } from '../../../sys/netlink/traffic-control.js';
@@ -23,7 +23,7 @@ import {
   KERNEL_DROP_REASONS,
   MAP_LAYOUT_VERSION,
   ROUTES_MAP_LAYOUT,
-  SENDERS_MAP_LAYOUT,
+  SENDER_CACHE_MAP_LAYOUT,
   SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
 } from '../map-layout.js';
@@ -31,7 +31,7 @@ import {
   buildEgressProgram,
   buildIngressProgram,
   buildTapToBridgeBpfProgram,
-  buildTunnelSourceProbeProgram,
+  buildTunnelSourceIpFeatureProbe,
   type FastPathMapFds,
 } from './ebpf-programs.js';
 import { MAC_ADDRESS_MAP_SPEC } from './mac-map.js';
@@ -53,7 +53,7 @@ const array = (valueBytes: number, maxEntries: number): BpfMapSpec => ({
 const SHAPES: Readonly<Record<keyof FastPathMapFds, BpfMapSpec>> = {
   addresses: MAC_ADDRESS_MAP_SPEC,
   routes: array(ROUTES_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
-  senders: array(SENDERS_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
+  senders: array(SENDER_CACHE_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
   pairs: { type: 'hash', ...pick(ALLOWED_SENDERS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
   heartbeats: { type: 'hash', ...pick(HEARTBEATS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
   traffic: array(TRAFFIC_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
@@ -178,7 +178,7 @@ export class VxlanFastPathDevice {
           // The program was attached with TCX, which older Weave Net versions cannot see. Block tc
           // filters on the device, so that after a downgrade the older version has to recreate the
           // device instead of reusing it.
-          blockTcFilters(device, direction, program.fd);
+          installPlaceholderTcFilter(device, direction, program.fd);
         }
       } finally {
         program.close();
@@ -239,7 +239,7 @@ export class VxlanFastPathDevice {
  * from the persistent TAP device. That program would otherwise keep redirecting every frame to the
  * deleted VXLAN device.
  */
-export function removeKernelDevice(name: string, tapName: string): void {
+export function removeVxlanDevice(name: string, tapName: string): void {
   const netlink = new RouteNetlink();
   try {
     const link = findLink(netlink, name);
@@ -256,7 +256,7 @@ export function removeKernelDevice(name: string, tapName: string): void {
  * @throws {SysError}
  */
 export function supportsTunnelSourceAddress(): boolean {
-  const program = BpfProgram.load('weave_test', buildTunnelSourceProbeProgram());
+  const program = BpfProgram.load('weave_test', buildTunnelSourceIpFeatureProbe());
   try {
     return program.test(new Uint8Array(64)).result === 0;
   } finally {

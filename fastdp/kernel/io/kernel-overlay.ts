@@ -15,12 +15,12 @@ import {
   type OverlayTransport,
   PEER_ACTIVITY_REPORT_INTERVAL_MS,
 } from '../../../mesh/overlay.js';
-import { pathMtu } from '../../../sys/udp/udp-pair.js';
+import { getPathMtu } from '../../../sys/udp/udp-pair.js';
 import type { PeerTraffic } from '../../status.js';
-import { KernelPathManager, type KernelRoute } from '../kernel-paths.js';
+import { type VxlanPeerRoute, VxlanTunnelManager } from '../kernel-paths.js';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../map-layout.js';
 import {
-  removeKernelDevice,
+  removeVxlanDevice,
   supportsTunnelSourceAddress,
   VxlanFastPathDevice,
 } from './kernel-device.js';
@@ -38,7 +38,7 @@ const NO_TRAFFIC: KernelTrafficCounters = {
   bytesReceived: 0,
 };
 
-export interface KernelOverlayOptions {
+export interface VxlanTransportOptions {
   readonly localPeer: PeerName;
   /** The TCP port for peer connections. VXLAN uses UDP port `port + 1`. */
   readonly port: number;
@@ -60,7 +60,7 @@ export interface FastPathCounters {
   readonly refused: Readonly<Record<KernelDropReason, number>>;
 }
 
-export class KernelOverlay implements OverlayTransport {
+export class VxlanTransport implements OverlayTransport {
   readonly name = 'fastdp';
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
@@ -69,11 +69,11 @@ export class KernelOverlay implements OverlayTransport {
    * VXLAN routes that the previous process left in the kernel, and is null if there are none.
    */
   readonly inheritedShortId: number | null;
-  readonly #options: KernelOverlayOptions;
+  readonly #options: VxlanTransportOptions;
   readonly #device: VxlanFastPathDevice;
   readonly #tables: FastPathMapAccessor;
   readonly #socket: VxlanSocket;
-  readonly #paths: KernelPathManager;
+  readonly #paths: VxlanTunnelManager;
   readonly #log: Logger;
   /**
    * Baseline values of the kernel's traffic counters for each neighbour. The counters are indexed
@@ -92,7 +92,7 @@ export class KernelOverlay implements OverlayTransport {
   #isAbandoned = false;
 
   private constructor(
-    options: KernelOverlayOptions,
+    options: VxlanTransportOptions,
     device: VxlanFastPathDevice,
     socket: VxlanSocket,
     log: Logger,
@@ -103,7 +103,7 @@ export class KernelOverlay implements OverlayTransport {
     this.#socket = socket;
     this.#tables = new FastPathMapAccessor(device.maps);
     const choosesSource = supportsTunnelSourceAddress();
-    this.#paths = new KernelPathManager(options, {
+    this.#paths = new VxlanTunnelManager(options, {
       tables: this.#tables,
       // Send heartbeats from the same address as data frames, because the peer only accepts frames
       // from that address.
@@ -115,7 +115,7 @@ export class KernelOverlay implements OverlayTransport {
         ),
       underlayMtu,
     });
-    const inherited = device.adopted ? this.#tables.routes() : new Map<number, KernelRoute>();
+    const inherited = device.adopted ? this.#tables.routes() : new Map<number, VxlanPeerRoute>();
     this.#tables.forgetHeartbeats();
     for (const shortId of inherited.keys()) this.#tables.resetTraffic(shortId);
     this.#paths.inherit(inherited, this.#tables.pairs(), performance.now());
@@ -128,12 +128,12 @@ export class KernelOverlay implements OverlayTransport {
    * exist.
    * @throws {WeaveError} If a kernel operation fails.
    */
-  static open(options: KernelOverlayOptions, log: Logger): KernelOverlay {
+  static open(options: VxlanTransportOptions, log: Logger): VxlanTransport {
     const { port, deviceName: name, tapName, mayInherit: mayAdopt } = options;
     const socket = new VxlanSocket(port + 1, log);
     try {
       const device = VxlanFastPathDevice.open({ name, port: port + 1, tapName, mayAdopt }, log);
-      return new KernelOverlay(options, device, socket, log);
+      return new VxlanTransport(options, device, socket, log);
     } catch (error) {
       socket.close();
       throw error;
@@ -212,7 +212,7 @@ export class KernelOverlay implements OverlayTransport {
   abandon(reason: string): void {
     this.#isAbandoned = true;
     try {
-      removeKernelDevice(this.#options.deviceName, this.#options.tapName);
+      removeVxlanDevice(this.#options.deviceName, this.#options.tapName);
     } catch (error) {
       this.#log.error('failed to remove the kernel fast path from the TAP device', {
         error: errorText(error),
@@ -308,7 +308,7 @@ export class KernelOverlay implements OverlayTransport {
 
 function underlayMtu(remoteIp: Ip, localIp: Ip): number {
   try {
-    return pathMtu(createUnderlayPath({ ip: remoteIp, port: ANY_PORT }, localIp));
+    return getPathMtu(createUnderlayPath({ ip: remoteIp, port: ANY_PORT }, localIp));
   } catch {
     // The route lookup failed. Heartbeats will discover the usable frame size.
     return DEFAULT_MTU;

@@ -4,8 +4,8 @@
 import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
 import type {
   FastPathMapOperations,
-  KernelRoute,
   RecordedHeartbeats,
+  VxlanPeerRoute,
   VxlanSender,
 } from '../kernel-paths.js';
 import {
@@ -17,7 +17,7 @@ import {
   KERNEL_DROP_REASONS,
   type KernelDropReason,
   ROUTES_MAP_LAYOUT,
-  SENDERS_MAP_LAYOUT,
+  SENDER_CACHE_MAP_LAYOUT,
   SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
   TunnelFlag,
@@ -46,7 +46,7 @@ export class FastPathMapAccessor implements FastPathMapOperations {
     this.#maps = maps;
   }
 
-  setRoute(shortId: number, route: KernelRoute): void {
+  setRoute(shortId: number, route: VxlanPeerRoute): void {
     const { remoteIp, localIp, vni, maxFrameBytes, clamps = false } = route;
     const value = new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes);
     const view = viewOf(value);
@@ -69,7 +69,7 @@ export class FastPathMapAccessor implements FastPathMapOperations {
     this.#maps.routes.set(encodeU32s(shortId), new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes));
   }
 
-  route(shortId: number): KernelRoute | null {
+  route(shortId: number): VxlanPeerRoute | null {
     const value = this.#maps.routes.get(encodeU32s(shortId));
     return value === null ? null : decodeRoute(value);
   }
@@ -78,8 +78,8 @@ export class FastPathMapAccessor implements FastPathMapOperations {
    * Returns all VXLAN routes, keyed by the peer's short ID. This is used at startup to take over
    * the routes of the previous router process.
    */
-  routes(): Map<number, KernelRoute> {
-    const found = new Map<number, KernelRoute>();
+  routes(): Map<number, VxlanPeerRoute> {
+    const found = new Map<number, VxlanPeerRoute>();
     const values = this.#maps.routes.values();
     for (let shortId = 0; shortId < SHORT_PEER_ID_COUNT; shortId++) {
       const at = shortId * ROUTES_MAP_LAYOUT.valueBytes;
@@ -105,7 +105,7 @@ export class FastPathMapAccessor implements FastPathMapOperations {
     const index = encodeU32s(getSourcePeerIdFromVni(pair.vni));
     const last = this.#maps.senders.get(index);
     if (last !== null && Buffer.compare(last, key) === 0) {
-      this.#maps.senders.set(index, new Uint8Array(SENDERS_MAP_LAYOUT.valueBytes));
+      this.#maps.senders.set(index, new Uint8Array(SENDER_CACHE_MAP_LAYOUT.valueBytes));
     }
     this.#maps.pairs.delete(key);
   }
@@ -168,7 +168,7 @@ export class FastPathMapAccessor implements FastPathMapOperations {
   }
 }
 
-function decodeRoute(value: Uint8Array): KernelRoute | null {
+function decodeRoute(value: Uint8Array): VxlanPeerRoute | null {
   const view = viewOf(value);
   const flags = view.getUint32(ROUTES_MAP_LAYOUT.flags, true);
   if (flags === 0) return null;

@@ -1,8 +1,8 @@
 /** Access to the eBPF map of MAC addresses. See ../map-layout.ts for its layout. */
 import { BpfMap } from '../../../sys/bpf/bpf.js';
 import { writeU48 } from '../../packet/datagram-layout.js';
-import type { KernelMacMap } from '../kernel-macs.js';
-import { ADDRESSES_MAP_LAYOUT } from '../map-layout.js';
+import type { BpfMacMapOperations } from '../kernel-macs.js';
+import { MAC_ADDRESS_MAP_LAYOUT } from '../map-layout.js';
 
 /**
  * Capacity of the eBPF map, equal to that of the data plane's MAC table. If the map is full, frames
@@ -11,13 +11,13 @@ import { ADDRESSES_MAP_LAYOUT } from '../map-layout.js';
 const MAX_ADDRESSES = 65_536;
 export const MAC_ADDRESS_MAP_SPEC = {
   type: 'hash',
-  keyBytes: ADDRESSES_MAP_LAYOUT.keyBytes,
-  valueBytes: ADDRESSES_MAP_LAYOUT.valueBytes,
+  keyBytes: MAC_ADDRESS_MAP_LAYOUT.keyBytes,
+  valueBytes: MAC_ADDRESS_MAP_LAYOUT.valueBytes,
   maxEntries: MAX_ADDRESSES,
 } as const;
 
 /** Reads and writes the eBPF map of MAC addresses. Methods throw on any error except a full map. */
-export class BpfMacAddressMap implements KernelMacMap {
+export class BpfMacAddressMap implements BpfMacMapOperations {
   readonly #map: BpfMap;
 
   constructor(map: BpfMap) {
@@ -30,7 +30,7 @@ export class BpfMacAddressMap implements KernelMacMap {
   }
 
   setAddress(mac: number, shortId: number): boolean {
-    const value = new Uint8Array(ADDRESSES_MAP_LAYOUT.valueBytes);
+    const value = new Uint8Array(MAC_ADDRESS_MAP_LAYOUT.valueBytes);
     new DataView(value.buffer).setUint32(0, shortId, true);
     try {
       this.#map.set(keyOf(mac), value);
@@ -48,8 +48,8 @@ export class BpfMacAddressMap implements KernelMacMap {
   takeSeen(mac: number): boolean {
     const key = keyOf(mac);
     const value = this.#map.get(key);
-    if (value === null || value[ADDRESSES_MAP_LAYOUT.seen] === 0) return false;
-    value[ADDRESSES_MAP_LAYOUT.seen] = 0;
+    if (value === null || value[MAC_ADDRESS_MAP_LAYOUT.seen] === 0) return false;
+    value[MAC_ADDRESS_MAP_LAYOUT.seen] = 0;
     this.#map.set(key, value);
     return true;
   }
@@ -64,7 +64,7 @@ export class BpfMacAddressMap implements KernelMacMap {
 }
 
 function keyOf(mac: number): Uint8Array {
-  const key = new Uint8Array(ADDRESSES_MAP_LAYOUT.keyBytes);
+  const key = new Uint8Array(MAC_ADDRESS_MAP_LAYOUT.keyBytes);
   writeU48(key, 0, mac);
   return key;
 }

@@ -9,7 +9,7 @@ import { silentLogger } from '../../../core/log.js';
 import { setLinkUp } from '../../../sys/ethernet/link.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { Memory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/memory.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../map-layout.js';
@@ -77,7 +77,7 @@ function sendAround(tap: Tap, tables: FastPathMapAccessor): string | null {
 }
 
 function hasArrived(tap: Tap, frame: Uint8Array): boolean {
-  const memory = new Memory(2048);
+  const memory = new NativeMemory(2048);
   const poll = new PollSet([tap.fd]);
   for (let i = 0; i < MAX_FRAMES && poll.wait(ARRIVE_MS) > 0; i++) {
     const bytes = tap.read(memory.address, memory.bytes.length);

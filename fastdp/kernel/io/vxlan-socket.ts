@@ -7,14 +7,14 @@ import { type Family, type Ip, ipFamily } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
 import { createUnderlayPath } from '../../../core/socket-address.js';
 import { checkSyscall, errno, errnoName, libc } from '../../../sys/libc.js';
-import { Memory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/memory.js';
 import {
   AF_INET,
   AF_INET6,
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOL_SOCKET,
-  setIntOption,
+  setIntSocketOption,
 } from '../../../sys/socket.js';
 import { SendBatch } from '../../../sys/udp/send-batch.js';
 import { ANY_ADDRESS } from '../../../sys/udp/udp-pair.js';
@@ -58,7 +58,7 @@ export class VxlanSocket {
   ): void {
     const datagram = encodeHeartbeat(uid, vni, frameBytes);
     const { length } = datagram;
-    const memory = new Memory(length);
+    const memory = new NativeMemory(length);
     memory.bytes.set(datagram);
     const batch = this.#sockets.get(ipFamily(remoteIp))?.batch;
     const remote = { ip: remoteIp, port: this.#port };
@@ -80,11 +80,11 @@ function openSocket(family: Family): number | null {
   const fd = libc.socket(family === 4 ? AF_INET : AF_INET6, SOCK_DGRAM | SOCK_CLOEXEC, 0);
   if (fd < 0 && family === 6 && errnoName(errno()) === 'EAFNOSUPPORT') return null;
   checkSyscall(fd, 'socket', 'UDP');
-  if (family === 6) setIntOption(fd, IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_PROBE);
+  if (family === 6) setIntSocketOption(fd, IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_PROBE);
   else {
     // Like the kernel's VXLAN device, omit the UDP checksum over IPv4. IPv6 requires it.
-    setIntOption(fd, SOL_SOCKET, SO_NO_CHECK, 1);
-    setIntOption(fd, IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_PROBE);
+    setIntSocketOption(fd, SOL_SOCKET, SO_NO_CHECK, 1);
+    setIntSocketOption(fd, IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_PROBE);
   }
   return fd;
 }

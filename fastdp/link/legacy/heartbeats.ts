@@ -12,11 +12,11 @@ import type { SocketAddress, UnderlayPath } from '../../../core/socket-address.j
 import {
   describeUdpFailure,
   LinkControlMessageType,
+  PEER_LIVENESS_CHECK_INTERVAL_MS,
   type ReachabilityAction,
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-  SILENCE_CHECK_INTERVAL_MS,
 } from '../contact-interface.js';
 
 const FAST_HEARTBEAT_MS = 500;
@@ -156,7 +156,7 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     this.#firstProbeMs ??= nowMs;
     if (nowMs >= this.#firstProbeMs + PROBE_TIMEOUT_MS) this.#isOutboundWorking = false;
     this.#probeAtMs =
-      nowMs + (this.#isOutboundWorking ? SILENCE_CHECK_INTERVAL_MS : FAST_HEARTBEAT_MS);
+      nowMs + (this.#isOutboundWorking ? PEER_LIVENESS_CHECK_INTERVAL_MS : FAST_HEARTBEAT_MS);
     this.#actions.push({ type: 'test-way' });
   }
 

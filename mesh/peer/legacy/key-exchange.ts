@@ -14,7 +14,11 @@
  * Source: docs/reference/wire-protocol.md 3.3 to 3.7.
  */
 import { concatBytes, fromHex, toHex, wipeBytes } from '../../../core/bytes.js';
-import { deriveSessionKey, type KeyPair, keyPairFromPrivate } from '../../../core/crypto/nacl.js';
+import {
+  deriveSessionKey,
+  type KeyPair,
+  keyPairFromPrivateKey,
+} from '../../../core/crypto/nacl.js';
 import { NACL_KEY_BYTES } from '../../../core/crypto/nacl-sizes.js';
 import { ProtocolError } from '../../../core/errors.js';
 import { GobEncoder, GobMessageDecoder } from '../../../core/gob/index.js';
@@ -23,19 +27,19 @@ import {
   decodeFeaturesMessage,
   encodeFeatures,
   featureMapSchema,
+  filterToProtocolV1Features,
   type HandshakeFeatureMap,
-  keepProtocol1Features,
   type LocalIdentity,
   type ParsedHandshakeFeatures,
-  PUBLIC_KEY_FEATURE_NAME,
+  PUBLIC_KEY_FEATURE_KEY,
   parseFeatures,
 } from '../features.js';
 import {
+  consumeGobMessage,
   FrameCodec,
   GobCodec,
   type MessageCodec,
   type SessionCiphers,
-  takeGobMessage,
 } from '../framing.js';
 import type { InputBuffer } from '../input-buffer.js';
 import {
@@ -100,7 +104,7 @@ export class LegacyKeyExchange implements KeyExchange {
     this.#options = options;
     this.#deps = deps;
     if (options.password !== null) {
-      this.#keyPair = keyPairFromPrivate(deps.random.bytes(NACL_KEY_BYTES));
+      this.#keyPair = keyPairFromPrivateKey(deps.random.bytes(NACL_KEY_BYTES));
     }
   }
 
@@ -190,15 +194,15 @@ export class LegacyKeyExchange implements KeyExchange {
 
   #sendGobFeatures(): void {
     if (this.#options.isProbe === true) return;
-    const features = keepProtocol1Features(this.#features());
+    const features = filterToProtocolV1Features(this.#features());
     if (this.#keyPair !== null)
-      features.set(PUBLIC_KEY_FEATURE_NAME, toHex(this.#keyPair.publicKey));
+      features.set(PUBLIC_KEY_FEATURE_KEY, toHex(this.#keyPair.publicKey));
     this.#deps.write(this.#encoder.encode(featureMapSchema, features).finish());
   }
 
   #readGobFeatures(input: InputBuffer): HandshakeResult | null {
     for (;;) {
-      const message = takeGobMessage(input, MAX_FEATURE_MAP_BYTES);
+      const message = consumeGobMessage(input, MAX_FEATURE_MAP_BYTES);
       if (message === null) return null;
       const features = decodeFeaturesMessage(this.#decoder, message);
       if (features !== undefined) return this.#finishProtocol1(features);
@@ -212,11 +216,11 @@ export class LegacyKeyExchange implements KeyExchange {
   }
 
   #finishProtocol1(features: HandshakeFeatureMap): HandshakeResult {
-    const publicKey = features.get(PUBLIC_KEY_FEATURE_NAME);
+    const publicKey = features.get(PUBLIC_KEY_FEATURE_KEY);
     assertEncryptionMatches(this.#keyPair !== null, publicKey !== undefined);
     const seals = publicKey === undefined ? null : this.#agreeOnKey(fromHex(publicKey));
     const codec = new GobCodec(this.#encoder, this.#decoder, seals);
-    const kept = keepProtocol1Features(features);
+    const kept = filterToProtocolV1Features(features);
     return this.#finish(kept, parseFeatures(kept), codec);
   }
 

@@ -20,7 +20,7 @@
  * inline. Integers are in host byte order, which is little-endian on all supported platforms.
  * Source: boltdb/bolt, page.go, db.go, bucket.go (layout only).
  */
-import { fromUtf8 } from '../../../core/bytes.js';
+import { decodeUtf8 } from '../../../core/bytes.js';
 import { DecodeError } from '../../../core/errors.js';
 
 const MAGIC = 0xed0cdaed;
@@ -136,7 +136,7 @@ class BoltReader {
           throw damaged('an element extends past the end of its database page');
         const isBucket = (view.getUint32(at, true) & BUCKET_ELEMENT) !== 0;
         const value = page.subarray(valueAt, end);
-        leaves.set(fromUtf8(page.subarray(keyAt, valueAt)), { isBucket, value });
+        leaves.set(decodeUtf8(page.subarray(keyAt, valueAt)), { isBucket, value });
       } else throw damaged(`a database page has unknown type ${flags}`);
     }
   }

@@ -12,7 +12,7 @@ import { parseMac } from '../../../core/mac.js';
 import { readBridgeMac } from '../../../host/bridge/bridge.js';
 import { createHostDeps } from '../../../host/create-host-deps.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { Memory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';
@@ -113,7 +113,7 @@ test('the TAP device delivers frames with valid checksums and can be opened by o
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   const neighbour = ['10.2.1.9', 'lladdr', '02:00:00:00:00:09', 'dev', 'ethwe'];
   await run('ip', '-n', a, 'neigh', 'add', ...neighbour);
-  const memory = new Memory(65536);
+  const memory = new NativeMemory(65536);
   const frameBytes = await waitFor('a UDP frame on the TAP', 5000, async () => {
     await rig.inside(a, 'bash', '-c', 'echo payload > /dev/udp/10.2.1.9/9');
     for (let count = tap.read(memory.address, 65536); count > 0; ) {

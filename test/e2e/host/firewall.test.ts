@@ -496,7 +496,7 @@ test('a third-party firewall chain that cannot be modified causes one warning an
   await network.tearDown();
 });
 
-test("the router warns that it cannot modify firewalld's table until the bridge is added to the trusted zone", async (t) => {
+test("the warning about firewalld's locked table clears once the bridge is added to the trusted zone", async (t) => {
   if (!ready(t)) return;
   const { rig } = await build(t);
   const network = rig.network({}, [], (deps) => ({

@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { Memory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
@@ -36,7 +36,7 @@ const IPV6_GROUP = { ip: 'ff05::1:2', mac: '33:33:00:01:00:02' };
 
 class Fixture {
   readonly #tap: Tap;
-  readonly #memory = new Memory(2048);
+  readonly #memory = new NativeMemory(2048);
   readonly listener: PodAgent;
   readonly idle: PodAgent;
   #lastMark = 0;

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { systemClock } from '../../../core/clock.js';
 import { createHostDeps } from '../../../host/create-host-deps.js';
 import type { NftRuleObserver } from '../../../host/firewall/enforcer.js';
-import { FirewallWriter, type ManagedNftTables } from '../../../host/firewall/firewall-writer.js';
+import { type ManagedNftTables, NftTableManager } from '../../../host/firewall/firewall-writer.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';
@@ -33,7 +33,7 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
     { hostNetnsPath: `/run/netns/${netns}`, engines: createContainerEngines([]) },
     testEnv({ clock }),
   );
-  const writer = new FirewallWriter(deps);
+  const writer = new NftTableManager(deps);
   const observer: NftRuleObserver<readonly string[]> = {
     repaired: () => {
       kept.repairs += 1;

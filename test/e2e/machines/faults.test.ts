@@ -8,7 +8,7 @@
  * @tools dhcp-clients socat
  */
 import assert from 'node:assert/strict';
-import { LOOPED_PORT_FRAMES_PER_SECOND } from '../../../host/firewall/traffic-limit.js';
+import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../../host/firewall/traffic-limit.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
 import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
@@ -104,7 +104,7 @@ e2eOnBothPaths(
       t.diagnostic(`to ${to}: ${Math.round(rate)} frames a second`);
       // Allow 20% extra for the rate limit's burst.
       assert.ok(
-        rate > 0 && rate < 1.2 * LOOPED_PORT_FRAMES_PER_SECOND,
+        rate > 0 && rate < 1.2 * BRIDGE_LOOP_MAX_FRAMES_PER_SECOND,
         `to ${to}: ${rate} frames a second`,
       );
     }

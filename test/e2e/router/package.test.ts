@@ -76,9 +76,9 @@ e2e(
     assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
     // The native libraries still load after they have been stripped.
     const print = `
-    const { loadAead } = await import('${lib}/dist/sys/crypto/load-aead.js');
+    const { loadAesGcmBackend } = await import('${lib}/dist/sys/crypto/load-aead.js');
     const { loadSodiumNativeSecretbox } = await import('${lib}/dist/sys/crypto/secretbox.js');
-    console.log(loadAead().library, (await loadSodiumNativeSecretbox())?.library);`;
+    console.log(loadAesGcmBackend().library, (await loadSodiumNativeSecretbox())?.library);`;
     const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
     assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
     await h1.startRouter({ args: ARGS });
@@ -118,9 +118,9 @@ e2e(
     // The loader falls back to node:crypto if a library's output differs, so this also verifies the
     // ciphers.
     const print = `
-    const { loadAead } = await import('${lib}/dist/sys/crypto/load-aead.js');
+    const { loadAesGcmBackend } = await import('${lib}/dist/sys/crypto/load-aead.js');
     const { loadAegisBackend } = await import('${lib}/dist/sys/crypto/aegis.js');
-    console.log(loadAead().library, loadAegisBackend()?.library);`;
+    console.log(loadAesGcmBackend().library, loadAegisBackend()?.library);`;
     const node = [...ON_ARM64, join(lib, 'node'), '--input-type=module'];
     const { stdout } = await run([...node, '--eval', print], { timeoutMs: 60_000 });
     const aegis = existsSync(join(lib, 'dist/aegis/arm64.so')) ? 'libaegis' : 'undefined';

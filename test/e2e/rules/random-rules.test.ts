@@ -10,7 +10,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import fc from 'fast-check';
 import { cidrContains, type Ip, parseCidr } from '../../../core/ip.js';
-import { deriveDefaultIpv6Range, Ipv6Mapping } from '../../../core/ipv6-mapping.js';
+import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { ClusterState } from '../../../policy/compiler/cluster.js';
 import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { isConnectionAllowed } from '../../../policy/compiler/model.js';
@@ -25,7 +25,7 @@ import { holdFor, waitFor } from '../../support/wait.js';
 const PORTS = [80, 85];
 const NAMES = ['web', 'db', 'app', 'shop', 'cache', 'host1', 'host3', 'nothing'];
 const NETWORKS = ['10.36.0.0/26', '10.36.0.128/25', '10.36.0.0/30'];
-const DERIVED_IPV6 = new Ipv6Mapping(deriveDefaultIpv6Range(parseCidr('10.36.0.0/24')));
+const DERIVED_IPV6 = new Ipv4ToIpv6Mapping(deriveDefaultIpv6Range(parseCidr('10.36.0.0/24')));
 const PORT_TEXTS = {
   '': null,
   ':80': ['TCP', 80, 80],

@@ -7,6 +7,7 @@ import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../core/ipv4.
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {
+  AddressInPeerRangeStatus,
   ExistingAllocation,
   IpamAction,
   IpamInitMode,
@@ -15,7 +16,6 @@ import type {
   IpamSnapshot,
   IpamStateDelta,
   IpamStatus,
-  StrandedAddressStatus,
 } from '../../../ipam/interfaces.js';
 import type { IpamSignaturesDeps } from '../../../ipam/peers/signatures.js';
 import { type AddressRange, rangeContains } from '../../../ipam/space/range.js';
@@ -77,7 +77,7 @@ export class IpamHost {
    * Called after joining a network, with the local addresses that other hosts own. See
    * arrival-gate.ts.
    */
-  onArrived: (strays: readonly StrandedAddressStatus[]) => void = () => {};
+  onArrived: (strays: readonly AddressInPeerRangeStatus[]) => void = () => {};
   readonly #options: IpamHostOptions;
   readonly #deps: IpamHostDeps;
   #nextIdent = 1;

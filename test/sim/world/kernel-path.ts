@@ -9,10 +9,10 @@ import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.js';
 import {
   type FastPathMapOperations,
   type FrameCounts,
-  KernelPathManager,
-  type KernelRoute,
   type RecordedHeartbeats,
+  type VxlanPeerRoute,
   type VxlanSender,
+  VxlanTunnelManager,
 } from '../../../fastdp/kernel/kernel-paths.js';
 import type {
   ForwardingTables,
@@ -30,11 +30,11 @@ const UNSPECIFIED_IP = parseIp('0.0.0.0');
 const MARK = [0x57, 0x4e, 0x4b, 1];
 
 class Tables implements FastPathMapOperations {
-  readonly routes = new Map<number, KernelRoute>();
+  readonly routes = new Map<number, VxlanPeerRoute>();
   readonly noted = new Map<bigint, RecordedHeartbeats>();
   readonly frames = { framesSent: 0, framesReceived: 0 };
 
-  setRoute(shortId: number, route: KernelRoute): void {
+  setRoute(shortId: number, route: VxlanPeerRoute): void {
     this.routes.set(shortId, route);
   }
 
@@ -71,7 +71,7 @@ export class KernelPath implements OverlayTransport {
   readonly #others: Map<Ip, KernelPath>;
   readonly #ip: Ip;
   readonly #tables = new Tables();
-  readonly #paths: KernelPathManager;
+  readonly #paths: VxlanTunnelManager;
   readonly #driver: Driver;
 
   /**
@@ -83,7 +83,7 @@ export class KernelPath implements OverlayTransport {
     this.#others = others;
     this.#ip = ipOfName(name);
     others.set(this.#ip, this);
-    this.#paths = new KernelPathManager(
+    this.#paths = new VxlanTunnelManager(
       { localPeer: name, port: 6783, workloadMtu: WORKLOAD_MTU },
       {
         tables: this.#tables,

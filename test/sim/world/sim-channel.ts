@@ -2,7 +2,7 @@
  * A gossip channel for simulations. Its state is a grow-only set of words, and it records the
  * broadcasts and unicasts that it receives.
  */
-import { encodeUtf8, fromUtf8 } from '../../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../../core/bytes.js';
 import { DecodeError } from '../../../core/errors.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { GossipChannel, GossipData } from '../../../mesh/gossip-channel.js';
@@ -54,7 +54,7 @@ export class SimChannel implements GossipChannel {
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName): void {
-    this.unicasts.push({ source, text: fromUtf8(payload) });
+    this.unicasts.push({ source, text: decodeUtf8(payload) });
   }
 
   completeState(): GossipData | null {
@@ -63,7 +63,7 @@ export class SimChannel implements GossipChannel {
 }
 
 function decode(payload: Uint8Array): string[] {
-  const words = fromUtf8(payload).split(' ');
+  const words = decodeUtf8(payload).split(' ');
   if (words.includes('poison')) throw new DecodeError('poison', 'seeded by different peers');
   return words;
 }

@@ -6,7 +6,7 @@ import type { ExposedAddressInfo, WorkloadAttachmentInfo } from '../../../api/wo
 import { formatCidr } from '../../../core/ip.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type {
-  AttachControl,
+  AttachOperations,
   AttachOptions,
   CancellableCallOptions,
 } from '../../../workloads/attach-control.js';
@@ -22,7 +22,7 @@ function addressesOf(words: readonly string[], chosen: string): readonly string[
 
 const CONTAINER_ID = /^[0-9a-f]{64}$/;
 
-export class FakeAttachments implements AttachControl {
+export class FakeAttachments implements AttachOperations {
   readonly exposed = new Map<string, ExposedAddressInfo>();
   attached: WorkloadAttachmentInfo[] = [];
   /** `attach` waits for this promise before it returns. */

@@ -12,9 +12,9 @@ import type {
   IpamRequestOptions,
 } from '../../../ipam/io/runner.js';
 import { cidrToHostRange, rangeContains } from '../../../ipam/space/range.js';
-import type { IpamControl } from '../../../workloads/addresses/ipam-control.js';
+import type { IpamOperations } from '../../../workloads/addresses/ipam-control.js';
 
-export class FakeIpam implements IpamControl {
+export class FakeIpam implements IpamOperations {
   readonly defaultSubnet = parseCidr('10.32.0.0/12');
   readonly keepsSources = false;
   readonly runner = this;

@@ -6,12 +6,15 @@ import type { DnsStatusReport } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/names.js';
 import type { DnsRecordData } from '../../../dns/record-data.js';
-import type { AddDnsNameOptions, DnsNameControl } from '../../../workloads/names/names-control.js';
+import type {
+  AddDnsNameOptions,
+  DnsNameOperations,
+} from '../../../workloads/names/names-control.js';
 import { buildDnsReport } from '../../../workloads/names/report.js';
 
 const NOW_S = 1_795_380_805;
 
-export class FakeNames implements DnsNameControl {
+export class FakeNames implements DnsNameOperations {
   readonly names = new DnsNameRegistry(
     { localPeer: parsePeerName('82:00:00:00:00:01'), domain: 'weave.local.' },
     {

@@ -1,12 +1,15 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
-import { cniRoutes } from '../../../cni/routes.js';
+import { createCniApiRoutes } from '../../../cni/routes.js';
 import type { Route } from '../../../core/io/route-helpers.js';
 import { createDashboardRoutes, type DashboardHistorySource } from '../../../dashboard/routes.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
 import { createLanGatewayApiRoutes } from '../../../host/lan-gateway/routes.js';
 import { createAllowRuleRoutes } from '../../../policy/allow/routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
-import { createPolicyRoutes, type PolicyControl } from '../../../policy/network-policy/routes.js';
+import {
+  createPolicyRoutes,
+  type NetworkPolicyOperations,
+} from '../../../policy/network-policy/routes.js';
 import { createMemberApiRoutes, createPeerApiRoutes } from '../../../router/peers/routes.js';
 import { createLifecycleRoutes } from '../../../router/process/routes.js';
 import {
@@ -15,8 +18,8 @@ import {
   createReportRoutes,
   type EndpointLookupSources,
 } from '../../../router/report/routes.js';
-import type { DnsNameControl } from '../../../workloads/names/names-control.js';
-import { workloadRoutes } from '../../../workloads/routes.js';
+import type { DnsNameOperations } from '../../../workloads/names/names-control.js';
+import { createWorkloadApiRoutes } from '../../../workloads/routes.js';
 import { FakeAttachments } from './attachments.js';
 import type { FakeIpam } from './ipam.js';
 import { FakeMembers, FakePeers } from './peers.js';
@@ -27,8 +30,8 @@ export class FakeRouter {
   readonly calls: string[] = [];
   /** A service that is null is disabled. Set these before calling `routes`. */
   ipam: FakeIpam | null = null;
-  names: DnsNameControl | null = null;
-  policies: (PolicyControl & Pick<EndpointLookupSources, 'podAddresses'>) | null = null;
+  names: DnsNameOperations | null = null;
+  policies: (NetworkPolicyOperations & Pick<EndpointLookupSources, 'podAddresses'>) | null = null;
   readonly peers = new FakePeers(this.calls, () => this.ipam);
   readonly members = new FakeMembers();
   readonly attachments = new FakeAttachments(this.calls);
@@ -53,7 +56,7 @@ export class FakeRouter {
       createEndpointLookupRoute(findEndpoint),
       ...createPeerApiRoutes(this.peers),
       ...createMemberApiRoutes(this.members),
-      ...workloadRoutes(this),
+      ...createWorkloadApiRoutes(this),
       ...createDashboardRoutes(sources, this.recorder),
       ...(policies === null ? [] : createPolicyRoutes(policies, findEndpoint)),
       ...createFirewallProbeRoutes({
@@ -67,7 +70,7 @@ export class FakeRouter {
         },
         explain: () => null,
       }),
-      ...cniRoutes({
+      ...createCniApiRoutes({
         run: async ({ command, containerId }) => {
           calls.push(`cni ${command} ${containerId}`);
           return { result: null };

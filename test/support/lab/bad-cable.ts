@@ -6,7 +6,7 @@
  */
 
 import { Tap } from '../../../sys/ethernet/tap.js';
-import { Memory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { SeededNumbers } from '../traffic/garbage.js';
@@ -43,8 +43,8 @@ const late: Late[][] = [[], []];
 /** Frames in the delay queue, per direction. */
 const delayed: { readonly bytes: Uint8Array; readonly atMs: number }[][] = [[], []];
 const delayMs = Number(delay);
-const frame = new Memory(FRAME_BYTES);
-const spare = new Memory(FRAME_BYTES);
+const frame = new NativeMemory(FRAME_BYTES);
+const spare = new NativeMemory(FRAME_BYTES);
 
 function happens(percent: number): boolean {
   return numbers.below(10_000) < percent * 100;

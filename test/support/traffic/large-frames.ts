@@ -5,8 +5,8 @@
 import { readFileSync } from 'node:fs';
 import { parseMac } from '../../../core/mac.js';
 import { checkSyscall, libc, sysError } from '../../../sys/libc.js';
-import { Memory } from '../../../sys/memory.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW, setIntOption } from '../../../sys/socket.js';
+import { NativeMemory } from '../../../sys/memory.js';
+import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW, setIntSocketOption } from '../../../sys/socket.js';
 import { buildIpFrame, pseudoHeaderSum } from '../../unit/fastdp/io/offload/frames.js';
 
 const SOL_PACKET = 263;
@@ -37,7 +37,7 @@ export function sendLargeFrames(
   });
   bytes.set(macBytes(destination), 0);
   bytes.set(macBytes(readFileSync(`/sys/class/net/${device}/address`, 'utf8')), 6);
-  const memory = new Memory(VNET_HEADER_BYTES + bytes.length + SOCKADDR_LL_BYTES);
+  const memory = new NativeMemory(VNET_HEADER_BYTES + bytes.length + SOCKADDR_LL_BYTES);
   memory.bytes.set(bytes, VNET_HEADER_BYTES);
   memory.view.setUint16(
     VNET_HEADER_BYTES + transportAt + 16,
@@ -54,7 +54,7 @@ export function sendLargeFrames(
     'AF_PACKET',
   );
   try {
-    setIntOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
+    setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
     memory.setShort(frameBytes, AF_PACKET);
     memory.setInt(frameBytes + 4, libc.ifNameToIndex(device));
     checkSyscall(libc.bind(fd, memory.address + frameBytes, SOCKADDR_LL_BYTES), 'bind', device);

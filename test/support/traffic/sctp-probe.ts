@@ -11,7 +11,7 @@
  */
 import { type Ip, ipBytes, ipFamily, ipFromBytes, isIpv6 } from '../../../core/ip.js';
 import { libc } from '../../../sys/libc.js';
-import { Memory, SOCKADDR_IN_BYTES } from '../../../sys/memory.js';
+import { NativeMemory, SOCKADDR_IN_BYTES } from '../../../sys/memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../../../sys/socket.js';
 
 const IPPROTO_SCTP = 132;
@@ -35,8 +35,8 @@ export class SctpProbe {
   readonly #ports: ReadonlySet<number>;
   readonly #onAnswer: (sourcePort: number) => void;
   readonly #sockets = { 4: open(AF_INET), 6: open(AF_INET6) };
-  readonly #memory = new Memory(MAX_BYTES);
-  readonly #target = new Memory(SOCKADDR_IN6_BYTES);
+  readonly #memory = new NativeMemory(MAX_BYTES);
+  readonly #target = new NativeMemory(SOCKADDR_IN6_BYTES);
 
   /**
    * Answers INITs on `ports`, and calls `onAnswer` with a probe's source port when its INIT ACK

@@ -6,7 +6,12 @@
 import { createSocket, type Socket } from 'node:dgram';
 import { setTimeout as delay } from 'node:timers/promises';
 import { checkSyscall, libc } from '../../../sys/libc.js';
-import { SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK, setIntOption } from '../../../sys/socket.js';
+import {
+  SOCK_CLOEXEC,
+  SOCK_DGRAM,
+  SOCK_NONBLOCK,
+  setIntSocketOption,
+} from '../../../sys/socket.js';
 import { seededBytes } from './garbage.js';
 
 const AF_INET = 2;
@@ -57,8 +62,8 @@ export async function exchangeGroups(host: string, port: number): Promise<Groups
 function openGrouping(isIpv6: boolean, segmentBytes: number, df: boolean): Socket {
   const type = SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK;
   const fd = checkSyscall(libc.socket(isIpv6 ? AF_INET6 : AF_INET, type, 0), 'socket', 'UDP');
-  setIntOption(fd, SOL_UDP, UDP_SEGMENT, segmentBytes);
-  if (df && !isIpv6) setIntOption(fd, IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DO);
+  setIntSocketOption(fd, SOL_UDP, UDP_SEGMENT, segmentBytes);
+  if (df && !isIpv6) setIntSocketOption(fd, IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DO);
   const socket = createSocket(isIpv6 ? 'udp6' : 'udp4');
   socket.bind({ fd });
   return socket;

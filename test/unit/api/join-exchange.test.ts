@@ -18,7 +18,11 @@ import type { X25519KeyPair } from '../../../core/crypto/agreement-key.js';
 import { deriveKey } from '../../../core/crypto/cpace.js';
 import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
 import { KEM_PUBLIC_KEY_BYTES } from '../../../core/crypto/ml-kem.js';
-import { KeyPurpose, NOISE_XX_PATTERN, NoiseHandshake } from '../../../core/crypto/noise.js';
+import {
+  KeyDerivationLabel,
+  NOISE_XX_PATTERN,
+  NoiseHandshake,
+} from '../../../core/crypto/noise.js';
 import { ProtocolError } from '../../../core/errors.js';
 import { peerNameFromNumber } from '../../../core/peer-name.js';
 import { systemRandom } from '../../../sys/random.js';
@@ -122,7 +126,7 @@ test('rejects a host that has the token secret but sends an invalid ML-KEM key',
   // Send an invalid ML-KEM key using the Noise `s` token, which encrypts it the same way as
   // `e1`.
   const own = { publicKey: new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff) } as X25519KeyPair;
-  const psks = [deriveKey(TOKEN.secret, KeyPurpose.join)];
+  const psks = [deriveKey(TOKEN.secret, KeyDerivationLabel.join)];
   const hello = new NoiseHandshake(
     { ...NOISE_XX_PATTERN, messages: ['psk e s'] },
     { initiator: true, prologue: head, localStatic: own, psks, random: systemRandom },

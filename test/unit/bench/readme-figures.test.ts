@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { computeRatioToSystem } from '../../../bench/report/targets.js';
+import { computeRatioBetweenSystems } from '../../../bench/report/targets.js';
 import { type BenchSample, computeMedians, type MachineInfo } from '../../../bench/sample.js';
 import { projectRoot } from '../../support/vectors.js';
 
@@ -18,7 +18,7 @@ const claim = bullet.replaceAll(/\s+/g, ' ');
 const gbits = (system: string): string =>
   ((computeMedians(samples, system).tcp1Mbps ?? Number.NaN) / 1000).toFixed(1);
 const ratio = (system: string, competitor: string): string | undefined =>
-  computeRatioToSystem(samples, system, 'tcp1Mbps', competitor)?.toFixed(1);
+  computeRatioBetweenSystems(samples, system, 'tcp1Mbps', competitor)?.toFixed(1);
 
 test('the benchmark figures and test setup in the README match the recorded benchmark run', () => {
   const version = /^wireguard-go, user space, (\S+)/m.exec(read('bench/results/latest.txt'))?.[1];

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RouterStatusReport } from '../../../api/report.js';
-import { describeThisHost } from '../../../cli/describe-this-host.js';
+import { waitAndDescribeOverlayAddress } from '../../../cli/describe-this-host.js';
 
 const named = (number: number) => ({
   Peer: `host${number}`,
@@ -15,7 +15,7 @@ const named = (number: number) => ({
 type Hosts = readonly ReturnType<typeof named>[];
 
 /**
- * Runs `describeThisHost` against a sequence of router states. The last state repeats indefinitely.
+ * Runs `waitAndDescribeOverlayAddress` against a sequence of router states. The last state repeats indefinitely.
  */
 async function describe(
   states: readonly { own: string | null; isPending?: boolean; hosts?: Hosts; peers?: number }[],
@@ -47,7 +47,9 @@ async function describe(
       },
     },
   };
-  return await describeThisHost(context as unknown as Parameters<typeof describeThisHost>[0]);
+  return await waitAndDescribeOverlayAddress(
+    context as unknown as Parameters<typeof waitAndDescribeOverlayAddress>[0],
+  );
 }
 
 test('weave launch suggests a ping command only once the host has an address, a DNS name and a peer', async () => {

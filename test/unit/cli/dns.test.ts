@@ -72,7 +72,7 @@ test('dns-add rejects invalid names and addresses with an explanation', async (t
     [['10.2.1.500', '-h', 'x.weave.local'], /^invalid IP Address: 10\.2\.1\.500$/m],
     [['fd00:::1', '-h', 'x.weave.local'], /^invalid IP Address: fd00:::1$/m],
     [['10.2.1.1', '-h', 'a b.weave.local'], /is not a valid name: labels may contain only letters/],
-    [['10.2.1.1', '-h', `${'a'.repeat(64)}.weave.local`], /longer than 63 characters/],
+    [['10.2.1.1', '-h', `${'a'.repeat(64)}.weave.local`], /limited to 63 characters/],
     [['10.2.1.1', '-h', 'a..weave.local'], /an empty label/],
     [['--srv', '1 2 x', '-h', 's.weave.local'], /expected PRIORITY WEIGHT PORT TARGET/],
     [['--cname=-x', '-h', 's.weave.local'], /is not a valid name/],

@@ -6,7 +6,7 @@ import { createFaultFinding, type DiagnosticFinding } from '../../../api/finding
 import type { RouterStatusReport } from '../../../api/report.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/sources.js';
-import { CommandFailure } from '../../../cli/exit.js';
+import { CliCommandError } from '../../../cli/exit.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { runOk } from '../../support/shell.js';
 import { fixture } from './fixture.js';
@@ -140,7 +140,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
     `${taken.text} -> ${taken.fix}`,
     /another program is using port 6783 -> find the process with 'ss -lntup/,
   );
-  const silent = new CommandFailure(7, 'no answer from the DNS server');
+  const silent = new CliCommandError(7, 'no answer from the DNS server');
   assert.match((await problemIn({ askName: () => Promise.reject(silent) })).text, /: no answer/);
 });
 

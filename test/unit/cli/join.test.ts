@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { CommandFailure, EXIT_CODES } from '../../../cli/exit.js';
+import { CliCommandError, EXIT_CODES } from '../../../cli/exit.js';
 import { savePassword } from '../../../cli/io/password-file.js';
 import { fixture, setRouterPid } from './fixture.js';
 
@@ -120,7 +120,7 @@ test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
 
 test('weave join changes nothing if the token is refused or a router is already running', async (t) => {
   const { host, weave, startRouter } = await fixture(t, false);
-  host.secrets = new CommandFailure(
+  host.secrets = new CliCommandError(
     EXIT_CODES.failed,
     'h:6783 refused to let this host join: expired',
   );

@@ -5,7 +5,7 @@ import type { CniReply, CniRequest } from '../../../api/cni.js';
 import type { PodInterfaceSpec } from '../../../cni/pod-network.js';
 import { CniCommandHandler, type PodNetworkOperations } from '../../../cni/verbs.js';
 import { type Cidr, FAMILIES, formatCidr, parseCidr } from '../../../core/ip.js';
-import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { formatMac, type Mac } from '../../../core/mac.js';
 
 class FakeHost implements PodNetworkOperations {
@@ -48,14 +48,14 @@ class FakeHost implements PodNetworkOperations {
     return { interfaces, routedElsewhere: this.routedElsewhere };
   }
 
-  readonly ipv6Mapping: Ipv6Mapping;
+  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly verbs: CniCommandHandler;
 
   /**
    * Creates a fake host whose pods get IPv6 addresses from the range `ipv6`, or none if it is null.
    */
   constructor(ipv6: string | null = null) {
-    this.ipv6Mapping = new Ipv6Mapping(ipv6 === null ? null : parseCidr(ipv6));
+    this.ipv6Mapping = new Ipv4ToIpv6Mapping(ipv6 === null ? null : parseCidr(ipv6));
     this.verbs = new CniCommandHandler({
       network: this,
       onConnected: () => {},

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { formatNetworks, parseHostCidr } from '../../../core/host-cidr.js';
+import { formatUniqueSubnets, parseInterfaceCidr } from '../../../core/host-cidr.js';
 import { formatCidr, parseCidr } from '../../../core/ip.js';
 import {
   deriveWorkloadVethName,
@@ -10,7 +10,7 @@ import {
   MAX_INTERFACE_NAME_LENGTH,
 } from '../../../host/linux/interface-names.js';
 
-test('parseHostCidr returns a usable host address unchanged', () => {
+test('parseInterfaceCidr returns a usable host address unchanged', () => {
   for (const text of [
     '10.2.1.5/24',
     '10.2.1.0/31',
@@ -18,11 +18,11 @@ test('parseHostCidr returns a usable host address unchanged', () => {
     '10.32.0.1/12',
     '100.64.0.1/1',
   ]) {
-    assert.equal(formatCidr(parseHostCidr(text)), text);
+    assert.equal(formatCidr(parseInterfaceCidr(text)), text);
   }
 });
 
-test('parseHostCidr either returns an address or throws a RequestError for any input', () => {
+test('parseInterfaceCidr either returns an address or throws a RequestError for any input', () => {
   const octet = fc.nat(300);
   const almost = fc
     .tuple(octet, octet, octet, octet, fc.nat(40))
@@ -30,7 +30,7 @@ test('parseHostCidr either returns an address or throws a RequestError for any i
   fc.assert(
     fc.property(fc.oneof(fc.string(), almost), (text) => {
       try {
-        const cidr = parseHostCidr(text);
+        const cidr = parseInterfaceCidr(text);
         assert.ok(cidr.prefixLength >= 1 && cidr.prefixLength <= 32);
       } catch (error) {
         const { code } = error as { code: string };
@@ -42,7 +42,7 @@ test('parseHostCidr either returns an address or throws a RequestError for any i
 
 test('deriving subnets from a list of addresses removes duplicates and preserves the order', () => {
   const cidrs = ['10.3.1.1/24', '10.2.1.1/24', '10.3.1.9/24', '10.3.1.9/16'].map(parseCidr);
-  assert.deepEqual(formatNetworks(cidrs), ['10.3.1.0/24', '10.2.1.0/24', '10.3.0.0/16']);
+  assert.deepEqual(formatUniqueSubnets(cidrs), ['10.3.1.0/24', '10.2.1.0/24', '10.3.0.0/16']);
 });
 
 test('every network namespace gets a unique and valid bridge port name', () => {

@@ -3,10 +3,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { type Cidr, formatCidr, networkOf, parseCidr, parseIp } from '../../../core/ip.js';
-import { deriveDefaultIpv6Range, Ipv6Mapping } from '../../../core/ipv6-mapping.js';
+import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 
-const ipv6Mapping = new Ipv6Mapping(parseCidr('fd00:1:2::/48'));
-const off = new Ipv6Mapping(null);
+const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00:1:2::/48'));
+const off = new Ipv4ToIpv6Mapping(null);
 const cidrs = (...texts: string[]): Cidr[] => texts.map(parseCidr);
 const texts = (some: readonly Cidr[]): string[] => some.map(formatCidr);
 

@@ -20,9 +20,9 @@ import {
   TOMBSTONE_LIFETIME_SECONDS,
 } from '../../../dns/name-table.js';
 import {
-  LOST_PEER_DNS_GRACE_MS,
   MAX_PENDING_DNS_ENTRIES,
   PENDING_ENTRY_LIFETIME_MS,
+  UNREACHABLE_PEER_DNS_RETENTION_MS,
 } from '../../../dns/names.js';
 import { parseAddressRecord } from '../../../dns/record-data.js';
 import { loadVectors } from '../../support/vectors.js';
@@ -190,7 +190,7 @@ function perform(rig: NamesFixture, step: Step) {
       const peer = parsePeerName(step.peer ?? '');
       rig.known.delete(peer);
       names.handlePeerGone(peer, rig.nowMs);
-      rig.pass(LOST_PEER_DNS_GRACE_MS + 1000);
+      rig.pass(UNREACHABLE_PEER_DNS_RETENTION_MS + 1000);
       return null;
     }
     case 'gossip':
@@ -322,13 +322,13 @@ test('the DNS names of a peer survive a short disconnection but not a long one',
   rig.gossip([entry()]);
   rig.known.delete(REMOTE_PEER);
   rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
-  rig.pass(LOST_PEER_DNS_GRACE_MS - 1000);
+  rig.pass(UNREACHABLE_PEER_DNS_RETENTION_MS - 1000);
   rig.known.add(REMOTE_PEER);
   rig.pass(60_000);
   assert.deepEqual(rig.addresses('web.weave.local.'), ['10.32.0.1']);
   rig.known.delete(REMOTE_PEER);
   rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
-  rig.pass(LOST_PEER_DNS_GRACE_MS + 1000);
+  rig.pass(UNREACHABLE_PEER_DNS_RETENTION_MS + 1000);
   assert.deepEqual(rig.all(), []);
   rig.known.add(REMOTE_PEER);
   rig.pass(1000);
@@ -339,7 +339,7 @@ test('the DNS names of a peer survive a short disconnection but not a long one',
   );
   rig.known.delete(REMOTE_PEER);
   rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
-  rig.pass(LOST_PEER_DNS_GRACE_MS + PENDING_ENTRY_LIFETIME_MS + 2000);
+  rig.pass(UNREACHABLE_PEER_DNS_RETENTION_MS + PENDING_ENTRY_LIFETIME_MS + 2000);
   rig.known.add(REMOTE_PEER);
   rig.pass(1000);
   assert.deepEqual(rig.all(), []);

@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { type Ip, parseCidr, parseIp } from '../../../core/ip.js';
-import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { DockerService, type DockerServiceDeps } from '../../../docker/docker-service.js';
 import type { StoredLease } from '../../../docker/state.js';
 import { testEnv } from '../../support/env.js';
@@ -53,7 +53,7 @@ function makeService({
           touch: () => {},
         }),
       },
-      hostDeps: { ipv6Mapping: new Ipv6Mapping(null) },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
       ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },
       env: testEnv(),
       names: null,

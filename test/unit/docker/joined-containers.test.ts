@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
-import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { ContainerNetworkConfigurator } from '../../../docker/joined-containers.js';
 import { DockerLeases } from '../../../docker/leases.js';
-import type { Attachment } from '../../../host/linux/link-state.js';
+import type { AttachedWorkload } from '../../../host/linux/link-state.js';
 
 const [WEB, NETWORK] = ['c'.repeat(64), 'n'.repeat(64)];
 const CIDR = parseCidr('10.36.0.1/21');
@@ -24,7 +24,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
         ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
       aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
     },
-    ipv6Mapping: new Ipv6Mapping(parseCidr('fd00::/96')),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
     links: { complete: async () => {} },
     host: {
       attachments: async () => [
@@ -32,7 +32,7 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
           portName: `vethwed${endpoint.slice(0, 8)}`,
           isUp,
           cidrs: ['10.36.0.1/21', 'fd00::a24:1/117', '10.99.0.1/24'],
-        } as unknown as Attachment,
+        } as unknown as AttachedWorkload,
       ],
     },
     workloads: {

@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { RequestError } from '../../../core/errors.js';
 import { type Ip, parseCidr } from '../../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../core/ipv4.js';
-import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../core/log.js';
 import { type DockerAddressAllocator, IpamDriver } from '../../../docker/ipam-driver.js';
 import { DockerLeases } from '../../../docker/leases.js';
@@ -98,7 +98,7 @@ class PluginRig {
         farEnd: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
         remove: async (endpoint) => void this.links.delete(endpoint),
       },
-      ipv6Mapping: new Ipv6Mapping(parseCidr('fd00:1:2::/96')),
+      ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00:1:2::/96')),
       editFile: (path, edit) => {
         const text = this.files.get(path);
         if (text === undefined) throw new Error('ENOENT');

@@ -64,7 +64,10 @@ test('a failed attempt to reconnect a container is retried, and a warning is sho
   await assert.rejects(reconnections.start(WEB, between), /no address is free/);
   assert.deepEqual(state.calls, ['disconnect', 'released', 'connect as www']);
   assert.deepEqual(state.saved, [1], 'before it was taken off');
-  assert.match(health.all.join(), /^failed to reconnect container web .*: no address is free$/);
+  assert.match(
+    health.all.join(),
+    /^failed to reconnect container web .*: no address is free; retrying$/,
+  );
   await reconnections.retry();
   assert.equal(health.all.length, 1);
   state.fault = null;

@@ -3,10 +3,10 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { errnoName } from '../../../sys/libc.js';
-import { getNativeAddress, Memory, mmap, munmap } from '../../../sys/memory.js';
+import { getNativeAddress, mmap, munmap, NativeMemory } from '../../../sys/memory.js';
 
 test('a Memory buffer has a stable address and stores words in native byte order', () => {
-  const memory = new Memory(24);
+  const memory = new NativeMemory(24);
   assert.equal(getNativeAddress(memory.bytes.subarray(8)), memory.address + 8);
   memory.setWord(0, 2 ** 52 + 5);
   assert.equal(memory.view.getBigUint64(0, true), 2n ** 52n + 5n);
@@ -25,12 +25,12 @@ test('Memory.low allocates below 2^31 even if its preferred address is already m
   const [NOTHING, PRIVATE_ANONYMOUS] = [0, 0x22];
   const bytes = 2 ** 28;
   const taken = mmap(2 ** 30, bytes, NOTHING, PRIVATE_ANONYMOUS, -1, 0);
-  assert.ok(Memory.low(2 ** 24).address < 2 ** 31);
+  assert.ok(NativeMemory.low(2 ** 24).address < 2 ** 31);
   munmap(taken, bytes);
 });
 
 test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
-  const memories = Array.from({ length: 5 }, (_, i) => Memory.low(100_000 * (i + 1)));
+  const memories = Array.from({ length: 5 }, (_, i) => NativeMemory.low(100_000 * (i + 1)));
   for (const [index, memory] of memories.entries()) {
     assert.equal(memory.bytes.length, 100_000 * (index + 1));
     assert.ok(memory.address + memory.bytes.length < 2 ** 31);
@@ -44,7 +44,7 @@ test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
 });
 
 test('Memory.low falls back to a high address if the buffer does not fit below 2^31', () => {
-  const large = Memory.low(2 ** 30 + 2 ** 29);
+  const large = NativeMemory.low(2 ** 30 + 2 ** 29);
   assert.equal(large.bytes.length, 2 ** 30 + 2 ** 29);
   large.bytes[large.bytes.length - 1] = 7;
   assert.equal(large.view.getUint8(large.bytes.length - 1), 7);

@@ -4,7 +4,7 @@ import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../core/log.js';
 import { SystemdNotifier } from '../../../router/process/service-manager.js';
 import { libc } from '../../../sys/libc.js';
-import { Memory } from '../../../sys/memory.js';
+import { NativeMemory } from '../../../sys/memory.js';
 import { sdNotify } from '../../../sys/sd-notify.js';
 import { AF_UNIX, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK } from '../../../sys/socket.js';
 
@@ -15,11 +15,11 @@ import { AF_UNIX, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK } from '../../../sys/s
 function listen(t: TestContext, name: string): () => string {
   const fd = libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
   t.after(() => libc.close(fd));
-  const address = new Memory(110);
+  const address = new NativeMemory(110);
   address.setShort(0, AF_UNIX);
   address.setText(3, name.slice(1));
   assert.equal(libc.bind(fd, address.address, 2 + name.length), 0);
-  const memory = new Memory(100);
+  const memory = new NativeMemory(100);
   return () => memory.getText(0, Math.max(0, libc.read(fd, memory.address, 100)));
 }
 

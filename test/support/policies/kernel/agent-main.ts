@@ -14,7 +14,7 @@ import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../../../core/ip.js';
 import { libc } from '../../../../sys/libc.js';
-import { getNativeAddress, Memory } from '../../../../sys/memory.js';
+import { getNativeAddress, NativeMemory } from '../../../../sys/memory.js';
 import {
   AF_PACKET,
   SO_RCVBUFFORCE,
@@ -22,7 +22,7 @@ import {
   SOCK_NONBLOCK,
   SOCK_RAW,
   SOL_SOCKET,
-  trySetIntOption,
+  trySetIntSocketOption,
 } from '../../../../sys/socket.js';
 import { marked, markOf } from '../../traffic/frames.js';
 import { SctpProbe } from '../../traffic/sctp-probe.js';
@@ -44,7 +44,7 @@ const PORTS = process.argv.slice(3).map(Number);
 
 const own = new Set<number>();
 const seen = new Set<number>();
-const buffer = new Memory(MAX_FRAME_BYTES);
+const buffer = new NativeMemory(MAX_FRAME_BYTES);
 const fd = device === '-' ? -1 : openDevice();
 
 /** Opens a promiscuous packet socket on the device. Returns -1 without CAP_NET_RAW. */
@@ -53,16 +53,16 @@ function openDevice(): number {
   const opened = libc.socket(AF_PACKET, type, ETH_P_ALL << 8);
   if (opened < 0) return opened;
   const index = libc.ifNameToIndex(device);
-  const address = new Memory(SOCKADDR_LL_BYTES);
+  const address = new NativeMemory(SOCKADDR_LL_BYTES);
   address.setShort(0, AF_PACKET);
   address.view.setUint16(2, ETH_P_ALL);
   address.setInt(4, index);
   if (libc.bind(opened, address.address, SOCKADDR_LL_BYTES) < 0) throw new Error('bind failed');
-  const membership = new Memory(16);
+  const membership = new NativeMemory(16);
   membership.setInt(0, index);
   membership.setShort(4, PACKET_MR_PROMISC);
   libc.setsockopt(opened, SOL_PACKET, PACKET_ADD_MEMBERSHIP, membership.address, 16);
-  trySetIntOption(opened, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES);
+  trySetIntSocketOption(opened, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES);
   return opened;
 }
 

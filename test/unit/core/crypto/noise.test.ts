@@ -8,7 +8,7 @@ import fc from 'fast-check';
 import { encodeUtf8, fromHex, toHex } from '../../../../core/bytes.js';
 import { X25519KeyPair } from '../../../../core/crypto/agreement-key.js';
 import {
-  KeyPurpose,
+  KeyDerivationLabel,
   type MessageCipher,
   NOISE_KK_PATTERN,
   NOISE_XX_PATTERN,
@@ -172,10 +172,13 @@ test('a Noise handshake still accepts the genuine message after rejecting forged
   const answer = responderSide.write();
   forge(initiatorSide, answer);
   initiatorSide.read(answer);
-  assert.deepEqual(initiatorSide.export(KeyPurpose.data), responderSide.export(KeyPurpose.data));
+  assert.deepEqual(
+    initiatorSide.export(KeyDerivationLabel.data),
+    responderSide.export(KeyDerivationLabel.data),
+  );
   assert.notDeepEqual(
-    initiatorSide.export(KeyPurpose.data),
-    initiatorSide.export(KeyPurpose.directLink),
+    initiatorSide.export(KeyDerivationLabel.data),
+    initiatorSide.export(KeyDerivationLabel.directLink),
   );
   assert.throws(() => initiatorSide.read(answer), { code: 'handshake-over' });
 });

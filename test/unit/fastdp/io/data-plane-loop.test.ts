@@ -11,7 +11,7 @@ import type {
   DataPlaneThreadMessage,
   SleeveStatus,
 } from '../../../../fastdp/io/messages.js';
-import { Offloads } from '../../../../fastdp/io/offloads.js';
+import { OffloadStateTracker } from '../../../../fastdp/io/offloads.js';
 import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/mac-map.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfMap } from '../../../../sys/bpf/bpf.js';
@@ -49,7 +49,7 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
     const options = { localPeer, port: 0, tapName: 'wtap', disabled: ['busy-poll'] as const };
     return new DataPlaneLoop(options, {
       udp: [UdpSocketPair.open({ port: 0 })],
-      offloads: new Offloads(),
+      offloads: new OffloadStateTracker(),
       wake,
       secretbox,
       aead: loadAesGcmBackend(),

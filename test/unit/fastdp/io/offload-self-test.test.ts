@@ -15,7 +15,11 @@ import {
   verifyTapOffloads,
   verifyUdpOffloads,
 } from '../../../../fastdp/io/offload-test-data.js';
-import { OFFLOAD_NAMES, type OffloadName, Offloads } from '../../../../fastdp/io/offloads.js';
+import {
+  OFFLOAD_NAMES,
+  type OffloadName,
+  OffloadStateTracker,
+} from '../../../../fastdp/io/offloads.js';
 import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.js';
 import { TCP, UDP } from '../../../../fastdp/packet/transport.js';
 import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
@@ -42,7 +46,7 @@ const isSingle = (sent: readonly TestPacket[]): boolean => sent.length === 1;
 const isUdp = ([frame]: readonly TestPacket[]): boolean =>
   frame?.[frame[12] === 0x86 ? 20 : 23] === UDP.protocol;
 
-function off(offloads: Offloads): OffloadName[] {
+function off(offloads: OffloadStateTracker): OffloadName[] {
   return OFFLOAD_NAMES.filter((name) => !offloads.enabled(name));
 }
 
@@ -57,12 +61,12 @@ test('the offload self-test disables only the UDP offload that corrupts, drops o
     [{ cut: swapped, joined: flipped }, ['udp-segment', 'udp-gro']],
   ];
   for (const [exchanges, expected] of cases) {
-    const offloads = new Offloads();
+    const offloads = new OffloadStateTracker();
     verifyUdpOffloads(offloads, exchanges);
     assert.deepEqual(off(offloads), expected);
     assert.ok(offloads.status().every(({ failed, enabled }) => failed === !enabled));
   }
-  const offloads = new Offloads(['udp-segment']);
+  const offloads = new OffloadStateTracker(['udp-segment']);
   const asked: boolean[] = [];
   const joined = (sent: readonly TestPacket[], grouped: boolean): TestPacket[] => {
     asked.push(grouped);
@@ -97,11 +101,11 @@ test('the offload self-test disables only the TAP offloads that the device handl
     [{ ...good, toCutting: (sent) => (isUdp(sent) ? flipped(sent) : copies(sent)) }, ['tap-udp']],
   ];
   for (const [exchanges, expected] of cases) {
-    const offloads = new Offloads();
+    const offloads = new OffloadStateTracker();
     verifyTapOffloads(offloads, exchanges);
     assert.deepEqual(off(offloads), expected);
   }
-  const plain = new Offloads(['tap-checksum']);
+  const plain = new OffloadStateTracker(['tap-checksum']);
   const never = (): TestPacket[] => assert.fail('it is switched off');
   verifyTapOffloads(plain, { toPlain: never, toCutting: never });
 });
@@ -118,7 +122,7 @@ test('a self-test failure reports which packet was lost, truncated or corrupted'
     String(findPacketMismatch(sent, swapped(sent))),
     /^test packet 0 arrived with 387 bytes instead of 1255$/,
   );
-  const offloads = new Offloads();
+  const offloads = new OffloadStateTracker();
   verifyTapOffloads(offloads, { toPlain: copies, toCutting: copies });
   const [checksum] = offloads.status().filter(({ name }) => name === 'tap-checksum');
   assert.match(
@@ -137,7 +141,7 @@ test('the offload self-test passes on the running kernel and leaks no file descr
   if (!requireTun(t) || !requireNetns(t)) return;
   const here = readlinkSync('/proc/thread-self/ns/net');
   const before = readdirSync('/proc/self/fd').length;
-  const offloads = new Offloads();
+  const offloads = new OffloadStateTracker();
   const startedMs = performance.now();
   const end = runOffloadSelfTest(offloads);
   t.diagnostic(`took ${(performance.now() - startedMs).toFixed(0)} ms`);

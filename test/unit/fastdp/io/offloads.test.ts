@@ -5,10 +5,10 @@ import {
   type DataPathFeature,
   OFFLOAD_NAMES,
   type OffloadName,
-  Offloads,
+  OffloadStateTracker,
 } from '../../../../fastdp/io/offloads.js';
 
-const enabled = (offloads: Offloads): OffloadName[] =>
+const enabled = (offloads: OffloadStateTracker): OffloadName[] =>
   OFFLOAD_NAMES.filter((name) => offloads.enabled(name));
 
 test('disabling an offload also disables the offloads that depend on it, without marking them as failed', () => {
@@ -20,14 +20,14 @@ test('disabling an offload also disables the offloads that depend on it, without
     [[...OFFLOAD_NAMES], []],
   ];
   for (const [disabled, expected] of cases) {
-    const offloads = new Offloads(disabled);
+    const offloads = new OffloadStateTracker(disabled);
     assert.deepEqual(enabled(offloads), expected);
     assert.ok(offloads.status().every((state) => !state.failed));
   }
 });
 
 test('when an offload fails, its dependent offloads are marked as failed for the same reason', () => {
-  const offloads = new Offloads(['udp-gro', 'tap-join']);
+  const offloads = new OffloadStateTracker(['udp-gro', 'tap-join']);
   offloads.fail('udp-gro', 'never seen');
   offloads.confirm('udp-gro', 'never seen');
   offloads.confirm('udp-segment', 'tested');

@@ -21,13 +21,13 @@ import {
   VnetHeaderOffset,
 } from '../../../../fastdp/io/offload/vnet-header.js';
 import {
-  removeKernelDevice,
+  removeVxlanDevice,
   VxlanFastPathDevice,
 } from '../../../../fastdp/kernel/io/kernel-device.js';
 import { FastPathMapAccessor } from '../../../../fastdp/kernel/io/kernel-tables.js';
 import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/mac-map.js';
 import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
-import type { KernelRoute } from '../../../../fastdp/kernel/kernel-paths.js';
+import type { VxlanPeerRoute } from '../../../../fastdp/kernel/kernel-paths.js';
 import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfProgram } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
@@ -36,9 +36,9 @@ import { hasTxChecksumOffload } from '../../../../sys/ethernet/ethtool.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../../sys/ethernet/tap.js';
 import { libc } from '../../../../sys/libc.js';
-import { Memory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
-import { attachFilter, detachProgram, Verdict } from '../../../../sys/netlink/traffic-control.js';
+import { attachFilter, detachProgram, TcVerdict } from '../../../../sys/netlink/traffic-control.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { requireBpf, requireTool, requireTun } from '../../../support/requirements.js';
 import {
@@ -116,7 +116,7 @@ function addUnderlayAddress(host: TestNetns, ip: Ip): void {
   } else host.ip('addr', 'add', `${ip}/24`, 'dev', 'eth0');
 }
 
-function routeTo(from: Side, to: Side): KernelRoute {
+function routeTo(from: Side, to: Side): VxlanPeerRoute {
   const vni = from.mac < to.mac ? makeVni(SHORT_A, SHORT_B) : makeVni(SHORT_B, SHORT_A);
   const maxFrameBytes = MAX_FRAME_BYTES[ipFamily(to.ip)];
   return { remoteIp: to.ip, localIp: from.ip, vni, maxFrameBytes };
@@ -153,7 +153,7 @@ function framesOf(netns: TestNetns, name: string): number {
 }
 
 function readFrames({ tap }: Pick<Side, 'tap'>): Uint8Array[] {
-  const memory = new Memory(65536);
+  const memory = new NativeMemory(65536);
   const frames: Uint8Array[] = [];
   for (;;) {
     const bytes = tap.read(memory.address, memory.bytes.length);
@@ -321,7 +321,7 @@ test('frames that the router writes to the TAP device reach the bridge', (t) => 
   connect(a, b);
   b.addresses.deleteAddress(a.mac);
   assert.equal(pings(a, 2), 0);
-  const memory = new Memory(2048);
+  const memory = new NativeMemory(2048);
   const frame = (readFrames(b)[0] as Uint8Array).subarray(PUNT_HEADER_BYTES);
   memory.bytes.set(frame);
   b.addresses.setAddress(a.mac, SHORT_A);
@@ -388,7 +388,7 @@ test('the kernel passes a crafted GSO frame with tiny segments to the router ins
    * to the other host.
    */
   const send = (segmentBytes: number): number => {
-    const memory = new Memory(VNET_HEADER_BYTES + frame.length);
+    const memory = new NativeMemory(VNET_HEADER_BYTES + frame.length);
     memory.bytes.set([VNET_FLAG_NEEDS_CHECKSUM, GSO_TCPV4]);
     memory.setShort(VnetHeaderOffset.headerBytes, 54);
     memory.setShort(VnetHeaderOffset.gsoSize, segmentBytes);
@@ -409,11 +409,11 @@ test('the TAP device works as a normal bridge port after the kernel data path is
   if (!requireTun(t) || !requireBpf(t)) return;
   const side = addSide(t, 'a', 1);
   const received = (): number => framesOf(side.pod, 'eth0');
-  const frame = new Memory(60);
+  const frame = new NativeMemory(60);
   frame.bytes.set([255, 255, 255, 255, 255, 255, 2, 0, 0, 0, 0, 9, 0x88, 0xb5]);
   for (const isForwarding of [true, false]) {
     if (!isForwarding) {
-      withNetns(side.host.path, () => removeKernelDevice('vethwe-vxlan', 'vethwe-tap'));
+      withNetns(side.host.path, () => removeVxlanDevice('vethwe-vxlan', 'vethwe-tap'));
       side.host.ip('link', 'set', 'vethwe-tap', 'master', 'weave');
     }
     const before = received();
@@ -443,8 +443,8 @@ test('the VXLAN device, eBPF programs and eBPF maps stay in the kernel across a 
     t.after(() => fresh.close());
     assert.ok(!fresh.adopted);
     assert.equal(pings(a, 2), 0);
-    removeKernelDevice('vethwe-vxlan', 'vethwe-tap');
-    removeKernelDevice('vethwe-vxlan', 'vethwe-tap');
+    removeVxlanDevice('vethwe-vxlan', 'vethwe-tap');
+    removeVxlanDevice('vethwe-vxlan', 'vethwe-tap');
   });
   assert.throws(() => a.host.ip('link', 'show', 'vethwe-vxlan'));
 });
@@ -454,7 +454,7 @@ test('an older router that supports only tc filters cannot reuse a device with t
   const { host, device } = addSide(t, 'a', 1);
   withNetns(host.path, () => {
     if (listTcxPrograms(device.index, 'out').length === 0) return t.skip('needs Linux 6.6');
-    const code = new BpfAssembler().set(0, Verdict.pass).exit().assemble();
+    const code = new BpfAssembler().set(0, TcVerdict.pass).exit().assemble();
     const program = BpfProgram.load('weave_out', code);
     t.after(() => program.close());
     assert.throws(() => attachFilter(device.index, 'out', program), /EINVAL/);
@@ -528,7 +528,7 @@ test('an existing VXLAN device on the same UDP port is replaced only if Weave Ne
   t.after(() => tap.close());
   device(`vxlan-${PORT}`, 'external');
   open().close();
-  withNetns(host.path, () => removeKernelDevice('vethwe-vxlan', 'vethwe-tap'));
+  withNetns(host.path, () => removeVxlanDevice('vethwe-vxlan', 'vethwe-tap'));
   for (const options of [['external'], ['id', '1']]) {
     device('flannel.1', ...options);
     assert.throws(open, /UDP port 6784.* in use by the VXLAN device "flannel.1"/);

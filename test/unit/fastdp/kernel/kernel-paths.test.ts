@@ -9,12 +9,12 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import {
   type FastPathMapOperations,
   type FrameCounts,
-  KernelPathManager,
-  type KernelRoute,
   type RecordedHeartbeats,
   STALE_VXLAN_ROUTE_TIMEOUT_MS,
   VXLAN_ROUTE_REPLACEMENT_DELAY_MS,
+  type VxlanPeerRoute,
   type VxlanSender,
+  VxlanTunnelManager,
 } from '../../../../fastdp/kernel/kernel-paths.js';
 import { makeVni } from '../../../../fastdp/kernel/map-layout.js';
 import type { OverlayConnectionParams, OverlayEvent } from '../../../../mesh/overlay.js';
@@ -32,12 +32,12 @@ const ipv6Of = (peer: PeerName): Ip => parseIp(`2001:db8::${peer}`);
 const UNSPECIFIED_IP = parseIp('0.0.0.0');
 
 class Tables implements FastPathMapOperations {
-  readonly routes = new Map<number, KernelRoute>();
+  readonly routes = new Map<number, VxlanPeerRoute>();
   readonly pairs = new Map<string, number>();
   readonly noted = new Map<bigint, RecordedHeartbeats>();
   readonly frames = { framesSent: 0, framesReceived: 0 };
 
-  setRoute(shortId: number, route: KernelRoute): void {
+  setRoute(shortId: number, route: VxlanPeerRoute): void {
     this.routes.set(shortId, route);
   }
 
@@ -73,7 +73,7 @@ class Tables implements FastPathMapOperations {
 interface End {
   readonly peer: PeerName;
   readonly tables: Tables;
-  paths: KernelPathManager;
+  paths: VxlanTunnelManager;
   readonly events: OverlayEvent[];
   readonly other: () => End;
   /** Largest frame, in bytes, that this host can send without loss. 0 drops everything. */
@@ -121,8 +121,8 @@ class Network {
   /**
    * Creates the path state machine on top of the host's existing maps, as after a router restart.
    */
-  makePaths(end: End): KernelPathManager {
-    return new KernelPathManager(
+  makePaths(end: End): VxlanTunnelManager {
+    return new VxlanTunnelManager(
       { localPeer: end.peer, port: 6783, workloadMtu: 1376 },
       {
         tables: end.tables,
@@ -216,7 +216,7 @@ class Network {
   }
 }
 
-const routeTo = (end: End): KernelRoute | undefined =>
+const routeTo = (end: End): VxlanPeerRoute | undefined =>
   end.tables.routes.get(SHORT.get(end.other().peer) ?? 0);
 
 const kinds = ({ events }: End): string[] =>

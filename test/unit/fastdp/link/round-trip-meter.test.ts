@@ -1,7 +1,7 @@
 /** Tests RTT and packet loss measurement between data planes on a simulated underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RoundTripMeter } from '../../../../fastdp/link/round-trip-meter.js';
+import { RttProber } from '../../../../fastdp/link/round-trip-meter.js';
 import { DataPlaneNetwork, setRoutes } from '../../../sim/world/data-planes.js';
 import {
   ALL_CIPHERS,
@@ -133,7 +133,7 @@ test('corrupted UDP GSO batches are detected, and random packet loss is not mist
 });
 
 test('the packet loss statistics count every probe, even when probes are 30 s apart', () => {
-  const meter = new RoundTripMeter(true);
+  const meter = new RttProber(true);
   for (let probe = 0; probe <= 150; probe++) meter.probe(probe * 30_000);
   assert.equal(meter.status()?.probes, 150);
 });

@@ -10,7 +10,7 @@ import { parseIp } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';
 import { createHostDeps } from '../../../../host/create-host-deps.js';
 import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/anti-spoofing-rules.js';
-import { FirewallWriter } from '../../../../host/firewall/firewall-writer.js';
+import { NftTableManager } from '../../../../host/firewall/firewall-writer.js';
 import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import type { NftTool } from '../../../../host/linux/host-deps.js';
@@ -32,7 +32,7 @@ class Fixture {
   readonly #t: TestContext;
   readonly #lab: Lab;
   readonly #netns: string;
-  #writer: FirewallWriter | null = null;
+  #writer: NftTableManager | null = null;
   readonly health = newHealth();
   repairs = 0;
 
@@ -58,7 +58,7 @@ class Fixture {
     );
     this.#t.after(() => deps.netns.host.close());
     const adapted = { ...deps, nft: { ...deps.nft, ...overrides } };
-    this.#writer = new FirewallWriter(adapted);
+    this.#writer = new NftTableManager(adapted);
     const options = { checksPods: true, expectNpc: true };
     const security = new PortSecurity(options, adapted, this.#writer, () => {
       this.repairs += 1;

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
-import { pinMtu, readLinks, readRoutes } from '../../../../host/linux/links.js';
+import { readLinks, readRoutes, setFixedBridgeMtu } from '../../../../host/linux/links.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns } from '../../sys/netns-lab.js';
 
@@ -132,11 +132,11 @@ test('a bridge with an explicitly set MTU does not inherit a smaller MTU from it
   for (const name of ['br0', 'br1']) {
     host.ip('link', 'add', name, 'type', 'bridge');
     // Pin the MTU to its current value.
-    if (name === 'br1') pinMtu(there, name, 1500);
+    if (name === 'br1') setFixedBridgeMtu(there, name, 1500);
     host.ip('link', 'add', `${name}-1`, 'mtu', '1300', 'type', 'veth', 'peer', `${name}-2`);
     host.ip('link', 'set', `${name}-1`, 'master', name);
   }
   assert.deepEqual([mtuOf('br0'), mtuOf('br1')], [1300, 1500]);
-  pinMtu(there, 'br1', 65521);
+  setFixedBridgeMtu(there, 'br1', 65521);
   assert.equal(mtuOf('br1'), 65521);
 });

@@ -5,8 +5,8 @@ import { parseCidr, parseIp } from '../../../../core/ip.js';
 import {
   describeAddressConflicts,
   describeOverlappingRoutes,
+  findConflictWithSupernetRoute,
   findSubnetConflict,
-  findWiderRouteConflict,
 } from '../../../../host/routes/route-conflicts.js';
 
 /** Parses routes written as "destination interface [gateway]". */
@@ -47,7 +47,8 @@ test('exposing a subnet is rejected if it overlaps the LAN or contains the defau
 });
 
 test('a conflict is reported if an automatically assigned subnet shadows part of an existing route', () => {
-  const conflict = (cidr: string): string => findWiderRouteConflict(parseCidr(cidr), LAN) ?? '';
+  const conflict = (cidr: string): string =>
+    findConflictWithSupernetRoute(parseCidr(cidr), LAN) ?? '';
   assert.match(
     conflict('10.32.0.1/12'),
     /overlaps this host's route to 10\.0\.0\.0\/8.* over "tun0"/,

@@ -1,12 +1,12 @@
 /** Tests that IPAM gossip never contains a change that is not on disk yet. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromUtf8 } from '../../../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../../../core/bytes.js';
 import { PersistedStateGossipChannel } from '../../../../ipam/io/durable-gossip.js';
 import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.js';
 
 const decoded = (data: GossipData | null | undefined): string[] =>
-  [...(data?.encode() ?? [])].map((payload) => fromUtf8(payload));
+  [...(data?.encode() ?? [])].map((payload) => decodeUtf8(payload));
 
 test('all IPAM gossip messages use the last saved state while a disk write is in progress', () => {
   const current: GossipData = { encode: () => [encodeUtf8('current')], merge: () => current };

@@ -81,7 +81,7 @@ function rig(log: Logger = silentLogger) {
 const SUBNET = parseCidr('10.32.0.0/12');
 const any = (ident: string) => ({ ident, subnet: SUBNET, watched: true });
 
-test('concurrent IP allocations share one disk write and complete only after it finishes', async () => {
+test('IP allocations complete only after they are saved, and those made during a disk write share the next write', async () => {
   const { store, runner } = rig();
   const answers: Cidr[] = [];
   const note = async (ident: string): Promise<void> => {
@@ -157,7 +157,7 @@ test('allocations wait while the disk is full and resume when a write succeeds',
   await waitFor('another attempt', 5_000, () => store.isWriting);
   await store.finishWrite();
   await request;
-  assert.deepEqual(runner.storeStatus(), { saves: 1, failures: 2, fault: null });
+  assert.deepEqual(runner.storeStatus(), { saves: 1, failures: 2, error: null });
 });
 
 test('a pending allocation fails with the disk error after repeated write failures', async () => {

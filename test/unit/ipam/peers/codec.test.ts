@@ -13,7 +13,7 @@ import {
   encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
-  type IpamUnicast,
+  type IpamUnicastMessage,
 } from '../../../../ipam/peers/codec.js';
 import { MAX_PAXOS_VOTERS } from '../../../../ipam/ring/paxos.js';
 import { loadVectors } from '../../../support/vectors.js';
@@ -54,7 +54,7 @@ function normal(value: unknown): string {
   );
 }
 
-function unicastText(message: IpamUnicast | null): unknown {
+function unicastText(message: IpamUnicastMessage | null): unknown {
   if (message === null) return null;
   if (message.type === 'ring-update') {
     return { type: 'ring_update', state: gossipStateToVector(message.state) };

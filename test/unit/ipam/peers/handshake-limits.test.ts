@@ -6,7 +6,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeIpamUnicast,
   encodeIpamUnicast,
-  MAX_HANDSHAKE_ENTRIES,
+  MAX_IPAM_HANDSHAKE_LIST_LENGTH,
   type RangeHandshakeMessage,
 } from '../../../../ipam/peers/codec.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
@@ -45,11 +45,11 @@ test('a peer that claims to use a huge number of ranges does not block allocatio
   const { allocator } = rig.get(1);
   const from = rig.get(2).name;
   assert.ok(rig.allocate(1, 'before'));
-  const tooMany = claim(rig, scattered(rig, MAX_HANDSHAKE_ENTRIES + 1));
+  const tooMany = claim(rig, scattered(rig, MAX_IPAM_HANDSHAKE_LIST_LENGTH + 1));
   for (const payload of [tooMany, new Uint8Array(5_000_000).fill(3)]) {
     assert.throws(() => allocator.onGossipUnicast(payload, from, rig.nowMs), DecodeError);
   }
-  const many = claim(rig, scattered(rig, MAX_HANDSHAKE_ENTRIES));
+  const many = claim(rig, scattered(rig, MAX_IPAM_HANDSHAKE_LIST_LENGTH));
   allocator.onGossipUnicast(many, from, rig.nowMs);
   rig.pass(70_000, false);
   assert.match(rig.allocate(1, 'after') ?? '', /^10\./);
@@ -137,7 +137,7 @@ test('the IPAM handshake recovers after one peer briefly sees the other as unrea
 test('the memory used by handshakes from unknown peers is bounded', () => {
   const rig = new IpamRig([1], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
-  const many = claim(rig, scattered(rig, MAX_HANDSHAKE_ENTRIES));
+  const many = claim(rig, scattered(rig, MAX_IPAM_HANDSHAKE_LIST_LENGTH));
   for (let i = 0; i < 5; i++) {
     allocator.onGossipUnicast(many, (1000 + i) as PeerName, rig.nowMs);
   }

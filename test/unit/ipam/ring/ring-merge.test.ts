@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { parseIpv4 } from '../../../../core/ipv4.js';
 import { Ring } from '../../../../ipam/ring/ring.js';
 import {
-  breakTieByFreeCount,
+  breakTieByFreeAddressCount,
   checkRingsMergeable,
   mergeRings,
 } from '../../../../ipam/ring/ring-merge.js';
@@ -57,7 +57,7 @@ function merge({ ours, theirs, in_use }: MergeCase): { updated: boolean; entries
     resolve: ({ text }) => {
       throw new Error(text);
     },
-    breakTie: breakTieByFreeCount,
+    breakTie: breakTieByFreeAddressCount,
   });
   ring.install(result.entries, result.seeds);
   return { updated: result.changed, entries: formatRingEntries(ring.entries) };

@@ -9,7 +9,7 @@ import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.js'
 import {
   checkRingsMergeable,
   mergeRings,
-  resolveV3Conflict,
+  resolveRingConflictBetweenV3Peers,
 } from '../../../../ipam/ring/ring-merge.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
 import { RangeSet } from '../../../../ipam/space/range-set.js';
@@ -41,7 +41,7 @@ function merge(localPeer: PeerName, ours: RingState, theirs: RingState): RingSta
   checkRingsMergeable(ours, theirs);
   const { entries, seeds } = mergeRings(localPeer, ours, theirs, {
     isInUse: () => true,
-    resolve: resolveV3Conflict,
+    resolve: resolveRingConflictBetweenV3Peers,
     breakTie: (a, b) => (b.peer < a.peer ? 'take' : 'keep'),
   });
   return { ...ours, entries, seeds };

@@ -9,7 +9,7 @@ import {
   findLargestAlignedBlock,
   formatRange,
   formatRangeAsCidr,
-  isSubnet,
+  isAlignedToPrefix,
   mergeAdjacentRanges,
   parseSubnet,
   rangeContains,
@@ -54,7 +54,7 @@ test('CIDR parsing matches Weave Net 2', () => {
     const expected = cidr.prefixLength === 0 ? { start: 0, end: 2 ** 32 } : rangeFromVector(range);
     assert.equal(cidr.address, parseIpv4(addr), input);
     assert.deepEqual(cidrToRange(cidr), expected, input);
-    assert.equal(isSubnet(cidr), is_subnet, input);
+    assert.equal(isAlignedToPrefix(cidr), is_subnet, input);
     if (host === undefined || cidr.prefixLength > 30) continue;
     // Compare the range of usable host addresses, which is checked only for /30 and larger subnets.
     assert.equal(cidrToHostRange(cidr).start, parseIpv4(host[0]), input);

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type CniReply, type CniRequest, formatCniAttachmentId } from '../../../../api/cni.js';
-import type { ConnectedPod } from '../../../../cni/pod-network.js';
+import type { AttachedPodInterface } from '../../../../cni/pod-network.js';
 import { parseCidr } from '../../../../core/ip.js';
 import type { Sandbox } from '../../../../kubernetes/runtime/sandbox.js';
 import { assertNoClusterOverlap } from '../../../../kubernetes/second-network/cluster-ranges.js';
@@ -29,7 +29,7 @@ const { signal } = new AbortController();
 class FakeCni implements PodCniOperations {
   readonly asked: CniRequest[] = [];
   names = ['lo', 'eth0'];
-  pods: ConnectedPod[] = [];
+  pods: AttachedPodInterface[] = [];
   reply: CniReply = { result: {} };
 
   connectedPods = () => this.pods;

@@ -5,7 +5,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PodDnsRegistrar as Names } from '../../../../kubernetes/second-network/pod-names.js';
 import { PodDnsRegistrar } from '../../../../kubernetes/second-network/pod-names.js';
-import type { ConnectedNodePod } from '../../../../kubernetes/second-network/pod-tasks.js';
+import type { LocalPodWithInterfaces } from '../../../../kubernetes/second-network/pod-tasks.js';
 import {
   AnnotatedServiceCache,
   buildEndpointSlices,
@@ -16,8 +16,8 @@ const NODE = { name: 'node-1', uid: 'n1' };
 function connected(
   name: string,
   ips: readonly string[],
-  change: Partial<ConnectedNodePod['pod']> = {},
-): ConnectedNodePod {
+  change: Partial<LocalPodWithInterfaces['pod']> = {},
+): LocalPodWithInterfaces {
   const pod = {
     namespace: 'x',
     name,

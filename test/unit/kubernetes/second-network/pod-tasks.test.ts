@@ -5,16 +5,16 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  buildConnectedCondition,
-  buildNotConnectedCondition,
+  buildPodConnectedCondition,
+  buildPodNotConnectedCondition,
 } from '../../../../kubernetes/client/second-network-annotation.js';
-import type { NodePod } from '../../../../kubernetes/second-network/node-pods.js';
+import type { LocalPod } from '../../../../kubernetes/second-network/node-pods.js';
 import {
   type PodInterfaceWithOwner,
   PodReconciler,
 } from '../../../../kubernetes/second-network/pod-tasks.js';
 
-const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
+const pod = (name: string, change: Partial<LocalPod> = {}): LocalPod => ({
   namespace: 'x',
   name,
   uid: name,
@@ -39,7 +39,7 @@ const podInterface = (owner: string, ip = '198.18.0.1'): PodInterfaceWithOwner =
 /** Returns the pending tasks, formatted as `connect NAME` or `tell NAME STATUS MESSAGE`. */
 function due(
   review: PodReconciler,
-  pods: readonly NodePod[],
+  pods: readonly LocalPod[],
   interfaces: readonly PodInterfaceWithOwner[] = [],
   nowMs = 0,
 ): string[] {
@@ -68,7 +68,7 @@ test("a pod's secondary network status is written only once, even if Multus conn
   const review = new PodReconciler();
   const one = pod('a', { annotation: undefined });
   assert.deepEqual(due(review, [one], [podInterface('a')]), ['tell a True 198.18.0.1']);
-  const condition = buildConnectedCondition([podInterface('a')]);
+  const condition = buildPodConnectedCondition([podInterface('a')]);
   review.handleStatusWritten('a', condition, 0);
   assert.deepEqual(due(review, [one], [podInterface('a')], 1000), []);
   // After 10 seconds without seeing the update in the watch, the status is written again.
@@ -83,7 +83,7 @@ test("a failure to attach a pod to the secondary network is recorded in the pod'
   assert.deepEqual(due(review, [pod('a')]), ['connect a']);
   assert.ok(review.handleFailure('a', 'no free address', 0));
   assert.deepEqual(due(review, [pod('a')], [], 999), ['tell a False no free address']);
-  const condition = buildNotConnectedCondition('no free address');
+  const condition = buildPodNotConnectedCondition('no free address');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 1000), ['connect a']);
   assert.ok(!review.handleFailure('a', 'no free address', 1000), 'known already');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 2999), []);
@@ -107,7 +107,7 @@ test("a pod's status reports an error if its annotation is invalid or it uses ho
 });
 
 test("a pod's secondary network condition becomes False when its secondary interface disappears", () => {
-  const condition = buildConnectedCondition([podInterface('a')]);
+  const condition = buildPodConnectedCondition([podInterface('a')]);
   const former = pod('a', { annotation: undefined, condition });
   assert.deepEqual(due(new PodReconciler(), [former]), [
     "tell a False the pod's interface on the second network no longer exists",

@@ -8,13 +8,13 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../../api/cni.js';
-import type { ConnectedPod } from '../../../../cni/pod-network.js';
+import type { AttachedPodInterface } from '../../../../cni/pod-network.js';
 import { systemClock } from '../../../../core/clock.js';
 import { Scheduler } from '../../../../core/io/scheduler.js';
 import { silentLogger } from '../../../../core/log.js';
 import { KubernetesClient } from '../../../../kubernetes/client/client.js';
 import type { PodCniOperations } from '../../../../kubernetes/second-network/connect-pods.js';
-import { SecondNetworkController } from '../../../../kubernetes/second-network/second-network.js';
+import { SecondaryNetworkController } from '../../../../kubernetes/second-network/second-network.js';
 import { newHealth } from '../../../support/env.js';
 import { ContainerRuntime } from '../../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
@@ -28,7 +28,7 @@ const NODE = 'node-a';
  * to an offline host.
  */
 class Cni implements PodCniOperations {
-  readonly pods: ConnectedPod[] = [];
+  readonly pods: AttachedPodInterface[] = [];
   /** Whether interfaces have no recorded pod, as on a kernel without per-port rules. */
   isAnonymous = false;
   connectedPods = () => this.pods;
@@ -56,7 +56,7 @@ async function start(t: TestContext, names: readonly string[]) {
   t.after(() => api.down());
   api.put('nodes', { metadata: { name: NODE } });
   const health = newHealth();
-  const network = new SecondNetworkController(
+  const network = new SecondaryNetworkController(
     { nodeName: NODE, procPath: folder },
     {
       client: new KubernetesClient({ KUBE_API: api.url }),

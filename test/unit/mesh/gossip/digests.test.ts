@@ -5,10 +5,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ByteWriter, encodeUtf8 } from '../../../../core/bytes.js';
-import { digest64 } from '../../../../core/crypto/digest.js';
+import { sha256TruncatedTo64Bits } from '../../../../core/crypto/digest.js';
 import { DecodeError } from '../../../../core/errors.js';
 import {
-  createDigestCompareMessage,
+  createDigestSyncRequest,
   type DigestResponse,
   MAX_DIGEST_MESSAGE_BYTES,
   respondToDigests,
@@ -29,7 +29,10 @@ class Versions implements GossipChannel {
   /** Number of entries received. */
   received = 0;
   readonly parts = {
-    digests: () => new Map([...this.known].map(([key, version]) => [key, digest64(`${version}`)])),
+    digests: () =>
+      new Map(
+        [...this.known].map(([key, version]) => [key, sha256TruncatedTo64Bits(`${version}`)]),
+      ),
     stateOf: (keys: ReadonlySet<number>) => this.#encodeEntries([...keys]),
   };
 
@@ -66,7 +69,7 @@ const answerOne = (
 function compare(first: Versions, second: Versions): number {
   let bytes = 0;
   let [from, to] = [first, second];
-  let message: GossipData | null = createDigestCompareMessage(from);
+  let message: GossipData | null = createDigestSyncRequest(from);
   for (let step = 0; message !== null; step++) {
     assert.ok(step < 5, 'the exchange ends');
     const [payload] = [...message.encode()] as [Uint8Array];
@@ -104,8 +107,8 @@ test('the initial digests of all gossip channels are sent in one message', () =>
   const [a, b] = [new Versions(), new Versions()];
   a.known.set(1, 1);
   const other = { ...b, name: 'other', parts: a.parts };
-  const first = createDigestCompareMessage(a).merge(
-    createDigestCompareMessage({ name: 'other', parts: a.parts }),
+  const first = createDigestSyncRequest(a).merge(
+    createDigestSyncRequest({ name: 'other', parts: a.parts }),
   );
   const payloads = [...first.encode()];
   assert.equal(payloads.length, 1);
@@ -125,7 +128,7 @@ test('the initial digests of all gossip channels are sent in one message', () =>
 test('a peer that only relays a gossip channel answers a digest by requesting the full state', () => {
   const channel = new Versions();
   channel.known.set(1, 1);
-  const [request] = [...createDigestCompareMessage(channel).encode()] as [Uint8Array];
+  const [request] = [...createDigestSyncRequest(channel).encode()] as [Uint8Array];
   const { reply } = answerOne(request, new Map());
   const [stateRequest] = [...(reply?.encode() ?? [])] as [Uint8Array];
   const answer = answerOne(stateRequest, new Map([[channel.name, channel]]));
@@ -136,7 +139,7 @@ test('a corrupt digest message never causes an error other than DecodeError', ()
   const random = new SeededRandom(9200);
   const channel = new Versions();
   for (let key = 0; key < 100; key++) channel.known.set(key, 1);
-  const [valid] = [...createDigestCompareMessage(channel).encode()] as [Uint8Array];
+  const [valid] = [...createDigestSyncRequest(channel).encode()] as [Uint8Array];
   for (let i = 0; i < 2000; i++) {
     const bytes = random.chance(0.5) ? random.bytes(random.below(60)) : valid.slice();
     if (bytes.length > 0) bytes[random.below(bytes.length)] = random.below(256);

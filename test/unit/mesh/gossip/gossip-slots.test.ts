@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromUtf8 } from '../../../../core/bytes.js';
+import { decodeUtf8, encodeUtf8 } from '../../../../core/bytes.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { GossipSendQueue, MAX_QUEUED_UNICASTS } from '../../../../mesh/gossip/gossip-slots.js';
 import {
@@ -19,7 +19,7 @@ const newSlots = (): GossipSendQueue => new GossipSendQueue({ localPeer: name(1)
 function drain(slots: GossipSendQueue): string[] {
   const messages: string[] = [];
   for (let next = slots.next(); next !== null; next = slots.next()) {
-    messages.push(`${next.kind} ${next.channel} ${next.source}: ${fromUtf8(next.payload)}`);
+    messages.push(`${next.kind} ${next.channel} ${next.source}: ${decodeUtf8(next.payload)}`);
   }
   return messages;
 }

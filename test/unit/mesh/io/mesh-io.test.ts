@@ -20,7 +20,7 @@ import { TcpSession } from '../../../../mesh/io/tcp-session.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
 import type { OverlayEvent, OverlayTransport } from '../../../../mesh/overlay.js';
 import type { DialAction } from '../../../../mesh/peer/dial.js';
-import { getIntOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket.js';
+import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket.js';
 import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { SimChannel, WordSetGossip } from '../../../sim/world/sim-channel.js';
@@ -124,7 +124,7 @@ test('control connections limit their TCP MSS so that they survive PMTU black ho
   t.after(() => socket.destroy());
   await once(socket, 'connect');
   const { fd } = (socket as unknown as { _handle: { fd: number } })._handle;
-  assert.ok(getIntOption(fd, IPPROTO_TCP, TCP_MAXSEG) <= TCP_MSS_BYTES);
+  assert.ok(getIntSocketOption(fd, IPPROTO_TCP, TCP_MAXSEG) <= TCP_MSS_BYTES);
 });
 
 test('three routers connected over real TCP sockets deliver a large broadcast and detect a stopped peer', async (t) => {

@@ -13,10 +13,10 @@ import {
 import { CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
 import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
 import {
-  buildOpenConnectionsFeature,
+  buildOpenConnectionsHandshakeField,
   hasInitiatorLostConnection,
   OPEN_CONNECTIONS_FEATURE_KEY,
-  parseOpenConnectionsFeature,
+  parseOpenConnectionsHandshakeField,
 } from '../../../../mesh/peer/open-connections.js';
 import { isTrustedAddress } from '../../../../mesh/peer/trusted-subnets.js';
 
@@ -139,8 +139,8 @@ test('a new connection always replaces an existing connection that the remote pe
 
 test('an existing connection is treated as stale if the peer reconnects and does not list it among its open connections', () => {
   const uids = [1n, 2n ** 63n + 5n];
-  const advertised = parseOpenConnectionsFeature(
-    buildOpenConnectionsFeature(uids)[OPEN_CONNECTIONS_FEATURE_KEY],
+  const advertised = parseOpenConnectionsHandshakeField(
+    buildOpenConnectionsHandshakeField(uids)[OPEN_CONNECTIONS_FEATURE_KEY],
   );
   const isLost = (connectionUid: bigint, establishedMs: number | null, connections = advertised) =>
     hasInitiatorLostConnection({ connectionUid, establishedMs }, connections, 10_000);
@@ -148,12 +148,16 @@ test('an existing connection is treated as stale if the peer reconnects and does
     [isLost(1n, 0), isLost(2n ** 63n + 5n, 0), isLost(2n, 0), isLost(2n, 10_000), isLost(2n, null)],
     [false, false, true, false, false],
   );
-  assert.equal(isLost(2n, 0, parseOpenConnectionsFeature(undefined)), false, 'an original router');
-  const none = parseOpenConnectionsFeature(
-    buildOpenConnectionsFeature([])[OPEN_CONNECTIONS_FEATURE_KEY],
+  assert.equal(
+    isLost(2n, 0, parseOpenConnectionsHandshakeField(undefined)),
+    false,
+    'an original router',
+  );
+  const none = parseOpenConnectionsHandshakeField(
+    buildOpenConnectionsHandshakeField([])[OPEN_CONNECTIONS_FEATURE_KEY],
   );
   assert.equal(isLost(2n, 0, none), true);
-  assert.deepEqual(buildOpenConnectionsFeature(new Array(257).fill(1n)), {});
+  assert.deepEqual(buildOpenConnectionsHandshakeField(new Array(257).fill(1n)), {});
 });
 
 test('the connection limit does not apply to a replacement connection or to a peer with no other link', () => {

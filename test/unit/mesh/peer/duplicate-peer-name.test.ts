@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import type { HostKey } from '../../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  encodeNameTakenRefusal,
+  encodePeerNameInUseMessage,
   encodePeerNameMessage,
   PeerNameConflictResolver,
 } from '../../../../mesh/peer/duplicate-peer-name.js';
@@ -66,7 +66,7 @@ test('a member cannot take the peer name of a running host by forging name claim
       const payload = encodePeerNameMessage({ ...claim, kind, proof });
       owner.claims.onGossip(payload, neighbour, HOUR);
       owner.claims.onGossipUnicast(payload, neighbour, HOUR);
-      owner.claims.handleRefusal(encodeNameTakenRefusal('', payload), HOUR);
+      owner.claims.handleRefusal(encodePeerNameInUseMessage('', payload), HOUR);
     }
   }
   const session = { ownSeniorityMs: HOUR, remoteAddr: '192.0.2.7:6783' };
@@ -101,7 +101,7 @@ test('a connected host keeps its peer name even if a clone claims a longer uptim
   owner.claims.handleRefusal(clone.claims.refusalFor(5n, HOUR), HOUR);
   const answer = ask(owner, clone);
   assert.equal(owner.isLost, false);
-  clone.claims.handleRefusal(encodeNameTakenRefusal('', answer), 2 * HOUR);
+  clone.claims.handleRefusal(encodePeerNameInUseMessage('', answer), 2 * HOUR);
   assert.equal(clone.isLost, true, 'an honest copy takes another name');
 });
 
@@ -109,7 +109,7 @@ test('a new host gives up its peer name if a host with a different key is using 
   const newcomer = host(7n, hostKeyOf(neighbour), true);
   const answer = ask(host(5n, ownKey), newcomer);
   const refuse = (nowMs: number): void =>
-    newcomer.claims.handleRefusal(encodeNameTakenRefusal('', answer), nowMs);
+    newcomer.claims.handleRefusal(encodePeerNameInUseMessage('', answer), nowMs);
   refuse(2 * HOUR);
   assert.equal(newcomer.isLost, false, 'others may let it in, and then the first one has lied');
   refuse(2 * HOUR + 5_000);

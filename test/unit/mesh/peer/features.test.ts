@@ -7,7 +7,7 @@ import {
   buildHandshakeFeatureMap,
   decodeFeatures,
   encodeFeatures,
-  keepProtocol1Features,
+  filterToProtocolV1Features,
   parseFeatures,
 } from '../../../../mesh/peer/features.js';
 import { loadVectors } from '../../../support/vectors.js';
@@ -82,7 +82,7 @@ test('the handshake feature list contains both the Weave Net 2 keys and the v3 k
       Zebra: '1',
     }).sort(),
   );
-  assert.deepEqual([...keepProtocol1Features(features).keys()].sort(), [
+  assert.deepEqual([...filterToProtocolV1Features(features).keys()].sort(), [
     'ConnID',
     'Name',
     'NickName',

@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { concatBytes, encodeUtf8, toHex } from '../../../../core/bytes.js';
 import {
   deriveSessionKey,
-  keyPairFromPrivate,
+  keyPairFromPrivateKey,
   secretboxOpen,
 } from '../../../../core/crypto/nacl.js';
 import { encodeFeatures } from '../../../../mesh/peer/features.js';
@@ -33,7 +33,7 @@ const header = (min: number, max: number): Uint8Array =>
   concatBytes(encodeUtf8('weave'), Uint8Array.of(min, max));
 
 /** Key pair of an attacker that speaks protocol 2, like Weave Net 2. */
-const attacker = keyPairFromPrivate(new Uint8Array(32).fill(7));
+const attacker = keyPairFromPrivateKey(new Uint8Array(32).fill(7));
 const oldStyleKey = concatBytes(Uint8Array.of(1), attacker.publicKey);
 
 for (const outbound of [false, true]) {

@@ -46,7 +46,7 @@ for (const file of ['transcript-plain.json', 'transcript-password.json']) {
   const transcript = loadVectors<Transcript>(file);
   for (const side of ['outbound', 'inbound'] as const) {
     for (const maxVersion of [2, 3] as const) {
-      test(`a connection offering protocol ${maxVersion} reproduces the ${side} side of the Weave Net 2 session in ${file}`, () =>
+      test(`a connection offering protocol ${maxVersion} can stand in for the ${side} side of the Weave Net 2 session in ${file}`, () =>
         replay(transcript, side, maxVersion));
     }
     test(`decoding and re-encoding the ${side} TCP stream of ${file} gives identical bytes`, () =>

@@ -1,7 +1,7 @@
 /** Tests the replicated record store, in which only a record's origin host may publish it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromUtf8, toHex } from '../../../../core/bytes.js';
+import { decodeUtf8, encodeUtf8, toHex } from '../../../../core/bytes.js';
 import { HostKey } from '../../../../core/crypto/host-key.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
@@ -47,7 +47,7 @@ class Host {
     });
     this.book.subscribe(WORDS, {
       decode: (content) => {
-        const text = fromUtf8(content);
+        const text = decodeUtf8(content);
         if (text === 'poison') throw new DecodeError('poison', 'not a word');
         return text;
       },
@@ -243,7 +243,7 @@ test('persistent records are kept while their publisher is offline, as long as i
   // The origin returns without its saved state and adopts its persistent record from a peer.
   const again = new Host(world, ALICE);
   again.receive(...bob.state());
-  assert.equal(fromUtf8(again.pages()[0]?.content ?? new Uint8Array(0)), 'I run');
+  assert.equal(decodeUtf8(again.pages()[0]?.content ?? new Uint8Array(0)), 'I run');
   world.keys.delete(ALICE);
   bob.pass(40_000);
   assert.equal(bob.pages().length, 0);

@@ -6,7 +6,7 @@ import {
   findHashRingNeighbours,
   HashRings,
   LinkSelector,
-  UNSELECTED_LINK_GRACE_MS,
+  UNNEEDED_LINK_GRACE_PERIOD_MS,
 } from '../../../../mesh/topology/chosen-links.js';
 import type { PeerLink } from '../../../../mesh/topology/peer-entry.js';
 import { entry, seededRandom } from '../../../support/topology.js';
@@ -69,7 +69,9 @@ test('a hub in a 4,000-host mesh quickly finds the connections that it can close
     { random: seededRandom(1) },
   );
   const before = process.cpuUsage();
-  const ended = [0, UNSELECTED_LINK_GRACE_MS].map((nowMs) => links.review(peers, () => 50, nowMs));
+  const ended = [0, UNNEEDED_LINK_GRACE_PERIOD_MS].map((nowMs) =>
+    links.review(peers, () => 50, nowMs),
+  );
   // The other hosts depend on their three hub links, so only the links between hubs are closed.
   assert.deepEqual(ended, [[second], [second, third]]);
   assert.ok(process.cpuUsage(before).user < 600_000);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
-import { MAX_KEYLESS_PEERS, PeerTable } from '../../../../mesh/topology/peer-table.js';
+import { MAX_PEERS_WITHOUT_HOST_KEY, PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import { TopologyVersionLimits } from '../../../../mesh/topology/version-limits.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
@@ -75,7 +75,7 @@ test('the topology table limits the number of unauthenticated peers but not the 
   const payload = encodeTopology([forged, ...names.slice(0, 8_500).map((name) => entry(name))]);
   for (let i = 0; i < 2; i++) {
     reader.applyUpdate(payload);
-    assert.equal(reader.peers.size, MAX_KEYLESS_PEERS + 501);
+    assert.equal(reader.peers.size, MAX_PEERS_WITHOUT_HOST_KEY + 501);
   }
   assert.ok(names.slice(-500).every((name) => reader.peers.has(name)));
 

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../kubernetes/client/bridge-address.js';
 import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
@@ -17,7 +17,7 @@ import {
   explainDrop,
 } from '../../../../policy/network-policy/verdicts.js';
 
-const ipv6Mapping = new Ipv6Mapping(parseCidr('fd00::/96'));
+const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));
 
 const putNode = (
   cluster: ClusterState,

@@ -4,17 +4,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { Reflector } from '../../../../kubernetes/client/reflector.js';
 import {
-  buildConnectedCondition,
-  buildNotConnectedCondition,
+  buildPodConnectedCondition,
+  buildPodNotConnectedCondition,
 } from '../../../../kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import { parsePod } from '../../../../policy/compiler/parse.js';
 import {
   PRIMARY_NETWORK_RESOURCES,
-  SECOND_NETWORK_RESOURCES,
+  SECONDARY_NETWORK_RESOURCES,
 } from '../../../../policy/network-policy/cluster-sources.js';
 import { NetworkPolicyCounters } from '../../../../policy/network-policy/counters.js';
 import { ClusterObjectLoader } from '../../../../policy/network-policy/intake.js';
@@ -25,7 +25,7 @@ test('pod fields that network policies do not need are discarded when pods are l
   const deps = {
     sources: PRIMARY_NETWORK_RESOURCES,
     cluster,
-    ipv6Mapping: new Ipv6Mapping(null),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     counters: new NetworkPolicyCounters(),
     env: testEnv(),
   };
@@ -61,16 +61,16 @@ test("network policies with the policy-for annotation are enforced on the pods' 
   const deps = {
     cluster,
     counters: new NetworkPolicyCounters(),
-    ipv6Mapping: new Ipv6Mapping(null),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
   };
   const intake = new ClusterObjectLoader({
     ...deps,
-    sources: SECOND_NETWORK_RESOURCES,
+    sources: SECONDARY_NETWORK_RESOURCES,
     env: testEnv(),
     onChange: () => {},
   });
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];
-  const connected = buildConnectedCondition(interfaces);
+  const connected = buildPodConnectedCondition(interfaces);
   const pod = (name: string, conditions: object[], annotation = ''): object => ({
     metadata: {
       name,
@@ -88,7 +88,7 @@ test("network policies with the policy-for annotation are enforced on the pods' 
       pod('with', [ready, connected]),
       pod('without', [ready]),
       pod('attacker', [ready], '198.18.0.7'),
-      pod('refused', [buildNotConnectedCondition('198.18.0.7')]),
+      pod('refused', [buildPodNotConnectedCondition('198.18.0.7')]),
     ]);
   const addresses = [...cluster.pods.values()].map((one) => [one.name, one.addresses.join()]);
   assert.deepEqual(Object.fromEntries(addresses), {

@@ -1,7 +1,7 @@
 /** Tests that the policy service cleans up kernel state from a previous run when it starts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../policy/compiler/frame-rules.js';
 import {
   type PolicyHostServices,
@@ -31,7 +31,7 @@ test('leftover per-port nftables rules are deleted at startup if per-port filter
         bridge: 'weave',
         allowMulticast: false,
         isSecond: false,
-        ipv6Mapping: new Ipv6Mapping(null),
+        ipv6Mapping: new Ipv4ToIpv6Mapping(null),
       },
       { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
     );

@@ -1,12 +1,12 @@
 /** Tests the warnings derived from the data plane status. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Offloads } from '../../../../fastdp/io/offloads.js';
+import { OffloadStateTracker } from '../../../../fastdp/io/offloads.js';
 import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
 import { newHealth } from '../../../support/env.js';
 
 test('the router warns about an offload that failed but not about one that was disabled', () => {
-  const offloads = new Offloads(['udp-segment']);
+  const offloads = new OffloadStateTracker(['udp-segment']);
   offloads.fail('tap-join', 'a joined frame arrived changed');
   const board = newHealth();
   const dataPlane = { offloads: offloads.status(), contestedMacs: [] };

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { DEFAULT_PASSWORD_PATH } from '../../../../api/defaults.js';
-import { fromUtf8 } from '../../../../core/bytes.js';
+import { decodeUtf8 } from '../../../../core/bytes.js';
 import { parseCidr } from '../../../../core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { type FileReader, redactArguments } from '../../../../router/options/password.js';
@@ -416,7 +416,7 @@ test('when several sources supply a password, the router uses the one with the h
   const env = { WEAVE_PASSWORD: 'env', WEAVE_PASSWORD_FILE: '/p1' };
   const found = (argv: string[], given: Given): string | null => {
     const { password } = loaded(argv, given);
-    return password === null ? null : fromUtf8(password);
+    return password === null ? null : decodeUtf8(password);
   };
   assert.equal(found(['--password=arg', '--password-file=/p1'], { env, files }), 'arg');
   assert.equal(found(['--password-file=/p1'], { env, files }), 'file1');

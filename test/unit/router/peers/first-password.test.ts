@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { StateFileName } from '../../../../api/host-resources.js';
-import { fromUtf8 } from '../../../../core/bytes.js';
+import { decodeUtf8 } from '../../../../core/bytes.js';
 import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
 import type { LoadedConfig } from '../../../../router/options/router-config.js';
 import { ensureNetworkPassword } from '../../../../router/peers/first-password.js';
@@ -22,7 +22,7 @@ test('an empty password file is filled with a generated password unless the host
   };
   const made = start([]) ?? new Uint8Array(0);
   assert.ok(parseNetworkPassword(made).secret !== null);
-  assert.equal(readFileSync(passwordFile, 'utf8'), `${fromUtf8(made)}\n`);
+  assert.equal(readFileSync(passwordFile, 'utf8'), `${decodeUtf8(made)}\n`);
   assert.notDeepEqual(start([]), made);
   assert.deepEqual(start(['host1'], made), made);
   assert.throws(

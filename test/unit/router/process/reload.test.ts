@@ -18,7 +18,7 @@ const STARTED: LoadedConfig = {
   args: [],
 };
 
-test('a configuration reload starts a new router process if a changed setting cannot be applied at run time', async () => {
+test('a configuration reload starts a new router process if a changed setting needs a restart, unless the change prevents a handover', async () => {
   let next = STARTED;
   const tracker = newHealth();
   let replaced = 0;

@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import type {
   ConnectionStatus,
-  ConnectionStatusState,
   PeerStatus,
+  ReportedConnectionState,
 } from '../../../../mesh/status.js';
 import { HealthProbeHandler } from '../../../../router/report/readiness.js';
 
@@ -15,7 +15,7 @@ const OTHER = parsePeerName('7a:00:00:00:00:02');
 interface Scenario {
   started?: boolean;
   peers?: readonly number[];
-  states?: readonly ConnectionStatusState[];
+  states?: readonly ReportedConnectionState[];
   loopAgeMs?: number;
   /** The last error code reported for every connection. */
   error?: string;

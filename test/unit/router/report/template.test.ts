@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { RequestError } from '../../../../core/errors.js';
-import { preserveEmptyJsonArrays, toGoMap } from '../../../../core/exact-json.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../core/exact-json.js';
 import { renderReportTemplate } from '../../../../router/report/template.js';
 
 const report = {
@@ -14,7 +14,7 @@ const report = {
     Targets: ['a', 'b'],
     None: [],
     TrustedSubnets: preserveEmptyJsonArrays([]),
-    Attrs: toGoMap({ name: 'sleeve', mtu: 1438 }),
+    Attrs: toSortedDictionary({ name: 'sleeve', mtu: 1438 }),
     Peers: [
       { Name: 'p1', Connections: ['x', 'y'] },
       { Name: 'p2', Connections: [] },

@@ -7,14 +7,14 @@ import { type TestContext, test } from 'node:test';
 import { BpfMap, BpfProgram, openProgramMaps } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
 import { declareCFunction, libc } from '../../../../sys/libc.js';
-import { Memory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import {
   attachFilter,
   attachProgram,
   detachProgram,
   listAttachedPrograms,
-  Verdict,
+  TcVerdict,
 } from '../../../../sys/netlink/traffic-control.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { requireBpf } from '../../../support/requirements.js';
@@ -39,10 +39,10 @@ function countingProgram(t: TestContext): { map: BpfMap; program: BpfProgram } {
     .jumpIf(0, '==', 0, 'unknown')
     .set(1, 1)
     .atomicAdd(8, 0, 0, 1)
-    .set(0, Verdict.pass)
+    .set(0, TcVerdict.pass)
     .exit()
     .label('unknown')
-    .set(0, Verdict.drop)
+    .set(0, TcVerdict.drop)
     .exit();
   const program = BpfProgram.load('test_count', code.assemble());
   t.after(() => {
@@ -58,7 +58,7 @@ function startAlarms(t: TestContext, intervalMicros: number): void {
     'int setitimer(int, uintptr_t, uintptr_t)',
   );
   const set = (micros: number): void => {
-    const value = new Memory(32);
+    const value = new NativeMemory(32);
     value.setWord(8, micros);
     value.setWord(24, micros);
     assert.equal(setitimer(0, value.address, 0), 0);
@@ -74,7 +74,7 @@ function startAlarms(t: TestContext, intervalMicros: number): void {
 
 test('an eBPF program loads even if signals interrupt the verifier', (t) => {
   if (!requireBpf(t)) return;
-  const code = new BpfAssembler().set(0, Verdict.pass);
+  const code = new BpfAssembler().set(0, TcVerdict.pass);
   for (let i = 0; i < 3000; i++) code.set(1, i);
   const program = code.exit().assemble();
   const load = (): number => {
@@ -137,9 +137,9 @@ test('all values of an eBPF array map can be read in one call', (t) => {
 test('an eBPF program processes packets and updates a map shared with user space', (t) => {
   if (!requireBpf(t)) return;
   const { map, program } = countingProgram(t);
-  assert.equal(program.test(FRAME).result, Verdict.pass);
-  assert.equal(program.test(FRAME).result, Verdict.pass);
-  assert.equal(program.test(new Uint8Array(65)).result, Verdict.drop);
+  assert.equal(program.test(FRAME).result, TcVerdict.pass);
+  assert.equal(program.test(FRAME).result, TcVerdict.pass);
+  assert.equal(program.test(new Uint8Array(65)).result, TcVerdict.drop);
   assert.deepEqual(map.get(key(FRAME.length)), Uint8Array.of(2, 0, 0, 0, 0, 0, 0, 0));
 });
 
@@ -171,7 +171,7 @@ test('an eBPF program can be attached to an interface, inspected, replaced and d
       [['test_lengths', 8]],
     );
     for (const map of maps) map.close();
-    const code = new BpfAssembler().set(0, Verdict.pass).exit().assemble();
+    const code = new BpfAssembler().set(0, TcVerdict.pass).exit().assemble();
     const next = BpfProgram.load(program.name, code);
     attachProgram(index, 'in', next);
     next.close();

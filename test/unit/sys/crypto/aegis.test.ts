@@ -9,7 +9,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { loadAegisBackend } from '../../../../sys/crypto/aegis.js';
-import { loadAegis } from '../../../../sys/crypto/load-aead.js';
+import { loadAndTestAegisBackend } from '../../../../sys/crypto/load-aead.js';
 import { createNodeCryptoGcmBackend } from '../../../../sys/crypto/node-crypto.js';
 import { requireAegis } from '../../../support/requirements.js';
 import { openAegis } from './libaegis.js';
@@ -51,6 +51,6 @@ test('libaegis matches the AEGIS-256 test vectors', (t) => {
 });
 
 test('a cipher library that fails the AEGIS self-test is not used', () => {
-  assert.equal(loadAegis() === null, loadAegisBackend() === null);
-  assert.equal(loadAegis(createNodeCryptoGcmBackend()), null);
+  assert.equal(loadAndTestAegisBackend() === null, loadAegisBackend() === null);
+  assert.equal(loadAndTestAegisBackend(createNodeCryptoGcmBackend()), null);
 });

@@ -1,7 +1,7 @@
 /** Calls libaegis directly, as a reference for the cipher tests. */
 import { resolvePackageFile } from '../../../../core/io/package-file.js';
 import { findNativeFunctionAddress, NativeCallBatch } from '../../../../sys/crypto/call-list.js';
-import { Memory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/memory.js';
 
 const TAG_BYTES = 16;
 
@@ -15,10 +15,10 @@ export function openAegis(
   const library = resolvePackageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
   const open = findNativeFunctionAddress('aegis256_decrypt_detached', library);
   const [keyAt, nonceAt, aadAt, text] = [key, nonce, aad, sealed].map((bytes) => {
-    const memory = new Memory(bytes.length + 1);
+    const memory = new NativeMemory(bytes.length + 1);
     memory.bytes.set(bytes);
     return memory;
-  }) as [Memory, Memory, Memory, Memory];
+  }) as [NativeMemory, NativeMemory, NativeMemory, NativeMemory];
   const textBytes = sealed.length - TAG_BYTES;
   const calls = new NativeCallBatch();
   [

@@ -5,7 +5,7 @@ import { parseIpv4 } from '../../../../core/ipv4.js';
 import type { Mac } from '../../../../core/mac.js';
 import { sendGratuitousArp, writeGratuitousArp } from '../../../../sys/ethernet/arp.js';
 import { libc } from '../../../../sys/libc.js';
-import { Memory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../sys/socket.js';
@@ -16,7 +16,7 @@ const ARP_HEX =
   'ffffffffffff0a0b0c0d0e0f0806000108000604000' + '10a0b0c0d0e0f0a20000100000000000' + '00a200001';
 
 test('a gratuitous ARP packet has the format specified by RFC 5227', () => {
-  const memory = new Memory(42);
+  const memory = new NativeMemory(42);
   writeGratuitousArp(memory.view, 0, 0x0a0b0c0d0e0f as Mac, parseIpv4('10.32.0.1'));
   assert.equal(Buffer.from(memory.bytes).toString('hex'), ARP_HEX);
 });
@@ -38,7 +38,7 @@ test('a gratuitous ARP packet reaches the other end of a veth pair', (t) => {
     if (arrived.wait(500) === 1) break;
   }
   assert.equal(arrived.wait(0), 1);
-  const memory = new Memory(100);
+  const memory = new NativeMemory(100);
   assert.ok(libc.read(listener, memory.address, 100) >= 42);
   assert.equal(memory.view.getUint32(28), parseIpv4('10.8.0.7'));
   assert.equal(memory.view.getUint32(38), parseIpv4('10.8.0.7'));

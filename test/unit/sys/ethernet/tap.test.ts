@@ -11,7 +11,7 @@ import { SysError } from '../../../../core/errors.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap, type TapOptions } from '../../../../sys/ethernet/tap.js';
 import { Errno } from '../../../../sys/libc.js';
-import { Memory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { requireNetns, requireTun } from '../../../support/requirements.js';
@@ -22,16 +22,20 @@ function openIn(netns: TestNetns, name: string, persist?: boolean): Tap {
   return withNetns(netns.path, () => Tap.open(options));
 }
 
-const isArp = (frame: Memory): boolean => frame.view.getUint16(12) === 0x0806;
+const isArp = (frame: NativeMemory): boolean => frame.view.getUint16(12) === 0x0806;
 /** Matches ICMP only, because the workload's IGMP reports are also IPv4 packets. */
-const isEcho = (frame: Memory): boolean =>
+const isEcho = (frame: NativeMemory): boolean =>
   frame.view.getUint16(12) === 0x0800 && frame.bytes[23] === 1;
 
 /** How long to wait for a frame before treating it as lost. */
 const FRAME_LIMIT_MS = 30_000;
 
 /** Reads frames until `matches` accepts one. Returns its length, or null on timeout. */
-function readFrame(tap: Tap, memory: Memory, matches: (frame: Memory) => boolean): number | null {
+function readFrame(
+  tap: Tap,
+  memory: NativeMemory,
+  matches: (frame: NativeMemory) => boolean,
+): number | null {
   const poll = new PollSet([tap.fd]);
   while (poll.wait(FRAME_LIMIT_MS) > 0) {
     const bytes = tap.read(memory.address, memory.bytes.length);
@@ -52,7 +56,7 @@ test('frames pass in both directions between a TAP device and a workload on the 
   for (const port of ['wtap', 'v0']) host.ip('link', 'set', port, 'master', 'br0', 'up');
   host.ip('link', 'set', 'br0', 'up');
 
-  const memory = new Memory(2048);
+  const memory = new NativeMemory(2048);
   assert.equal(await pingLost(t, workload, '10.9.0.1', tap, memory), false);
 });
 
@@ -65,7 +69,7 @@ async function pingLost(
   workload: TestNetns,
   target: string,
   tap: Tap,
-  memory: Memory,
+  memory: NativeMemory,
 ): Promise<boolean> {
   const ping = spawn('ip', ['netns', 'exec', workload.name, 'ping', '-c1', '-W60', target]);
   t.after(() => ping.kill());
@@ -107,7 +111,7 @@ test('a TAP device returns EAGAIN when empty, EIO when down and EBADFD when dele
   const host = addNetns(t, 'host');
   const tap = openIn(host, 'wtap');
   t.after(() => tap.close());
-  const memory = new Memory(2048);
+  const memory = new NativeMemory(2048);
   assert.equal(tap.read(memory.address, 2048), -Errno.EAGAIN);
   assert.equal(tap.write(memory.address, 60), -Errno.EIO);
   host.ip('link', 'set', 'wtap', 'up');
@@ -150,7 +154,7 @@ test('a TAP device queues a burst of frames without loss', (t) => {
   withNetns(host.path, () => {
     for (let i = 0; i < burst; i++) sendFrame('wtap', frame);
   });
-  const memory = new Memory(2048);
+  const memory = new NativeMemory(2048);
   let read = 0;
   while (tap.read(memory.address, 2048) === frame.length) read += 1;
   assert.equal(read, burst);

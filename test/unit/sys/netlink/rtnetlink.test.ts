@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { formatCidr, isLinkLocal, networkOf, parseCidr, parseIp } from '../../../../core/ip.js';
 import { parseIpv4 } from '../../../../core/ipv4.js';
 import { libc } from '../../../../sys/libc.js';
-import { Memory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/memory.js';
 import type { KernelRouteEntry } from '../../../../sys/netlink/route-messages.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import { withNetns } from '../../../../sys/netns.js';
@@ -35,7 +35,7 @@ test("the kernel sends a gratuitous ARP for an interface's address when asked to
     netlink.announce(link);
     if (arrived.wait(WAIT_MS) === 1) break;
   }
-  const memory = new Memory(100);
+  const memory = new NativeMemory(100);
   assert.ok(libc.read(listener, memory.address, 100) >= 42);
   const macBytes = Buffer.from(memory.bytes.subarray(22, 28)).toString('hex');
   assert.equal(macBytes, link.mac.replaceAll(':', ''));

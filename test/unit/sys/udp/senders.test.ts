@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, ipFromBytes } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
-import { Memory, SOCKADDR_BYTES } from '../../../../sys/memory.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../../../../sys/memory.js';
 import { SenderAddressCache } from '../../../../sys/udp/senders.js';
 
 /** Returns a distinct IP address for each number from 0 to 65535. */
@@ -16,7 +16,7 @@ const senderIp = (number: number, isIpv6: boolean): Ip =>
   );
 
 test('the UDP sender address cache stays correct during a flood of new senders', () => {
-  const [senders, memory] = [new SenderAddressCache(), new Memory(SOCKADDR_BYTES)];
+  const [senders, memory] = [new SenderAddressCache(), new NativeMemory(SOCKADDR_BYTES)];
   const find = (ip: Ip, port: number): SocketAddress => {
     memory.setSocketAddress(0, SocketAddress.of({ ip, port }));
     return senders.find(memory, 0);

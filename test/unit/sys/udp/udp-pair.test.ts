@@ -6,17 +6,17 @@ import { test } from 'node:test';
 import { type Family, type Ip, parseIp } from '../../../../core/ip.js';
 import { SocketAddress, type UnderlayPath } from '../../../../core/socket-address.js';
 import { Errno } from '../../../../sys/libc.js';
-import { Memory } from '../../../../sys/memory.js';
+import { NativeMemory } from '../../../../sys/memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
-import { SOL_SOCKET, setIntOption } from '../../../../sys/socket.js';
+import { SOL_SOCKET, setIntSocketOption } from '../../../../sys/socket.js';
 import { GsoFailureTracker } from '../../../../sys/udp/gso-failures.js';
 import { ReceiveBatch } from '../../../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../../../sys/udp/send-batch.js';
 import {
   ANY_ADDRESS,
-  pathMtu,
-  sourceAddress,
+  getPathMtu,
+  selectSourceAddress,
   UdpSocketPair,
 } from '../../../../sys/udp/udp-pair.js';
 import { requireIpv6, requireNetns } from '../../../support/requirements.js';
@@ -65,8 +65,8 @@ function receive(pair: UdpSocketPair, count: number, slots = 8): Received[] {
 }
 
 /** Lays out datagrams of the given sizes back to back, each filled with its own number. */
-function filled(sizes: readonly number[]): { memory: Memory; offsets: number[] } {
-  const memory = new Memory(sizes.reduce((sum, size) => sum + size, 0));
+function filled(sizes: readonly number[]): { memory: NativeMemory; offsets: number[] } {
+  const memory = new NativeMemory(sizes.reduce((sum, size) => sum + size, 0));
   const offsets: number[] = [];
   let at = 0;
   for (const [index, size] of sizes.entries()) {
@@ -181,7 +181,7 @@ test('IPv4 and IPv6 sockets can be bound to the same port independently', (t) =>
 test('UDP GSO can be disabled for one connection without affecting others', (t) => {
   const [a, b] = [UdpSocketPair.open({ port: 0 }), UdpSocketPair.open({ port: 0 })];
   t.after(() => [a, b].map((pair) => pair.close()));
-  const memory = new Memory(4 * 100);
+  const memory = new NativeMemory(4 * 100);
   const batch = new SendBatch(a.plainFd, 16);
   const toB = way(LOOPBACK[4], b.port);
   const messages = (tag: number): number => {
@@ -256,7 +256,7 @@ for (const family of FAMILIES) {
     t.after(() => [a, b].map((pair) => pair.close()));
     const toB = way(there, 6783, here);
     assert.equal(
-      withNetns(left.path, () => pathMtu(toB)),
+      withNetns(left.path, () => getPathMtu(toB)),
       1300,
     );
     // Send two oversized datagrams with one that fits between them, then a batch with oversized
@@ -310,8 +310,8 @@ for (const family of FAMILIES) {
     assert.deepEqual(failures, [[5, Errno.ENETUNREACH]]);
     assert.equal(receive(a, 1).length, 1);
     const noRoute = { code: 'ENETUNREACH' };
-    assert.throws(() => withNetns(netns.path, () => pathMtu(way(nowhere, 6783))), noRoute);
-    assert.throws(() => withNetns(netns.path, () => sourceAddress(nowhere)), noRoute);
+    assert.throws(() => withNetns(netns.path, () => getPathMtu(way(nowhere, 6783))), noRoute);
+    assert.throws(() => withNetns(netns.path, () => selectSourceAddress(nowhere)), noRoute);
   });
 }
 
@@ -320,7 +320,7 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
   addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
   assert.equal(
-    withNetns(left.path, () => sourceAddress(parseIp('10.8.0.2'))),
+    withNetns(left.path, () => selectSourceAddress(parseIp('10.8.0.2'))),
     '10.8.0.1',
   );
   // Make the kernel create a temporary address, as it does for an autoconfigured prefix (RFC 8981).
@@ -341,7 +341,7 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
   const temporary = left.ip('-6', '-o', 'addr', 'show', 'dev', 'e0', 'temporary');
   assert.match(temporary, /fd08:/);
   assert.equal(
-    withNetns(left.path, () => sourceAddress(parseIp('fd08::2'))),
+    withNetns(left.path, () => selectSourceAddress(parseIp('fd08::2'))),
     'fd08::1',
   );
 });
@@ -368,10 +368,10 @@ test('if UDP GSO keeps failing for one destination, it is disabled for that dest
   };
   assert.equal(send(one), 1);
   // The kernel rejects GSO on a socket that has UDP checksums disabled.
-  setIntOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 1);
+  setIntSocketOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 1);
   for (let i = 0; i < 6; i++) assert.equal(send(one), 2);
   assert.equal(batch.counters.groupRefusals, 4, 'after the fourth none is tried');
-  setIntOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 0);
+  setIntSocketOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 0);
   assert.equal(send(other), 1);
   assert.equal(send(one), 2);
   nowMs += 60_000;

@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
-import { formatIpv4, toCidr, toIpv4Cidr } from '../../../../core/ipv4.js';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../core/ipv4.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { Mac } from '../../../../core/mac.js';
 import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
 import {
@@ -52,14 +52,16 @@ const filedAs = (holders: Readonly<Record<string, string>>) =>
     ]),
   );
 
-const ipv6Mapping = new Ipv6Mapping(parseCidr('fd00:1:2::/96'));
+const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00:1:2::/96'));
 
 async function claimed(
   found: HostAddressInspector,
   filed: Parameters<typeof findExistingAllocations>[1],
 ): Promise<string[]> {
   const { claims } = await findExistingAllocations(found, filed, ipv6Mapping);
-  return claims.slice(1).map(({ ident, cidr }) => `${ident} ${formatCidr(toCidr(cidr))}`);
+  return claims
+    .slice(1)
+    .map(({ ident, cidr }) => `${ident} ${formatCidr(fromNumericIpv4Cidr(cidr))}`);
 }
 
 test('addresses that a pod assigned to itself are not reserved in IPAM at startup', async () => {
@@ -119,7 +121,7 @@ test('an address stays allocated to its original workload when another workload 
     ],
   );
   assert.equal(
-    formatCidr(toCidr(claims[1]?.cidr ?? toIpv4Cidr(parseCidr('0.0.0.0/0')))),
+    formatCidr(fromNumericIpv4Cidr(claims[1]?.cidr ?? toIpv4Cidr(parseCidr('0.0.0.0/0')))),
     '10.32.0.7/12',
   );
 });

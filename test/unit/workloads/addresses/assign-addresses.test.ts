@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import {
   AddressAssigner,
   type AddressAssignerDeps,
@@ -18,7 +18,7 @@ test('a workload keeps its interface when one address is attached while another 
     host: { routes: { conflicts: () => [] } },
     probes: { expectUnused: async () => {} },
     env: testEnv(),
-    ipv6Mapping: new Ipv6Mapping(null),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     workloads: {
       expect: () => {},
       identify: async () => ({ id: 'blue', portName: 'p1', addresses: present.map(parseCidr) }),

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr, toCidr } from '../../../../core/ipv4.js';
+import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../core/ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
 import {
@@ -27,8 +27,8 @@ test('workload traffic stays blocked until conflicting addresses have been repla
   const deps = { mesh, env: testEnv({ clock }) };
   const init = { mode: 'consensus', peers: 1 };
   const config = {
-    universe: toCidr(subnet),
-    defaultSubnet: toCidr(subnet),
+    universe: fromNumericIpv4Cidr(subnet),
+    defaultSubnet: fromNumericIpv4Cidr(subnet),
     init,
     reclaimAfterMs: null,
   };

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { RequestError } from '../../../../core/errors.js';
-import { parseIpv4Cidr, toCidr } from '../../../../core/ipv4.js';
+import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../core/ipv4.js';
 import { silentLogger } from '../../../../core/log.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { Allocator } from '../../../../ipam/allocator.js';
@@ -72,7 +72,7 @@ test('IPAM API responses match those recorded from Weave Net 2', async (t) => {
   const expectRunning = async (ident: string): Promise<void> => {
     throw new RequestError('ipam-cancelled', `${ident} is not running`);
   };
-  const defaultSubnet = toCidr(parseIpv4Cidr('10.32.0.0/12'));
+  const defaultSubnet = fromNumericIpv4Cidr(parseIpv4Cidr('10.32.0.0/12'));
   const ipam = { defaultSubnet, keepsSources: false, runner, expectRunning };
   const routes = selectRoutesForListener('control', Object.assign(control, { ipam }).routes());
   const app = createApiHandler(

@@ -4,9 +4,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../core/ip.js';
 import { parseIpv4Cidr } from '../../../../core/ipv4.js';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { Attachment } from '../../../../host/linux/link-state.js';
+import type { AttachedWorkload } from '../../../../host/linux/link-state.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../../../ipam/interfaces.js';
 import {
   formatRenumberedWorkload,
@@ -20,7 +20,7 @@ const CONTAINER = 'c'.repeat(64);
 
 interface Case {
   readonly ident: string;
-  readonly attachment?: Partial<Attachment>;
+  readonly attachment?: Partial<AttachedWorkload>;
   readonly isExposed?: boolean;
   readonly isTaken?: boolean;
   readonly byEngine?: string;
@@ -61,7 +61,7 @@ async function replace(given: Case) {
       attachments: async () =>
         given.attachment === undefined
           ? []
-          : [{ ...attachment, ...given.attachment } as unknown as Attachment],
+          : [{ ...attachment, ...given.attachment } as unknown as AttachedWorkload],
       exposures: () => [
         { cidr: '10.32.0.1/12', masquerade: true, automatic: false },
         ...(given.isExposed === true
@@ -81,7 +81,7 @@ async function replace(given: Case) {
     },
     names: { follow: (before, after) => note(`follow ${before} ${after}`) },
     cni: { discard: async (ident) => note(`discard ${ident}`) },
-    ipv6Mapping: new Ipv6Mapping(parseIpv6('fd00::/96')),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(parseIpv6('fd00::/96')),
     env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
   };
   const renumbering = new WorkloadRenumberer(deps);

@@ -3,10 +3,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseGoRegexp, replaceAllWithGoTemplate } from '../../../../workloads/names/go-regexp.js';
+import { parseGoRegexp, replaceAllGoStyle } from '../../../../workloads/names/go-regexp.js';
 
 const replace = (text: string, expression: string, template: string): string =>
-  replaceAllWithGoTemplate(text, parseGoRegexp(expression), template);
+  replaceAllGoStyle(text, parseGoRegexp(expression), template);
 
 test('regexp replacement matches ReplaceAllString in Go', () => {
   const named = '^[^-]+-(?P<appname>[^-]*)-[^-]+$';

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { NameService, type NameServiceDeps } from '../../../../workloads/names/name-service.js';
 import { testEnv } from '../../../support/env.js';
@@ -19,7 +19,7 @@ test("registering a new workload's DNS names does not require listing all attach
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const workloads = { registry: { getSpec: () => null } };
   const workloadStore = { touch: () => {} };
-  const hostDeps = { ipv6Mapping: new Ipv6Mapping(null) };
+  const hostDeps = { ipv6Mapping: new Ipv4ToIpv6Mapping(null) };
   const given = { host, hostDeps, workloads, workloadStore, env: testEnv({ clock }) };
   const deps = given as unknown as NameServiceDeps;
   const service = new NameService(

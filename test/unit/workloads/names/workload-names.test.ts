@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ContainerInfo } from '../../../../core/containers.js';
 import { parseCidr } from '../../../../core/ip.js';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../../core/log.js';
 import { deriveContainerFqdn } from '../../../../workloads/names/container-name.js';
 import type { ContainerNamingRules } from '../../../../workloads/names/options.js';
@@ -57,7 +57,7 @@ function rig() {
       return engine.get(target) ?? null;
     },
     registry: { getSpec: () => state.attachSpec },
-    ipv6Mapping: new Ipv6Mapping(parseCidr('fd00::/96')),
+    ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
     log: silentLogger,
   });
   const live = (): string[] =>

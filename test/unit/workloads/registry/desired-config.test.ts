@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr } from '../../../../core/ip.js';
-import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
@@ -37,7 +37,7 @@ test("a workload uses the host's first address in the workload's subnet as its g
 test('when the address range changes, derived IPv6 addresses are updated and other IPv6 addresses are kept', () => {
   const present = cidrs('10.2.1.5/24 fd00::a02:105/120 10.2.1.7/24 fd00::5/64 fd77::a02:107/120');
   const derivedAddressesFor = (range: string | null) => {
-    const ipv6Mapping = new Ipv6Mapping(range === null ? null : parseCidr(range));
+    const ipv6Mapping = new Ipv4ToIpv6Mapping(range === null ? null : parseCidr(range));
     const { missing, stale } = ipv6Mapping.diff(present, cidrs('10.2.1.5/24'));
     return [missing, stale].map((list) => list.map(formatCidr).join());
   };

@@ -53,7 +53,7 @@ function split(input: Uint8Array, wanted = Number.POSITIVE_INFINITY) {
 
 const plain: Vnet = { flags: 0, gsoType: 0, gsoSize: 0, start: 0, offset: 0 };
 
-test('sumWords matches the reference checksum for any alignment and length', () => {
+test('onesComplementSum matches the reference checksum for any alignment and length', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(9), (bytes, lead) => {
       const buffer = new Uint8Array(lead + bytes.length + 3).fill(0xee);
