@@ -111,18 +111,18 @@ test('weave ping shows the path, each reply and the packet loss', async (t) => {
   assert.match(advice, /weave doctor/);
 });
 
-test('weave ping distinguishes an unresponsive workload from an unresponsive host', async (t) => {
+test('weave ping reports whether the relay to an unresponsive workload's host is up', async (t) => {
   const { control, weave } = await mesh(t);
   const gone = await weave(['ping', 'web', '--count', '1']);
   assert.equal(gone.code, 1);
   assert.match(
     gone.stdout,
-    /no reply\n1 probe, 100 % loss\n[\d.]+ did not reply, and neither did its host, host3/,
+    /no reply\n1 probe, 100 % loss\n[\d.]+ did not reply, and neither did host2, which relays traffic/,
   );
   control.peers.pings.set(`${H2} 64`, answer(0.3, H2));
   assert.match(
     (await weave(['ping', '10.32.0.9'])).stdout,
-    /10\.32\.0\.9 did not reply, but its host, host3, is up; run 'weave ps' on that host/,
+    /10\.32\.0\.9 did not reply; the relay host2 is up, so .* the workload's host, host3/,
   );
   control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['ping', 'web', '--count', '1']);
