@@ -82,7 +82,7 @@ export class PeerCommands {
     if (!network || networks.includes(null)) return item;
     throw new RequestError(
       'target-invalid',
-      `${text} is in the overlay network ${formatCidr(network)}; use the host's underlay address instead. If this is its underlay address, change --ipalloc-range on all hosts`,
+      `${text} is in the overlay network ${formatCidr(network)}; use the peer's underlay address instead. If this is its underlay address, change --ipalloc-range on all hosts`,
     );
   }
 

@@ -111,7 +111,7 @@ test('weave ping shows the path, each reply and the packet loss', async (t) => {
   assert.match(advice, /weave doctor/);
 });
 
-test('weave ping reports whether the relay to an unresponsive workload's host is up', async (t) => {
+test("weave ping reports whether the relay to an unresponsive workload's host is up", async (t) => {
   const { control, weave } = await mesh(t);
   const gone = await weave(['ping', 'web', '--count', '1']);
   assert.equal(gone.code, 1);

@@ -241,7 +241,7 @@ test('install.sh installs the package with apt', async (t) => {
     host.write('/etc/apt/sources.list.d/malformed.sources', 'Types: deb\n');
     const result = await host.install();
     host.assertInstalled(result);
-    assert.equal(result.stderr.match(/^Ignoring \S+malformed\./gm)?.length, 2, result.stderr);
+    assert.equal(result.stderr.match(/^Skipping \S+malformed\./gm)?.length, 2, result.stderr);
   });
 
   await scenario('fails on a truncated package, and succeeds on the next run', async (host) => {

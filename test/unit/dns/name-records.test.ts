@@ -258,11 +258,11 @@ test('the DNS record codec round-trips A and AAAA entries and enforces size limi
   const many = Array.from({ length: 17 }, () => names[0] as DnsNameEntry);
   assert.throws(
     () => decodeDnsNameEntries(encodeDnsNameEntries(many), ALICE),
-    /has too many names, an overlong name/,
+    /exceeds a limit/,
   );
   const long = entry({ hostname: `${'x'.repeat(254)}.` });
   assert.throws(
     () => decodeDnsNameEntries(encodeDnsNameEntries([long]), ALICE),
-    /has too many names, an overlong name/,
+    /exceeds a limit/,
   );
 });

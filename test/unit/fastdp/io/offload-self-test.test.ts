@@ -156,10 +156,10 @@ test('the offload self-test passes on the running kernel and leaks no file descr
 
 /** A script that prints the status of each offload on the kernel that runs it. */
 const PROGRAM = `
-import { Offloads } from '${new URL('../../../../fastdp/io/offloads.js', import.meta.url)}';
+import { OffloadStateTracker } from '${new URL('../../../../fastdp/io/offloads.js', import.meta.url)}';
 import { runOffloadSelfTest } from '${new URL('../../../../fastdp/io/offload-self-test.js', import.meta.url)}';
 import { TapDevice } from '${new URL('../../../../fastdp/io/tap-device.js', import.meta.url)}';
-const offloads = new Offloads();
+const offloads = new OffloadStateTracker();
 runOffloadSelfTest(offloads)();
 new TapDevice({ name: 'wtap', persist: false, offloads }, () => {}).close();
 for (const { name, reason, failed } of offloads.status()) console.log([name, failed, reason].join(" "));
