@@ -1,25 +1,22 @@
 /**
  * Decides whether a peer may join the mesh. A session waits here after its handshake until three
- * checks pass: no other host uses the peer's name (duplicate-peer-name.ts), the peer is a member
- * (members/members-exchange.ts), and the admission rules accept it (admission.ts).
- * Source: docs/reference/wire-protocol.md 3.10.
+ * checks pass: the peer has a valid certificate (members/members-exchange.ts), no other running
+ * host uses its name (peer/duplicate-peer-name.ts), and the admission rules accept it
+ * (peer/admission.ts). The order matters, because the name check sends messages to other hosts.
+ * Source: docs/protocol.md 4.6, docs/reference/wire-protocol.md 3.10.
  *
- *   handshake ─> name check ─> membership check ─> admission rules ─> onAdmit
- *                    └────────────────┴───────────────────┴─────────> refused
+ *   handshake ─> certificate check ─> name check ─> admission rules ─> onAdmit
+ *                    └────────────────────┴───────────────┴──────────> refused
  */
 import { equalBytes } from '../core/bytes.js';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
-import { computeHostId, formatFingerprint } from '../core/crypto/host-key.js';
 import { DecodeError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { truncateForErrorMessage } from '../core/text.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { NetworkMembership } from './members/members.js';
-import {
-  MEMBERSHIP_DIGEST_FEATURE_KEY,
-  MembershipExchange,
-  type MembershipRejection,
-} from './members/members-exchange.js';
+import { MembershipExchange, type MembershipRejection } from './members/members-exchange.js';
+import { closeReasonForRejection } from './members/rejection-reasons.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
 import {
@@ -70,8 +67,6 @@ export interface SessionAdmissionMeshView {
   readonly needsLink: (name: PeerName, uid: bigint) => boolean;
   /** Returns the peer's UID in the topology, or undefined if the UID is unknown. */
   readonly uidOf: (name: PeerName) => bigint | undefined;
-  /** Whether there is a route to the peer. */
-  readonly isReachable: (name: PeerName) => boolean;
   /** Returns the `ip:port` at which other peers reach this peer, or an empty string if unknown. */
   readonly addressOf: (name: PeerName) => string;
   /**
@@ -85,6 +80,13 @@ const NEW_PASSWORD = createLocalCloseReason(
   'missed-password',
   'the network password has changed; set the new password on this Weave Net 2 peer',
 );
+
+/**
+ * How long an admin waits before it revokes other keys for its own peer name, if no neighbour has
+ * asked it to. The delay lets a conflict with a running host show first. A host whose key does not
+ * hold the name waits twice as long, so that two running hosts do not revoke each other.
+ */
+const NAME_TAKEOVER_DELAY_MS = 5_000;
 
 /** Connection close codes which show that the remote host closed or reset the TCP connection. */
 const CLOSED_BY_PEER: ReadonlySet<string> = new Set(['closed-by-peer', 'socket-econnreset']);
@@ -101,8 +103,8 @@ export interface AdmissionControlDeps {
   readonly onPending: () => void;
   /** Called when the membership state has changed and must be saved to disk. */
   readonly onMembersChanged: () => void;
-  /** Called when the network password changes, which may mean that hosts were removed. */
-  readonly onNewPassword: (nowMs: number) => void;
+  /** Called when hosts have been removed, or the CA key has changed. */
+  readonly onHostsRemoved: (nowMs: number) => void;
   readonly onAdmit: (
     session: Session,
     introduction: PeerHandshakeInfo,
@@ -121,88 +123,94 @@ export class AdmissionControl {
   readonly #deps: AdmissionControlDeps;
   /** The membership exchange, or null if the network has no password and any host may join. */
   readonly #exchange: MembershipExchange | null;
-  /**
-   * Sessions with membership messages that `flush` still has to send. BOUNDED by the number of
-   * sessions.
-   */
+  /** The sessions with membership messages that `flush` still has to send. */
   readonly #unflushed = new Set<Session>();
-  /** Sessions that have started the membership exchange. */
-  readonly #inExchange = new WeakSet<Session>();
-  #passwordId: string;
+  /** The sessions that are waiting for the result of the duplicate name check. */
+  readonly #awaitingNameCheck = new Map<Session, PeerHandshakeInfo>();
+  #hasMembersChanged = false;
+  #hasCaKeyChanged = false;
+  #tokenEpoch: string;
+  #nameTakeoverAtMs: number | null = null;
 
   constructor(options: MeshOptions, deps: AdmissionControlDeps) {
     this.#options = options;
     this.#deps = deps;
     const { members } = options;
-    this.#passwordId = members?.passwordId ?? '';
+    this.#tokenEpoch = members?.tokenEpoch ?? '';
     this.#exchange = members === null ? null : this.#makeExchange(members);
     if (members !== null) precomputeCpaceGenerator(members);
   }
 
   #makeExchange(members: NetworkMembership): MembershipExchange {
-    const exchange = new MembershipExchange({
+    // Treat the initial state as a change, so that it is saved and checked like any later state.
+    this.#hasMembersChanged = true;
+    members.subscribe(({ caKeyChange }) => {
+      this.#hasMembersChanged = true;
+      this.#hasCaKeyChanged ||= caKeyChange !== null;
+      this.#deps.onPending();
+    });
+    return new MembershipExchange({
       members,
       send: (connId, payload) => {
         const session = this.#deps.table.get(connId);
         session?.connection.send(CONTROL_TAG.members, payload);
         if (session !== undefined) this.#unflushed.add(session);
       },
+      isNameFree: (connId, nowMs) => {
+        const session = this.#deps.table.get(connId);
+        return session !== undefined && this.#checkName(session, nowMs);
+      },
       onDecided: (connId, rejection, nowMs) =>
         this.#handleMembershipResult(connId, rejection, nowMs),
-      onChanged: (nowMs) => this.#handleMembersChanged(members, nowMs),
-      isReachable: this.#deps.view.isReachable,
     });
-    members.onChanged = () => {
-      exchange.noteChanged();
-      this.#deps.onPending();
-    };
-    return exchange;
   }
 
   /**
-   * Sends pending membership updates to neighbours. Call this after handling any message,
-   * connection event or timer.
+   * Applies membership changes to the sessions, and sends pending membership messages. Call this
+   * after handling any message, connection event or timer.
    */
   flush(nowMs: number): void {
-    this.#exchange?.settle(nowMs);
-    for (const session of this.#unflushed) {
-      this.#unflushed.delete(session);
-      this.#deps.drain(session, nowMs);
-    }
+    const { members } = this.#options;
+    if (members === null) return;
+    do {
+      const hasChanged = this.#hasMembersChanged;
+      this.#hasMembersChanged = false;
+      this.#exchange?.settle(nowMs);
+      for (const session of this.#unflushed) {
+        this.#unflushed.delete(session);
+        this.#deps.drain(session, nowMs);
+      }
+      if (hasChanged) this.#handleMembersChanged(members, nowMs);
+    } while (this.#hasMembersChanged);
+  }
+
+  /** Returns the neighbours that have confirmed the last membership change made on this host. */
+  confirmations(): readonly PeerName[] {
+    return this.#exchange?.confirmations() ?? [];
   }
 
   /**
-   * Starts the admission checks for a session that has completed its handshake. The check for a
-   * duplicate peer name runs first, so that a clone of a running host receives no membership data.
+   * Returns whether the peer's messages may be acted on: it has shown a certificate, or it has
+   * passed a handshake that needs none.
+   */
+  isTrusted({ connId, connection }: Session): boolean {
+    return (
+      connection.introduction?.hostKey === null || this.#exchange?.isCertified(connId) === true
+    );
+  }
+
+  /**
+   * Starts the admission checks for a session that has completed its handshake. Legacy peers need
+   * no certificate, because their handshake has proved that they know the current password.
    */
   beginAdmission(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
-    if (!this.#waitForNameCheck(introduction, nowMs))
-      this.#checkMembership(session, introduction, nowMs);
-  }
-
-  /**
-   * Checks whether the peer is a member. Legacy peers skip this check, because their handshake has
-   * already proved that they know the current password.
-   */
-  #checkMembership(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
-    const { name, hostKey, features } = introduction;
-    const isDecided =
-      name === this.#options.name ||
-      this.#inExchange.has(session) ||
-      this.#isImpostor(introduction);
-    if (this.#exchange === null || hostKey === null || isDecided) {
+    const { name, hostKey } = introduction;
+    if (this.#exchange === null || hostKey === null) {
       this.#decide(session, introduction, nowMs);
       return;
     }
-    this.#inExchange.add(session);
-    const digests = {
-      own: session.membersDigest,
-      theirs: features.get(MEMBERSHIP_DIGEST_FEATURE_KEY) ?? '',
-    };
-    const host = { name, publicKey: hostKey };
-    const isKnown = this.#exchange.meet(session.connId, host, digests, nowMs);
-    if (isKnown) this.#decide(session, introduction, nowMs);
-    else session.connection.startMembershipCheck();
+    session.connection.startMembershipCheck();
+    this.#exchange.meet(session.connId, { name, publicKey: hostKey }, nowMs);
   }
 
   handleMembershipMessage(session: Session, message: Uint8Array, nowMs: number): void {
@@ -230,49 +238,67 @@ export class AdmissionControl {
     if (session === undefined || introduction === null) return;
     session.connection.endMembershipCheck();
     if (rejection === null) this.#decide(session, introduction, nowMs);
-    else session.connection.close(nonMemberReason(introduction, rejection), nowMs);
+    else session.connection.close(closeReasonForRejection(introduction, rejection), nowMs);
     this.#unflushed.add(session);
   }
 
   #handleMembersChanged(members: NetworkMembership, nowMs: number): void {
-    this.#deps.onMembersChanged();
-    for (const session of [...this.#deps.table.admitted()])
-      this.#reviewName(session, members, nowMs);
-    if (members.passwordId === this.#passwordId) return;
-    this.#passwordId = members.passwordId;
-    this.#deps.onNewPassword(nowMs);
-    // Close all legacy sessions. They were authenticated only by the old password, which a removed
-    // host still knows.
-    for (const session of [...this.#deps.table.all()]) {
-      if (session.connection.isLegacy) this.#deps.close(session, NEW_PASSWORD, nowMs);
+    if (this.#hasCaKeyChanged) {
+      this.#hasCaKeyChanged = false;
+      // Legacy sessions were authenticated only by the old password, which a removed host knows.
+      for (const session of [...this.#deps.table.all()]) {
+        if (session.connection.isLegacy) this.#deps.close(session, NEW_PASSWORD, nowMs);
+      }
     }
+    if (members.tokenEpoch !== this.#tokenEpoch) {
+      this.#tokenEpoch = members.tokenEpoch;
+      this.#deps.onHostsRemoved(nowMs);
+    }
+    this.#scheduleNameTakeover(members, nowMs);
+    this.#deps.onMembersChanged();
+  }
+
+  #scheduleNameTakeover(members: NetworkMembership, nowMs: number): void {
+    const { isAdmin, status } = members;
+    const canTakeOver = isAdmin && (status === 'member' || status === 'shadowed');
+    if (!canTakeOver || members.rivalKeys().length === 0) this.#nameTakeoverAtMs = null;
+    else this.#nameTakeoverAtMs ??= nowMs + NAME_TAKEOVER_DELAY_MS * (status === 'member' ? 1 : 2);
   }
 
   /**
-   * Closes the session if the membership list now binds the peer's name to a different host key.
+   * Revokes the other keys for this host's name if this host is connected and sees no running host
+   * with that name. This covers reinstalled hosts whose neighbours all run Weave Net 2.
    */
-  #reviewName(session: AdmittedSession, members: NetworkMembership, nowMs: number): void {
-    const { introduction, remoteAddr } = session;
-    const { name, hostKey } = introduction;
-    const key = members.keyOf(name);
-    if (hostKey === null || key === null || equalBytes(key, hostKey)) return;
-    const nameOwner = `the host ${formatFingerprint(computeHostId(name, key))}`;
-    this.#deps.close(
-      session,
-      closeReasonForDuplicatePeerName({ ...introduction, remoteAddr }, nameOwner),
-      nowMs,
-    );
+  #takeOverName(members: NetworkMembership, nowMs: number): void {
+    this.#nameTakeoverAtMs = null;
+    const isConnected = [...this.#deps.table.admitted()].some(({ established }) => established);
+    if (isConnected && !this.#deps.names.isInDoubt(true, nowMs)) members.takeOverName();
+    this.#scheduleNameTakeover(members, nowMs);
+  }
+
+  /**
+   * Returns true if no other running host has the peer's name. Otherwise the session has been
+   * refused, or waits for the reply of the host that has the name.
+   */
+  #checkName(session: Session, nowMs: number): boolean {
+    const { introduction } = session.connection;
+    if (introduction === null) return false;
+    this.#awaitingNameCheck.delete(session);
+    if (this.#isImpostor(introduction)) {
+      session.connection.refuse(impostorReason(introduction), nowMs);
+      this.#unflushed.add(session);
+      return false;
+    }
+    if (!this.#waitForNameCheck(introduction, nowMs)) return true;
+    this.#awaitingNameCheck.set(session, introduction);
+    return false;
   }
 
   #decide(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
     const { name, connLimit, ciphers } = this.#options;
     const { names, view } = this.#deps;
     const { uid } = names.own(nowMs);
-    if (this.#isImpostor(introduction)) {
-      session.connection.refuse(impostorReason(introduction), nowMs);
-      return;
-    }
-    if (this.#waitForNameCheck(introduction, nowMs)) return;
+    if (!this.#checkName(session, nowMs)) return;
     const existing = this.#deps.table.byPeer(introduction.name);
     const decision = decideAdmission(
       { ...introduction, ...session, inTheClear: isDataUnencrypted(session, introduction) },
@@ -376,19 +402,18 @@ export class AdmissionControl {
       for (const run of this.#knownUids(introduction.name)) {
         if (run !== uid) this.#deps.names.handleEnded(run, nowMs);
       }
-      this.#checkMembership(session, introduction, nowMs);
+      this.#awaitingNameCheck.delete(session);
+      if (this.#exchange?.isPending(session.connId)) this.#exchange.review(session.connId, nowMs);
+      else this.#decide(session, introduction, nowMs);
       this.#deps.drain(session, nowMs);
     }
   }
 
   /** Returns the sessions whose admission is waiting for the duplicate peer name check. */
   #waiting(): [Session, PeerHandshakeInfo][] {
-    return [...this.#deps.table.all()].flatMap((session): [Session, PeerHandshakeInfo][] => {
-      const { isAwaitingAdmission, isCheckingMembership, introduction } = session.connection;
-      return isAwaitingAdmission && !isCheckingMembership && introduction !== null
-        ? [[session, introduction]]
-        : [];
-    });
+    return [...this.#awaitingNameCheck].filter(
+      ([{ connection }]) => connection.isAwaitingAdmission,
+    );
   }
 
   /**
@@ -409,22 +434,30 @@ export class AdmissionControl {
   }
 
   /** Notifies the membership layer that the session has been admitted. */
-  handleAdmitted({ connId }: Session, { name, hostKey }: PeerHandshakeInfo, nowMs: number): void {
+  handleAdmitted({ name, hostKey }: PeerHandshakeInfo): void {
     if (hostKey === null) this.#options.members?.admitLegacyPeer(name);
-    else this.#exchange?.welcome(connId, nowMs);
   }
 
-  /** Discards the membership exchange state of a closed session. */
-  forget({ connId }: Session): void {
-    this.#exchange?.forget(connId);
+  /** Discards the admission state of a closed session. */
+  forget(session: Session): void {
+    this.#awaitingNameCheck.delete(session);
+    this.#exchange?.forget(session.connId);
   }
 
   handleTimeout(nowMs: number): void {
+    const { members } = this.#options;
     for (const uid of this.#deps.names.takeUnanswered(nowMs)) this.#handleUnanswered(uid, nowMs);
+    if (members !== null && nowMs >= (this.#nameTakeoverAtMs ?? Infinity)) {
+      this.#takeOverName(members, nowMs);
+    }
   }
 
   nextTimeout(): TimerDeadline | null {
-    return earliestTimeout(this.#exchange?.nextTimeout() ?? null, this.#deps.names.nextTimeout());
+    const atMs = this.#nameTakeoverAtMs;
+    return earliestTimeout(
+      earliestTimeout(this.#exchange?.nextTimeout() ?? null, this.#deps.names.nextTimeout()),
+      atMs === null ? null : { atMs, reason: 'peer name takeover' },
+    );
   }
 
   /**
@@ -436,8 +469,11 @@ export class AdmissionControl {
     const { names } = this.#deps;
     const { introduction } = session.connection;
     if (introduction === null) return;
-    if (!isAdmitted(session)) names.forget(introduction.uid);
-    else if (CLOSED_BY_PEER.has(reason.code)) {
+    if (!isAdmitted(session)) {
+      // Any host with the pre-shared key can claim a UID, so keep a query that is still needed.
+      const isNeeded = this.#waiting().some(([, { uid }]) => uid === introduction.uid);
+      if (!isNeeded) names.forget(introduction.uid);
+    } else if (CLOSED_BY_PEER.has(reason.code)) {
       names.handleEnded(introduction.uid, nowMs);
       for (const [, { name, uid }] of this.#waiting()) {
         if (name === introduction.name) this.resumeAfterNameCheck(uid, nowMs);
@@ -465,26 +501,3 @@ const impostorReason = ({ name, nickname }: PeerHandshakeInfo): CloseReason =>
     'impostor',
     `a host claims to be ${truncateForErrorMessage(nickname)} (${formatPeerName(name)}) but does not have that host's key`,
   );
-
-function nonMemberReason(
-  { name, nickname }: PeerHandshakeInfo,
-  { reason, byPeer }: MembershipRejection,
-): CloseReason {
-  const peer = `${truncateForErrorMessage(nickname)} (${formatPeerName(name)})`;
-  if (reason === 'silent') {
-    return createLocalCloseReason(
-      'members-timeout',
-      `timed out waiting for the membership list from ${peer}`,
-    );
-  }
-  if (reason === 'removed') {
-    return byPeer
-      ? createLocalCloseReason(
-          'removed',
-          `${peer} says that this host was removed from the network`,
-        )
-      : createLocalCloseReason('peer-removed', `${peer} was removed from the network`);
-  }
-  const text = `${peer} and this host have different passwords; one of them must join again`;
-  return createLocalCloseReason(byPeer ? 'new-password' : 'missed-password', text);
-}

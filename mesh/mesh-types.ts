@@ -120,6 +120,11 @@ export type MeshAction =
   /** Asks the caller to save the membership state (`members.state()`) to disk. */
   | { readonly type: 'members-changed' }
   /**
+   * Reports that this admin's host key has been revoked, although its peer name is free. All
+   * sessions are closed, and the router must restart with a new key.
+   */
+  | { readonly type: 'key-revoked' }
+  /**
    * Reports that this router has lost its peer name to another host. All sessions are closed, and
    * the router must restart with a new name.
    */

@@ -20,7 +20,7 @@ import { isOverlayControlTag } from './control-message.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
 import type { MemberKeyring } from './members/keyring.js';
-import { MemberIdentityChannel } from './members/legacy/cards-channel.js';
+import { TrustRecordChannel } from './members/members-channel.js';
 import { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import { NeighbourManager } from './neighbours.js';
@@ -101,11 +101,8 @@ export class Mesh {
   readonly #overlays: TransportSelector;
   readonly #paths: SessionTransportManager;
   readonly #relayed: RelayedPeerManager;
-  /**
-   * The channel that distributes member identities. It is null unless the network has a password
-   * and uses protocol 3.
-   */
-  readonly #identities: MemberIdentityChannel | null;
+  /** The channel that replicates trust records, or null without a password or protocol 3. */
+  readonly #trustRecords: TrustRecordChannel | null;
   readonly #peerGoneListeners: ((name: PeerName) => void)[] = [];
   readonly #peersChangedListeners: (() => void)[] = [];
   /**
@@ -115,11 +112,8 @@ export class Mesh {
   #actions: MeshAction[] = [];
   #nextAction = 0;
   #gossipAtMs: number | null = null;
-  /**
-   * The number of peer names that had been reassigned to new host keys when the last
-   * resynchronisation was scheduled. It is used to detect further reassignments.
-   */
-  #releasedNames = 0;
+  /** The number of revoked host keys when a resynchronisation was last scheduled. */
+  #revokedKeys: number;
   #stopping = false;
   /**
    * The `nowMs` argument of the most recent call. Methods without that argument, such as
@@ -139,6 +133,7 @@ export class Mesh {
       ciphers: options.ciphers.filter((name) => options.maxVersion >= 3 || name === 'nacl'),
       extraFeatures: { ...options.extraFeatures, ...announced },
     };
+    this.#revokedKeys = options.members?.store.revocations.size ?? 0;
     const { random } = deps;
     const log = new RateLimitedLog(deps);
     const counters = this.#counters;
@@ -164,6 +159,7 @@ export class Mesh {
       hostKey: (options.maxVersion >= 3 && options.members?.hostKey) || null,
       keyOf: (name) => options.members?.keyOf(name) ?? null,
       isNew: () => options.members?.isNew ?? true,
+      rivalKeys: () => options.members?.rivalKeys() ?? [],
       uid: () => table.self.uid,
       // Count only connections that have carried data. A neighbour that has just completed the
       // handshake may still refuse this host.
@@ -191,16 +187,9 @@ export class Mesh {
         isTopologyFull: (name) => table.full && !table.peers.has(name),
         needsLink: (name, uid) => this.#neighbours.needsLink(name, uid),
         overlays: overlays.names,
-        isReachable: (name) => this.canReach(name),
       },
-      onMembersChanged: () => {
-        this.#actions.push({ type: 'members-changed' });
-        this.#relayed.handleMembersChanged();
-        this.records.reviewSoon();
-        this.#identities?.tell(this.#keylessNeighbours());
-        this.#compareAfterRelease();
-      },
-      onNewPassword: (nowMs) => topology.repeatSelf(nowMs),
+      onMembersChanged: () => this.#handleMembersChanged(),
+      onHostsRemoved: (nowMs) => topology.repeatSelf(nowMs),
       onAction: (action) => this.#actions.push(action),
       onAdmitted: (session, cipher, nowMs) => this.#handleAdmitted(session, cipher, nowMs),
       onMessage: (session, tag, payload, nowMs) =>
@@ -234,6 +223,7 @@ export class Mesh {
       nowMs,
       records: this.records,
       uidOf: (peer) => table.peers.get(peer)?.uid ?? 0n,
+      isAdmin: (peer) => options.members?.hasAdminCertificate(peer) ?? true,
       onChange: () => {
         this.#relayed.direct?.review((peer) => !this.isExpectedAbsent(peer));
         this.#neighbours.dialer.refreshSoon(this.#nowMs);
@@ -273,10 +263,12 @@ export class Mesh {
     topology.awaitsMore = () => gossip.hasMore;
     this.records.sender = this.#messages.register(this.records);
     const { members, maxVersion } = options;
-    this.#identities =
-      members === null || maxVersion < 3 ? null : new MemberIdentityChannel(members);
+    this.#trustRecords =
+      members === null || maxVersion < 3
+        ? null
+        : new TrustRecordChannel(members, () => this.#keylessNeighbours());
     const { pairing, direct } = this.#relayed;
-    for (const component of [this.#names, pairing, direct, this.#identities]) {
+    for (const component of [this.#names, pairing, direct, this.#trustRecords]) {
       if (component !== null) component.sender = gossip.register(component);
     }
   }
@@ -336,6 +328,14 @@ export class Mesh {
    */
   targetCount(): number {
     return this.#neighbours.dialer.remoteTargetCount();
+  }
+
+  /**
+   * Returns the neighbours that have confirmed the last certificate, revocation, rule or rotation
+   * that this host signed.
+   */
+  membershipConfirmations(): readonly PeerName[] {
+    return this.#sessions.admission.confirmations();
   }
 
   /** The most recently calculated routes. */
@@ -467,6 +467,7 @@ export class Mesh {
     next = earliestTimeout(next, this.#sessions.nextTimeout(this.#nowMs));
     next = earliestTimeout(next, this.#relayed.direct?.nextTimeout() ?? null);
     next = earliestTimeout(next, this.records.nextTimeout());
+    next = earliestTimeout(next, this.#trustRecords?.nextTimeout() ?? null);
     if (this.#gossip.hasMore) {
       next = earliestTimeout(next, {
         atMs: this.#nowMs,
@@ -635,15 +636,30 @@ export class Mesh {
     );
   }
 
+  #handleMembersChanged(): void {
+    const { members } = this.#options;
+    this.#actions.push({ type: 'members-changed' });
+    this.#relayed.handleMembersChanged();
+    this.records.reviewSoon();
+    this.#compareAfterRelease();
+    const obsolete = this.#stopping ? null : members?.identityToReplace;
+    if (obsolete === 'name') {
+      this.#loseName({ nickname: this.topology.self.nickname, address: '' });
+    } else if (obsolete === 'key') {
+      this.#actions.push({ type: 'key-revoked' });
+      this.stop(this.#nowMs);
+    }
+  }
+
   /**
    * Schedules an early state synchronisation if a peer name has been reassigned to a host with a
    * different key. Until now, this router has rejected data signed with the new key, so that data
    * must be fetched again.
    */
   #compareAfterRelease(): void {
-    const count = this.#options.members?.releasedNames ?? 0;
-    if (count === this.#releasedNames || this.#gossipAtMs === null) return;
-    this.#releasedNames = count;
+    const count = this.#options.members?.store.revocations.size ?? 0;
+    if (count === this.#revokedKeys || this.#gossipAtMs === null) return;
+    this.#revokedKeys = count;
     this.#gossipAtMs = Math.min(this.#gossipAtMs, this.#nowMs + RELEASE_DELAY_MS);
   }
 
@@ -730,6 +746,7 @@ export class Mesh {
   #processPending(): void {
     this.#paths.settle(this.#nowMs);
     this.#sessions.admission.flush(this.#nowMs);
+    this.#trustRecords?.settle(this.#nowMs);
     for (;;) {
       if (this.#sessions.startNextInbound(this.#nowMs)) continue;
       const action = this.#overlays.pollAction();

@@ -8,7 +8,7 @@
  *   handleDialed ──────────────────┴─> handshake ─> members ─> onAdmitted ─> onMessage* ─> onEnded
  *                                                └> refused ───────────────────────────> onEnded
  */
-import { toHex, wipeBytes } from '../core/bytes.js';
+import { wipeBytes } from '../core/bytes.js';
 import { earliestTimeout, type TimerDeadline } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
 import { parseEndpointIp } from '../core/ip.js';
@@ -18,7 +18,6 @@ import type { RateLimitedLog } from '../core/rate-limited-log.js';
 import { truncateForErrorMessage } from '../core/text.js';
 import { AdmissionControl, type SessionAdmissionMeshView } from './admission-control.js';
 import { CONTROL_TAG } from './control-message.js';
-import { MEMBERSHIP_DIGEST_FEATURE_KEY } from './members/members-exchange.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import type { DataCipher } from './overlay.js';
@@ -52,11 +51,11 @@ const BENIGN_CODES: ReadonlySet<string> = new Set([
   'too-many-callers',
   'trial',
   'unused',
-  'guest',
+  'join-client',
 ]);
 
 const JOIN_CLIENT = createLocalCloseReason(
-  'guest',
+  'join-client',
   'the client is a new host that is joining the network',
 );
 
@@ -83,11 +82,8 @@ export interface SessionManagerDeps {
   readonly onPending: () => void;
   /** Called when the membership state has changed and must be saved to disk. */
   readonly onMembersChanged: () => void;
-  /**
-   * Called when the network password changes. Removing a host from the network is one cause of such
-   * a change.
-   */
-  readonly onNewPassword: (nowMs: number) => void;
+  /** Called when hosts have been removed, or the CA key has changed. */
+  readonly onHostsRemoved: (nowMs: number) => void;
   /** Called when a socket needs to be written to, closed or checked for liveness. */
   readonly onAction: (action: MeshAction) => void;
   /** Called when a peer is admitted. Messages can be sent to the peer after this returns. */
@@ -335,7 +331,6 @@ export class SessionManager {
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
     const { uid, seniorityMs } = this.#deps.names.own(nowMs);
     const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
-    const membersDigest = members === null || maxVersion < 3 ? '' : toHex(members.digest());
     const connection = new Connection(
       {
         ...socket,
@@ -350,7 +345,6 @@ export class SessionManager {
         extraFeatures: {
           ...extraFeatures,
           ...(maxVersion === 3 ? this.#deps.names.introduce(nowMs) : {}),
-          ...(membersDigest === '' ? {} : { [MEMBERSHIP_DIGEST_FEATURE_KEY]: membersDigest }),
           ...buildAddressListHandshakeField(socket.ownAddresses ?? [], this.#options.port),
         },
         // List the open connections in the handshake only if protocol 3 is enabled. With a lower
@@ -365,7 +359,6 @@ export class SessionManager {
       mayBeUnknown,
       trustsRemote,
       connection,
-      membersDigest,
       introduction: null,
       openedMs: nowMs,
       established: false,
@@ -461,7 +454,7 @@ export class SessionManager {
     if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
     session.lastTransportError = this.#lastEnds.get(introduction.name) ?? null;
     this.#refusals.forget(computeRateLimitKey(session.remoteAddr));
-    this.admission.handleAdmitted(session, introduction, nowMs);
+    this.admission.handleAdmitted(introduction);
     onAdmitted(admitted, cipher, nowMs);
     session.connection.admit(nowMs);
     const { version, sessionKey } = introduction;
@@ -471,10 +464,11 @@ export class SessionManager {
 
   /**
    * Handles a message in which the peer says that another host already has this router's peer name.
-   * The message is ignored if the session has ever carried data.
+   * The message is ignored if the peer has not shown a certificate, or if the session has ever
+   * carried data.
    */
   #handleRefusal(session: Session, payload: Uint8Array, nowMs: number): void {
-    if (session.establishedMs !== null) return;
+    if (session.establishedMs !== null || !this.admission.isTrusted(session)) return;
     try {
       this.#deps.names.handleRefusal(payload, nowMs);
     } catch (error) {

@@ -53,7 +53,7 @@ export const KeyDerivationLabel = {
    * authenticate with the network password. The second is used when a new host authenticates with a
    * join token.
    */
-  door: 'weave-net 3 door',
+  session: 'weave-net 3 session psk',
   join: 'weave-net 3 join',
   /** Label for the keys that encrypt datagrams and end-to-end relayed frames. */
   data: 'weave-net 3 data',

@@ -30,6 +30,8 @@ export interface MeshRunnerDeps {
    * by then.
    */
   readonly onNameLost: (holder: PeerNameOwner) => void;
+  /** Called after the mesh has stopped because this host needs a new key under the same name. */
+  readonly onKeyRevoked: () => void;
   readonly onMembersChanged: () => void;
   /** Called when the configured peers or known neighbours change and should be persisted. */
   readonly onTargetsChanged: (texts: readonly string[], neighbours: readonly KnownPeer[]) => void;
@@ -305,6 +307,9 @@ export class MeshRunner {
         break;
       case 'name-lost':
         this.#deps.onNameLost(action.holder);
+        break;
+      case 'key-revoked':
+        this.#deps.onKeyRevoked();
         break;
       case 'members-changed':
         this.#deps.onMembersChanged();

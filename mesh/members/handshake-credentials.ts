@@ -9,23 +9,23 @@ import type { NetworkPassword } from '../../core/crypto/network-password.js';
 export interface HandshakeCredentials {
   readonly hostKey: HostKey;
   /** The 16-byte pre-shared key. It must be kept secret. */
-  readonly door: Uint8Array;
+  readonly psk: Uint8Array;
   /**
-   * Returns the current network password as text, for legacy peers, which do not use the PSK. It
-   * must be kept secret.
+   * Returns the current network password, which legacy peers use instead of the PSK. It must be
+   * kept secret. Returns null on a worker, which therefore cannot connect to legacy peers.
    */
-  passwordForLegacyPeers(): Uint8Array;
+  passwordForLegacyPeers(): Uint8Array | null;
 }
 
 /**
- * Builds credentials for connections that only prove the network password and skip the membership
- * check.
+ * Builds credentials for connections that only run the handshake and skip the membership check. A
+ * worker passes null as `text`.
  */
 export const createHandshakeCredentials = (
   hostKey: HostKey,
-  { psk: door, text }: NetworkPassword,
+  { psk, text }: Pick<NetworkPassword, 'psk'> & { readonly text: Uint8Array | null },
 ): HandshakeCredentials => ({
   hostKey,
-  door,
+  psk,
   passwordForLegacyPeers: () => text,
 });

@@ -27,9 +27,9 @@
  * - If a neighbour refuses a host because a clone already has the name, the refused host gives up
  *   the name only if it has no other neighbour.
  * - If the two hosts have different keys, a host gives up its name only if it is new to the network
- *   or no neighbour admits it.
+ *   or no neighbour admits it. The other key must have a certificate for the name.
  *
- * members/members.ts decides which of two keys is valid for a name.
+ * members/trust-store.ts decides which of two keys is valid for a name.
  */
 import {
   ByteReader,
@@ -235,6 +235,8 @@ export interface PeerNameConflictResolverDeps {
    * when the router started.
    */
   readonly isNew: () => boolean;
+  /** Returns the other host keys that have a valid certificate for this host's peer name. */
+  readonly rivalKeys: () => readonly Uint8Array[];
   /** Whether this host has no established connections. */
   readonly isAlone: () => boolean;
   /** Whether all neighbours are legacy peers, which do not check for name collisions. */
@@ -553,7 +555,10 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    */
   #mustYield(message: PeerNameMessage, nowMs: number): boolean {
     if (message.about !== this.#deps.uid() || this.#winsTie(message.uid, nowMs)) return false;
-    return this.#isFromClone(message) || this.#mayGiveUp(nowMs);
+    if (this.#isFromClone(message)) return true;
+    // Without this check, any member could make an isolated host discard its name and certificate.
+    const isFromRival = this.#deps.rivalKeys().some((key) => isFrom(key, message));
+    return isFromRival && this.#mayGiveUp(nowMs);
   }
 
   /**

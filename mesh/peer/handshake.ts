@@ -124,6 +124,13 @@ export class Handshake {
       return new V3KeyExchange({ ...options, credentials }, headers, this.#deps);
     }
     const password = credentials?.passwordForLegacyPeers() ?? null;
+    // Without this check, the missing password would start an unencrypted session.
+    if (credentials !== null && password === null) {
+      throw new ProtocolError(
+        'legacy-needs-admin',
+        'the peer runs Weave Net 2, which needs the network password; this host is a worker and reaches it through an admin',
+      );
+    }
     const waitsForProof = this.#range.max === 3;
     return new LegacyKeyExchange(
       { ...options, version: version === 1 ? 1 : 2, password, waitsForProof },

@@ -66,10 +66,10 @@ const generators = new WeakMap<HandshakeCredentials, Uint8Array>();
  * computation takes. Returns null if the pre-shared key is random, because CPace is then not used.
  */
 export function precomputeCpaceGenerator(credentials: HandshakeCredentials): Uint8Array | null {
-  if (!isGuessablePsk(credentials.door)) return null;
+  if (!isGuessablePsk(credentials.psk)) return null;
   let generator = generators.get(credentials);
   if (generator === undefined) {
-    generator = deriveCpaceGenerator(credentials.door, CHANNEL);
+    generator = deriveCpaceGenerator(credentials.psk, CHANNEL);
     generators.set(credentials, generator);
   }
   return generator;
@@ -144,14 +144,14 @@ export class V3KeyExchange implements KeyExchange {
     const { outbound, credentials, isProbe = false } = this.#options;
     const { own, theirs } = this.#headers;
     const sent = [own, this.#greeting, theirs, greeting];
-    const secret = this.#cpace?.finish(greeting, NOTHING) ?? credentials.door;
+    const secret = this.#cpace?.finish(greeting, NOTHING) ?? credentials.psk;
     const noise = new NoiseHandshake(NOISE_XX_PATTERN, {
       initiator: outbound,
       // Both ends must build the same prologue, so the initiator's header and greeting always come
       // first.
       prologue: concatBytes(...(outbound ? sent : [...sent.slice(2), ...sent.slice(0, 2)])),
       localStatic: credentials.hostKey.agreement,
-      psks: [deriveKey(secret, KeyDerivationLabel.door)],
+      psks: [deriveKey(secret, KeyDerivationLabel.session)],
       random: this.#deps.random,
     });
     if (outbound)

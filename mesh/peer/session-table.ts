@@ -31,8 +31,6 @@ export interface Session {
   readonly mayBeUnknown: boolean;
   readonly trustsRemote: boolean;
   readonly connection: Connection;
-  /** The membership digest sent in the handshake, or an empty string if none was sent. */
-  readonly membersDigest: string;
   /** The peer's handshake information, or null until the session is admitted. */
   introduction: PeerHandshakeInfo | null;
   readonly openedMs: number;

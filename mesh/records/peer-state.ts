@@ -62,6 +62,8 @@ export interface PeerStateTrackerDeps {
   readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   /** Returns the host's UID in the topology, or 0 if the host is absent. */
   readonly uidOf: (host: PeerName) => bigint;
+  /** Returns whether a peer may make other hosts stop dialling an absent host. */
+  readonly isAdmin: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
    * Called when any host announces a new state, or changes its list of forgotten and removed hosts.
@@ -168,8 +170,11 @@ export class PeerStateTracker {
   }
 
   #isDismissed(host: PeerName, what: PeerDepartureKind): boolean {
-    for (const origin of this.#dismissed.keys())
-      if (this.#isDismissedBy(origin, host, what)) return true;
+    const { self, isAdmin } = this.#deps;
+    for (const origin of this.#dismissed.keys()) {
+      if (this.#isDismissedBy(origin, host, what) && (origin === self || isAdmin(origin)))
+        return true;
+    }
     return false;
   }
 

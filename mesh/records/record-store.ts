@@ -129,7 +129,7 @@ interface Waiting {
 }
 
 export class RecordStore implements GossipChannel, RecordPubSub {
-  readonly name = 'book';
+  readonly name = 'records';
   /**
    * Lets neighbours compare their record stores efficiently. There is one digest for all the
    * records of each publishing host.

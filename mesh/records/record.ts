@@ -2,12 +2,12 @@
  * Defines the format of replicated records. A record is data of one type that a host publishes
  * about itself, signed with its host key. The publishing host is called the record's origin.
  *
- * A message on the `book` gossip channel is a sequence of records. Each record has these fields,
+ * A message on the `records` gossip channel is a sequence of records. Each record has these fields,
  * with sizes in bytes:
  *
  *   origin 6 ‖ type 1 ‖ number 2 ‖ version 6 ‖ length 1 ‖ signature ‖ length 2 ‖ content
  *
- * The signature covers the label "weave-net 3 page" and the record without its signature. In a
+ * The signature covers the label "weave-net 3 host record" and the record without its signature. In a
  * network without a password, hosts have no keys and the signature is empty.
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
@@ -86,7 +86,7 @@ export const MAX_RECORD_VERSION = 2 ** 48 - 1;
 export const MAX_RECORD_CONTENT_BYTES = 32 * 1024;
 /** Maximum number of records per message. Verifying this many signatures takes about 2 ms. */
 export const MAX_RECORDS_PER_MESSAGE = 8;
-const LABEL = 'weave-net 3 page';
+const LABEL = 'weave-net 3 host record';
 
 export function* encodeSignedRecords(records: readonly SignedRecord[]): Generator<Uint8Array> {
   for (let at = 0; at < records.length; at += MAX_RECORDS_PER_MESSAGE) {

@@ -140,7 +140,7 @@ export class PeerConnectionService {
     const { LanDiscovery } = await import('./discovery-runner.js');
     const { name } = this.#deps;
     const discovery = new LanDiscovery(
-      { name, port, bridge, dockerBridges, psk: members.members?.door ?? null },
+      { name, port, bridge, dockerBridges, psk: members.members?.psk ?? null },
       { mesh: runner, env },
     );
     runner.addCounters(() => discovery.counters);

@@ -1,0 +1,163 @@
+/**
+ * Replicates trust records on the `members` gossip channel. A payload is a list of records (see
+ * trust-record.ts). Neighbours find missing records by comparing digests, with one part for each
+ * record. Weave Net 2 routers relay the channel without parsing it.
+ */
+import type { TimerDeadline } from '../../core/clock.js';
+import { DecodeError } from '../../core/errors.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { TokenBucket } from '../../core/rate-limit.js';
+import type {
+  DigestSyncState,
+  GossipData,
+  PartialGossipChannel,
+  TopologyGossipSender,
+} from '../gossip-channel.js';
+import type { NetworkMembership } from './members.js';
+import {
+  batchTrustRecords,
+  decodeTrustRecordList,
+  encodeTrustRecordList,
+  type TrustRecord,
+} from './trust-record.js';
+
+/** How long after a change this host compares digests, to repair updates that gossip has missed. */
+const REPAIR_DELAY_MS = 1_000;
+/** Maximum number of records that are sent unrequested. For more, digests are compared instead. */
+const MAX_PUSHED_RECORDS = 8;
+const BATCH_BYTES = 32 * 1024;
+/**
+ * Per-neighbour limit on messages with a forged record. Valid records need no limit, because each
+ * is verified only once.
+ */
+const FORGERY_RATE = { capacity: 100, refillMs: 10 } as const;
+const MAX_LIMITED_NEIGHBOURS = 1_024;
+
+export class TrustRecordChannel implements PartialGossipChannel {
+  readonly name = 'members';
+  readonly parts: DigestSyncState = {
+    digests: () => this.#digests,
+    stateOf: (keys) => toUpdate(this.#records().filter(({ id }) => keys.has(partKeyOf(id)))),
+  };
+  /** The gossip sender, which the mesh sets when it registers this channel. */
+  sender: TopologyGossipSender | null = null;
+  readonly #members: NetworkMembership;
+  readonly #legacyNeighbours: () => readonly PeerName[];
+  readonly #digests = new Map<number, bigint>();
+  readonly #forgeries = new Map<PeerName, TokenBucket>();
+  /** The new records that did not arrive by gossip, and that `settle` has yet to pass on. */
+  #unsent: TrustRecord[] = [];
+  #hasChanged = false;
+  #hasNewCertificate = false;
+  #repairAtMs: number | null = null;
+
+  constructor(members: NetworkMembership, legacyNeighbours: () => readonly PeerName[]) {
+    this.#members = members;
+    this.#legacyNeighbours = legacyNeighbours;
+    this.#addDigests(this.#records());
+    members.subscribe(({ records, source, caKeyChange }) => {
+      if (caKeyChange !== null) {
+        this.#digests.clear();
+        this.#unsent = [];
+      }
+      this.#addDigests(records);
+      this.#hasChanged = true;
+      this.#hasNewCertificate ||= records.some(({ entries }) =>
+        entries.some(({ type }) => type === 'certificate'),
+      );
+      // The membership exchange sends snapshots to the neighbours that need them.
+      if (source !== 'gossip') this.#unsent.push(...records.filter((one) => !one.isSnapshot));
+    });
+  }
+
+  /** Sends the pending updates. Call this after every membership change, and on `nextTimeout`. */
+  settle(nowMs: number): void {
+    if (this.#hasChanged) {
+      this.#hasChanged = false;
+      this.#repairAtMs ??= nowMs + REPAIR_DELAY_MS;
+      const update = toUpdate(this.#unsent.splice(0));
+      if (update !== null) this.sender?.neighbours(update);
+    }
+    if (this.#repairAtMs === null || nowMs < this.#repairAtMs) return;
+    this.#repairAtMs = null;
+    this.sender?.neighbours(new TrustRecordUpdate([], true));
+    if (!this.#hasNewCertificate) return;
+    this.#hasNewCertificate = false;
+    // A new member behind a legacy peer cannot compare digests, so it needs the complete state.
+    for (const peer of this.#legacyNeighbours()) {
+      const state = this.completeState();
+      if (state !== null) this.sender?.neighbour(peer, state);
+    }
+  }
+
+  nextTimeout(): TimerDeadline | null {
+    return this.#repairAtMs === null ? null : { atMs: this.#repairAtMs, reason: 'members repair' };
+  }
+
+  /**
+   * Stores the received records, and returns the new ones for relaying.
+   * @throws {DecodeError} If the payload is malformed, or contains only a forged record.
+   */
+  onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
+    if ((this.#forgeries.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs) return null;
+    const { added, isForged } = this.#members.receive(decodeTrustRecordList(payload), 'gossip');
+    if (isForged) {
+      if (this.#forgeries.size >= MAX_LIMITED_NEIGHBOURS) this.#forgeries.clear();
+      const bucket = this.#forgeries.get(sender) ?? new TokenBucket(FORGERY_RATE, nowMs);
+      this.#forgeries.set(sender, bucket);
+      bucket.tryTake(nowMs);
+      if (added.length === 0) {
+        throw new DecodeError(
+          'trust-record-forged',
+          'a membership record has an invalid signature',
+        );
+      }
+    }
+    return toUpdate(added.filter(({ isSnapshot }) => !isSnapshot));
+  }
+
+  /**
+   * Returns all records, newest first. A legacy peer drops a payload that it has relayed recently,
+   * and this order makes every payload differ once a record has been added.
+   */
+  completeState(): GossipData | null {
+    return toUpdate(this.#records().reverse());
+  }
+
+  #records(): TrustRecord[] {
+    return [...this.#members.store.records.values()];
+  }
+
+  #addDigests(records: readonly TrustRecord[]): void {
+    for (const { id } of records) {
+      const key = partKeyOf(id);
+      this.#digests.set(key, (this.#digests.get(key) ?? 0n) ^ BigInt(`0x${id.slice(-16)}`));
+    }
+  }
+}
+
+class TrustRecordUpdate implements GossipData {
+  readonly isBulk: boolean;
+  readonly #records: ReadonlySet<TrustRecord>;
+
+  constructor(records: Iterable<TrustRecord>, isBulk = false) {
+    this.#records = new Set(records);
+    this.isBulk = isBulk || this.#records.size > MAX_PUSHED_RECORDS;
+  }
+
+  *encode(): Iterable<Uint8Array> {
+    for (const batch of batchTrustRecords(this.#records, BATCH_BYTES)) {
+      yield encodeTrustRecordList(batch);
+    }
+  }
+
+  merge(other: GossipData): GossipData {
+    return new TrustRecordUpdate([...this.#records, ...(other as TrustRecordUpdate).#records]);
+  }
+}
+
+const toUpdate = (records: readonly TrustRecord[]): GossipData | null =>
+  records.length === 0 ? null : new TrustRecordUpdate(records);
+
+/** Returns the first six bytes of a record ID as a number. */
+const partKeyOf = (id: string): number => Number.parseInt(id.slice(0, 12), 16);

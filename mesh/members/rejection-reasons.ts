@@ -1,0 +1,54 @@
+/** Turns the result of a failed membership check into the close reason that the user sees. */
+import { formatPeerName } from '../../core/peer-name.js';
+import { truncateForErrorMessage } from '../../core/text.js';
+import { type CloseReason, createLocalCloseReason } from '../peer/close-reasons.js';
+import type { PeerHandshakeInfo } from '../peer/connection.js';
+import type { MembershipRejection } from './members-exchange.js';
+
+export function closeReasonForRejection(
+  { name, nickname }: Pick<PeerHandshakeInfo, 'name' | 'nickname'>,
+  rejection: MembershipRejection,
+): CloseReason {
+  const peer = `${truncateForErrorMessage(nickname)} (${formatPeerName(name)})`;
+  return createLocalCloseReason(...describeRejection(peer, rejection));
+}
+
+function describeRejection(
+  peer: string,
+  { reason, byPeer }: MembershipRejection,
+): [code: string, text: string] {
+  switch (reason) {
+    case 'silent':
+      return ['members-timeout', `timed out waiting for ${peer} to complete the membership check`];
+    case 'other-ca':
+      return [
+        'other-ca',
+        `${peer} and this host trust different network passwords; one of them must join again`,
+      ];
+    case 'removed':
+      return byPeer
+        ? ['removed', `${peer} says that this host was removed from the network`]
+        : ['peer-removed', `${peer} was removed from the network`];
+    case 'retired-ca':
+      return byPeer
+        ? [
+            'new-password',
+            `${peer} says that the network password has changed; this host must join again`,
+          ]
+        : [
+            'missed-password',
+            `${peer} uses a former network password and is not a member; it must join again`,
+          ];
+    case 'no-certificate':
+      return byPeer
+        ? [
+            'no-certificate',
+            `${peer} refused this host, which has no certificate and must join again`,
+          ]
+        : ['peer-uncertified', `${peer} has no certificate for this network; it must join again`];
+    case 'name-held':
+      return byPeer
+        ? ['name-held', `${peer} refused this host because another key holds this host's peer name`]
+        : ['peer-name-held', `${peer} was refused because another key holds its peer name`];
+  }
+}

@@ -1,0 +1,288 @@
+/**
+ * Encodes and decodes trust records: the certificates, revocations, rules and routes that the
+ * network's certificate authority (CA) has signed. Sizes are in bytes.
+ *
+ *   record        CA key 32 ‖ flags 1 ‖ author 6 ‖ entries ‖ signature 64
+ *   entry         type 1 ‖ length 2 ‖ content
+ *
+ *   certificate   peer name 6 ‖ host key 64 ‖ flags 1 ‖ token ID 8 ‖ author 6
+ *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6
+ *   rule, route   version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
+ *   link          former CA key 32 ‖ next CA key 32 ‖ signature by the former key 64
+ *
+ * An author is the peer name of an admin. All admins share one CA key, so an author is shown to the
+ * user but never used for a decision. Each entry has its own author, which a snapshot preserves.
+ *
+ * Source: docs/protocol.md 5.
+ */
+import { createHash } from 'node:crypto';
+import {
+  ByteReader,
+  ByteWriter,
+  concatBytes,
+  decodeUtf8,
+  encodeUtf8,
+  fromHex,
+  toHex,
+} from '../../core/bytes.js';
+import {
+  extractX25519PublicKey,
+  HOST_KEY_BYTES,
+  SIGNATURE_BYTES,
+  SIGNING_KEY_BYTES,
+  type SigningKey,
+} from '../../core/crypto/host-key.js';
+import { DecodeError } from '../../core/errors.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { SignatureVerifier } from './keyring.js';
+
+/** The largest possible snapshot is about 1.6 MB. */
+const MAX_RECORD_BYTES = 2 * 1024 * 1024;
+/** Maximum number of entries in a record, which bounds the time needed to parse it. */
+const MAX_ENTRIES = 32_768;
+/** Maximum number of records in one message. Verifying this many signatures takes about 3 ms. */
+export const MAX_TRUST_RECORDS_PER_MESSAGE = 16;
+const RECORD_LABEL = 'weave-net 3 trust record';
+const LINK_LABEL = 'weave-net 3 CA link';
+const KEY_ID_BYTES = 16;
+const RECORD_ID_BYTES = 16;
+const NO_TOKEN = '00'.repeat(8);
+const ENTRY_TYPE = { certificate: 1, revocation: 2, rule: 3, route: 4, link: 5 } as const;
+
+/** Makes a host key a member of the network under a peer name. */
+export interface HostCertificate {
+  readonly type: 'certificate';
+  readonly name: PeerName;
+  /** The 64-byte host key. */
+  readonly publicKey: Uint8Array;
+  /** Whether the host has the network password. */
+  readonly isAdmin: boolean;
+  /** The ID of the join token that the host used, in hex, or null if it used none. */
+  readonly tokenId: string | null;
+  readonly author: PeerName;
+}
+
+/** Ends the membership of a host key permanently. */
+export interface KeyRevocation {
+  readonly type: 'revocation';
+  /** The peer name that the key had. It is only shown to the user. */
+  readonly name: PeerName;
+  /** The revoked key (see `computeHostKeyId`). */
+  readonly keyId: string;
+  /** `removed` means that an operator removed the host, and `replaced` that it was reinstalled. */
+  readonly reason: 'removed' | 'replaced';
+  readonly author: PeerName;
+}
+
+/** Adds or removes an access rule or a route approval. This module does not interpret the text. */
+export interface PolicyEntry {
+  readonly type: 'rule' | 'route';
+  /** At most 255 bytes of UTF-8. */
+  readonly text: string;
+  /** Of two entries with the same text, the higher version counts. A removal wins a tie. */
+  readonly version: number;
+  readonly isActive: boolean;
+  readonly author: PeerName;
+}
+
+/** A statement, signed with a former CA key, that names the key's successor. Keys are in hex. */
+export interface CaKeyLink {
+  readonly type: 'link';
+  readonly from: string;
+  readonly to: string;
+  readonly signature: Uint8Array;
+}
+
+export type TrustEntry = HostCertificate | KeyRevocation | PolicyEntry | CaKeyLink;
+
+export interface TrustRecordContent {
+  /** Whether the record holds the complete state with which a new CA key starts. */
+  readonly isSnapshot: boolean;
+  readonly author: PeerName;
+  readonly entries: readonly TrustEntry[];
+}
+
+/** A decoded record. Its signature has not necessarily been verified. */
+export interface TrustRecord extends TrustRecordContent {
+  /** The first 16 bytes of the SHA-256 hash of `bytes`, in hex. */
+  readonly id: string;
+  /** The public CA key that the record claims to be signed with, in hex. */
+  readonly caKey: string;
+  /** The number of entries that are missing from `entries` because their type is unknown. */
+  readonly unknownEntries: number;
+  readonly bytes: Uint8Array;
+}
+
+/**
+ * Returns the ID under which a host key is revoked: the first 16 bytes of its X25519 public key, in
+ * hex. That is the half of the key which the handshake authenticates.
+ */
+export const computeHostKeyId = (publicKey: Uint8Array): string =>
+  toHex(extractX25519PublicKey(publicKey).subarray(0, KEY_ID_BYTES));
+
+export function signTrustRecord(caKey: SigningKey, content: TrustRecordContent): TrustRecord {
+  const writer = new ByteWriter().bytes(caKey.publicKey);
+  writer.u8(Number(content.isSnapshot)).u48be(content.author);
+  for (const entry of content.entries) {
+    const bytes = encodeEntry(entry);
+    writer.u8(ENTRY_TYPE[entry.type]).u16be(bytes.length).bytes(bytes);
+  }
+  const unsigned = writer.finish();
+  return decodeTrustRecord(concatBytes(unsigned, caKey.sign(RECORD_LABEL, unsigned)));
+}
+
+/** Returns whether the 32-byte public key `caKey` signed the record. */
+export function isTrustRecordSignedBy(
+  caKey: Uint8Array,
+  { bytes }: TrustRecord,
+  isSigned: SignatureVerifier,
+): boolean {
+  const end = bytes.length - SIGNATURE_BYTES;
+  return isSigned(caKey, bytes.subarray(end), RECORD_LABEL, bytes.subarray(0, end));
+}
+
+/** Creates a link from the CA key `former` to the public key `to`, which is given in hex. */
+export function signCaKeyLink(former: SigningKey, to: string): CaKeyLink {
+  const signature = former.sign(LINK_LABEL, former.publicKey, fromHex(to));
+  return { type: 'link', from: toHex(former.publicKey), to, signature };
+}
+
+export function isCaKeyLinkValid(link: CaKeyLink, isSigned: SignatureVerifier): boolean {
+  const from = fromHex(link.from);
+  return isSigned(from, link.signature, LINK_LABEL, from, fromHex(link.to));
+}
+
+/**
+ * Decodes a record without verifying its signature. The result does not share memory with `input`.
+ * @throws {DecodeError} If the record is malformed or too large.
+ */
+export function decodeTrustRecord(input: Uint8Array): TrustRecord {
+  if (input.length > MAX_RECORD_BYTES) throw invalid(`a record has ${input.length} bytes`);
+  const bytes = new Uint8Array(input);
+  const reader = new ByteReader(bytes.subarray(0, Math.max(0, bytes.length - SIGNATURE_BYTES)));
+  const caKey = toHex(reader.bytes(SIGNING_KEY_BYTES));
+  const isSnapshot = readFlag(reader);
+  const author = readName(reader);
+  const entries: TrustEntry[] = [];
+  let count = 0;
+  while (reader.remaining > 0) {
+    if (++count > MAX_ENTRIES) throw invalid('a record has too many entries');
+    const type = reader.u8();
+    const entry = decodeEntry(type, new ByteReader(reader.bytes(reader.u16be())));
+    if (entry !== null) entries.push(entry);
+  }
+  const id = toHex(createHash('sha256').update(bytes).digest().subarray(0, RECORD_ID_BYTES));
+  return { id, caKey, isSnapshot, author, entries, unknownEntries: count - entries.length, bytes };
+}
+
+/** Concatenates records, each prefixed with its length as a 32-bit big-endian integer. */
+export function encodeTrustRecordList(records: readonly TrustRecord[]): Uint8Array {
+  const writer = new ByteWriter();
+  for (const { bytes } of records) writer.u32be(bytes.length).bytes(bytes);
+  return writer.finish();
+}
+
+/**
+ * Decodes the output of `encodeTrustRecordList`.
+ * @throws {DecodeError} If a record is malformed, or if the list exceeds the limits for a message.
+ */
+export function decodeTrustRecordList(payload: Uint8Array): TrustRecord[] {
+  const reader = new ByteReader(payload);
+  const records: TrustRecord[] = [];
+  let entries = 0;
+  while (reader.remaining > 0) {
+    if (records.length >= MAX_TRUST_RECORDS_PER_MESSAGE || entries > MAX_ENTRIES) {
+      throw invalid('a message has too many records or entries');
+    }
+    const record = decodeTrustRecord(reader.bytes(reader.u32be()));
+    entries += record.entries.length + record.unknownEntries;
+    records.push(record);
+  }
+  return records;
+}
+
+/**
+ * Splits records into lists that each fit in one message.
+ * @param maxBytes A list ends as soon as it has reached this size.
+ */
+export function* batchTrustRecords(
+  records: Iterable<TrustRecord>,
+  maxBytes = MAX_RECORD_BYTES,
+): Generator<TrustRecord[], void> {
+  let batch: TrustRecord[] = [];
+  let [bytes, entries] = [0, 0];
+  for (const record of records) {
+    batch.push(record);
+    bytes += record.bytes.length;
+    entries += record.entries.length + record.unknownEntries;
+    const isFull = batch.length === MAX_TRUST_RECORDS_PER_MESSAGE || entries > MAX_ENTRIES;
+    if (!isFull && bytes < maxBytes) continue;
+    yield batch;
+    [batch, bytes, entries] = [[], 0, 0];
+  }
+  if (batch.length > 0) yield batch;
+}
+
+function encodeEntry(entry: TrustEntry): Uint8Array {
+  const writer = new ByteWriter(128);
+  switch (entry.type) {
+    case 'certificate':
+      writer.u48be(entry.name).bytes(entry.publicKey).u8(Number(entry.isAdmin));
+      writer.bytes(fromHex(entry.tokenId ?? NO_TOKEN)).u48be(entry.author);
+      break;
+    case 'revocation':
+      writer.u48be(entry.name).bytes(fromHex(entry.keyId));
+      writer.u8(Number(entry.reason === 'replaced')).u48be(entry.author);
+      break;
+    case 'link':
+      writer.bytes(fromHex(entry.from)).bytes(fromHex(entry.to)).bytes(entry.signature);
+      break;
+    default: {
+      const text = encodeUtf8(entry.text);
+      if (text.length > 255) throw new RangeError('a rule or route is longer than 255 bytes');
+      writer.u48be(entry.version).u8(Number(entry.isActive)).u48be(entry.author);
+      writer.u8(text.length).bytes(text);
+    }
+  }
+  return writer.finish();
+}
+
+/** Returns null if the type is unknown. Trailing bytes are reserved for later versions. */
+function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
+  switch (type) {
+    case ENTRY_TYPE.certificate: {
+      const name = readName(reader);
+      const publicKey = reader.bytes(HOST_KEY_BYTES);
+      const isAdmin = readFlag(reader);
+      const token = toHex(reader.bytes(NO_TOKEN.length / 2));
+      const tokenId = token === NO_TOKEN ? null : token;
+      return { type: 'certificate', name, publicKey, isAdmin, tokenId, author: readName(reader) };
+    }
+    case ENTRY_TYPE.revocation: {
+      const name = readName(reader);
+      const keyId = toHex(reader.bytes(KEY_ID_BYTES));
+      const reason = reader.u8() === 1 ? 'replaced' : 'removed';
+      return { type: 'revocation', name, keyId, reason, author: readName(reader) };
+    }
+    case ENTRY_TYPE.rule:
+    case ENTRY_TYPE.route: {
+      const [version, isActive, author] = [reader.u48be(), readFlag(reader), readName(reader)];
+      const text = decodeUtf8(reader.bytes(reader.u8()));
+      // Invalid UTF-8 can grow when it is decoded, and would then not fit in a snapshot.
+      if (Buffer.byteLength(text) > 255) throw invalid('a rule or route is not valid UTF-8');
+      return { type: type === ENTRY_TYPE.rule ? 'rule' : 'route', text, version, isActive, author };
+    }
+    case ENTRY_TYPE.link: {
+      const from = toHex(reader.bytes(SIGNING_KEY_BYTES));
+      const to = toHex(reader.bytes(SIGNING_KEY_BYTES));
+      return { type: 'link', from, to, signature: reader.bytes(SIGNATURE_BYTES) };
+    }
+    default:
+      return null;
+  }
+}
+
+const readName = (reader: ByteReader): PeerName => reader.u48be() as PeerName;
+const readFlag = (reader: ByteReader): boolean => (reader.u8() & 1) === 1;
+const invalid = (reason: string): DecodeError =>
+  new DecodeError('trust-record-invalid', `invalid membership data: ${reason}`);
