@@ -8,11 +8,6 @@ import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { CONTROL_TAG, decodeGossip, decodeOverlayControl } from '../../mesh/control-message.js';
 import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
-import { NetworkMembership } from '../../mesh/members/members.js';
-import {
-  decodeMembershipMessage as decodeMembers,
-  encodeMembershipMessage,
-} from '../../mesh/members/messages.js';
 import {
   encodeNatCandidates,
   type NatCandidate,
@@ -179,47 +174,6 @@ const CANDIDATES: readonly NatCandidate[] = ['198.51.100.1', '2001:db8::1'].map(
   return { ip: parseIp(ip), port: 6783, isObserved: i === 0 };
 });
 
-/**
- * Creates a member list that skips signature checks, so that mutated messages are still processed.
- */
-function makeMembers(number: number): NetworkMembership {
-  const name = number as PeerName;
-  return new NetworkMembership(
-    { name, hostKey: hostKeyOf(name), password: PASSWORD },
-    { random: new SeededRandom(number), wallMs: () => 0, isSigned: () => true },
-  );
-}
-
-function membersSeeds(): Uint8Array[] {
-  const [author, other] = [makeMembers(1), makeMembers(2)];
-  author.admit(2 as PeerName, other.hostKey.publicKey);
-  author.admit(3 as PeerName, hostKeyOf(3 as PeerName).publicKey);
-  author.remove([3 as PeerName]);
-  const roster = author.rosterBeyond('');
-  const [self, digest] = [author.own, '0'.repeat(32)];
-  return [
-    encodeMembershipMessage({ kind: 'tell', hasMore: false, roster, hosts: [self, other.own] }),
-    encodeMembershipMessage({
-      kind: 'ask',
-      digest,
-      self,
-      roster: author.rosterId,
-      after: 0,
-      parts: [1n, 2n],
-    }),
-    encodeMembershipMessage({ kind: 'refuse', reason: 'removed' }),
-  ];
-}
-
-function handleMembersMessage(input: Uint8Array): void {
-  const message = decodeMembers(input);
-  if (message.kind !== 'tell') return;
-  const members = makeMembers(2);
-  members.learn(message, null);
-  if (!members.isMember(members.own.card.id)) throw new Error('a host has removed itself');
-  members.rotate();
-}
-
 const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agreement) as [
   X25519KeyPair,
   X25519KeyPair,
@@ -273,11 +227,6 @@ export const targets: FuzzTarget[] = [
       encodePeerNameMessage({ ...claim, kind, about: 7n, proof, nickname: 'web1' }),
     ),
     run: (input) => ignoreExpectedErrors(() => decodePeerNameMessage(input)),
-  },
-  {
-    name: 'message about members',
-    seeds: membersSeeds(),
-    run: (input) => ignoreExpectedErrors(() => handleMembersMessage(input)),
   },
   {
     name: 'where a host may be reached',

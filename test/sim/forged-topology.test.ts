@@ -6,7 +6,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel } from '../../mesh/gossip-channel.js';
 import { NetworkMembership } from '../../mesh/members/members.js';
 import { encodeTopology } from '../../mesh/topology/topology-codec.js';
-import { hostKeyOf, membersOf, networkPassword } from '../support/members.js';
+import { hostKeyOf, membersOf, networkPassword, removeHosts } from '../support/members.js';
 import { entry } from '../support/topology.js';
 import { converge } from './world/expect.js';
 import { fixedGossipData } from './world/malicious-member.js';
@@ -205,7 +205,7 @@ test('a forged topology entry with the same version as the real one is replaced 
   network.run(MINUTE);
   const seen = (): string | undefined => other.mesh.topology.peers.get(victim.name)?.nickname;
   assert.notEqual(seen(), 'new');
-  members[2]?.remove([attacker.name]);
+  removeHosts(members[2] ?? assert.fail(), [attacker.name]);
   network.runUntil(() => seen() === 'new', 5_000, 'the true entry');
   converge(network, [victim, middle, other], 5_000);
 });

@@ -6,8 +6,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { NetworkMembership, type StoredMembershipState } from '../../mesh/members/members.js';
-import { hostKeyOf, networkPassword } from '../support/members.js';
+import { NetworkMembership } from '../../mesh/members/members.js';
+import type { StoredMembershipState } from '../../mesh/members/membership-types.js';
+import { hostKeyOf, networkPassword, removeHosts } from '../support/members.js';
 import { converge, isFullMesh } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
@@ -67,7 +68,7 @@ test('a removed host is disconnected from all peers within 5 s and cannot rejoin
     const { network, hosts } = mesh(random, 20);
     const stolen = hosts.pop() as Host;
     const before = network.nowMs;
-    random.pick(hosts).members.remove([stolen.node.name]);
+    removeHosts(random.pick(hosts).members, [stolen.node.name]);
     const isOver = (): boolean => hosts.every(({ node }) => isGone(stolen, node));
     network.runUntil(isOver, 5_000, 'all to drop the host');
     t.diagnostic(`gone after ${network.nowMs - before} ms`);
@@ -88,7 +89,7 @@ test('a clone of a running member cannot obtain the password that is rotated whe
     const [remover, member, attacker, ...others] = hosts as [Host, Host, Host, ...Host[]];
     const { name } = member.node;
     const stolen = membersOf(name, network, member.members.state());
-    remover.members.remove([attacker.node.name]);
+    removeHosts(remover.members, [attacker.node.name]);
     attacker.node.kill();
     network.run(random.below(MINUTE));
     const newest = remover.members.password();
@@ -111,7 +112,7 @@ test('a host removed on one side of a partition is disconnected everywhere when 
     const [left, right] = [nodes.slice(0, 4), [...nodes.slice(4), stolen.node]];
     network.partition(left, right);
     network.run(3 * MINUTE);
-    hosts[0]?.members.remove([stolen.node.name]);
+    removeHosts((hosts[0] as Host).members, [stolen.node.name]);
     const copy = startCopy(network, stolen, hosts);
     network.run(MINUTE);
     assert.ok(
@@ -136,13 +137,14 @@ test('a member that was offline during a password rotation rejoins within a seco
     const off = hosts.pop() as Host;
     off.node.kill();
     network.run(MINUTE);
-    hosts[1]?.members.rotate();
+    hosts[1]?.members.prepareRotation().apply();
     network.run(MINUTE);
     const members = membersOf(off.node.name, network, off.members.state());
     const back = network.restart(off.node, { members });
     const nodes = hosts.map(({ node }) => node);
     back.connect(nodes);
     network.runUntil(() => isFullMesh([back, ...nodes]), 1_000, 'the host to be back');
-    assert.equal(members.password(), hosts[0]?.members.password());
+    assert.equal(members.caKey, hosts[1]?.members.caKey);
+    assert.equal(members.isAdmin, false);
   });
 });

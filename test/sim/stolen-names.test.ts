@@ -1,16 +1,19 @@
 /**
  * Tests a malicious member that tries to take over the peer name of a running host. The attacker
- * knows the password, so it can create a member identity for that name with its own key, and it can
- * send any message to any peer.
+ * can send any message to any peer, but like a worker it cannot sign with the CA key.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../core/bytes.js';
-import { type HostKey, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
+import { encodeUtf8, fromHex } from '../../core/bytes.js';
+import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import { NetworkMembership } from '../../mesh/members/members.js';
-import { encodeMembershipMessage } from '../../mesh/members/messages.js';
+import {
+  decodeTrustRecord,
+  encodeTrustRecordList,
+  signTrustRecord,
+} from '../../mesh/members/trust-record.js';
 import { encodePeerNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
 import { encodeCompactTopology } from '../../mesh/topology/changes-codec.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
@@ -31,7 +34,7 @@ class Impersonator {
   victim: SimNode;
   readonly #node: SimNode;
   readonly #key: HostKey;
-  #turn = 0;
+  #attempts = 0;
 
   constructor(node: SimNode, victim: SimNode, key: HostKey) {
     this.#node = node;
@@ -39,19 +42,19 @@ class Impersonator {
     this.#key = key;
   }
 
-  /** Announces a member identity that binds the victim's name to the attacker's key. */
-  announceIdentity(): void {
-    this.#turn += 1;
+  /** Announces a certificate for the victim's name and the attacker's key, without the CA key. */
+  announceCertificate(): void {
     const { name } = this.victim;
-    const { own } = new NetworkMembership(
-      { name, hostKey: this.#key, password: networkPassword(PASSWORD) },
-      { random: new SeededRandom(1), wallMs: () => 0 },
-    );
-    const hosts = [{ ...own, card: { ...own.card, turn: this.#turn } }];
-    this.#gossip(
-      'cards',
-      encodeMembershipMessage({ kind: 'tell', hasMore: false, roster: null, hosts }),
-    );
+    const { publicKey } = this.#key;
+    const author = ++this.#attempts as PeerName;
+    const { bytes } = signTrustRecord(new SigningKey(publicKey.slice(0, 32)), {
+      isSnapshot: false,
+      author,
+      entries: [{ type: 'certificate', name, publicKey, isAdmin: true, tokenId: null, author }],
+    });
+    // Every second record claims to be signed with the network's CA key.
+    if (author % 2 === 0) bytes.set(fromHex(this.victim.members?.caKey ?? ''));
+    this.#gossip('members', encodeTrustRecordList([decodeTrustRecord(bytes)]));
   }
 
   /** Announces a forged topology entry for the victim, with a higher version. */
@@ -99,11 +102,11 @@ test("a malicious member cannot take over another host's peer name", () => {
     const [first, attacker, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
     let victim = first;
     const impersonator = new Impersonator(attacker, victim, hostKeyOf(99 as PeerName));
-    const announcesIdentity = random.chance(0.7);
+    const announcesCertificate = random.chance(0.7);
     const restartsAt = random.below(300);
     let isBackMs = 0;
     for (let round = 0; round < 400; round++) {
-      if (announcesIdentity) impersonator.announceIdentity();
+      if (announcesCertificate) impersonator.announceCertificate();
       // Forged links may disrupt routing, but only while the attacker keeps sending them.
       if (round >= 120 && round < 240) {
         impersonator.announceEntry();

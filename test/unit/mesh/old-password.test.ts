@@ -56,7 +56,7 @@ function isAdmitted(rotates: boolean): boolean {
   answer();
   const [publicKey, proof] = writes();
   mesh.handleBytes(9, publicKey ?? assert.fail(), 0);
-  if (rotates) members.rotate();
+  if (rotates) members.prepareRotation().apply();
   answer();
   mesh.handleBytes(9, proof ?? assert.fail(), 0);
   answer();

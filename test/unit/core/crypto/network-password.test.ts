@@ -7,25 +7,27 @@ import { test } from 'node:test';
 import { encodeUtf8, toHex } from '../../../../core/bytes.js';
 import {
   formatNetworkPassword,
+  isGuessablePsk,
   parseNetworkPassword,
 } from '../../../../core/crypto/network-password.js';
 
 const BYTES = Uint8Array.from({ length: 48 }, (_, i) => i);
 const TEXT = 'weave3-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4v';
 
-test('a generated network password contains two secrets: the pre-shared key and the network secret', () => {
-  const [door, secret] = [BYTES.subarray(0, 16), BYTES.subarray(16)];
-  assert.equal(formatNetworkPassword(door, secret), TEXT);
+test('a generated network password contains the pre-shared key and the CA seed', () => {
+  const [psk, caSeed] = [BYTES.subarray(0, 16), BYTES.subarray(16)];
+  assert.equal(formatNetworkPassword(psk, caSeed), TEXT);
   const parsed = parseNetworkPassword(encodeUtf8(TEXT));
-  assert.equal(toHex(parsed.psk), toHex(door));
-  assert.equal(toHex(parsed.secret ?? assert.fail()), toHex(secret));
+  assert.equal(toHex(parsed.psk), toHex(psk));
+  assert.equal(toHex(parsed.caSeed), toHex(caSeed));
+  assert.equal(isGuessablePsk(parsed.psk), false);
 });
 
-test('a user-chosen password yields only a pre-shared key, without a separate network secret', () => {
-  const { psk: door, secret } = parseNetworkPassword(encodeUtf8('correct horse'));
-  assert.equal(toHex(door), 'd27366ca71e2cb9acb64e125b8f8b1e4');
-  assert.equal(secret, null);
+test('derives both secrets from a user-chosen password with scrypt, and marks it as guessable', () => {
+  const { psk, caSeed } = parseNetworkPassword(encodeUtf8('correct horse'));
+  assert.equal(toHex(psk), 'd27366ca71e2cb9acb64e125b8f8b1e4');
+  assert.equal(toHex(caSeed), '576e8d90e9b710c9862c0f06e00c9e63cc15d80a1f43e37c64428aab39f95185');
   for (const text of [TEXT.slice(0, -1), `${TEXT}A`, ` ${TEXT}`, `${TEXT}\n`, TEXT.toUpperCase()]) {
-    assert.equal(parseNetworkPassword(encodeUtf8(text)).secret, null, text);
+    assert.ok(isGuessablePsk(parseNetworkPassword(encodeUtf8(text)).psk), text);
   }
 });

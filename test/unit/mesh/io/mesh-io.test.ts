@@ -86,6 +86,7 @@ async function router(t: TestContext, options: Partial<NewMeshOptions> & { port:
     clock: systemClock,
     log: silentLogger,
     onNameLost: () => {},
+    onKeyRevoked: () => {},
     onMembersChanged: () => {},
     onTargetsChanged: (texts) => targets.push([...texts]),
   });
@@ -169,6 +170,7 @@ test('after a process stall, pending socket data is read before timeouts fire', 
     clock: systemClock,
     log: silentLogger,
     onNameLost: () => {},
+    onKeyRevoked: () => {},
     onMembersChanged: () => {},
     onTargetsChanged: () => {},
   };

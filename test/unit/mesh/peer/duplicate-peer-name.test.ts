@@ -29,6 +29,7 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeigh
       uid: () => uid,
       isAlone: () => isAlone,
       isNew: () => false,
+      rivalKeys: () => [],
       keyOf: () => ownKey.publicKey,
       onAnswer: (_, kept) => {
         state.answers.push(kept === null ? 'released' : 'kept');

@@ -27,7 +27,6 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
     observedEndpoint: null,
     blocked: false,
     heldBytes: 0,
-    membersDigest: '',
     ownSeniorityMs: 0,
   };
 }
