@@ -150,11 +150,11 @@ const FAULTS = {
     fix: () => "if this takes a long time, run 'weave ipam check' to see what is pending",
   },
   'wrong-password': { text: 'the peer has a different password', fix: mergeNetworks },
-  'password-only-theirs': {
+  'password-only-remote': {
     text: 'the peer has a password, but this host has none',
     fix: mergeNetworks,
   },
-  'password-only-ours': {
+  'password-only-local': {
     text: 'the peer has no password, but this host has one',
     fix: rejoinRemoteHost,
   },
@@ -167,7 +167,7 @@ const FAULTS = {
     text: 'the peer missed the latest change of the network password',
     fix: (host, port) => mergeNetworks(host, port, 'connected'),
   },
-  'original-over-ipv6': {
+  'legacy-over-ipv6': {
     text: 'the peer runs Weave Net 2, which requires an IPv4 underlay',
     fix: (host, port) => `run ${forget(host, port)}, then 'weave connect IPV4_ADDRESS'`,
   },

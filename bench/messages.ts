@@ -6,22 +6,22 @@
  * processing step.
  */
 import { ByteWriter, encodeUtf8 } from '../core/bytes.js';
+import { SigningKey } from '../core/crypto/host-key.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.js';
 import { encodeDnsNameEntries } from '../dns/name-records.js';
 import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/codec.js';
-import { createMemberIdentity } from '../mesh/members/member-identity.js';
-import { encodeMembershipMessage, MAX_MEMBERS_PER_MESSAGE } from '../mesh/members/messages.js';
-import * as pages from '../mesh/records/record.js';
+import * as trust from '../mesh/members/trust-record.js';
+import * as hostRecords from '../mesh/records/record.js';
 import { encodeCompactTopology } from '../mesh/topology/changes-codec.js';
 import { encodeTopology } from '../mesh/topology/topology-codec.js';
 import { type FullHost, makeFullHost } from '../test/sim/world/machines.js';
 import { fixedGossipData } from '../test/sim/world/malicious-member.js';
 import { SeededRandom } from '../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../test/sim/world/sim-network.js';
-import { hostKeyOf } from '../test/support/members.js';
+import { hostKeyOf, networkPassword } from '../test/support/members.js';
 import { entry, link, linkMap } from '../test/support/topology.js';
 import { alignColumns } from './report/table.js';
 
@@ -31,6 +31,7 @@ const [RECEIVER, SENDER] = [1, 2] as PeerName[] as [PeerName, PeerName];
  * measurements include JIT compilation.
  */
 const ROUNDS = 5;
+const PASSWORD = encodeUtf8('wfvAwt7sj');
 
 const times = <T>(count: number, make: (index: number) => T): T[] =>
   Array.from({ length: count }, (_, index) => make(index));
@@ -52,7 +53,7 @@ const changes = (count: number, links: number): Uint8Array =>
   encodeCompactTopology(entries(count, links).map((one) => ({ kind: 'complete', entry: one })));
 
 function recordsFrom(typeId: number, content: (number: number) => Uint8Array): Uint8Array {
-  const signed = times(pages.MAX_RECORDS_PER_MESSAGE, (number) => {
+  const signed = times(hostRecords.MAX_RECORDS_PER_MESSAGE, (number) => {
     const record = {
       origin: SENDER,
       recordType: typeId,
@@ -60,9 +61,29 @@ function recordsFrom(typeId: number, content: (number: number) => Uint8Array): U
       version: 2 ** 47,
       content: content(number),
     };
-    return { ...record, signature: pages.signRecord(hostKeyOf(SENDER), record) };
+    return { ...record, signature: hostRecords.signRecord(hostKeyOf(SENDER), record) };
   });
-  return pages.encodeSignedRecords(signed).next().value;
+  return hostRecords.encodeSignedRecords(signed).next().value;
+}
+
+function certificates(recordCount: number, entriesPerRecord: number): Uint8Array {
+  const caKey = new SigningKey(networkPassword(PASSWORD).caSeed);
+  const random = new SeededRandom(1);
+  const records = times(recordCount, (number) =>
+    trust.signTrustRecord(caKey, {
+      isSnapshot: false,
+      author: SENDER,
+      entries: times(entriesPerRecord, (index) => ({
+        type: 'certificate',
+        name: (100 + number * entriesPerRecord + index) as PeerName,
+        publicKey: random.bytes(64),
+        isAdmin: false,
+        tokenId: null,
+        author: SENDER,
+      })),
+    }),
+  );
+  return trust.encodeTrustRecordList(records);
 }
 
 function ring(host: FullHost, count: number): Uint8Array {
@@ -87,37 +108,27 @@ const KINDS: readonly Kind[] = [
   ['Weave Net 2 topology, 900 hosts', 'topology', () => encodeTopology(entries(900, 100))],
   [
     'full DNS name records',
-    'book',
+    'records',
     () =>
-      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) =>
+      recordsFrom(hostRecords.HOST_RECORD_TYPE.names, (number) =>
         encodeDnsNameEntries(names(16, 16 * number)),
       ),
   ],
   [
     'oversized DNS name records',
-    'book',
+    'records',
     () =>
-      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) =>
+      recordsFrom(hostRecords.HOST_RECORD_TYPE.names, (number) =>
         encodeDnsNameEntries(names(700, 700 * number)),
       ),
   ],
   [
     'maximum-size records',
-    'book',
-    () => recordsFrom(99, () => new Uint8Array(pages.MAX_RECORD_CONTENT_BYTES)),
+    'records',
+    () => recordsFrom(99, () => new Uint8Array(hostRecords.MAX_RECORD_CONTENT_BYTES)),
   ],
-  [
-    'member identities',
-    'cards',
-    () => {
-      const hosts = times(MAX_MEMBERS_PER_MESSAGE, (index) => ({
-        card: createMemberIdentity((100 + index) as PeerName, hostKeyOf(SENDER).publicKey),
-        mark: 'ab'.repeat(16),
-        vote: null,
-      }));
-      return encodeMembershipMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
-    },
-  ],
+  ['single certificates', 'members', () => certificates(trust.MAX_TRUST_RECORDS_PER_MESSAGE, 1)],
+  ['maximum number of certificates in one record', 'members', () => certificates(1, MAX_PEERS)],
   [
     '10,000 DNS names from Weave Net 2',
     'nameserver',
@@ -168,7 +179,7 @@ function watch({ node: { mesh } }: FullHost): () => number {
 }
 
 function measure([, name, make]: Kind): { bytes: number; ms: number } {
-  const options = { blockProbability: 0, cutsWrites: false, password: encodeUtf8('wfvAwt7sj') };
+  const options = { blockProbability: 0, cutsWrites: false, password: PASSWORD };
   const network = new SimNetwork(new SeededRandom(1), options);
   const receiver = makeFullHost(network.addNode({ name: RECEIVER, channels: [] }));
   const sender = makeFullHost(network.addNode({ name: SENDER, channels: [] }));

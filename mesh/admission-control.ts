@@ -333,7 +333,7 @@ export class AdmissionControl {
       this.#deps.probe(existing, nowMs);
     }
     const hasOurName = introduction.name === name && introduction.uid !== uid;
-    const sendsRefusal = hasOurName && introduction.seniorityMs !== null;
+    const sendsRefusal = hasOurName && introduction.namePriorityMs !== null;
     const refusal = sendsRefusal ? names.refusalFor(introduction.uid, nowMs) : null;
     const last = refusal && { tag: CONTROL_TAG.nameTaken, payload: refusal };
     session.connection.refuse(decision.reason, nowMs, last);
@@ -375,7 +375,7 @@ export class AdmissionControl {
   refuseDuplicateName(uid: bigint, answer: Uint8Array, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
       if (introduction.uid !== uid) continue;
-      const { name, seniorityMs } = introduction;
+      const { name, namePriorityMs } = introduction;
       const address = this.#deps.table.byPeer(name)?.remoteAddr ?? this.#deps.view.addressOf(name);
       const { nickname } = decodePeerNameMessage(answer);
       const nameOwner = `the host ${truncateForErrorMessage(nickname)} (${address || 'address unknown'})`;
@@ -387,7 +387,7 @@ export class AdmissionControl {
         tag: CONTROL_TAG.nameTaken,
         payload: encodePeerNameInUseMessage(address, answer),
       };
-      session.connection.refuse(reason, nowMs, seniorityMs === null ? null : last);
+      session.connection.refuse(reason, nowMs, namePriorityMs === null ? null : last);
       this.#deps.drain(session, nowMs);
     }
   }
@@ -424,7 +424,7 @@ export class AdmissionControl {
   #handleUnanswered(uid: bigint, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
       const existing = this.#deps.table.byPeer(introduction.name);
-      const isLegacy = existing !== undefined && existing.introduction.seniorityMs === null;
+      const isLegacy = existing !== undefined && existing.introduction.namePriorityMs === null;
       if (introduction.uid !== uid || !isLegacy) continue;
       this.#deps.probe(existing, nowMs);
       session.connection.refuse(closeReasonForDuplicateConnection(introduction), nowMs);

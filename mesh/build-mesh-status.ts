@@ -125,7 +125,7 @@ function connectionStatuses(source: MeshStatusSources): ConnectionStatus[] {
 
 function sessionStatus(session: AdmittedSession, source: MeshStatusSources): ConnectionStatus {
   const { peers } = source.topology.table;
-  const { name, nickname, sessionKey, version, seniorityMs, ipv6Range } = session.introduction;
+  const { name, nickname, sessionKey, version, namePriorityMs, ipv6Range } = session.introduction;
   const choice = source.overlays.choice(session.connId);
   const isHeld = !session.established && source.dataHold !== null;
   return {
@@ -146,7 +146,7 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
     retryAt: null,
     protocolVersion: version,
     ipv6Range,
-    isLegacy: seniorityMs === null,
+    isLegacy: namePriorityMs === null,
   };
 }
 

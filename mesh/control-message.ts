@@ -31,7 +31,7 @@ export const CONTROL_TAG = {
    * Carries the rekeying messages of an encrypted session (see peer/rekeying.ts). Only protocol 3
    * uses this tag.
    */
-  freshKeys: 10,
+  rekey: 10,
 } as const;
 
 /** A decoded gossip message. On the wire, the tag determines its kind. */

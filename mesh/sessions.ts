@@ -44,12 +44,12 @@ const MAX_REMEMBERED_ENDS = 256;
 /** Close codes that do not indicate a problem, and so are not shown in the status. */
 const BENIGN_CODES: ReadonlySet<string> = new Set([
   'duplicate-connection',
-  'lost-by-peer',
+  'replaced-by-peer',
   'connected-to-self',
   'name-taken',
   'shutting-down',
-  'too-many-callers',
-  'trial',
+  'too-many-handshakes',
+  'handshake-probe',
   'unused',
   'join-client',
 ]);
@@ -60,7 +60,7 @@ const JOIN_CLIENT = createLocalCloseReason(
 );
 
 const MACHINE_CLONED = createLocalCloseReason(
-  'machine-copied',
+  'host-cloned',
   'this machine was cloned, restored from a snapshot or suspended; reconnecting with new keys',
 );
 
@@ -329,7 +329,7 @@ export class SessionManager {
     const { random, view } = this.#deps;
     const { name, minVersion, maxVersion, members } = this.#options;
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
-    const { uid, seniorityMs } = this.#deps.names.own(nowMs);
+    const { uid, namePriorityMs } = this.#deps.names.own(nowMs);
     const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
     const connection = new Connection(
       {
@@ -367,14 +367,14 @@ export class SessionManager {
       observedEndpoint: null,
       blocked: false,
       heldBytes: 0,
-      ownSeniorityMs: maxVersion === 3 ? seniorityMs : null,
+      ownNamePriorityMs: maxVersion === 3 ? namePriorityMs : null,
     };
     this.table.add(session);
     const excess = this.table.excessInboundSession();
     if (excess !== null) {
       this.close(
         excess,
-        createLocalCloseReason('too-many-callers', 'too many concurrent inbound handshakes'),
+        createLocalCloseReason('too-many-handshakes', 'too many concurrent inbound handshakes'),
         nowMs,
       );
     }

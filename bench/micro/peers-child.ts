@@ -70,6 +70,7 @@ async function startPeer(index: number): Promise<void> {
     clock: systemClock,
     log: silentLogger,
     onNameLost: () => {},
+    onKeyRevoked: () => {},
     onMembersChanged: () => {},
     onTargetsChanged: () => {},
   });

@@ -237,7 +237,7 @@ export class NoiseHandshake {
   #processMessage(payload: Uint8Array): Uint8Array {
     const tokens = this.#pattern.messages[this.#state.turn];
     if (tokens === undefined)
-      throw new DecodeError('handshake-over', 'the handshake is already complete');
+      throw new DecodeError('handshake-complete', 'the handshake is already complete');
     for (const token of tokens.split(' ')) this.#step(token);
     this.#state.turn++;
     return this.#processField(payload, this.#unread.length - this.#overhead);

@@ -66,35 +66,35 @@ const ring = gob.struct('Ring', {
   Seeds: gob.slice(gob.uint48, '[]mesh.PeerName'),
 });
 const range = gob.struct('Range', { Start: gob.uint32, End: gob.uint32 });
-const ballot = gob.struct('Ballot', {
+const wireTakeover = gob.struct('Takeover', {
   Step: gob.uint8,
   Target: gob.uint48,
   Round: gob.uint64,
   Reason: gob.string,
 });
 const ranges = gob.slice(range, '[]Range');
-const wireClaim = gob.struct('Word', {
+const wireClaim = gob.struct('RangeClaim', {
   Uid: gob.uint64,
   Version: gob.uint64,
   Ring: gob.uint64,
   Owns: ranges,
   Signature: gob.bytes,
 });
-const named = gob.struct('Named', { Address: gob.uint32, Ident: gob.string });
+const sharedAddress = gob.struct('SharedAddress', { Address: gob.uint32, Ident: gob.string });
 const handshake = gob.struct('Handshake', {
   Epoch: gob.uint64,
   Confirms: gob.uint64,
-  Number: gob.uint64,
-  Answers: gob.uint64,
-  Word: wireClaim,
+  Seq: gob.uint64,
+  Ack: gob.uint64,
+  Claim: wireClaim,
   Universe: range,
   Readiness: gob.uint16,
   WantsRing: gob.bool,
-  WantsWord: gob.bool,
+  WantsClaim: gob.bool,
   Uses: ranges,
   Wanted: ranges,
-  Shared: gob.slice(named, '[]Named'),
-  Gift: gob.optional(range),
+  Shared: gob.slice(sharedAddress, '[]SharedAddress'),
+  Transfer: gob.optional(range),
   Accepted: gob.optional(range),
 });
 const stateFields = {
@@ -106,18 +106,18 @@ const stateFields = {
 const plainState = gob.struct('gossipState', stateFields);
 const fullState = gob.struct('gossipState', {
   ...stateFields,
-  Healers: gob.optional(gob.map(gob.uint48, gob.uint8)),
+  V3Peers: gob.optional(gob.map(gob.uint48, gob.uint8)),
   ReclaimSeconds: gob.uint32,
-  Ballot: gob.optional(ballot),
-  Word: gob.optional(wireClaim),
+  Takeover: gob.optional(wireTakeover),
+  Claim: gob.optional(wireClaim),
 });
 
 /**
  * The types of message that peers exchange to agree on taking over a dead peer's address ranges.
  * See take-over-ranges.ts.
  */
-const BALLOT_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
-export type TakeoverStep = (typeof BALLOT_STEPS)[number];
+const TAKEOVER_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
+export type TakeoverStep = (typeof TAKEOVER_STEPS)[number];
 
 /**
  * A request or a vote about taking over a dead peer's address ranges. It is sent as part of a
@@ -291,18 +291,18 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
   const { ballot: vote, reclaimAfterMs, claim } = v3Fields;
   const full = {
     ...value,
-    Healers: new Map([...v3Fields.v3Peers].map((peer) => [peer as number, EXTENSION_VERSION])),
+    V3Peers: new Map([...v3Fields.v3Peers].map((peer) => [peer as number, EXTENSION_VERSION])),
     ReclaimSeconds: Math.ceil((reclaimAfterMs ?? 0) / 1000),
-    Ballot:
+    Takeover:
       vote === null
         ? null
         : {
-            Step: BALLOT_STEPS.indexOf(vote.step) + 1,
+            Step: TAKEOVER_STEPS.indexOf(vote.step) + 1,
             Target: vote.target as number,
             Round: vote.round,
             Reason: vote.reason,
           },
-    Word: claim === null ? null : toWireClaim(claim),
+    Claim: claim === null ? null : toWireClaim(claim),
   };
   return new GobEncoder().encode(fullState, full).finish();
 }
@@ -318,8 +318,8 @@ export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
     [value.Nicknames.size, MAX_PEERS, 'nicknames'],
     [value.Ring?.Entries.length ?? 0, MAX_RING_ENTRIES, 'ring entries'],
     [value.Ring?.Seeds.length ?? 0, MAX_PEERS, 'seeds'],
-    [value.Healers?.size ?? 0, MAX_PEERS, 'peers'],
-    [value.Word?.Owns.length ?? 0, MAX_IPAM_HANDSHAKE_LIST_LENGTH, 'ranges'],
+    [value.V3Peers?.size ?? 0, MAX_PEERS, 'peers'],
+    [value.Claim?.Owns.length ?? 0, MAX_IPAM_HANDSHAKE_LIST_LENGTH, 'ranges'],
   ] as const;
   for (const [count, limit, what] of limits) {
     if (count > limit) {
@@ -412,17 +412,17 @@ function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
     .encode(handshake, {
       Epoch: message.epoch,
       Confirms: message.confirms,
-      Number: message.number,
-      Answers: message.answers,
-      Word: toWireClaim(message.claim),
+      Seq: message.number,
+      Ack: message.answers,
+      Claim: toWireClaim(message.claim),
       Universe: toRange(message.universe),
       Readiness: message.readiness,
       WantsRing: message.wantsRing,
-      WantsWord: message.wantsClaim,
+      WantsClaim: message.wantsClaim,
       Uses: message.uses.map(toRange),
       Wanted: message.wanted.map(toRange),
       Shared: message.shared.map(({ address, ident }) => ({ Address: address, Ident: ident })),
-      Gift: transfer === null ? null : toRange(transfer),
+      Transfer: transfer === null ? null : toRange(transfer),
       Accepted: accepted === null ? null : toRange(accepted),
     })
     .finish();
@@ -435,8 +435,8 @@ function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
 function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
   checkLength(bytes);
   const value = new GobDecoder(bytes).next(handshake);
-  const { Word, Uses, Wanted, Shared } = value;
-  const count = Math.max(Word.Owns.length, Uses.length, Wanted.length, Shared.length);
+  const { Claim, Uses, Wanted, Shared } = value;
+  const count = Math.max(Claim.Owns.length, Uses.length, Wanted.length, Shared.length);
   if (count > MAX_IPAM_HANDSHAKE_LIST_LENGTH) {
     const text = `too many ranges in IPAM handshake: ${count} exceeds the limit of ${MAX_IPAM_HANDSHAKE_LIST_LENGTH}`;
     throw new DecodeError('ipam-state-too-large', text);
@@ -444,20 +444,20 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
   return {
     epoch: value.Epoch,
     confirms: value.Confirms,
-    number: value.Number,
-    answers: value.Answers,
-    claim: fromWireClaim(Word),
+    number: value.Seq,
+    answers: value.Ack,
+    claim: fromWireClaim(Claim),
     universe: fromRange(value.Universe),
     readiness: value.Readiness,
     wantsRing: value.WantsRing,
-    wantsClaim: value.WantsWord,
+    wantsClaim: value.WantsClaim,
     uses: Uses.map(fromRange),
     wanted: Wanted.map(fromRange),
     shared: Shared.map(({ Address, Ident }) => ({
       address: Address as Ipv4,
       ident: truncateText(Ident, MAX_IDENT_LENGTH),
     })),
-    transfer: value.Gift === null ? null : fromRange(value.Gift),
+    transfer: value.Transfer === null ? null : fromRange(value.Transfer),
     accepted: value.Accepted === null ? null : fromRange(value.Accepted),
   };
 }
@@ -590,24 +590,24 @@ function fromRing(value: ValueOf<typeof ring>): RingState & { readonly peer: Pee
 }
 
 function fromV3Fields(value: ValueOf<typeof fullState>): V3GossipFields | null {
-  if (value.Healers === null) return null;
-  const step = BALLOT_STEPS[(value.Ballot?.Step ?? 0) - 1];
+  if (value.V3Peers === null) return null;
+  const step = TAKEOVER_STEPS[(value.Takeover?.Step ?? 0) - 1];
   return {
     v3Peers: new Set(
-      [...value.Healers]
+      [...value.V3Peers]
         .filter(([, version]) => version >= EXTENSION_VERSION)
         .map(([peer]) => peerNameFromNumber(peer)),
     ),
     reclaimAfterMs: value.ReclaimSeconds === 0 ? null : value.ReclaimSeconds * 1000,
     ballot:
-      value.Ballot === null || step === undefined
+      value.Takeover === null || step === undefined
         ? null
         : {
             step,
-            target: peerNameFromNumber(value.Ballot.Target),
-            round: value.Ballot.Round,
-            reason: truncateText(value.Ballot.Reason, MAX_REASON_LENGTH),
+            target: peerNameFromNumber(value.Takeover.Target),
+            round: value.Takeover.Round,
+            reason: truncateText(value.Takeover.Reason, MAX_REASON_LENGTH),
           },
-    claim: value.Word === null ? null : fromWireClaim(value.Word),
+    claim: value.Claim === null ? null : fromWireClaim(value.Claim),
   };
 }

@@ -104,13 +104,13 @@ export class IpamSignatures {
 function claimStatement(signer: PeerName, { uid, version, ring, owns }: RangeClaim): SignedContent {
   const content = new ByteWriter().u48be(signer).u64be(uid).u64be(version).u64be(ring);
   for (const { start, end } of owns) content.u32be(start).u32be(end - 1);
-  return ['weave-net 3 ranges', content.finish()];
+  return ['weave-net 3 range claim', content.finish()];
 }
 
 function handshakeStatement(signer: PeerName, to: PeerName, payload: Uint8Array): SignedContent {
   const content = new ByteWriter(payload.length).u48be(signer).u48be(to);
   return [
-    'weave-net 3 allocators',
+    'weave-net 3 range handshake',
     content.bytes(payload.subarray(HANDSHAKE_SIGNATURE_OFFSETS.end)).finish(),
   ];
 }

@@ -26,7 +26,7 @@ export interface AdmissionRequest {
    * The peer's priority in a peer name collision. The priority is based on uptime (see
    * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
    */
-  readonly seniorityMs: number | null;
+  readonly namePriorityMs: number | null;
   /**
    * The transports that the peer supports, or null if it announced none, which implies sleeve only.
    */
@@ -142,7 +142,7 @@ export function decideAdmission(
 }
 
 const LOST = createLocalCloseReason(
-  'lost-by-peer',
+  'replaced-by-peer',
   'the peer has opened a new connection that replaces this one',
 );
 
@@ -189,12 +189,12 @@ function refuseIdentity(request: AdmissionRequest, view: AdmissionMeshState): Cl
  * @param otherHost A description of the other host with the same name.
  */
 export function closeReasonForDuplicatePeerName(
-  peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'seniorityMs'>,
+  peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'namePriorityMs'>,
   otherHost: string,
 ): CloseReason {
   const host = `${truncateForErrorMessage(peer.nickname)} (${peer.remoteAddr})`;
   const name = formatPeerName(peer.name);
-  return peer.seniorityMs === null
+  return peer.namePriorityMs === null
     ? createLocalCloseReason(
         'name-collision',
         `host ${host} has the same peer name (${name}) as ${otherHost}; restart ${host} with another --name`,
@@ -211,7 +211,7 @@ export function closeReasonForDuplicatePeerName(
  */
 function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
   const ip = parseEndpointIp(request.remoteAddr);
-  if (request.seniorityMs !== null || ip === null || !isIpv6(ip)) return null;
+  if (request.namePriorityMs !== null || ip === null || !isIpv6(ip)) return null;
   const text = `peer ${truncateForErrorMessage(request.nickname)} runs Weave Net 2, which requires an IPv4 underlay`;
   return createLocalCloseReason(CLOSE_CODE_LEGACY_PEER_OVER_IPV6, text);
 }

@@ -22,7 +22,7 @@ export interface CloseReason {
 export const CLOSE_CODE_CONNECTED_TO_SELF = 'connected-to-self';
 
 /** Close code for a legacy peer reached over IPv6. The dialer falls back to IPv4. */
-export const CLOSE_CODE_LEGACY_PEER_OVER_IPV6 = 'original-over-ipv6';
+export const CLOSE_CODE_LEGACY_PEER_OVER_IPV6 = 'legacy-over-ipv6';
 
 /** The local and remote `ip:port` of a connection, for socket error messages. */
 export interface ConnectionEndpoints {

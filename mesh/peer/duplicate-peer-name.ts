@@ -14,7 +14,7 @@
  * started host gives up the name.
  *
  * The host with the longer uptime keeps the name. The announced uptime is also called the host's
- * seniority or priority. A host that has exchanged data with another host adds a large bonus to it,
+ * name priority. A host that has exchanged data with another host adds a large bonus to it,
  * and so always wins against a host that has not. The loser reports `name-lost` and takes a new
  * name.
  *
@@ -50,13 +50,13 @@ import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
 
 /**
- * The handshake feature in which a router announces its seniority. If two hosts have the same peer
- * name, the one with the higher seniority keeps it. Seniority is based on the router's uptime in
+ * The handshake feature in which a router announces its name priority. If two hosts have the same peer
+ * name, the one with the higher priority keeps it. The priority is based on the router's uptime in
  * milliseconds.
  */
-export const NAME_PRIORITY_FEATURE_KEY = 'Seniority';
+export const NAME_PRIORITY_FEATURE_KEY = 'NamePriority';
 const NAMES_CHANNEL = 'peer-names';
-const PROOF_LABEL = 'weave-net 3 name';
+const PROOF_LABEL = 'weave-net 3 name claim';
 const NO_PROOF = new Uint8Array(SIGNATURE_BYTES);
 /**
  * How long to wait for a reply after asking the current owner of a peer name whether it is alive.
@@ -90,7 +90,7 @@ const MEMBER_BONUS_MS = 10 * 365 * 86_400_000;
  * Peer name collisions are decided by uptime, which Weave Net 2 peers do not announce. This is the
  * uptime that is assumed for them.
  */
-const LEGACY_SENIORITY_MS = 10 * 60_000;
+const LEGACY_NAME_PRIORITY_MS = 10 * 60_000;
 /**
  * In a peer name collision, two uptimes that differ by no more than this count as a tie. The host
  * with the lower UID then keeps the name.
@@ -126,7 +126,7 @@ export interface PeerNameClaim {
    * The router's priority in a peer name collision. The priority is based on uptime. It is null if
    * the router runs Weave Net 2.
    */
-  readonly seniorityMs: number | null;
+  readonly namePriorityMs: number | null;
 }
 
 /** Describes the other host that uses the local peer name. */
@@ -155,7 +155,7 @@ export interface PeerNameMessage extends PeerNameClaim {
  * Encodes a message for the `peer-names` gossip channel. The fields are as follows, with sizes in
  * bytes:
  *
- *   kind 1 ‖ name 6 ‖ uid 8 ‖ seniority 8 ‖ about 8 ‖ proof 64 ‖ nickname (UTF-8, to the end)
+ *   kind 1 ‖ name 6 ‖ uid 8 ‖ priority 8 ‖ about 8 ‖ proof 64 ‖ nickname (UTF-8, to the end)
  */
 export function encodePeerNameMessage(message: PeerNameMessage): Uint8Array {
   return concatBytes(encodeClaim(message), message.proof, encodeUtf8(message.nickname));
@@ -163,10 +163,10 @@ export function encodePeerNameMessage(message: PeerNameMessage): Uint8Array {
 
 type SignedClaim = Omit<PeerNameMessage, 'proof' | 'nickname'>;
 
-function encodeClaim({ kind, name, uid, seniorityMs, about }: SignedClaim): Uint8Array {
+function encodeClaim({ kind, name, uid, namePriorityMs, about }: SignedClaim): Uint8Array {
   const writer = new ByteWriter(31).u8(KINDS.indexOf(kind)).u48be(name).u64be(uid);
   return writer
-    .u64be(BigInt(seniorityMs ?? LEGACY_SENIORITY_MS))
+    .u64be(BigInt(namePriorityMs ?? LEGACY_NAME_PRIORITY_MS))
     .u64be(about)
     .finish();
 }
@@ -184,11 +184,11 @@ export function decodePeerNameMessage(payload: Uint8Array): PeerNameMessage {
   }
   const name = reader.u48be() as PeerName;
   const uid = reader.u64be();
-  const seniorityMs = Number(reader.u64be());
+  const namePriorityMs = Number(reader.u64be());
   const about = reader.u64be();
   const proof = reader.bytes(SIGNATURE_BYTES).slice();
   const nickname = truncateText(decodeUtf8(reader.rest()), MAX_NICKNAME_LENGTH);
-  return { kind, name, uid, seniorityMs, about, proof, nickname };
+  return { kind, name, uid, namePriorityMs, about, proof, nickname };
 }
 
 /**
@@ -202,7 +202,7 @@ export function encodePeerNameInUseMessage(address: string, answer: Uint8Array):
 }
 
 /**
- * Parses the `Seniority` feature. Returns null if it is invalid or missing, as with legacy peers.
+ * Parses the `NamePriority` feature. Returns null if it is invalid or missing, as with legacy peers.
  */
 export const parseNamePriorityHandshakeField = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
@@ -212,8 +212,8 @@ export const parseNamePriorityHandshakeField = (feature: string | undefined): nu
  * give up the name.
  */
 function yieldsTo(own: PeerNameClaim, other: PeerNameClaim): boolean {
-  const localPriorityMs = own.seniorityMs ?? LEGACY_SENIORITY_MS;
-  const remotePriorityMs = other.seniorityMs ?? LEGACY_SENIORITY_MS;
+  const localPriorityMs = own.namePriorityMs ?? LEGACY_NAME_PRIORITY_MS;
+  const remotePriorityMs = other.namePriorityMs ?? LEGACY_NAME_PRIORITY_MS;
   return Math.abs(localPriorityMs - remotePriorityMs) > TIE_MS
     ? localPriorityMs < remotePriorityMs
     : own.uid > other.uid;
@@ -313,15 +313,15 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     this.#refusedMs = null;
   }
 
-  own(nowMs: number): PeerNameClaim & { readonly seniorityMs: number } {
-    const seniorityMs =
+  own(nowMs: number): PeerNameClaim & { readonly namePriorityMs: number } {
+    const namePriorityMs =
       Math.floor(nowMs - this.#startedMs) + (this.#isMember ? MEMBER_BONUS_MS : 0);
-    return { name: this.#options.name, uid: this.#deps.uid(), seniorityMs };
+    return { name: this.#options.name, uid: this.#deps.uid(), namePriorityMs };
   }
 
   /** Returns the feature map entry that announces this router's priority in name collisions. */
   introduce(nowMs: number): Record<string, string> {
-    return { [NAME_PRIORITY_FEATURE_KEY]: `${this.own(nowMs).seniorityMs}` };
+    return { [NAME_PRIORITY_FEATURE_KEY]: `${this.own(nowMs).namePriorityMs}` };
   }
 
   /** Records that the router with this UID has terminated. */
@@ -402,7 +402,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
     // The host that shares this router's name has not answered any query. Either it runs Weave Net
     // 2, or the two hosts keep replacing each other's connection to the same neighbour. If this
     // router started recently, it gives up the name after a timeout.
-    const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
+    const isYoung = nowMs - this.#startedMs < LEGACY_NAME_PRIORITY_MS;
     const timeoutMs = this.#deps.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
     if (isYoung && nowMs - this.#rival.sinceMs >= timeoutMs) {
       this.#deps.onLost({ nickname, address: '' });
@@ -488,17 +488,17 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * Handles a connection to a host that has the same peer name as this router. Each end compares
    * the two priorities that were announced in the handshake, so both agree on which host keeps the
    * name.
-   * @param session.ownSeniorityMs The priority that this router announced, or null if it announced
+   * @param session.ownNamePriorityMs The priority that this router announced, or null if it announced
    *   none because it is imitating Weave Net 2.
    */
   handleSameNamePeer(
     peer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'> & { readonly hostKey: Uint8Array | null },
-    session: { readonly ownSeniorityMs: number | null; readonly remoteAddr: string },
+    session: { readonly ownNamePriorityMs: number | null; readonly remoteAddr: string },
     nowMs: number,
   ): void {
     const { name, nickname } = peer;
     const { hostKey, uid } = this.#deps;
-    const own = { name, uid: uid(), seniorityMs: session.ownSeniorityMs };
+    const own = { name, uid: uid(), namePriorityMs: session.ownNamePriorityMs };
     const isClone = hostKey === null || equalBytes(peer.hostKey ?? NO_PROOF, hostKey.publicKey);
     if (this.#isSettled && isClone) return;
     if (this.#keeps(own, peer, nowMs) || !(isClone || this.#mayGiveUp(nowMs))) return;
@@ -566,7 +566,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * so if it is new to the network and started recently, or if no neighbour will admit it.
    */
   #mayGiveUp(nowMs: number): boolean {
-    const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
+    const isYoung = nowMs - this.#startedMs < LEGACY_NAME_PRIORITY_MS;
     return this.#isIsolated(nowMs) || (isYoung && this.#deps.isNew());
   }
 

@@ -91,7 +91,7 @@ export interface ParsedHandshakeFeatures {
    * The peer's priority in a peer name collision. The priority is based on uptime (see
    * duplicate-peer-name.ts). It is null if the peer runs Weave Net 2.
    */
-  readonly seniorityMs: number | null;
+  readonly namePriorityMs: number | null;
   /** The IPv4 and IPv6 endpoints that the peer advertises, if any. */
   readonly addresses: readonly Endpoint[];
   /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
@@ -216,7 +216,7 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
       features.get(DIGEST_SYNC_FEATURE_KEY)?.split(' ').includes(DIGEST_PROTOCOL_VERSION) ?? false,
     eager: parseFullMeshLimitHandshakeField(features.get(FULL_MESH_LIMIT_FEATURE_KEY)),
     connections: parseOpenConnectionsHandshakeField(features.get(OPEN_CONNECTIONS_FEATURE_KEY)),
-    seniorityMs: parseNamePriorityHandshakeField(features.get(NAME_PRIORITY_FEATURE_KEY)),
+    namePriorityMs: parseNamePriorityHandshakeField(features.get(NAME_PRIORITY_FEATURE_KEY)),
     addresses: parseAddresses(features.get(ADDRESSES_FEATURE)),
     ipv6Range: parseRange(features.get(IPV6_RANGE_FEATURE_KEY)),
     connectionId,

@@ -52,7 +52,7 @@ const NOTHING = new Uint8Array(0);
 const GREETING_BYTES = 32;
 const LENGTH_BYTES = 2;
 const WRONG_PSK_REPLY = new Uint8Array(LENGTH_BYTES);
-const REQUEST_TYPE = { session: 0, trial: 1 } as const;
+const REQUEST_TYPE = { session: 0, probe: 1 } as const;
 
 /**
  * Caches the CPace generator for each set of credentials. CPace is the password-authenticated key
@@ -155,13 +155,13 @@ export class V3KeyExchange implements KeyExchange {
       random: this.#deps.random,
     });
     if (outbound)
-      this.#write(noise, Uint8Array.of(isProbe ? REQUEST_TYPE.trial : REQUEST_TYPE.session));
+      this.#write(noise, Uint8Array.of(isProbe ? REQUEST_TYPE.probe : REQUEST_TYPE.session));
     return noise;
   }
 
   /**
    * Replies to the initiator's hello.
-   * @throws {ProtocolError} With code `wrong-password`, or `trial` if the connection was only a
+   * @throws {ProtocolError} With code `wrong-password`, or `handshake-probe` if the connection was only a
    *   probe.
    */
   #respond(noise: NoiseHandshake, hello: Uint8Array): void {
@@ -171,9 +171,9 @@ export class V3KeyExchange implements KeyExchange {
       throw createWrongPasswordError();
     }
     this.#write(noise, this.#encodeIntroduction());
-    if (requestType === REQUEST_TYPE.trial) {
+    if (requestType === REQUEST_TYPE.probe) {
       const text = 'closing a probe connection: the client was only testing whether it can connect';
-      throw new ProtocolError('trial', text);
+      throw new ProtocolError('handshake-probe', text);
     }
   }
 

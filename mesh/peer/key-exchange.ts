@@ -94,18 +94,18 @@ export const MAX_FEATURE_MAP_BYTES = 64 * 1024;
 
 /**
  * Checks that either both ends or neither end has a password.
- * @throws {ProtocolError} With code `password-only-ours` or `password-only-theirs`.
+ * @throws {ProtocolError} With code `password-only-local` or `password-only-remote`.
  */
 export function assertEncryptionMatches(isLocalEncrypted: boolean, isPeerEncrypted: boolean): void {
   if (isLocalEncrypted && !isPeerEncrypted) {
     throw new ProtocolError(
-      'password-only-ours',
+      'password-only-local',
       'password specified, but peer requested an unencrypted connection (it has no password)',
     );
   }
   if (!isLocalEncrypted && isPeerEncrypted) {
     throw new ProtocolError(
-      'password-only-theirs',
+      'password-only-remote',
       'no password specified, but peer requested an encrypted connection (it has a password)',
     );
   }

@@ -151,7 +151,7 @@ export class SessionRekeyer {
   }
 
   #begin(): NoiseHandshake {
-    const prologue = concatBytes(encodeUtf8('renew'), this.#binding);
+    const prologue = concatBytes(encodeUtf8('weave-net 3 rekey'), this.#binding);
     this.#noise = new NoiseHandshake(NOISE_KK_PATTERN, { ...this.#options, prologue });
     return this.#noise;
   }
@@ -190,5 +190,5 @@ function readEpoch(payload: Uint8Array): number {
 }
 
 function rekeyError(problem: string): ProtocolError {
-  return new ProtocolError('fresh-keys', `invalid rekey message: ${problem}`);
+  return new ProtocolError('rekey-invalid', `invalid rekey message: ${problem}`);
 }

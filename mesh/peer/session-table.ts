@@ -57,7 +57,7 @@ export interface Session {
    * The priority that this router announced in the handshake for resolving duplicate peer names
    * (see duplicate-peer-name.ts), or null if it announced none.
    */
-  readonly ownSeniorityMs: number | null;
+  readonly ownNamePriorityMs: number | null;
 }
 
 /** A session that has passed admission. */
@@ -98,7 +98,7 @@ export class SessionTable {
 
   /** Returns the sessions with neighbours that run Weave Net 2. */
   legacySessions(): AdmittedSession[] {
-    return [...this.admitted()].filter(({ introduction }) => introduction.seniorityMs === null);
+    return [...this.admitted()].filter(({ introduction }) => introduction.namePriorityMs === null);
   }
 
   admittedPeers(): ReadonlySet<PeerName> {

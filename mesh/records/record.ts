@@ -99,7 +99,7 @@ export function* encodeSignedRecords(records: readonly SignedRecord[]): Generato
 
 /**
  * Decodes the records in a gossip message.
- * @throws {DecodeError} With code `truncated` or `pages-invalid`.
+ * @throws {DecodeError} With code `truncated` or `record-invalid`.
  */
 export function decodeSignedRecords(payload: Uint8Array): SignedRecord[] {
   // Copy the payload, because the decoded records outlive the receive buffer.
@@ -120,7 +120,7 @@ export function decodeSignedRecords(payload: Uint8Array): SignedRecord[] {
     });
     if (records.length > MAX_RECORDS_PER_MESSAGE || content.length > MAX_RECORD_CONTENT_BYTES) {
       throw new DecodeError(
-        'pages-invalid',
+        'record-invalid',
         'gossip message has too many records, or a record is too large',
       );
     }

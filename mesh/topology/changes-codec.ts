@@ -218,7 +218,7 @@ export function encodeCompactTopology(updates: Iterable<TopologyEntryUpdate>): U
  * @param isKnown Returns true if an entry can be skipped, given its header. Most updates arrive
  *   from several neighbours.
  * @throws {DecodeError} With code `truncated`, `too-many-peers`, `too-many-connections`,
- *   `place-unknown` or `number-too-large`.
+ *   `name-index-unknown` or `number-too-large`.
  */
 export function decodeCompactTopology(
   payload: Uint8Array,
@@ -296,7 +296,7 @@ class ChangesReader {
     if (nameIndex === 0) return this.#names.push(this.#bytes.u48be() as PeerName) - 1;
     if (nameIndex > this.#names.length)
       throw new DecodeError(
-        'place-unknown',
+        'name-index-unknown',
         `topology update refers to unknown peer name index ${nameIndex}`,
       );
     return nameIndex - 1;

@@ -58,10 +58,10 @@ const OVER_LIMIT_INTERVAL_MS = 2_000;
  * The handshake feature in which a router announces its full mesh limit (`--eager`). In networks of
  * up to that many hosts, the router wants a connection to every host.
  */
-export const FULL_MESH_LIMIT_FEATURE_KEY = 'Eager';
+export const FULL_MESH_LIMIT_FEATURE_KEY = 'FullMeshLimit';
 
 /**
- * Parses a peer's full mesh limit from the `Eager` handshake feature. Returns Infinity if the value
+ * Parses a peer's full mesh limit from the `FullMeshLimit` handshake feature. Returns Infinity if the value
  * is invalid or missing. Weave Net 2 peers omit it, and always want a full mesh.
  */
 export const parseFullMeshLimitHandshakeField = (feature: string | undefined): number =>

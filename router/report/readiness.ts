@@ -49,7 +49,7 @@ export const DATA_PLANE_STALL_TIMEOUT_MS = 10_000;
  * passwords. If this is why a host has no connections, the host is reported as not ready.
  */
 const PASSWORD_MISMATCH: ReadonlySet<FaultCode> = new Set([
-  ...(['wrong-password', 'password-only-ours', 'password-only-theirs'] as const),
+  ...(['wrong-password', 'password-only-local', 'password-only-remote'] as const),
 ]);
 const IN_PROGRESS = new Set(['pending', 'connecting', 'waiting']);
 

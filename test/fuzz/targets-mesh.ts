@@ -201,7 +201,7 @@ const handshakeTargets = [NOISE_XX_PATTERN, NOISE_KK_PATTERN].map((pattern): Fuz
 });
 
 const proof = new Uint8Array(64);
-const claim = { name: 1 as PeerName, uid: 2n ** 63n, seniorityMs: 1000 };
+const claim = { name: 1 as PeerName, uid: 2n ** 63n, namePriorityMs: 1000 };
 
 export const targets: FuzzTarget[] = [
   {

@@ -74,11 +74,11 @@ interop('a legacy peer with a dual-stack hostname is dialled over IPv4', async (
   await h3.startRouter({ password: PASSWORD });
   await h1.startRouter({ password: PASSWORD, peers: ['old'] });
   assert.equal(await addressOf(h1, h3), `${ipv4Of(h3)}:6783`);
-  assert.match(logOf(h1), /code=original-over-ipv6/);
+  assert.match(logOf(h1), /code=legacy-over-ipv6/);
   await h3.stopRouter('SIGKILL');
   await h3.startRouter({ password: PASSWORD });
   await h1.waitEstablished(h3);
-  assert.equal(logOf(h1).match(/code=original-over-ipv6/g)?.length, 1, 'not tried again');
+  assert.equal(logOf(h1).match(/code=legacy-over-ipv6/g)?.length, 1, 'not tried again');
 });
 
 interop(

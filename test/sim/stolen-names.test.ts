@@ -68,9 +68,16 @@ class Impersonator {
   /** Announces a signed claim to the victim's peer name. */
   claimName(): void {
     const { name, uid: about } = this.victim.mesh.topology.self;
-    const claim = { kind: 'kept', name, uid: UID, seniorityMs: 1e14, about, nickname: '' } as const;
+    const claim = {
+      kind: 'kept',
+      name,
+      uid: UID,
+      namePriorityMs: 1e14,
+      about,
+      nickname: '',
+    } as const;
     const unsigned = encodePeerNameMessage({ ...claim, proof: new Uint8Array(SIGNATURE_BYTES) });
-    const proof = this.#key.sign('weave-net 3 name', unsigned.subarray(0, -SIGNATURE_BYTES));
+    const proof = this.#key.sign('weave-net 3 name claim', unsigned.subarray(0, -SIGNATURE_BYTES));
     this.#gossip('peer-names', encodePeerNameMessage({ ...claim, proof }));
   }
 

@@ -192,8 +192,8 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   },
   'addresses-first': 'it ends by itself; the remedy only looks',
   'wrong-password': { inject: relaunch('--password=a-first-password', '--password=a-second-one') },
-  'password-only-theirs': { inject: relaunch('--password-file=', PASSWORD) },
-  'password-only-ours': { inject: relaunch(PASSWORD, '--password-file=') },
+  'password-only-remote': { inject: relaunch('--password-file=', PASSWORD) },
+  'password-only-local': { inject: relaunch(PASSWORD, '--password-file=') },
   removed: { inject: ({ there, nickname }) => there.ok(`weave remove --yes ${nickname}`) },
   'new-password': {
     inject: async (hostPair) => {
@@ -204,8 +204,8 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
       await here.type(`weave launch ${PASSWORD} ${target}`);
     },
   },
-  'missed-password': 'it takes a third host; the remedy is that of password-only-ours',
-  'original-over-ipv6': 'it takes a router of Weave Net 2',
+  'missed-password': 'it takes a third host; the remedy is that of password-only-local',
+  'legacy-over-ipv6': 'it takes a router of Weave Net 2',
   'name-collision': 'it takes a router of Weave Net 2',
   'no-common-cipher': {
     inject: relaunch(`${PASSWORD} --cipher=nacl`, `${PASSWORD} --cipher=aes-256-gcm`),

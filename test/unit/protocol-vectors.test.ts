@@ -12,9 +12,9 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { JoinExchange, runJoinInitiator, runJoinResponder } from '../../api/join-exchange.js';
 import { formatJoinToken } from '../../api/join-token.js';
-import { ByteReader, concatBytes, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
+import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
-import { computeHostId, HostKey, isSignedBy } from '../../core/crypto/host-key.js';
+import { computeHostId, HostKey, isSignedBy, SigningKey } from '../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import { parseEndpoint } from '../../core/ip.js';
 import { readMulticastGroup } from '../../core/multicast-group.js';
@@ -32,17 +32,14 @@ import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip
 import * as lan from '../../mesh/lan/lan-announcement.js';
 import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
 import { NetworkMembership } from '../../mesh/members/members.js';
-import { decodeMembershipList, signMembershipList } from '../../mesh/members/membership-list.js';
-import {
-  computeMemberBucketDigests,
-  decodeMembershipMessage,
-  encodeMembershipMessage,
-} from '../../mesh/members/messages.js';
+import { TrustRecordChannel } from '../../mesh/members/members-channel.js';
+import { decodeMembershipMessage, encodeMembershipMessage } from '../../mesh/members/messages.js';
+import * as trust from '../../mesh/members/trust-record.js';
 import { EndToEndKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
 import * as claims from '../../mesh/peer/duplicate-peer-name.js';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
 import { PeerStateTracker } from '../../mesh/records/peer-state.js';
-import * as pages from '../../mesh/records/record.js';
+import * as records from '../../mesh/records/record.js';
 import * as changes from '../../mesh/topology/changes-codec.js';
 import {
   decodeMulticastSubscriptions,
@@ -82,20 +79,20 @@ function scriptedRandom(numbers: readonly string[], id = '0'): Random {
  * Runs a router component against a stub record store and returns the records it publishes, keyed
  * by record type.
  */
-function publishedRecords(write: (book: pages.RecordPubSub) => void): object {
+function publishedRecords(write: (store: records.RecordPubSub) => void): object {
   const contents: Record<number, Uint8Array> = {};
   write({
     subscribe: () => {},
     isOrigin: () => true,
-    publish: (subject, _number, content) => {
-      contents[subject] = content;
+    publish: (type, _number, content) => {
+      contents[type] = content;
     },
   });
   return contents;
 }
 
 function session(input: Input): object {
-  const ends = [input.caller, input.called].map((end: Input, at) => {
+  const ends = [input.initiator, input.responder].map((end: Input, at) => {
     const { name, nickname, uid, conn_id, random } = end;
     const rig = new ConnectionRig({
       outbound: at === 0,
@@ -107,12 +104,12 @@ function session(input: Input): object {
     });
     return { rig: rig.start(), writes: [] as Uint8Array[] };
   });
-  const [caller, called] = ends as [(typeof ends)[0], (typeof ends)[0]];
+  const [initiator, responder] = ends as [(typeof ends)[0], (typeof ends)[0]];
   const carry = (): void => {
     while (ends.some(({ rig }) => rig.writes.length > 0)) {
       for (const [from, to] of [
-        [caller, called],
-        [called, caller],
+        [initiator, responder],
+        [responder, initiator],
       ] as const) {
         for (const bytes of from.rig.writes.splice(0)) {
           from.writes.push(bytes);
@@ -137,64 +134,96 @@ function session(input: Input): object {
     carry();
   }
   sendMessage();
-  const [ofCaller, ofCalled] = ends.map(({ rig }) => {
+  const [initiatorKeys, responderKeys] = ends.map(({ rig }) => {
     assert.deepEqual([rig.reason, rig.messages.length], [null, 2]);
     const { binding, sessionKey, connectionUid } = rig.introduction ?? assert.fail('no session');
-    const [renewed] = rig.keys.flatMap((action) => ('key' in action ? [action.key] : []));
+    const [secondKey] = rig.keys.flatMap((action) => ('key' in action ? [action.key] : []));
     return {
       handshake_hash: binding,
       connection_uid: connectionUid,
-      session_keys: [sessionKey, renewed],
+      session_keys: [sessionKey, secondKey],
     };
   });
-  assert.deepEqual(ofCaller, ofCalled);
-  const side = ({ writes }: typeof caller, { rig }: typeof caller) => ({
+  assert.deepEqual(initiatorKeys, responderKeys);
+  const side = ({ writes }: typeof initiator, { rig }: typeof initiator) => ({
     features: Object.fromEntries(rig.introduction?.features ?? []),
     writes,
   });
-  return { ...ofCaller, caller: side(caller, called), called: side(called, caller) };
-}
-
-function roster(input: Input): object {
-  const byId = <T>(list: Input[], value: (one: Input) => T): Map<string, T> =>
-    new Map(list.map((one) => [one.id ?? one.tag, value(one)]));
-  const content = {
-    number: input.number,
-    secret: fromHex(input.secret),
-    replaced: byId(input.replaced, ({ number }) => number),
-    members: byId(input.members, ({ name }) => parsePeerName(name)),
-    removed: byId(input.removed, ({ name, by, number }) => {
-      return { name: parsePeerName(name), by: parsePeerName(by), number };
-    }),
+  return {
+    ...initiatorKeys,
+    initiator: side(initiator, responder),
+    responder: side(responder, initiator),
   };
-  const made = signMembershipList(content, parsePeerName(input.author), keyOf(input));
-  assert.deepEqual(decodeMembershipList(made.bytes), made);
-  return { roster: made.bytes, id: made.id, tag: made.tag, alias: made.alias };
 }
 
-/** Encodes the membership messages sent by the only host of a new network. */
-function members(input: Input): object {
-  const host = new NetworkMembership(
-    { name: parsePeerName(input.name), hostKey: keyOf(input), password: passwordOf(input) },
-    { random: scriptedRandom([]), wallMs: () => 0 },
+const caKeyOf = (input: Input): SigningKey => new SigningKey(passwordOf(input).caSeed);
+
+/** Returns the membership state of a host that trusts the CA key of `input.password`. */
+const membershipOf = (input: Input): NetworkMembership =>
+  new NetworkMembership(
+    { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)), password: passwordOf(input) },
+    { random: { bytes: (count) => new Uint8Array(count) }, wallMs: () => 0 },
   );
-  const [self, digest, parts] = [
-    host.own,
-    toHex(host.digest()),
-    computeMemberBucketDigests(host.hosts()),
-  ];
+
+function trustEntryOf(entry: Input): trust.TrustEntry {
+  const { type } = entry;
+  if (type === 'link') return trust.signCaKeyLink(caKeyOf(entry), entry.next_ca_key);
+  const author = parsePeerName(entry.author);
+  if (type === 'rule' || type === 'route') {
+    return { type, text: entry.text, version: entry.version, isActive: entry.active, author };
+  }
+  const name = parsePeerName(entry.name);
+  if (type === 'revocation') {
+    return { type, name, keyId: entry.key_id, reason: entry.reason, author };
+  }
+  const publicKey = fromHex(entry.host_key);
+  return { type, name, publicKey, isAdmin: entry.admin, tokenId: entry.token_id, author };
+}
+
+function trustRecordOf(input: Input): trust.TrustRecord {
+  const entries = input.entries.map(trustEntryOf);
+  const content = { isSnapshot: input.snapshot, author: parsePeerName(input.author), entries };
+  const record = trust.signTrustRecord(caKeyOf(input), content);
+  assert.deepEqual(record.entries, entries);
+  return record;
+}
+
+function trustRecord(input: Input): object {
+  const record = trustRecordOf(input);
+  const members = membershipOf(input);
+  const parts = new TrustRecordChannel(members, () => []).parts;
+  const knownKeys = new Set(parts.digests().keys());
+  assert.deepEqual(members.receive([record], 'gossip').added, [record]);
+  const [key, digest] = [...parts.digests()].find(([one]) => !knownKeys.has(one)) ?? [];
+  return { record: record.bytes, id: record.id, part_key: key, part_digest: digest };
+}
+
+/** Gives a snapshot to a host that trusts a former CA key, and reports the key that it then trusts. */
+function snapshot(input: Input): object {
+  const record = trustRecordOf(input);
+  const members = membershipOf(input.receiver);
+  members.receive([record], 'session');
+  return { record: record.bytes, follows: members.caKey === record.caKey };
+}
+
+function membershipMessages(input: Input): object {
+  const record = trustRecordOf(input);
+  const { caKey, id: recordId } = record;
+  const reasons = ['other-ca', 'removed', 'retired-ca', 'no-certificate', 'name-held'] as const;
   const messages = [
-    { kind: 'digest', digest, self },
-    { kind: 'ask', digest, self, roster: host.rosterId, after: 0, parts },
-    { kind: 'tell', hasMore: false, roster: null, hosts: [self] },
-    { kind: 'refuse', reason: 'new-password' },
+    { kind: 'hello', caKey, hasSnapshot: false, hasPassword: true, records: [record] },
+    { kind: 'hello', caKey, hasSnapshot: true, hasPassword: false, records: [] },
+    { kind: 'records', records: [record] },
+    { kind: 'accept' },
+    ...reasons.map((reason) => ({ kind: 'refuse', reason }) as const),
+    { kind: 'name-free' },
+    { kind: 'stored', recordId },
   ] as const;
-  for (const one of messages)
-    assert.deepEqual(decodeMembershipMessage(encodeMembershipMessage(one)), one);
-  const encoded = Object.fromEntries(
-    messages.map((one) => [one.kind, encodeMembershipMessage(one)]),
-  );
-  return { mark: self.mark, roster_id: host.rosterId, messages: encoded };
+  return messages.map((message) => ({
+    kind: message.kind,
+    reason: 'reason' in message ? message.reason : undefined,
+    ...roundTrip(message, encodeMembershipMessage, decodeMembershipMessage),
+  }));
 }
 
 function digests({ channel: name, count, parts }: Input): object {
@@ -202,14 +231,14 @@ function digests({ channel: name, count, parts }: Input): object {
     const sums = new Map(all.map(([key, sum]) => [parsePeerName(key), BigInt(sum)]));
     return { name, parts: { digests: () => sums, stateOf: () => null } };
   };
-  const [ours, theirs] = [channelOf(Object.entries(parts)), channelOf([])];
+  const [local, remote] = [channelOf(Object.entries(parts)), channelOf([])];
   const replyOf = (channel: PartialGossipChannel, payload: Uint8Array): Uint8Array => {
     const [answer] = respondToDigests(payload, new Map([[name, channel]]));
     return concatBytes(...(answer?.reply?.encode() ?? []));
   };
-  const compare = concatBytes(...createDigestSyncRequest(ours, count).encode());
-  const ask = replyOf(ours, concatBytes(...createDigestSyncRequest(theirs, count).encode()));
-  return { compare, ask_if_the_neighbour_has_nothing: ask, its_want: replyOf(theirs, ask) };
+  const compare = concatBytes(...createDigestSyncRequest(local, count).encode());
+  const ask = replyOf(local, concatBytes(...createDigestSyncRequest(remote, count).encode()));
+  return { compare, ask_from_empty_state: ask, want: replyOf(remote, ask) };
 }
 
 function topology(input: Input): object {
@@ -224,7 +253,7 @@ function topology(input: Input): object {
   const connections = new Map(links.map((link) => [link.remotePeer, link]));
   const { nickname, short_id: shortId } = input;
   const entry = { name, uid, version, nickname, shortId, connections };
-  const news = [
+  const updates = [
     { kind: 'complete', entry },
     {
       kind: 'changes',
@@ -237,9 +266,9 @@ function topology(input: Input): object {
       links,
     },
   ] as const;
-  const both = changes.encodeCompactTopology(news);
-  assert.deepEqual(changes.decodeCompactTopology(both), news);
-  return { complete: changes.encodeCompactTopology([news[0]]), complete_then_changes: both };
+  const both = changes.encodeCompactTopology(updates);
+  assert.deepEqual(changes.decodeCompactTopology(both), updates);
+  return { complete: changes.encodeCompactTopology([updates[0]]), complete_then_changes: both };
 }
 
 function datagram(input: Input): object {
@@ -267,11 +296,11 @@ function datagram(input: Input): object {
  * Runs a pair key exchange between two hosts that support AEGIS-256 and each have one observed
  * address.
  */
-function pair({ asker, answerer }: Input): object {
+function pair({ initiator, responder }: Input): object {
   const [sent, agreed] = [[] as Uint8Array[], [] as Uint8Array[]];
   const [a, b] = [
-    [asker, answerer],
-    [answerer, asker],
+    [initiator, responder],
+    [responder, initiator],
   ].map(([own, other]) => {
     const name = parsePeerName(own.name);
     const endpoint = parseEndpoint(own.address) ?? assert.fail('no address');
@@ -294,7 +323,7 @@ function pair({ asker, answerer }: Input): object {
   b.pairing.onGossipUnicast(sent[0], a.name, 0);
   a.pairing.onGossipUnicast(sent[1], b.name, 0);
   assert.deepEqual(agreed.slice(0, 2), agreed.slice(2));
-  return { ask: sent[0], answer: sent[1], pair_key: agreed[0], link_key: agreed[1] };
+  return { request: sent[0], response: sent[1], pair_key: agreed[0], link_key: agreed[1] };
 }
 
 function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: Input): object {
@@ -340,19 +369,23 @@ function roundTrip<T>(
 
 const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '4.2 password': (input) => {
-    const { psk: door, secret } = passwordOf(input);
-    const options = { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)) };
-    const deps = { random: scriptedRandom([]), wallMs: () => 0 };
-    const { rosterId } = new NetworkMembership({ ...options, password: passwordOf(input) }, deps);
-    return { door, secret: secret ?? undefined, first_roster_id: rosterId };
+    const { psk, caSeed } = passwordOf(input);
+    return { psk, ca_seed: caSeed, ca_key: membershipOf(input).caKey };
   },
   '4.3 host key': (input) => {
     const { publicKey } = keyOf(input);
-    return { host_key: publicKey, id: computeHostId(parsePeerName(input.name), publicKey) };
+    const id = computeHostId(parsePeerName(input.name), publicKey);
+    return { host_key: publicKey, id, key_id: trust.computeHostKeyId(publicKey) };
   },
   '4.4 session': session,
-  '5.2 roster': roster,
-  '5.3 members': members,
+  '5.1 trust record': trustRecord,
+  '5.3 link': (input) => {
+    const link = trust.signCaKeyLink(caKeyOf(input), input.next_ca_key);
+    assert.ok(trust.isCaKeyLinkValid(link, isSignedBy));
+    return { former_ca_key: link.from, signature: link.signature };
+  },
+  '5.3 snapshot': snapshot,
+  '5.4 membership messages': membershipMessages,
   '6.1 gossip': ({ channel, source, destination, payload }) => {
     const common = { channel, source: parsePeerName(source), payload: fromHex(payload) };
     const [tag, message] = destination
@@ -366,19 +399,20 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   },
   '6.2 digests': digests,
   '7.2 topology': topology,
-  '8.1 page': ({ seed, author, subject, content, ...rest }) => {
+  '8.1 record': ({ seed, origin, type, content, ...rest }) => {
     const unsigned = {
       ...rest,
-      origin: parsePeerName(author),
-      recordType: subject,
+      origin: parsePeerName(origin),
+      recordType: type,
       content: fromHex(content),
     };
-    const page = { ...unsigned, signature: pages.signRecord(keyOf({ seed }), unsigned) };
-    assert.ok(pages.isRecordSignedBy(keyOf({ seed }).publicKey, page, isSignedBy));
-    const encode = (all: pages.SignedRecord[]) => concatBytes(...pages.encodeSignedRecords(all));
+    const record = { ...unsigned, signature: records.signRecord(keyOf({ seed }), unsigned) };
+    assert.ok(records.isRecordSignedBy(keyOf({ seed }).publicKey, record, isSignedBy));
+    const encode = (all: records.SignedRecord[]) =>
+      concatBytes(...records.encodeSignedRecords(all));
     return {
-      ...roundTrip([page], encode, pages.decodeSignedRecords),
-      digest: pages.computeRecordDigest(page),
+      ...roundTrip([record], encode, records.decodeSignedRecords),
+      digest: records.computeRecordDigest(record),
     };
   },
   '8.2 names': ({ names }) => {
@@ -387,40 +421,40 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     const content = roundTrip(entries, encodeDnsNameEntries, (bytes) =>
       decodeDnsNameEntries(bytes, origin),
     );
-    return { [pages.HOST_RECORD_TYPE.names]: content.bytes };
+    return { [records.HOST_RECORD_TYPE.names]: content.bytes };
   },
   '8.2 groups': ({ uid, groups, reason }) => {
     const read = (hex: string) => readMulticastGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
-    const said = { uid: BigInt(uid), needs: reason ?? new Set(groups.map(read)) };
+    const subscriptions = { uid: BigInt(uid), needs: reason ?? new Set(groups.map(read)) };
     return {
-      [pages.HOST_RECORD_TYPE.groups]: roundTrip(
-        said,
+      [records.HOST_RECORD_TYPE.groups]: roundTrip(
+        subscriptions,
         encodeMulticastSubscriptions,
         decodeMulticastSubscriptions,
       ).bytes,
     };
   },
-  '8.2 rules': ({ records }) => ({
-    [pages.HOST_RECORD_TYPE.rules]: roundTrip(records, encodeRuleRecords, decodeRuleRecords).bytes,
+  '8.2 rules': ({ rules }) => ({
+    [records.HOST_RECORD_TYPE.rules]: roundTrip(rules, encodeRuleRecords, decodeRuleRecords).bytes,
   }),
-  '8.2 standing': ({ uid, state, absent }) =>
-    publishedRecords((book) => {
-      const deps = { records: book, uidOf: () => BigInt(uid), nowMs: () => 0, onChange: () => {} };
-      const standings = new PeerStateTracker({ ...deps, self: 1 as PeerName });
-      standings.publishState(state);
-      standings.dismiss(parsePeerName(absent), 'removed');
+  '8.2 host state': ({ uid, state, absent }) =>
+    publishedRecords((store) => {
+      const deps = { records: store, uidOf: () => BigInt(uid), nowMs: () => 0, onChange: () => {} };
+      const states = new PeerStateTracker({ ...deps, self: 1 as PeerName });
+      states.publishState(state);
+      states.dismiss(parsePeerName(absent), 'removed');
     }),
-  '8.2 facts': ({ version, started, looped_ports }) =>
-    publishedRecords((book) => {
+  '8.2 router information': ({ version, started, looped_ports }) =>
+    publishedRecords((store) => {
       const clock = { nowMs: () => 0, wallMs: () => started * 1000 } as Clock;
-      new RouterInfoExchange(1 as PeerName, version, book, clock).publish(looped_ports);
+      new RouterInfoExchange(1 as PeerName, version, store, clock).publish(looped_ports);
     }),
   '9.2 datagram': datagram,
   '10.1 pair': pair,
   '10.2 sealed frame': sealedFrame,
-  '11.2 name': ({ kind, name, uid, seniority, about, nickname, address }) => {
+  '11.2 name': ({ kind, name, uid, priority, about, nickname, address }) => {
     const claim = { kind, name: parsePeerName(name), uid: BigInt(uid), about: BigInt(about) };
-    const message = { ...claim, seniorityMs: seniority, nickname, proof: new Uint8Array(64) };
+    const message = { ...claim, namePriorityMs: priority, nickname, proof: new Uint8Array(64) };
     const { bytes } = roundTrip(
       message,
       claims.encodePeerNameMessage,
@@ -429,8 +463,8 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     return { message: bytes, name_taken: claims.encodePeerNameInUseMessage(address, bytes) };
   },
   '12 join': joining,
-  '13 announcement': ({ door, name, port, time }) => {
-    const key = lan.deriveLanAnnouncementKey(fromHex(door));
+  '13 announcement': ({ psk, name, port, time }) => {
+    const key = lan.deriveLanAnnouncementKey(fromHex(psk));
     return roundTrip(
       { name: parsePeerName(name), port, atMs: time },
       (announcement) => lan.encodeLanAnnouncement(announcement, key),
@@ -472,25 +506,21 @@ for (const [format, make] of Object.entries(FORMATS)) {
 }
 
 test('control message tags and record types keep their assigned numbers', () => {
-  const { members, nameTaken, freshKeys } = CONTROL_TAG;
-  assert.deepEqual([members, nameTaken, freshKeys], [8, 9, 10]);
-  const { roundTrips, ruleFault, routes, versionLimit } = pages.HOST_RECORD_TYPE;
+  const { members, nameTaken, rekey } = CONTROL_TAG;
+  assert.deepEqual([members, nameTaken, rekey], [8, 9, 10]);
+  const { roundTrips, ruleFault, routes, versionLimit } = records.HOST_RECORD_TYPE;
   assert.deepEqual([roundTrips, ruleFault, routes, versionLimit], [5, 17, 18, 140]);
 });
 
-test('a membership list with unknown extension fields is accepted and forwarded unchanged', () => {
-  const [{ input, output }] = vectors['5.2 roster'] as Input;
-  const extended = (extension: Uint8Array): Uint8Array => {
-    const reader = new ByteReader(fromHex(output.roster));
-    const content = reader.bytes(reader.remaining - 6 - 64 - 64);
-    const unsigned = concatBytes(content, extension, reader.bytes(6 + 64));
-    return concatBytes(unsigned, keyOf(input).sign('weave-net 3 roster', unsigned));
-  };
-  const newer = decodeMembershipList(extended(encodeUtf8('more')));
-  assert.deepEqual(newer.members, decodeMembershipList(fromHex(output.roster)).members);
-  assert.deepEqual(newer.bytes, extended(encodeUtf8('more')));
-  assert.notEqual(newer.id, output.id);
-  assert.throws(() => decodeMembershipList(extended(new Uint8Array(4097))), {
-    code: 'roster-invalid',
-  });
+test('a trust record with an unknown entry and an extended entry is stored unchanged', () => {
+  const [{ input, output }] = vectors['5.1 trust record'] as Input;
+  const known = trust.decodeTrustRecord(fromHex(output.record));
+  const [header, entryType] = [known.bytes.subarray(0, 39), known.bytes[39] as number];
+  const content = concatBytes(known.bytes.subarray(42, -64), encodeUtf8('more'));
+  const writer = new ByteWriter().bytes(header).u8(200).u16be(1).u8(0);
+  const unsigned = writer.u8(entryType).u16be(content.length).bytes(content).finish();
+  const bytes = concatBytes(unsigned, caKeyOf(input).sign('weave-net 3 trust record', unsigned));
+  const [stored] = membershipOf(input).receive([trust.decodeTrustRecord(bytes)], 'gossip').added;
+  assert.deepEqual(stored?.entries, known.entries);
+  assert.deepEqual([stored?.unknownEntries, stored?.bytes], [1, bytes]);
 });

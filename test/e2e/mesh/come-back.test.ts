@@ -60,7 +60,7 @@ e2e(
     // Over IPv6 it may see a clean close, because Linux keeps sending from a deleted address while
     // a route exists.
     const log = readFileSync(h2.router?.logPath ?? '', 'utf8');
-    const code = defaultUnderlay() === '4' ? 'lost-by-peer' : '(lost|closed)-by-peer';
+    const code = defaultUnderlay() === '4' ? 'replaced-by-peer' : '(replaced|closed)-by-peer';
     const ended = new RegExp(`connection ended .* code=(${code}|socket-unacknowledged)`, 'g');
     assert.equal(log.match(ended)?.length, 2, log);
 

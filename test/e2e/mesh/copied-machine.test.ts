@@ -34,7 +34,7 @@ e2e(
 
     const before = added();
     h1.router?.kill('SIGWINCH');
-    await waitFor('end', DEADLINE_MS, async () => /ended.*code=machine-copied/.test(log()));
+    await waitFor('end', DEADLINE_MS, async () => /ended.*code=host-cloned/.test(log()));
     await waitFor('new connection', DEADLINE_MS, async () => added() > before);
     await waitFor('answer with new keys', DEADLINE_MS, () => w1.reaches(w2.address));
     assert.match(log(), /this machine was cloned or suspended.*sign="system clock jumped forward"/);

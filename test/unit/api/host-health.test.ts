@@ -236,7 +236,7 @@ test('the health report suggests weave forget for a configured peer that has nev
 
 test('on a password mismatch, the health report advises the new host to join the existing network', () => {
   const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
-  for (const code of ['wrong-password', 'password-only-theirs']) {
+  for (const code of ['wrong-password', 'password-only-remote']) {
     const alone = assessHostHealth(reportOf([{ ...stranger, code }]));
     assert.match(`${alone[1]?.fix}`, /join-token' on 192\.0\.2\.7; .* command on this host\./);
     const left = { nickname: 'two', absent: 9 };

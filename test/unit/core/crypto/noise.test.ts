@@ -180,7 +180,7 @@ test('a Noise handshake still accepts the genuine message after rejecting forged
     initiatorSide.export(KeyDerivationLabel.data),
     initiatorSide.export(KeyDerivationLabel.directLink),
   );
-  assert.throws(() => initiatorSide.read(answer), { code: 'handshake-over' });
+  assert.throws(() => initiatorSide.read(answer), { code: 'handshake-complete' });
 });
 
 test('a Noise handshake rejects a message created with a different prologue', () => {

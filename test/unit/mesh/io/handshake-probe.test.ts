@@ -56,7 +56,7 @@ async function call(
 test('a v3 peer accepts a handshake probe without starting a session', async (t) => {
   const { answer, rigs } = await call(t, { password: CORRECT_PASSWORD, maxVersion: 3 }, {});
   assert.deepEqual(answer, { type: 'accepted' });
-  assert.equal(rigs[0]?.reason?.code, 'trial');
+  assert.equal(rigs[0]?.reason?.code, 'handshake-probe');
   assert.equal(rigs[0]?.introduction, null);
 });
 

@@ -25,7 +25,7 @@ const request: AdmissionRequest = {
   nickname: 'two',
   uid: 20n,
   connectionUid: 500n,
-  seniorityMs: 1000,
+  namePriorityMs: 1000,
   overlays: ['fastdp', 'sleeve'],
   ciphers: ['aes-256-gcm', 'nacl'],
   inTheClear: false,
@@ -63,8 +63,11 @@ test('a new peer that supports a common transport is admitted', () => {
 test('a Weave Net 2 peer is rejected over IPv6 because its data path supports only IPv4', () => {
   const remoteAddr = '[2001:db8::2]:6783';
   assert.equal(decideAdmission({ ...request, remoteAddr }, view).type, 'admit');
-  assert.equal(refusal({ remoteAddr, seniorityMs: null })?.code, CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
-  assert.equal(decideAdmission({ ...request, seniorityMs: null }, view).type, 'admit');
+  assert.equal(
+    refusal({ remoteAddr, namePriorityMs: null })?.code,
+    CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
+  );
+  assert.equal(decideAdmission({ ...request, namePriorityMs: null }, view).type, 'admit');
 });
 
 test("a new connection uses the best common cipher, or fails with an error that lists both peers' ciphers", () => {
@@ -112,7 +115,7 @@ test('the error for a peer name collision identifies both hosts and suggests --n
     found?.text ?? '',
     /two \(10\.0\.0\.2:6783\) .* this host \(one, 10\.0\.0\.1:40000\)/,
   );
-  const original = refusal({ name: 1 as PeerName, seniorityMs: null }, { known: true });
+  const original = refusal({ name: 1 as PeerName, namePriorityMs: null }, { known: true });
   assert.match(`${original?.code} ${original?.text}`, /^name-collision .*another --name$/);
 });
 
@@ -134,7 +137,7 @@ test('a peer is rejected if it advertises no transport that the local router sup
 test('a new connection always replaces an existing connection that the remote peer has already lost', () => {
   const existing = { connId: 7, connectionUid: 400n, isLost: true };
   const decision = decideAdmission(request, { ...view, existing });
-  assert.equal(decision.type === 'admit' && decision.replaces?.code, 'lost-by-peer');
+  assert.equal(decision.type === 'admit' && decision.replaces?.code, 'replaced-by-peer');
 });
 
 test('an existing connection is treated as stale if the peer reconnects and does not list it among its open connections', () => {

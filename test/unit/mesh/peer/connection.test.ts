@@ -118,8 +118,8 @@ for (const version of [1, 2, 3] as const) {
   test(`both peers report the mismatch when only one has a password (protocol ${version})`, () => {
     const [a, b] = pair({ password, maxVersion: version });
     exchange(a, b);
-    assert.equal(a.reason?.code, 'password-only-ours');
-    assert.equal(b.reason?.code, 'password-only-theirs');
+    assert.equal(a.reason?.code, 'password-only-local');
+    assert.equal(b.reason?.code, 'password-only-remote');
   });
 }
 

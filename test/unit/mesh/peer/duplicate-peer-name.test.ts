@@ -60,8 +60,8 @@ function ask(owner: ReturnType<typeof host>, older: ReturnType<typeof host>): Ui
 test('a member cannot take the peer name of a running host by forging name claims', () => {
   const owner = host(5n, ownKey);
   const attacker = hostKeyOf(neighbour);
-  const claim = { name, uid: 7n, seniorityMs: 9e14, about: 5n, nickname: '' };
-  const proofs = [new Uint8Array(64), attacker.sign('weave-net 3 name', new Uint8Array(30))];
+  const claim = { name, uid: 7n, namePriorityMs: 9e14, about: 5n, nickname: '' };
+  const proofs = [new Uint8Array(64), attacker.sign('weave-net 3 name claim', new Uint8Array(30))];
   for (const proof of proofs) {
     for (const kind of ['question', 'kept'] as const) {
       const payload = encodePeerNameMessage({ ...claim, kind, proof });
@@ -70,7 +70,7 @@ test('a member cannot take the peer name of a running host by forging name claim
       owner.claims.handleRefusal(encodePeerNameInUseMessage('', payload), HOUR);
     }
   }
-  const session = { ownSeniorityMs: HOUR, remoteAddr: '192.0.2.7:6783' };
+  const session = { ownNamePriorityMs: HOUR, remoteAddr: '192.0.2.7:6783' };
   const peer = { ...claim, hostKey: attacker.publicKey };
   owner.claims.handleSameNamePeer(peer, session, HOUR);
   assert.equal(owner.isLost, false);
@@ -89,7 +89,7 @@ test('a new host gives up its peer name because of a duplicate in gossip only if
 
 test('replies to a flood of peer name claims are rate-limited', () => {
   const owner = host(5n, ownKey);
-  const claim = { name, uid: 7n, seniorityMs: 1, about: 0n, proof: new Uint8Array(64) };
+  const claim = { name, uid: 7n, namePriorityMs: 1, about: 0n, proof: new Uint8Array(64) };
   const query = encodePeerNameMessage({ ...claim, kind: 'question', nickname: '' });
   for (let i = 0; i < 500; i++) owner.claims.onGossipUnicast(query, neighbour, HOUR);
   assert.ok(owner.sent.length > 10 && owner.sent.length < 100, `${owner.sent.length}`);
@@ -97,8 +97,8 @@ test('replies to a flood of peer name claims are rate-limited', () => {
 
 test('a connected host keeps its peer name even if a clone claims a longer uptime', () => {
   const [owner, clone] = [host(5n, ownKey), host(7n, ownKey, true)];
-  const old = { name, uid: 7n, seniorityMs: 9e14, nickname: '', hostKey: ownKey.publicKey };
-  owner.claims.handleSameNamePeer(old, { ownSeniorityMs: HOUR, remoteAddr: '' }, HOUR);
+  const old = { name, uid: 7n, namePriorityMs: 9e14, nickname: '', hostKey: ownKey.publicKey };
+  owner.claims.handleSameNamePeer(old, { ownNamePriorityMs: HOUR, remoteAddr: '' }, HOUR);
   owner.claims.handleRefusal(clone.claims.refusalFor(5n, HOUR), HOUR);
   const answer = ask(owner, clone);
   assert.equal(owner.isLost, false);
@@ -119,7 +119,7 @@ test('a new host gives up its peer name if a host with a different key is using 
 
 test("a reply to a peer name query is accepted only if it is signed by the name's owner", () => {
   const asking = host(9n, hostKeyOf(neighbour));
-  const newcomer = { name, uid: 7n, seniorityMs: 0, nickname: '' };
+  const newcomer = { name, uid: 7n, namePriorityMs: 0, nickname: '' };
   asking.claims.queryOwner(newcomer, 0);
   const query = asking.sent[0] as Uint8Array;
   for (const key of [hostKeyOf(neighbour), ownKey]) {

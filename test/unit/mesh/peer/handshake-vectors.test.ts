@@ -45,8 +45,8 @@ const vectors = loadVectors<{ cases: Case[]; sealed_frames: SealedRun[] }>('hand
  */
 const CODES: Record<string, string> = {
   'Unable to decrypt TCP msg': 'wrong-password',
-  'password specified, but peer requested an unencrypted connection': 'password-only-ours',
-  'no password specificed, but peer requested an encrypted connection': 'password-only-theirs',
+  'password specified, but peer requested an unencrypted connection': 'password-only-local',
+  'no password specificed, but peer requested an encrypted connection': 'password-only-remote',
   'remote version range [1,1] is incompatible with ours [2,2]': 'version-mismatch',
 };
 

@@ -90,7 +90,7 @@ test('both peers report a password mismatch for any mix of generated and user-ch
 test('a handshake probe verifies the password without starting a session', () => {
   const ends = [end(true, PASSWORDS.made, { isProbe: true }), end(false, PASSWORDS.made)] as const;
   connect(ends);
-  assert.deepEqual(codes(ends), [undefined, 'trial']);
+  assert.deepEqual(codes(ends), [undefined, 'handshake-probe']);
   assert.notEqual(ends[0].introduction, null);
 });
 

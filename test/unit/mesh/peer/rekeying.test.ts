@@ -159,18 +159,18 @@ test('closes the session on a malformed, out-of-order, premature or forged rekey
   const message = (step: number, epoch: number, rest: Uint8Array = ask): Uint8Array =>
     concatBytes(Uint8Array.of(step, 0, 0, 0, epoch), rest);
   const faults: [Endpoint, Uint8Array, string][] = [
-    [new Endpoint(false), new Uint8Array(0), 'fresh-keys'],
-    [new Endpoint(false), Uint8Array.of(ASK as number, 0, 0), 'fresh-keys'],
+    [new Endpoint(false), new Uint8Array(0), 'rekey-invalid'],
+    [new Endpoint(false), Uint8Array.of(ASK as number, 0, 0), 'rekey-invalid'],
     [new Endpoint(false), message(0, 2, ask.subarray(0, 100)), 'handshake-short'],
-    [new Endpoint(false), message(0, 3), 'fresh-keys'],
+    [new Endpoint(false), message(0, 3), 'rekey-invalid'],
     [new Endpoint(false), message(0, 2, new Uint8Array(ask.length)), 'public-key-invalid'],
     [new Endpoint(false, new Uint8Array(32).fill(9)), message(0, 2), 'handshake-forged'],
-    [new Endpoint(false), message(1, 2), 'fresh-keys'],
-    [new Endpoint(false), message(2, 2, new Uint8Array(0)), 'fresh-keys'],
-    [new Endpoint(false), message(3, 2), 'fresh-keys'],
-    [new Endpoint(true), message(0, 2), 'fresh-keys'],
-    [new Endpoint(true), message(1, 2), 'fresh-keys'],
-    [new Endpoint(true), message(2, 2, new Uint8Array(0)), 'fresh-keys'],
+    [new Endpoint(false), message(1, 2), 'rekey-invalid'],
+    [new Endpoint(false), message(2, 2, new Uint8Array(0)), 'rekey-invalid'],
+    [new Endpoint(false), message(3, 2), 'rekey-invalid'],
+    [new Endpoint(true), message(0, 2), 'rekey-invalid'],
+    [new Endpoint(true), message(1, 2), 'rekey-invalid'],
+    [new Endpoint(true), message(2, 2, new Uint8Array(0)), 'rekey-invalid'],
   ];
   for (const [{ machine }, payload, code] of faults) {
     assert.throws(() => machine.handleMessage(payload, 0), { code }, toHex(payload.subarray(0, 8)));
@@ -178,5 +178,5 @@ test('closes the session on a malformed, out-of-order, premature or forged rekey
   const [asking, asked] = ends();
   exchange(asking, asked, 2, REKEY_INTERVAL_MS);
   const soon = REKEY_INTERVAL_MS + 59_000;
-  assert.throws(() => asked.machine.handleMessage(message(0, 3), soon), { code: 'fresh-keys' });
+  assert.throws(() => asked.machine.handleMessage(message(0, 3), soon), { code: 'rekey-invalid' });
 });

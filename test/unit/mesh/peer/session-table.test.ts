@@ -27,7 +27,7 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
     observedEndpoint: null,
     blocked: false,
     heldBytes: 0,
-    ownSeniorityMs: 0,
+    ownNamePriorityMs: 0,
   };
 }
 

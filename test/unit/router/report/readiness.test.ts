@@ -95,7 +95,7 @@ test('a router with no reachable peers is ready if its data plane can forward a 
 });
 
 test('the router is not ready if its peers reject its password or have removed it from the network', async () => {
-  for (const error of ['wrong-password', 'password-only-theirs', 'password-only-ours']) {
+  for (const error of ['wrong-password', 'password-only-remote', 'password-only-local']) {
     const { ok, text } = await readiness({ states: ['retrying'], error }).subject.ready();
     assert.deepEqual(
       [ok, /connect to 192\.0\.2\.2:6783: the peer has (a|no) [a-z ]*password/.test(text)],
