@@ -124,6 +124,7 @@ const BENCHMARKS = {
   lanes: ['bench/lanes.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale.js', {}],
+  members: ['bench/members/learn.js', {}],
   messages: ['bench/messages.js', {}],
   ipam: ['bench/ipam/hosts.js', {}],
 };

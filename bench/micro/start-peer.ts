@@ -1,0 +1,68 @@
+/** Runs a peer with a full control plane, and a data plane without a TAP device. */
+import { systemClock } from '../../core/clock.js';
+import { parseIp } from '../../core/ip.js';
+import { silentLogger } from '../../core/log.js';
+import { resolveTarget } from '../../mesh/io/resolve-target.js';
+import { MeshRunner } from '../../mesh/io/runner.js';
+import { TcpTransport } from '../../mesh/io/tcp.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
+import { Mesh } from '../../mesh/mesh.js';
+import { loadAesGcmBackend } from '../../sys/crypto/load-aead.js';
+import { loadSecretbox } from '../../sys/crypto/secretbox.js';
+import { systemRandom } from '../../sys/random.js';
+import { DgramOverlay } from './dgram-overlay.js';
+
+const PORT = 6783;
+const ciphers = { secretbox: await loadSecretbox(), aead: loadAesGcmBackend() };
+
+export interface BenchmarkPeerOptions {
+  /** The peer's short ID, which is also part of its nickname. */
+  readonly index: number;
+  /** The local IP address to listen on. */
+  readonly host: string;
+  /** The address of the router to connect to. */
+  readonly router: string;
+  readonly members: NetworkMembership;
+}
+
+/** Starts a peer that connects to one router and runs until the process exits. */
+export async function startBenchmarkPeer(options: BenchmarkPeerOptions): Promise<void> {
+  const { index, host, router, members } = options;
+  const { name } = members;
+  const mesh = new Mesh(
+    {
+      name,
+      nickname: `peer${index}`,
+      uid: systemRandom.uint64() | 1n,
+      shortId: index,
+      port: PORT,
+      members,
+      minVersion: 1,
+      maxVersion: 3,
+      // Disable discovery so that each peer connects only to the router.
+      discovery: false,
+      connLimit: 10,
+      trustedSubnets: [],
+      ciphers: ['aes-256-gcm', 'nacl'],
+      extraFeatures: {},
+    },
+    {
+      random: systemRandom,
+      overlays: [new DgramOverlay({ localPeer: name, host, port: PORT }, ciphers)],
+      log: silentLogger,
+    },
+  );
+  const tcp = new TcpTransport({ addresses: [parseIp(host)], port: PORT }, { log: silentLogger });
+  const runner = new MeshRunner({
+    mesh,
+    tcp,
+    clock: systemClock,
+    log: silentLogger,
+    onNameLost: () => {},
+    onKeyRevoked: () => {},
+    onMembersChanged: () => {},
+    onTargetsChanged: () => {},
+  });
+  await runner.start();
+  runner.connect([await resolveTarget(router)], false);
+}
