@@ -7,7 +7,7 @@ import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
 import { parseTargetHost } from '../core/target-address.js';
 import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
-import type { ConnectionStatusReport, ExtendedStatusReport } from './report.js';
+import type { ConnectionStatusReport, ExtendedStatusReport, MembershipReport } from './report.js';
 
 /**
  * Whether this host is currently part of a network. `new` means that it has never joined a network.
@@ -37,7 +37,7 @@ export interface FaultDescription {
  * because an administrator may have removed that host on purpose.
  */
 const rejoinRemoteHost: FixBuilder = (host) =>
-  `if ${host} belongs to this network, run 'weave join-token' on this host; then run 'weave stop' and the printed command on ${host}`;
+  `if ${host} belongs to this network, run 'weave join-token' on an admin; then run 'weave stop' and the printed command on ${host}`;
 
 /**
  * Builds the advice for two hosts that have different network passwords, for example because one of
@@ -53,7 +53,7 @@ const mergeNetworks: FixBuilder = (host, port, membership) =>
   })[membership];
 
 const rejoinThisHost: FixBuilder = () =>
-  "run 'weave join-token' on another host; then run 'weave stop' and the printed command on this host";
+  "run 'weave join-token' on an admin; then run 'weave stop' and the printed command on this host";
 
 /** Formats a quoted `weave forget` command, with the target written as `weave status` shows it. */
 const forget = (host: string, port: number): string =>
@@ -134,7 +134,7 @@ const FAULTS = {
   namesake: {
     text: 'another host has the same nickname',
     fix: (peer) =>
-      `if the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${peer}'`,
+      `if the host was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${peer}' on an admin`,
   },
   'data-path-lost': {
     text: 'traffic has stopped flowing over this connection',
@@ -204,7 +204,7 @@ const ADDRESS_FIXES = {
     "run 'weave connect HOST', where HOST owns addresses or takes part in the IPAM consensus",
   'cut-off': () =>
     "if those hosts are running, check the link with 'ip -br link', the route with 'ip route', and the firewall with 'weave doctor'",
-  'owner-gone': (host) => `if the host is permanently gone, run 'weave rmpeer ${host}' on any host`,
+  'owner-gone': (host) => `if the host is permanently gone, run 'weave rmpeer ${host}' on an admin`,
   'none-free': () => 'detach unused workloads, or attach the new ones to another subnet',
   'range-disputed': (host) =>
     `choose which host gives up its addresses (this host or ${host}), run 'weave reset' there, and launch it again`,
@@ -246,7 +246,25 @@ export const describeFault = (code: FaultCode): FaultDescription => FAULTS[code]
 const NETWORK_REJECTION_CODES: readonly string[] = [
   'removed',
   'new-password',
+  'no-certificate',
+  'name-held',
 ] satisfies FaultCode[];
+
+/** The reasons why this host is not a member, according to its own signed records. */
+const LOCAL_MEMBER_FAULTS = {
+  removed: 'this host was removed from the network',
+  replaced: "this host's key was revoked because another host took over its peer name",
+  uncertified: 'this host has no certificate for the network',
+  shadowed: "another key holds this host's peer name",
+} as const;
+
+/** Returns why this host is not a member and a suggested fix, or null if it is a member. */
+export function explainLocalMemberStatus(
+  status: MembershipReport['Status'],
+): { readonly fault: string; readonly fix: string } | null {
+  if (status === 'member') return null;
+  return { fault: LOCAL_MEMBER_FAULTS[status], fix: rejoinThisHost('', 0, 'cut off') };
+}
 
 /**
  * Checks whether the network rejects this host, for example because the host was removed. If so,
@@ -283,12 +301,8 @@ export function explainConnectionFault(
   membership: MembershipState,
 ): { readonly fault: string; readonly fix: string | null } {
   const error = extra?.ErrorCode ?? null;
-  const peerMissedUpdate = membership === 'connected' && error === 'new-password';
-  const code = peerMissedUpdate
-    ? 'missed-password'
-    : State === 'pending' && !PENDING_REASON_CODES.has(error)
-      ? 'no-datagrams'
-      : toFaultCode(error);
+  const code =
+    State === 'pending' && !PENDING_REASON_CODES.has(error) ? 'no-datagrams' : toFaultCode(error);
   if (code === null) return { fault: Info.trim() || State, fix: null };
   const { text, fix } = describeFault(code);
   const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;

@@ -5,6 +5,7 @@
 import { parseTargetHost } from '../core/target-address.js';
 import {
   describeFault,
+  explainLocalMemberStatus,
   explainNetworkRejection,
   type FaultCode,
   type IpamFaultCode,
@@ -79,6 +80,8 @@ export function findNetworkRejection({
   Router: router,
   WeaveNet: extrasSection,
 }: RouterStatusReport) {
+  const localProblem = explainLocalMemberStatus(extrasSection?.Members?.Status ?? 'member');
+  if (localProblem !== null) return localProblem;
   const extras = extrasSection?.Connections ?? [];
   return explainNetworkRejection(
     (router.Connections ?? []).map(({ State: state }, index) => ({
@@ -196,5 +199,6 @@ export function listReportProblems(report: RouterStatusReport): string[] {
     if (finding.state === 'ok') return [];
     return `${finding.subject === 'hosts' ? '' : `${finding.subject}: `}${formatFinding(finding)}`;
   });
-  return [...lines, ...(report.WeaveNet?.Warnings ?? [])];
+  // If this host is not a member, a finding and a warning have the same text.
+  return [...new Set([...lines, ...(report.WeaveNet?.Warnings ?? [])])];
 }

@@ -18,6 +18,12 @@ export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
 export const formatEventSuffix = ({ level, text }: NetworkEvent): string =>
   level === 'ok' ? ` ${text}` : `: ${text}`;
 
+/** Formats a Unix time in the local time zone, such as `2026-12-23 06:41`. */
+export function formatLocalTime(timeMs: number): string {
+  const shifted = new Date(timeMs - 60_000 * new Date(timeMs).getTimezoneOffset());
+  return shifted.toISOString().slice(0, 16).replace('T', ' ');
+}
+
 const SHOWN_NAMES = 3;
 
 /** Formats a short list of hosts, such as `node-4, node-17 and 2 more`. */

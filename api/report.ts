@@ -277,39 +277,62 @@ export interface RoundTripTimeReport {
   readonly ReplyPath: 'datagram' | 'control';
 }
 
+/** An admin has the network password. A worker has only a certificate. */
+export type MemberRole = 'admin' | 'worker';
+
+/**
+ * - `active`: The key holds its peer name and is accepted.
+ * - `shadowed`: Another key holds the same peer name, so this key is refused.
+ * - `denied`: This host refuses the key because it saw it revoked, but the admin that last changed
+ *   the password had missed that removal.
+ */
+export type MemberKeyStatus = 'active' | 'shadowed' | 'denied';
+
 /** The network's members. Each is listed with its host key fingerprint for manual verification. */
 export interface MembershipReport {
   /** Fingerprint of the local host key. */
   readonly Fingerprint: string;
+  readonly Role: MemberRole;
+  /** Whether the signed records make this host a member, and if not, the reason. */
+  readonly Status: 'member' | 'uncertified' | 'shadowed' | 'removed' | 'replaced';
+  /**
+   * Peer name of the admin that last changed the password, if this host is a worker because of a
+   * password change. Otherwise it is null.
+   */
+  readonly DemotedBy: string | null;
   /** Path of the file that holds the current password, or null if it is not stored in a file. */
   readonly PasswordFile: string | null;
-  /** All members, including this host and offline hosts. */
+  /** Every key that has a certificate and no revocation, including those of offline hosts. */
   readonly Hosts: readonly {
     readonly Peer: string;
     readonly NickName: string;
     readonly Fingerprint: string;
-    /**
-     * Peer name of the host that issued this member's join token, or null if the member joined with
-     * the network password.
-     */
+    readonly Role: MemberRole;
+    readonly Status: MemberKeyStatus;
+    /** Peer name of the admin that issued the certificate, or null if the host used the password. */
     readonly AdmittedBy: string | null;
+    /** The time at which this host first saw the key, in RFC 3339 format. */
+    readonly FirstSeen: string;
     /**
-     * The time at which the member joined. It is only set for members that are new to the
-     * administrator: it is null if the member joined more than a day ago, or used a token that this
-     * host issued.
-     */
-    readonly NewSince: string | null;
-    /**
-     * Whether the member has left with `weave reset`. Such a member is removed from the list at the
-     * next membership change.
+     * Whether the member has left with `weave reset`. The next removal revokes such a worker, and
+     * the next password change revokes such an admin.
      */
     readonly HasLeft: boolean;
   }[];
-  /** The 256 most recently removed hosts. */
+  /** The Weave Net 2 peers. They have no certificate, and are admins because they know the password. */
+  readonly LegacyPeers: readonly {
+    readonly Peer: string;
+    readonly NickName: string;
+    readonly Reachable: boolean;
+  }[];
+  /** The revoked keys, oldest first. */
   readonly Removed: readonly {
     readonly Peer: string;
     readonly NickName: string;
-    readonly Fingerprint: string;
+    /** The key's fingerprint, or null if a password change has discarded its certificate. */
+    readonly Fingerprint: string | null;
+    /** `replaced` means that the host was reinstalled or downgraded to Weave Net 2. */
+    readonly Reason: 'removed' | 'replaced';
     readonly RemovedBy: string;
   }[];
 }

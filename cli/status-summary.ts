@@ -5,6 +5,7 @@
  */
 import type { DiagnosticFinding } from '../api/findings.js';
 import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
+import { formatLocalRole } from '../api/host-labels.js';
 import type { HostStatusSummary, NetworkOverview } from '../api/overview.js';
 import { formatHostList, formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
 import type { RouterStatusReport } from '../api/report.js';
@@ -128,6 +129,7 @@ function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusRepo
   return [
     `Version:     ${Version}`,
     `Encryption:  ${Router.Encryption ? 'enabled' : 'disabled'}`,
+    ...(WeaveNet?.Members ? [`Role:        ${formatLocalRole(WeaveNet.Members)}`] : []),
     `IPAM:        ${range || 'disabled'}`,
     `DNS:         ${DNS == null ? 'disabled' : DNS.Domain.replace(/\.$/, '')}`,
   ];

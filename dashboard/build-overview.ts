@@ -16,7 +16,8 @@ import {
   type PeerConnectionSummary,
   type WorkloadSummary,
 } from '../api/overview.js';
-import type { PeerStatusReport, RouterStatusReport } from '../api/report.js';
+import { createMemberLabeler } from '../api/host-labels.js';
+import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../api/report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
@@ -72,7 +73,7 @@ export function buildDashboardOverview(
  * The part of the network overview that is needed to record events and history. It omits the list
  * of links between hosts, which is expensive to compute in a large network.
  */
-export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts' | 'removed'> {
+export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'hosts'> {
   /** The local host's active health warnings. */
   readonly warnings: readonly string[];
   /**
@@ -80,14 +81,11 @@ export interface NetworkSnapshot extends Pick<NetworkOverview, 'version' | 'host
    * them failed.
    */
   readonly relayedPeers: ReadonlySet<string | null>;
-  /**
-   * An identifier that changes when the network password changes. It is empty if no password is
-   * set.
-   */
-  readonly passwordId: string;
+  /** Peer names of the hosts that were removed from the network. */
+  readonly removedPeers: ReadonlySet<string>;
 }
 
-export function buildNetworkSnapshot(report: RouterStatusReport, passwordId = ''): NetworkSnapshot {
+export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapshot {
   const classified = assessHostHealth(report);
   const failed = classified.filter(
     ({ state, connection }) => state === 'relayed' && connection !== null,
@@ -96,10 +94,9 @@ export function buildNetworkSnapshot(report: RouterStatusReport, passwordId = ''
   return {
     version: report.Version,
     hosts: hostsOf(report, classified, [], []),
-    removed: removedHosts(report),
+    removedPeers: new Set(listRemovals(report).map(({ Peer }) => Peer)),
     warnings: warningsOf(report),
     relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
-    passwordId,
   };
 }
 
@@ -118,7 +115,8 @@ function hostsOf(
   const named = namedHosts(report);
   const [cidr] =
     attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
-  const fingerprints = new Map(extras?.Members?.Hosts.map((one) => [one.Peer, one.Fingerprint]));
+  const holders = extras?.Members?.Hosts.filter(({ Status }) => Status !== 'shadowed');
+  const fingerprints = new Map(holders?.map((one) => [one.Peer, one.Fingerprint]));
   const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
   const routers = new Map(extras?.Routers?.map((one) => [one.Peer, one]));
   const traffic = new Map((extras?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
@@ -145,14 +143,20 @@ function hostsOf(
   });
 }
 
-function removedHosts({ WeaveNet: extras }: RouterStatusReport): string[] {
+/** Returns the revocations of the hosts that were removed and have not rejoined. */
+function listRemovals({ WeaveNet: extras }: RouterStatusReport): MembershipReport['Removed'] {
   const { Hosts = [], Removed = [] } = extras?.Members ?? {};
-  const names = new Map([...Removed, ...Hosts].map(({ Peer, NickName }) => [Peer, NickName]));
-  const nameOf = (peer: string): string => names.get(peer) || peer;
   const present = new Set(Hosts.map(({ Peer }) => Peer));
-  return Removed.filter(({ Peer }) => !present.has(Peer))
+  return Removed.filter(({ Peer, Reason }) => Reason === 'removed' && !present.has(Peer));
+}
+
+function removedHosts(report: RouterStatusReport): string[] {
+  const members = report.WeaveNet?.Members ?? null;
+  if (members === null) return [];
+  const labelOf = createMemberLabeler(members);
+  return listRemovals(report)
     .slice(-MAX_REMOVED)
-    .map(({ Peer, RemovedBy }) => `${nameOf(Peer)} by ${nameOf(RemovedBy)}`);
+    .map(({ Peer, RemovedBy }) => `${labelOf(Peer)} by ${labelOf(RemovedBy)}`);
 }
 
 /**

@@ -1,7 +1,8 @@
 /**
  * Maintains the event log shown by `weave events` and the dashboard. It records when hosts join,
  * leave, fail, recover or change address, and when this host raises a warning. Host states come
- * from the same code as in the dashboard, so the two always agree.
+ * from the same code as in the dashboard, so the two always agree. Changes of members, rules and
+ * routes come from router/peers/member-monitor.ts.
  *
  * The log is short and may be read days later, so a flapping host must not fill it. A state change
  * is logged only after two consecutive polls have seen it.
@@ -13,6 +14,8 @@ import { parseTargetHost } from '../core/target-address.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MAX_EVENTS = 50;
+/** If one poll finds more new hosts, a single event gives their number instead. */
+const MAX_JOIN_EVENTS = 10;
 /**
  * How long a host must be absent before it is logged as having left. The delay is long enough to
  * cover a router restart.
@@ -36,11 +39,6 @@ export interface StoredEventLog {
    * used to log upgrades.
    */
   readonly version: string;
-  /**
-   * An identifier that changes when the network password changes. It is empty if no password is
-   * set.
-   */
-  readonly passwordId: string;
 }
 
 interface KnownHost {
@@ -71,16 +69,12 @@ export class NetworkEventLog {
    */
   readonly #departed = new Set<string>();
   #previousVersion: string;
-  #passwordId: string;
-  /** The list of removed hosts as of the last poll, or null before the first poll. */
-  #removed: readonly string[] | null = null;
   /** The time at which each health warning was last seen. Entries expire after WARNING_DEDUP_MS. */
   readonly #warnings = new Map<string, number>();
 
-  constructor({ events, hosts, version, passwordId }: StoredEventLog, nowMs: number) {
+  constructor({ events, hosts, version }: StoredEventLog, nowMs: number) {
     this.#list = events;
     this.#previousVersion = version;
-    this.#passwordId = passwordId;
     const fresh = { seenMs: nowMs, underlay: null, state: '', loggedState: null, version: null };
     for (const [name, nickname] of Object.entries(hosts)) {
       this.#hosts.set(name, { ...fresh, nickname });
@@ -98,7 +92,6 @@ export class NetworkEventLog {
       events: this.#list,
       hosts: Object.fromEntries(hosts),
       version: this.#previousVersion,
-      passwordId: this.#passwordId,
     };
   }
 
@@ -124,33 +117,37 @@ export class NetworkEventLog {
       if (this.#previousVersion !== '') add('ok', localNickname, `was updated to ${now.version}`);
       this.#previousVersion = now.version;
     }
-    this.#findRemoved(now, add);
-    const isRotated = ![now.passwordId, ''].includes(this.#passwordId) && now.passwordId !== '';
-    if (isRotated) add('ok', localNickname, 'received the new network password');
-    this.#passwordId = now.passwordId;
+    const newcomers: string[] = [];
     for (const host of others) {
       const { name, state } = host;
       if (name === null) continue;
       const hasJoined = !ABSENT.includes(state) || this.#departed.has(name);
       if (!hasJoined && !this.#hosts.has(name)) continue;
+      if (!this.#hosts.has(name)) newcomers.push(host.nickname);
       this.#hosts.set(name, this.#compare(host, now.relayedPeers.has(name), nowMs, add));
     }
+    if (newcomers.length > MAX_JOIN_EVENTS) {
+      add('ok', localNickname, `discovered ${newcomers.length} hosts`);
+    } else for (const nickname of newcomers) add('ok', nickname, 'has joined');
     this.#departed.clear();
     for (const [name, { seenMs, nickname }] of this.#hosts) {
       if (nowMs - seenMs < GONE_AFTER_MS) continue;
       this.#hosts.delete(name);
-      const isRemoved = now.removed.some((text) => text.startsWith(`${nickname} by `));
-      if (!isRemoved) add('ok', nickname, 'has left');
+      if (!now.removedPeers.has(name)) add('ok', nickname, 'has left');
     }
     this.#findWarnings(now, nowMs, (text) => add('warning', localNickname, text));
-    this.#list = [...found.toReversed(), ...this.#list].slice(0, MAX_EVENTS);
+    this.append(found);
     return found;
+  }
+
+  /** Adds events, which must be ordered oldest first. */
+  append(events: readonly NetworkEvent[]): void {
+    this.#list = [...events.toReversed(), ...this.#list].slice(0, MAX_EVENTS);
   }
 
   #compare(host: HostStatusSummary, hasDirectFailed: boolean, nowMs: number, add: Add): KnownHost {
     const known = this.#hosts.get(host.name ?? '');
     const { nickname, level, problem: fault, path } = host;
-    if (known === undefined) add('ok', nickname, 'has joined');
     const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;
     if (underlay !== null && before !== null && underlay !== before) {
@@ -190,15 +187,6 @@ export class NetworkEventLog {
     const last = this.#list.find((event) => event.host === host);
     if (text === STOPPED || text === RELAYED) return last?.text === text;
     return (last?.level ?? 'ok') === level && last?.text !== STOPPED;
-  }
-
-  #findRemoved({ removed }: NetworkSnapshot, add: Add): void {
-    const newlyRemoved = removed.filter((text) => this.#removed?.includes(text) === false);
-    this.#removed = removed;
-    for (const text of newlyRemoved) {
-      const [host = '', remover = ''] = text.split(' by ');
-      add('ok', host, `was removed by ${remover}`);
-    }
   }
 
   /**

@@ -17,6 +17,7 @@ import type { RttMeasurementExchange } from './round-trips.js';
 import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
+const MEMBERSHIP_INTERVAL_MS = 1_000;
 
 export interface HistoryRecorderDeps {
   readonly store: StoredState<DashboardState>;
@@ -24,11 +25,8 @@ export interface HistoryRecorderDeps {
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
   readonly roundTrips: RttMeasurementExchange;
   readonly report: () => Promise<RouterStatusReport>;
-  /**
-   * Returns an ID that changes whenever the network password changes. The ID is deliberately kept
-   * out of the router's status report, because any local user can read that report.
-   */
-  readonly passwordId: () => string;
+  /** Returns the changes of members, rules and routes since the last call, oldest first. */
+  readonly takeMembershipEvents: () => readonly NetworkEvent[];
 }
 
 export class HistoryRecorder {
@@ -54,19 +52,29 @@ export class HistoryRecorder {
   }
 
   start(): void {
-    const { store, roundTrips, report, passwordId } = this.#deps;
-    const { scheduler, clock, log } = this.#deps.env;
+    const { roundTrips, report, takeMembershipEvents } = this.#deps;
+    const { scheduler, clock } = this.#deps.env;
+    scheduler.every(MEMBERSHIP_INTERVAL_MS, 'membership events', () => {
+      const events = takeMembershipEvents();
+      if (events.length === 0) return;
+      this.#events.append(events);
+      this.#logAndSave(events);
+    });
     scheduler.every(INTERVAL_MS, 'the network', async () => {
-      const snapshot = buildNetworkSnapshot(await report(), passwordId());
+      const snapshot = buildNetworkSnapshot(await report());
       this.#history.addSample(snapshot, clock.nowMs());
       const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
         name === null || path === null ? [] : [[name, path.milliseconds]],
       );
       roundTrips.publish(new Map(measured), clock.nowMs());
-      const newEvents = this.#events.update(snapshot, clock.nowMs(), clock.wallMs());
-      for (const event of newEvents) log.info(`${event.host}${formatEventSuffix(event)}`);
-      const { record } = this.#events;
-      if (!isDeepStrictEqual(record, store.state.record)) store.update({ record });
+      this.#logAndSave(this.#events.update(snapshot, clock.nowMs(), clock.wallMs()));
     });
+  }
+
+  #logAndSave(newEvents: readonly NetworkEvent[]): void {
+    const { store, env } = this.#deps;
+    for (const event of newEvents) env.log.info(`${event.host}${formatEventSuffix(event)}`);
+    const { record } = this.#events;
+    if (!isDeepStrictEqual(record, store.state.record)) store.update({ record });
   }
 }

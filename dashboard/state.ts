@@ -19,9 +19,8 @@ export const dashboardStateSchema = z.object({
       events: z.array(networkEvent).readonly(),
       hosts: z.record(z.string(), z.string()),
       version: z.string(),
-      passwordId: z.string().default(''),
     })
-    .default({ events: [], hosts: {}, version: '', passwordId: '' }),
+    .default({ events: [], hosts: {}, version: '' }),
 });
 
 export type DashboardState = z.infer<typeof dashboardStateSchema>;

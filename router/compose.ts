@@ -270,13 +270,15 @@ export class RouterInstance {
       report: reporter.report,
       readiness: () => reporter.health.ready(),
       attachments: () => attachments.list(),
-      passwordId: () => peers.members?.passwordId ?? '',
+      takeMembershipEvents: () => parts.membership?.monitor.takeEvents() ?? [],
     });
     this.#use('dashboard', dashboard);
 
     const { overlay } = dataPlane;
     const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
-    const peerApi = createPeerApi(this.context, peers, { host, overlay, probes, ipam, localMacs });
+    const assertAdmin = (): void => parts.membership?.service.assertAdmin();
+    const peerDeps = { host, overlay, probes, ipam, localMacs, assertAdmin };
+    const peerApi = createPeerApi(this.context, peers, peerDeps);
     this.#use('peer commands', peerApi);
     return { ...parts, policies, cni, docker, api, reporting, dashboard, peerApi };
   }

@@ -7,6 +7,7 @@ import type { RouterFeature } from '../../api/feature.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import { JoinService } from './join-service.js';
+import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
 import { peerMetrics } from './metrics.js';
 import { formatPeerNameChangeWarning } from './name-taken.js';
@@ -22,11 +23,13 @@ import { buildMembersReport } from './report-members.js';
 import { RouterInfoExchange } from './router-info.js';
 import { createMemberApiRoutes, createPeerApiRoutes } from './routes.js';
 import {
+  findForkWarning,
   findUnderlayOverlapWarning,
   updateForwardingLoopWarning,
   updateIpv6RangeWarning,
 } from './warnings.js';
 
+const MEMBER_POLL_INTERVAL_MS = 1_000;
 const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
 export interface PeerManagementFeature extends RouterFeature {
@@ -77,6 +80,7 @@ export function createPeerManagementFeature(
       health.set('name of this host', formatPeerNameChangeWarning(store.state, clock.wallMs()));
       health.set('routes to hosts', findUnderlayOverlapWarning(status, host));
       health.set('mesh', status.warnings);
+      health.set('other CA key', findForkWarning(status));
       updateIpv6RangeWarning(health, hostDeps.ipv6Mapping.range, status);
       updateForwardingLoopWarning(health, routerInfo.all, status);
       return {
@@ -90,22 +94,30 @@ export function createPeerManagementFeature(
 
 export interface MembershipFeature extends RouterFeature {
   readonly service: MemberService;
+  readonly monitor: MembershipMonitor;
 }
 
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
-  { env, store, members: { passwordFile } }: PeerManagementContext,
+  { env, store, members: membersStore }: PeerManagementContext,
   { members, peering }: PeerManagementFeature,
   { ipam, nodeOf }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf'>,
 ): MembershipFeature | null {
   if (members === null) return null;
-  const mesh = peering.runner;
-  const service = new MemberService({ env, store, members, mesh, ipam, passwordFile, nodeOf });
-  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => service.check());
+  const deps = { env, store, members, mesh: peering.runner, ipam };
+  const confirmations = () => peering.mesh.membershipConfirmations();
+  const service = new MemberService({ ...deps, membersStore, nodeOf, confirmations });
+  const monitor = new MembershipMonitor(deps);
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
+  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
+    monitor.updateWarnings();
+    return service.releasePendingAddresses();
+  });
   return {
     service,
+    monitor,
     routes: createMemberApiRoutes(service),
-    report: () => ({ extras: { Members: buildMembersReport(service.report()) } }),
+    report: () => ({ extras: { Members: buildMembersReport(deps, membersStore.passwordFile) } }),
   };
 }
 
@@ -117,7 +129,7 @@ export interface PeerApi extends RouterFeature {
 export function createPeerApi(
   { config, store }: PeerManagementContext,
   { peering: { runner: mesh, unresolved }, join }: PeerManagementFeature,
-  deps: Pick<PeerCommandsDeps, 'host' | 'overlay' | 'probes' | 'ipam' | 'localMacs'>,
+  deps: Pick<PeerCommandsDeps, 'host' | 'overlay' | 'probes' | 'ipam' | 'localMacs' | 'assertAdmin'>,
 ): PeerApi {
   const commands = new PeerCommands(config.port, { ...deps, store, mesh, unresolved, join });
   return { commands, routes: createPeerApiRoutes(commands) };

@@ -1,218 +1,296 @@
 /**
- * Implements `weave remove` and `weave password rotate`. It changes the member list, waits until
- * all reachable members have received the change, and releases the addresses of removed hosts.
+ * Implements `weave remove` and `weave password rotate`. Removing workers revokes their keys.
+ * Removing an admin or a Weave Net 2 host rotates the password, because such a host knows it.
+ *
+ * The CLI first asks for a preview, and then confirms that preview by its ID. A rotation keeps only
+ * what the preview listed, so a stolen admin gains nothing by adding entries in between.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isDeepStrictEqual } from 'node:util';
-import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
-import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
+import { joinLabels } from '../../api/host-labels.js';
+import type {
+  ChangeMembersReply,
+  ChangeMembersRequest,
+  MembersChangePreview,
+  MembersChangeResult,
+} from '../../api/members.js';
+import { encodeUtf8, toHex } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
-import type { StoredState } from '../../core/stored-state.js';
-import type { MeshRunner } from '../../mesh/io/runner.js';
-import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
+import {
+  type ChangePlan,
+  type ChangePlanDeps,
+  formatEntryId,
+  type KeptEntries,
+  listUnreachable,
+  planChange,
+} from './member-change-plan.js';
+import { readMemberDirectory } from './member-directory.js';
+import type { MembersStore } from './members-store.js';
 import { type RemovePeerDeps, removePeer } from './remove-peer.js';
-import type { MembersReportInput } from './report-members.js';
-import type { PeersState } from './state.js';
-import { assertNotRejectedByNetwork, findNetworkRejectionReason } from './warnings.js';
+import { describeLocalMemberProblem } from './warnings.js';
 
 const POLL_MS = 50;
-/** How long to wait for the new member list to propagate. Each hop takes a few milliseconds. */
-const PROPAGATION_TIMEOUT_MS = 10_000;
+/** How long to wait for the neighbours to confirm a change. They normally need one RTT. */
+const CONFIRMATION_TIMEOUT_MS = 5_000;
 /**
  * How long to wait for a removed host to disappear from the topology, so that its addresses can be
  * released.
  */
 const RELEASE_TIMEOUT_MS = 5_000;
+/** Maximum number of previews that can await confirmation. The oldest one is discarded. */
+const MAX_PREVIEWS = 8;
+const MAX_NAMED_ADMINS = 5;
 
-export interface MemberServiceDeps extends RemovePeerDeps {
-  readonly env: Env;
-  readonly members: Pick<
-    NetworkMembership,
-    'list' | 'keyOf' | 'remove' | 'change' | 'passwordForLegacyPeers' | 'knows'
-  >;
-  readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'hasLeftPermanently' | 'removePeer'>;
-  readonly store: Pick<StoredState<PeersState>, 'state' | 'update' | 'flush'>;
-  /** The file that holds the current password, or null if there is none. */
-  readonly passwordFile: string | null;
-  /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
-  readonly nodeOf: (peer: string) => string | null;
-}
+export type MemberServiceDeps = ChangePlanDeps &
+  RemovePeerDeps & {
+    readonly env: Pick<Env, 'clock' | 'random'>;
+    readonly membersStore: Pick<MembersStore, 'commitRotation' | 'flush' | 'passwordFile'>;
+    /** Returns the neighbours that have confirmed the last change made on this host. */
+    readonly confirmations: () => readonly PeerName[];
+  };
 
 export class MemberService {
   readonly #deps: MemberServiceDeps;
+  /** The entries that each pending preview listed. The value is null if it showed no rotation. */
+  readonly #previews = new Map<string, KeptEntries | null>();
+  /** The removed Weave Net 2 hosts that still own addresses. No revocation records them. */
+  readonly #unreleased = new Set<PeerName>();
 
   constructor(deps: MemberServiceDeps) {
     this.#deps = deps;
   }
 
   /**
-   * Removes hosts from the network or readmits them, and changes the network password.
-   * @throws {RequestError} With code `member-invalid` if a peer name is malformed or is this host's
-   *   own name, or with code `left-out` if the other hosts refuse connections from this host.
+   * Previews or performs a removal or a password rotation.
+   * @throws {RequestError} With code `not-admin` on a worker, `not-member` if this host is not a
+   *   member, `member-invalid` or `member-is-node` if a host cannot be removed, or
+   *   `preview-expired` if the preview ID is unknown.
    */
-  async change({ remove, back = [] }: ChangeMembersRequest): Promise<ChangeMembersReply> {
+  async change(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
+    const { members } = this.#deps;
+    const { force = false, since, dryRun = false, previewId } = request;
+    const remove = new Set(request.remove.map(parseName));
+    if (!force) this.assertAdmin();
+    // Another admin can influence these checks, so they must not block a confirmed change.
+    if (previewId === undefined) this.#validate(remove, force);
+    const approved = previewId === undefined ? null : this.#takePreview(previewId);
+    const mustRotate =
+      remove.size === 0 || since !== undefined || approved !== null || !members.isAdmin;
+    const sinceMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
+    const plan = planChange({ remove, mustRotate, sinceMs, approved }, this.#deps);
+    const isRotationUnconfirmed =
+      previewId !== undefined && approved === null && plan.summary.rotation !== null;
+    return dryRun || isRotationUnconfirmed ? this.#preview(plan) : await this.#apply(plan);
+  }
+
+  /**
+   * Rotates to a password from `generatePassword` that is already in the Kubernetes Secret, and
+   * removes the given peers. On a worker, the rotation has no link to the former CA key.
+   */
+  async rotateTo(password: string, removedPeers: readonly string[]): Promise<MembersChangeResult> {
+    const remove = new Set(removedPeers.map(parseName));
+    const intent = { remove, mustRotate: true, sinceMs: Number.POSITIVE_INFINITY, approved: null };
+    return await this.#apply(planChange(intent, this.#deps), password);
+  }
+
+  /** @throws {RequestError} With code `not-admin`, and the names of the admins, on a worker. */
+  assertAdmin(): void {
     const { members, mesh } = this.#deps;
-    const { clock } = this.#deps.env;
-    const names = remove.map(parseName);
-    if (names.includes(mesh.status().name)) {
-      const text =
-        "a host can't remove itself; run this command on another host, or run 'weave reset' on this one";
-      throw new RequestError('member-invalid', text, 409);
-    }
-    for (const name of names) this.#rejectClusterNode(formatPeerName(name));
-    assertNotRejectedByNetwork(mesh.status());
-    // Look up the nicknames now for use in the reply. After the removal, the removed hosts
-    // disappear from the topology together with their nicknames.
-    const known = this.#nicknames();
-    const left = members
-      .list()
-      .flatMap(({ name }) => (mesh.hasLeftPermanently(name) ? [name] : []));
-    members.remove([...names, ...left], back.map(parseName));
-    const untilMs = clock.nowMs() + PROPAGATION_TIMEOUT_MS;
-    const awaited = (): readonly PeerName[] => members.change()?.awaited ?? [];
-    const isPropagating = (): boolean => awaited().some((peer) => mesh.canReach(peer));
-    while (isPropagating() && clock.nowMs() < untilMs) await sleep(POLL_MS);
-    const released = await Promise.all(names.map((name) => this.#release(formatPeerName(name))));
-    return {
-      members: members.list().filter(({ isMember }) => isMember).length,
-      awaited: awaited().map((name) => known.get(name) || formatPeerName(name)),
-      addresses: released.reduce<number>(
-        (sum, one) => sum + (typeof one === 'number' ? one : 0),
-        0,
-      ),
-      faults: released.filter((one) => typeof one === 'string'),
-    };
+    if (members.isAdmin) return;
+    const { keys, labelOf } = readMemberDirectory(this.#deps);
+    const admins = keys
+      .filter(({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name)
+      .map(({ name }) => name)
+      .filter((name) => !mesh.hasLeftPermanently(name))
+      .sort((a, b) => Number(mesh.canReach(b)) - Number(mesh.canReach(a)));
+    const advice =
+      admins.length === 0
+        ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
+        : `Run this command on an admin: ${joinLabels(admins.map(labelOf), MAX_NAMED_ADMINS)}.`;
+    throw new RequestError('not-admin', `${labelOf(members.name)} is a worker. ${advice}`, 403);
   }
 
-  report(): MembersReportInput {
-    const { members, mesh, passwordFile, nodeOf } = this.#deps;
-    // Kubernetes nodes are expected to join at any time, so don't report them as newly joined
-    // hosts.
-    const list = members.list().map((member) => {
-      const isNode = member.newSinceMs !== null && nodeOf(formatPeerName(member.name)) !== null;
-      return isNode ? { ...member, newSinceMs: null } : member;
-    });
-    return {
-      localPeer: mesh.status().name,
-      members: list,
-      passwordFile,
-      nicknames: this.#nicknames(),
-      hasLeftPermanently: (peer) => mesh.hasLeftPermanently(peer),
-    };
-  }
-
-  /**
-   * Performs periodic maintenance: saves the members' nicknames, and tries again to release any IP
-   * addresses that removed hosts still own.
-   */
-  async check(): Promise<void> {
-    // This call is made for its side effect: it saves each member's nickname on disk while the
-    // member is still online.
-    this.#nicknames();
-    await this.#releasePending();
-  }
-
-  /**
-   * Retries releasing the addresses of removed hosts. The first attempt fails if too many other
-   * hosts are offline.
-   */
-  async #releasePending(): Promise<void> {
-    const { members, mesh, ipam } = this.#deps;
-    const self = mesh.status().name;
-    const list = members.list();
-    // A host that was removed and has rejoined appears twice in the list: as removed under its old
-    // key, and as a member under its new key. Don't release the addresses of such a host.
-    const present = new Set(list.flatMap(({ name, isMember }) => (isMember ? name : [])));
-    const removed = list.filter(({ name, removedBy }) => removedBy === self && !present.has(name));
-    const names = new Set(removed.map(({ name }) => name));
-    for (const { peer } of ipam?.runner.status().owners ?? []) {
-      // Ignore failures, because `check` runs periodically and will try again.
-      if (names.has(peer)) await this.#remove(formatPeerName(peer)).catch(() => {});
-    }
-  }
-
-  /**
-   * Returns the nicknames of current and removed members. The nicknames are also stored, so that
-   * they remain available while a host is offline.
-   */
-  #nicknames(): ReadonlyMap<PeerName, string> {
-    const { members, mesh, ipam, store } = this.#deps;
-    const { connections, peers } = mesh.status();
-    const connected = connections.flatMap(({ peer }) => peer ?? []);
-    const owners = (ipam?.runner.status().owners ?? []).map((owner) => ({
-      ...owner,
-      name: owner.peer,
-    }));
-    const seen = new Map(
-      [...owners, ...connected, ...peers].map(({ name, nickname }) => [name, nickname]),
-    );
-    const kept = store.state.memberNicknames;
-    const known = members
-      .list()
-      .map(({ name }) => [name, seen.get(name) || (kept[formatPeerName(name)] ?? '')] as const);
-    const memberNicknames = Object.fromEntries(
-      known.map(([name, nickname]) => [formatPeerName(name), nickname]),
-    );
-    if (!isDeepStrictEqual(kept, memberNicknames)) store.update({ memberNicknames });
-    return new Map(known);
-  }
-
-  /**
-   * Throws if the peer is a Kubernetes node. A removed node would read the new network password
-   * from the Kubernetes Secret and rejoin.
-   */
-  #rejectClusterNode(peer: string): void {
-    const node = this.#deps.nodeOf(peer);
-    if (node === null) return;
-    const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
-    throw new RequestError('member-is-node', text, 409);
+  isAdmin(): boolean {
+    return this.#deps.members.isAdmin;
   }
 
   isMember(peer: string): boolean {
     return this.#deps.members.keyOf(parseName(peer)) !== null;
   }
 
-  isExcluded(): boolean {
-    return findNetworkRejectionReason(this.#deps.mesh.status()) !== null;
+  /** Returns the current password, or null on a worker. The result must be kept secret. */
+  password(): string | null {
+    return this.#deps.members.password();
   }
 
-  password(): string {
-    return decodeUtf8(this.#deps.members.passwordForLegacyPeers());
+  /** Returns a new password for `rotateTo`. Nothing changes yet. */
+  generatePassword(): string {
+    return this.#deps.members.generatePassword();
   }
 
-  isKnownPassword(password: string): boolean {
-    return this.#deps.members.knows(parseNetworkPassword(encodeUtf8(password)));
+  /** Applies a password that root has provided (see `NetworkMembership.setPassword`). */
+  setPassword(password: string): boolean {
+    return this.#deps.members.setPassword(parseNetworkPassword(encodeUtf8(password)));
+  }
+
+  classifyPassword(password: string): 'current' | 'retired' | 'unknown' {
+    return this.#deps.members.classifyPassword(parseNetworkPassword(encodeUtf8(password)));
   }
 
   /**
-   * Transfers a removed peer's IP address ranges to this host, and returns the number of addresses
-   * transferred.
-   * @throws {RequestError} If other hosts can still reach the peer.
+   * Retries releasing the addresses of the hosts that this host removed. The first attempt fails if
+   * too many other hosts are offline.
    */
-  async #remove(peer: string): Promise<number> {
-    const removal = { force: false, isDeleted: true };
-    return (await removePeer(peer, removal, this.#deps)).addresses;
+  async releasePendingAddresses(): Promise<void> {
+    const { members, ipam } = this.#deps;
+    if (!members.isAdmin) return;
+    const removed = members
+      .revocations()
+      .filter(({ author, reason }) => author === members.name && reason === 'removed');
+    const names = new Set([...removed.map(({ name }) => name), ...this.#unreleased]);
+    for (const { peer } of ipam?.runner.status().owners ?? []) {
+      // A removed host may have rejoined with a new key, and then keeps its addresses.
+      if (!names.has(peer) || members.store.holderOf(peer) !== null) continue;
+      // Ignore failures, because this method runs periodically.
+      await this.#takeOverAddresses(peer).catch(() => {});
+    }
+  }
+
+  #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
+    const { members, nodeOf } = this.#deps;
+    if (remove.has(members.name)) {
+      const text =
+        "a host cannot remove itself; run this command on another admin, or run 'weave reset' on this host";
+      throw new RequestError('member-invalid', text, 409);
+    }
+    for (const name of remove) {
+      // A removed node would read the new password from the Kubernetes Secret and rejoin.
+      const node = nodeOf(formatPeerName(name));
+      if (node === null) continue;
+      const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
+      throw new RequestError('member-is-node', text, 409);
+    }
+    const problem = force ? null : describeLocalMemberProblem(members.status);
+    if (problem === null) return;
+    const text = `${problem}. To make the change on this host anyway, add --force`;
+    throw new RequestError('not-member', text, 409);
+  }
+
+  #preview({ summary, kept }: ChangePlan): MembersChangePreview {
+    const previewId = toHex(this.#deps.env.random.bytes(8));
+    this.#previews.set(previewId, summary.rotation === null ? null : kept);
+    const [oldest = ''] = this.#previews.keys();
+    if (this.#previews.size > MAX_PREVIEWS) this.#previews.delete(oldest);
+    return { ...summary, isApplied: false, previewId };
+  }
+
+  #takePreview(previewId: string): KeptEntries | null {
+    const kept = this.#previews.get(previewId);
+    this.#previews.delete(previewId);
+    if (kept !== undefined) return kept;
+    const text =
+      'nothing was changed, because the router no longer has the preview of this change; run the command again';
+    throw new RequestError('preview-expired', text, 409);
+  }
+
+  /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
+  async #apply(plan: ChangePlan, password?: string): Promise<MembersChangeResult> {
+    const { members, membersStore, mesh } = this.#deps;
+    const { summary, kept, removedNames, remaining } = plan;
+    let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
+    if (summary.rotation === null) {
+      members.removeWorkers(removedNames);
+      await membersStore.flush();
+      saved = { passwordFile: null, password: null };
+    } else {
+      const keeps = (one: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(one));
+      const rotation = members.prepareRotation({
+        keepsMember: keeps,
+        keepsPolicy: keeps,
+        ...(password === undefined ? {} : { password }),
+      });
+      membersStore.commitRotation(rotation);
+      const { passwordFile } = membersStore;
+      saved = { passwordFile, password: passwordFile === null ? rotation.password : null };
+    }
+    // After a forced rotation, this host is alone and cannot safely take over any addresses.
+    const isAlone = summary.rotation?.isNewCa === true;
+    const confirmations = isAlone ? 0 : await this.#awaitConfirmations(remaining);
+    const released = isAlone ? [] : await this.#releaseAll(removedNames);
+    return {
+      ...summary,
+      ...saved,
+      isApplied: true,
+      unreachable: listUnreachable(remaining, mesh),
+      members: remaining.size + 1,
+      confirmations,
+      addresses: released.reduce<number>((sum, one) => sum + (typeof one === 'number' ? one : 0), 0),
+      faults: released.filter((one) => typeof one === 'string'),
+    };
+  }
+
+  /** Waits for the remaining neighbours to confirm the change, and returns how many have. */
+  async #awaitConfirmations(remaining: ChangePlan['remaining']): Promise<number> {
+    const { mesh, confirmations, env } = this.#deps;
+    const neighbours = mesh
+      .status()
+      .connections.flatMap(({ peer, state }) =>
+        peer !== null && (state === 'established' || state === 'pending') ? [peer.name] : [],
+      )
+      .filter((name) => remaining.has(name));
+    for (const untilMs = env.clock.nowMs() + CONFIRMATION_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+      const confirmed = new Set(confirmations().filter((name) => remaining.has(name)));
+      const isComplete = neighbours.every((name) => confirmed.has(name) || !mesh.canReach(name));
+      if (isComplete || env.clock.nowMs() >= untilMs) return confirmed.size;
+    }
+  }
+
+  /** Releases the addresses of removed hosts. Only hosts that were ever seen need any work. */
+  #releaseAll(names: readonly PeerName[]): Promise<(number | string)[]> {
+    const { mesh, ipam } = this.#deps;
+    const { peers, connections } = mesh.status();
+    // A stolen admin can certify thousands of hosts that never existed.
+    const seen = new Set([
+      ...(ipam?.runner.status().owners ?? []).map(({ peer }) => peer),
+      ...peers.map(({ name }) => name),
+      ...connections.flatMap(({ peer }) => peer?.name ?? []),
+    ]);
+    return Promise.all(names.filter((name) => seen.has(name)).map((name) => this.#release(name)));
   }
 
   /**
    * Tries to take over a removed peer's IP addresses, retrying for up to RELEASE_TIMEOUT_MS.
-   * Returns the number of addresses on success. On timeout, returns a message that tells the user
-   * when the addresses will be released.
+   * Returns the number of addresses on success, and otherwise a message for the user. It never
+   * throws, because the reply may carry the only readable copy of the new password.
    */
-  async #release(peer: string): Promise<number | string> {
-    const { clock } = this.#deps.env;
-    for (const untilMs = clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
+  async #release(name: PeerName): Promise<number | string> {
+    const { env, members } = this.#deps;
+    const peer = formatPeerName(name);
+    for (const untilMs = env.clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
       try {
-        return await this.#remove(peer);
+        return await this.#takeOverAddresses(name);
       } catch (error) {
-        if (clock.nowMs() < untilMs) continue;
-        if (!(error instanceof RequestError)) throw error;
-        return `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`;
+        if (env.clock.nowMs() < untilMs) continue;
+        if (!members.revocations().some((one) => one.name === name)) this.#unreleased.add(name);
+        return error instanceof RequestError
+          ? `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`
+          : `failed to release the addresses of ${peer} (${errorText(error)}); run 'weave rmpeer ${peer}'`;
       }
     }
+  }
+
+  /**
+   * Transfers a removed peer's IP address ranges to this host, and returns the number of addresses.
+   * @throws {RequestError} If other hosts can still reach the peer.
+   */
+  async #takeOverAddresses(name: PeerName): Promise<number> {
+    const removal = { force: false, isDeleted: true };
+    const { addresses } = await removePeer(formatPeerName(name), removal, this.#deps);
+    this.#unreleased.delete(name);
+    return addresses;
   }
 }
 

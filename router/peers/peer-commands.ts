@@ -19,7 +19,6 @@ import type { JoinService } from './join-service.js';
 import { type PeerRemovalResult, removePeer } from './remove-peer.js';
 import type { PeersState } from './state.js';
 import type { PeerHostnameResolver } from './unresolved-targets.js';
-import { assertNotRejectedByNetwork } from './warnings.js';
 
 export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;
@@ -31,6 +30,8 @@ export interface PeerCommandsDeps {
   readonly probes: ArpAddressProber;
   /** The IPAM service, or null if it is disabled. */
   readonly ipam: AddressService | null;
+  /** Throws a `RequestError` if this host is a worker. */
+  readonly assertAdmin: () => void;
   /** Returns the MAC addresses of this host and its workloads. */
   readonly localMacs: () => Promise<readonly string[]>;
 }
@@ -105,8 +106,9 @@ export class PeerCommands {
     return peers.filter((peer) => !targets.has(normalizeTargetAddress(peer)));
   }
 
-  removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {
-    return removePeer(peer, options, this.#deps);
+  async removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {
+    this.#deps.assertAdmin();
+    return await removePeer(peer, options, this.#deps);
   }
 
   /** Leaves the network permanently, and transfers this host's address ranges to another peer. */
@@ -117,7 +119,7 @@ export class PeerCommands {
   }
 
   joinToken({ seconds, uses }: JoinTokenRequest): JoinTokenReply {
-    assertNotRejectedByNetwork(this.#deps.mesh.status());
+    this.#deps.assertAdmin();
     const { token, expiresMs } = this.#deps.join.issue({ validMs: seconds * 1000, uses });
     return { token, expires: new Date(expiresMs).toISOString(), port: this.#port };
   }

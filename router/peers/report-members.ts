@@ -1,44 +1,46 @@
-/**
- * Builds the section of the router's status report that lists current and removed members of the
- * network.
- */
+/** Builds the section of the router's report that lists the current and former members. */
 import type { MembershipReport } from '../../api/report.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
-import type { MemberSummary } from '../../mesh/members/members.js';
+import { fingerprintOf, type MemberDirectoryDeps, readMemberDirectory } from './member-directory.js';
 
-export interface MembersReportInput {
-  readonly localPeer: PeerName;
-  readonly members: readonly MemberSummary[];
-  /** The file that holds the current password, or null if there is none. */
-  readonly passwordFile: string | null;
-  /** Nicknames by peer name, including those of offline hosts. */
-  readonly nicknames: ReadonlyMap<PeerName, string>;
-  readonly hasLeftPermanently: (peer: PeerName) => boolean;
-}
-
-export function buildMembersReport(input: MembersReportInput): MembershipReport {
-  const { localPeer, members, passwordFile, nicknames } = input;
-  const common = ({ name, fingerprint }: MemberSummary) => ({
+/** @param passwordFile The file that holds the current password, or null if there is none. */
+export function buildMembersReport(
+  deps: MemberDirectoryDeps,
+  passwordFile: string | null,
+): MembershipReport {
+  const { members, mesh, store } = deps;
+  const { keys, legacyPeers, nicknameOf } = readMemberDirectory(deps);
+  const identify = (name: PeerName) => ({
     Peer: formatPeerName(name),
-    NickName: escapeUnprintable(nicknames.get(name) ?? ''),
-    Fingerprint: fingerprint,
+    NickName: escapeUnprintable(nicknameOf(name)),
   });
-  const removed = members.filter(({ isMember }) => !isMember);
+  const wasAdmin = members.store.retiredCaKeys.has(store.state.adminCaKey ?? '');
+  const demotedBy = wasAdmin && !members.isAdmin ? members.rotatedBy : null;
   return {
-    Fingerprint: members.find(({ name }) => name === localPeer)?.fingerprint ?? '',
+    Fingerprint: fingerprintOf({ name: members.name, publicKey: members.hostKey.publicKey }),
+    Role: members.isAdmin ? 'admin' : 'worker',
+    Status: members.status,
+    DemotedBy: demotedBy === null ? null : formatPeerName(demotedBy),
     PasswordFile: passwordFile,
-    Hosts: members
-      .filter(({ isMember }) => isMember)
-      .map((member) => ({
-        ...common(member),
-        AdmittedBy: member.letInBy === null ? null : formatPeerName(member.letInBy),
-        NewSince: member.newSinceMs === null ? null : new Date(member.newSinceMs).toISOString(),
-        HasLeft: input.hasLeftPermanently(member.name),
-      })),
-    Removed: removed.map((member) => ({
-      ...common(member),
-      RemovedBy: member.removedBy === null ? '' : formatPeerName(member.removedBy),
+    Hosts: keys.map((key) => ({
+      ...identify(key.name),
+      Fingerprint: fingerprintOf(key),
+      Role: key.isAdmin ? 'admin' : 'worker',
+      Status: key.status,
+      AdmittedBy: key.admittedBy === key.name ? null : formatPeerName(key.admittedBy),
+      FirstSeen: new Date(key.firstSeenMs).toISOString(),
+      HasLeft: mesh.hasLeftPermanently(key.name),
     })),
+    LegacyPeers: legacyPeers.map((name) => ({ ...identify(name), Reachable: mesh.canReach(name) })),
+    Removed: members.revocations().map(({ name, keyId, reason, author }) => {
+      const certificate = members.store.certificates.get(name)?.find((key) => key.keyId === keyId);
+      return {
+        ...identify(name),
+        Fingerprint: certificate === undefined ? null : fingerprintOf(certificate),
+        Reason: reason,
+        RemovedBy: formatPeerName(author),
+      };
+    }),
   };
 }

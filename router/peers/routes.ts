@@ -43,7 +43,10 @@ const peerNames = z
 
 const changeMembersRequest = z.strictObject({
   remove: peerNames,
-  back: peerNames.optional(),
+  force: z.boolean('expected true or false').optional(),
+  since: z.iso.datetime({ offset: true, error: 'expected a time in RFC 3339 format' }).optional(),
+  dryRun: z.boolean('expected true or false').optional(),
+  previewId: z.string('expected the ID of a preview').max(64).optional(),
 });
 
 export type PeerCommandHandlers = Pick<PeerCommands, keyof PeerCommands>;

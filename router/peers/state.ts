@@ -23,6 +23,11 @@ export const peersStateSchema = z.object({
    */
   memberNicknames: z.record(z.string(), z.string()).default({}),
   /**
+   * The last public CA key for which this host had the password, or null if it has never been an
+   * admin. If that key is retired, a rotation has made this host a worker.
+   */
+  adminCaKey: z.string().nullable().default(null),
+  /**
    * Details of the last time that this host had to give up its peer name because another host had
    * the same name. Null if that has never happened.
    */

@@ -1,11 +1,17 @@
 /**
- * Derives health warnings from the status of the mesh. Each warning gives the cause and the fix.
+ * Derives health warnings from the status of the mesh and from the trust store. Each warning gives
+ * the cause and the fix.
  */
-import { explainNetworkRejection } from '../../api/faults.js';
-import { RequestError } from '../../core/errors.js';
+import { describeFault, explainLocalMemberStatus, explainNetworkRejection } from '../../api/faults.js';
+import { joinLabels } from '../../api/host-labels.js';
+import { MAX_PEERS } from '../../core/limits.js';
+import { parseTargetHost } from '../../core/target-address.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { LocalMemberStatus } from '../../mesh/members/membership-types.js';
+import type { MemberDirectory } from './member-directory.js';
 import type { HealthTracker } from '../../core/health.js';
 import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { HostNetwork } from '../../host/index.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
@@ -14,6 +20,8 @@ import type { RouterInfo } from './router-info.js';
 
 /** Maximum number of hosts named in one warning. */
 const MAX_NAMED = 3;
+/** The number of members above which the router warns that MAX_PEERS is near. */
+const MANY_MEMBERS = 9_000;
 
 /**
  * Warns if a connected peer uses a different IPv6 range. `localRange` is null if IPv6 is disabled
@@ -79,7 +87,8 @@ export function findUnderlayOverlapWarning(
 
 /**
  * Returns the reason why the other hosts refuse connections from this host. Returns null if this
- * host is connected to any peer, or if no peer has refused it.
+ * host is connected to any peer, or if no peer has refused it. A removed host can forge such a
+ * refusal, so the result may be shown but must not block a command.
  */
 export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'connections'>) =>
   explainNetworkRejection(
@@ -87,13 +96,50 @@ export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'co
   );
 
 /**
- * Throws if the other hosts refuse connections from this host. Call this before issuing a join
- * token or removing a member, because an isolated host cannot propagate such a change to the rest
- * of the network.
- * @throws {RequestError} With code `left-out`.
+ * Warns about peers that trust another CA key, as after concurrent rotations. Any host that has the
+ * pre-shared key can cause this warning, so it names addresses, and its advice is conditional.
  */
-export function assertNotRejectedByNetwork(status: Pick<MeshStatus, 'connections'>): void {
-  const refusal = findNetworkRejectionReason(status);
-  if (refusal === null) return;
-  throw new RequestError('left-out', `${refusal.fault}; to rejoin, ${refusal.fix}`, 409);
+export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>): string | null {
+  const addresses = connections
+    .filter(({ state, lastError }) => state !== 'established' && lastError?.code === 'other-ca')
+    .map(({ address }) => parseTargetHost(address));
+  if (addresses.length === 0) return null;
+  const hosts = joinLabels(addresses.sort(), MAX_NAMED);
+  const fix = describeFault('other-ca').fix(hosts, 0, 'connected');
+  return `another network password is in use at ${hosts}, for example because two admins changed it at the same time; ${fix}`;
+}
+
+/** Returns why this host is not a member and how to fix that, or null if it is a member. */
+export function describeLocalMemberProblem(status: LocalMemberStatus): string | null {
+  const problem = explainLocalMemberStatus(status);
+  return problem && `${problem.fault}; ${problem.fix}`;
+}
+
+/** Returns the warnings that follow from the signed records. A peer cannot forge these. */
+export function listMembershipWarnings(
+  members: Pick<NetworkMembership, 'status' | 'isPasswordExposed'>,
+  { keys, labelOf }: Pick<MemberDirectory, 'keys' | 'labelOf'>,
+): string[] {
+  const localProblem = describeLocalMemberProblem(members.status);
+  if (localProblem !== null) return [localProblem];
+  const warnings: string[] = [];
+  const denied = keys.filter(({ status }) => status === 'denied').map(({ name }) => name);
+  if (denied.length > 0) {
+    const hosts = joinLabels(denied.map(labelOf), MAX_NAMED);
+    const peers = denied.slice(0, MAX_NAMED).map(formatPeerName).join(' ');
+    warnings.push(
+      `the admin that last changed the password had missed the removal of ${hosts}, so other hosts may still accept that key; run 'weave remove ${peers}' on an admin`,
+    );
+  }
+  if (members.isPasswordExposed) {
+    warnings.push(
+      "a host that was removed as a worker knows the network password and can rejoin; run 'weave password rotate' on an admin",
+    );
+  }
+  if (keys.length > MANY_MEMBERS) {
+    warnings.push(
+      `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}; on an admin, remove hosts that no longer exist with 'weave remove HOST...'`,
+    );
+  }
+  return warnings;
 }

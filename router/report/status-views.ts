@@ -10,7 +10,10 @@
  * Source: docs/reference/http-api.md 7, docs/reference/cli.md 5 and 10.
  */
 import { listReportProblems } from '../../api/findings.js';
+import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
+import { formatLocalTime } from '../../api/overview-format.js';
 import type {
+  MemberKeyStatus,
   ConnectionStatusReport,
   DnsStatusReport,
   IpamStatusReport,
@@ -64,7 +67,9 @@ export function renderStatus(report: RouterStatusReport): string {
   const hosts = hostRows(report);
   if (hosts.length > 0) blocks.push(hosts);
   const members = report.WeaveNet?.Members ?? null;
-  if (members !== null) blocks.push([row('Fingerprint', members.Fingerprint)]);
+  if (members !== null) {
+    blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.Fingerprint)]);
+  }
   // Print the warnings last, where they are most visible in a terminal.
   const warnings = report.WeaveNet == null ? [] : listReportProblems(report);
   if (warnings.length > 0) blocks.push(warnings.map((warning) => row('Warning', warning)));
@@ -308,45 +313,54 @@ function renderPeers(report: RouterStatusReport): string {
   return lines(rows);
 }
 
+const KEY_STATUS_NOTES: Readonly<Record<MemberKeyStatus, readonly string[]>> = {
+  active: [],
+  shadowed: ['refused because another key holds its peer name'],
+  denied: ['refused by this host, which saw it removed'],
+};
+
 /**
- * Renders `weave status members`, with this host first and removed hosts last. Returns null if the
- * network has no password, and therefore no member list.
+ * Renders `weave status members`, with this host first and revoked keys last. Returns null if the
+ * network has no password, and therefore no members.
  */
 function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport): string | null {
   const members = extras?.Members ?? null;
   if (members === null) return null;
-  const nicknames = new Map(
-    [...members.Removed, ...members.Hosts].map(({ Peer, NickName }) => [Peer, NickName]),
-  );
-  const who = (peer: string): string => nicknames.get(peer) || peer;
+  const labelOf = createMemberLabeler(members);
   const line = (
-    {
-      Peer,
-      NickName,
-      Fingerprint,
-    }: (typeof members.Removed)[number] | (typeof members.Hosts)[number],
-    text: string,
-  ): string =>
-    `${(NickName === '' ? Peer : `${Peer}(${NickName})`).padEnd(37)} ${Fingerprint} ${text}`;
-  const order = [...members.Hosts].sort(
-    (a, b) => Number(b.Peer === router.Name) - Number(a.Peer === router.Name),
-  );
+    host: { Peer: string; NickName: string; Fingerprint?: string | null },
+    role: string,
+    notes: readonly string[],
+  ): string => {
+    const name = host.NickName === '' ? host.Peer : `${host.Peer}(${quoteNickname(host.NickName)})`;
+    const fingerprint = host.Fingerprint ?? '-';
+    return `${name.padEnd(37)} ${fingerprint.padEnd(23)} ${role.padEnd(7)} ${notes.join(', ')}`;
+  };
+  const isLocal = ({ Peer, Fingerprint }: (typeof members.Hosts)[number]): boolean =>
+    Peer === router.Name && Fingerprint === members.Fingerprint;
+  const current = new Set(members.Hosts.map(({ Peer }) => Peer));
   return lines([
-    ...order.map((host) => {
-      const admission =
+    ...members.Hosts.toSorted((a, b) => Number(isLocal(b)) - Number(isLocal(a))).map((host) =>
+      line(host, host.Role, [
+        ...(isLocal(host) ? ['this host'] : []),
         host.AdmittedBy === null
           ? 'joined with the password'
-          : `admitted by ${who(host.AdmittedBy)}`;
-      const text = host.HasLeft ? `${admission}, has left` : admission;
-      return line(host, host.Peer === router.Name ? 'this host' : text);
-    }),
-    ...members.Removed.map((host) => {
-      // A removed host may have the same peer name as a current member, if it has since rejoined or
-      // been replaced. Label such an entry "former key", so that users do not think that the
-      // current member was removed.
-      const isBack = members.Hosts.some(({ Peer }) => Peer === host.Peer);
-      return line(host, `${isBack ? 'former key, ' : ''}removed by ${who(host.RemovedBy)}`);
-    }),
+          : `admitted by ${labelOf(host.AdmittedBy)}`,
+        `first seen ${formatLocalTime(Date.parse(host.FirstSeen))}`,
+        ...(host.HasLeft ? ['has left'] : []),
+        ...KEY_STATUS_NOTES[host.Status],
+      ]),
+    ),
+    ...members.LegacyPeers.map((host) =>
+      line(host, 'admin', ['Weave Net 2, no certificate', ...(host.Reachable ? [] : ['offline'])]),
+    ),
+    ...members.Removed.map((host) =>
+      line(host, 'revoked', [
+        // A host that has rejoined with a new key must not look as if it were still removed.
+        ...(current.has(host.Peer) ? ['former key'] : []),
+        `${host.Reason} by ${labelOf(host.RemovedBy)}`,
+      ]),
+    ),
   ]);
 }
 

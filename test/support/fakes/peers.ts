@@ -72,14 +72,23 @@ export class FakePeers implements PeerCommandHandlers {
 }
 
 export class FakeMembers {
-  /** The hosts that each request removed. */
-  readonly removed: (readonly string[])[] = [];
-  readonly broughtBack: string[] = [];
-  reply: ChangeMembersReply = { members: 2, awaited: [], addresses: 0, faults: [] };
+  /** Handles `POST /members`. A test can replace it with a real `MemberService`. */
+  handle = async (_request: ChangeMembersRequest): Promise<ChangeMembersReply> => ({
+    isApplied: true,
+    removed: [],
+    departed: [],
+    sameToken: [],
+    unreachable: [],
+    rotation: null,
+    members: 2,
+    confirmations: 1,
+    passwordFile: null,
+    password: null,
+    addresses: 0,
+    faults: [],
+  });
 
-  async change({ remove, back = [] }: ChangeMembersRequest): Promise<ChangeMembersReply> {
-    this.removed.push(remove);
-    this.broughtBack.push(...back);
-    return this.reply;
+  change(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
+    return this.handle(request);
   }
 }

@@ -43,6 +43,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     range: null,
     passedSelfTests: ['x'],
     memberNicknames: {},
+    adminCaKey: null,
     nameConflict: null,
     record: { events: [], hosts: {}, version: '', passwordId: '' },
   });

@@ -1,0 +1,165 @@
+/** Formats the preview and the result of `weave remove` and `weave password rotate`. */
+import { joinLabels } from '../api/host-labels.js';
+import type {
+  ListedEntry,
+  ListedHost,
+  MembersChangeResult,
+  MembersChangeSummary,
+  RotationSummary,
+} from '../api/members.js';
+import { formatLocalTime } from '../api/overview-format.js';
+import { formatTable } from './table.js';
+
+/** Maximum number of hosts to name in one sentence. Tables are never truncated. */
+const MAX_NAMES = 20;
+const COLUMNS = ['FIRST SEEN', 'ADDED BY', 'TYPE', 'ENTRY'] as const;
+
+const labelsOf = (hosts: readonly ListedHost[]): string[] => hosts.map(({ label }) => label);
+
+export const listLabels = (hosts: readonly ListedHost[]): string =>
+  joinLabels(labelsOf(hosts), MAX_NAMES);
+
+/** Returns the singular or the plural wording, depending on the number of distinct hosts. */
+const inflect = (hosts: readonly ListedHost[], singular: string, plural: string): string =>
+  new Set(labelsOf(hosts)).size === 1 ? singular : plural;
+
+/** Formats a sentence about some hosts, or nothing if there are none. */
+const sentence = (hosts: readonly ListedHost[], text: (names: string) => string): string[] =>
+  hosts.length === 0 ? [] : [text(listLabels(hosts))];
+
+export function formatChangePreview(summary: MembersChangeSummary): string[] {
+  const { removed, departed, sameToken, unreachable, rotation } = summary;
+  return [
+    ...section('These hosts will be removed, and cannot rejoin without a new token:', removed),
+    ...section('These hosts have left the network, and will be removed too:', departed),
+    ...section(
+      "These hosts joined with the same token and will stay. If you don't recognise one, remove it too:",
+      sameToken,
+    ),
+    ...(rotation === null ? [] : formatRotationPreview(rotation, removed)),
+    ...(rotation?.isNewCa === true ? [] : formatUnreachable(unreachable, rotation !== null)),
+  ];
+}
+
+function formatRotationPreview(rotation: RotationSummary, removed: readonly ListedHost[]): string[] {
+  const { isNewCa, kept, tooNew, unknownEntries, demoted, disconnected } = rotation;
+  const admins = removed.filter(({ role }) => role === 'admin');
+  const reason = isNewCa
+    ? 'This host is a worker. It will become the only admin of a new password, and will be disconnected from all other hosts until they join again.'
+    : admins.length === 0
+      ? 'The password will change.'
+      : `${listLabels(admins)} ${inflect(admins, 'is an admin', 'are admins')}, so the password will change.`;
+  return [
+    reason,
+    ...section('These are newer than the --since time, and will be dropped:', tooNew),
+    ...(kept.length === 0
+      ? ['No other host, rule or route stays.']
+      : section('These stay, newest first:', kept)),
+    ...(unknownEntries === 0
+      ? []
+      : [
+          `Warning: ${formatUnknownEntries(unknownEntries)} will be dropped. To keep such entries, upgrade this host first.`,
+        ]),
+    ...sentence(
+      isNewCa ? [] : demoted,
+      (names) => `${names} will become ${inflect(demoted, 'a worker', 'workers')}.`,
+    ),
+    ...sentence(
+      disconnected,
+      (names) =>
+        `These Weave Net 2 hosts will be disconnected until you restart them with the new password: ${names}.`,
+    ),
+  ];
+}
+
+export function formatChangeResult(result: MembersChangeResult): string[] {
+  const { removed, unreachable, rotation, members, confirmations, addresses, faults } = result;
+  const isNewCa = rotation?.isNewCa === true;
+  const isUnconfirmed = !isNewCa && members > 1 && confirmations === 0;
+  return [
+    ...sentence(removed, (names) => `Removed ${names}.`),
+    ...(rotation === null ? [] : formatRotationResult(rotation, result)),
+    ...(addresses > 1 ? [`${addresses} addresses were reclaimed.`] : []),
+    ...(isNewCa ? [] : formatUnreachable(unreachable, rotation !== null)),
+    ...(isUnconfirmed
+      ? [
+          'Warning: no other host has confirmed the change. Keep this router running until another host connects, or the change may be lost.',
+        ]
+      : []),
+    ...faults.map((fault) => `Warning: ${fault}`),
+  ];
+}
+
+function formatRotationResult(
+  rotation: RotationSummary,
+  { password, passwordFile, members }: MembersChangeResult,
+): string[] {
+  const { isNewCa, addedAfterPreview, removedAfterPreview, unknownEntries, demoted } = rotation;
+  const nextStep = isNewCa
+    ? [
+        "For each other host, run 'weave join-token' here, then run 'weave stop' and the printed command there.",
+      ]
+    : sentence(
+        demoted,
+        (names) =>
+          `${names} ${inflect(demoted, 'is now a worker', 'are now workers')}. To make a worker an admin again, run 'weave join-token --admin' here and the printed command there.`,
+      );
+  return [
+    ...(passwordFile === null
+      ? [
+          'The password has changed. This host has no writable password file, so save the new password now:',
+          `    ${password}`,
+        ]
+      : [`The new password is in ${passwordFile}. Save a copy in a safe place.`]),
+    ...section('Warning: these were added after the preview, and were dropped:', addedAfterPreview),
+    ...section(
+      'Warning: these were removed elsewhere after the preview. Add them again if you need them:',
+      removedAfterPreview,
+    ),
+    ...(unknownEntries === 0 ? [] : [`Dropped ${formatUnknownEntries(unknownEntries)}.`]),
+    ...(members > 1 ? nextStep : []),
+    ...sentence(
+      rotation.disconnected,
+      (names) => `Restart these Weave Net 2 hosts with the new password: ${names}.`,
+    ),
+  ];
+}
+
+const formatUnknownEntries = (count: number): string =>
+  `${count} ${count === 1 ? 'entry' : 'entries'} that only a later version of Weave Net understands`;
+
+function formatUnreachable(hosts: readonly ListedHost[], isRotation: boolean): string[] {
+  const admins = hosts.filter(({ role }) => role === 'admin');
+  const risk = isRotation
+    ? 'Changes made there before then will be lost, and changing the password there would split the network.'
+    : 'Join tokens issued there stay valid until then, even for a removed host.';
+  return [
+    ...sentence(
+      hosts,
+      (names) =>
+        `${names} ${inflect(hosts, 'is unreachable, and will learn of the change when it reconnects', 'are unreachable, and will learn of the change when they reconnect')}.`,
+    ),
+    ...sentence(
+      admins,
+      (names) =>
+        `Warning: ${names} ${inflect(admins, 'is an unreachable admin', 'are unreachable admins')}. ${risk}`,
+    ),
+  ];
+}
+
+/** Formats a heading and a table, or nothing if there are no entries. */
+function section(heading: string, entries: readonly ListedEntry[]): string[] {
+  if (entries.length === 0) return [];
+  return [heading, ...formatTable(COLUMNS, entries.map(entryCells)).map((row) => `  ${row}`)];
+}
+
+/** Returns an entry's table row. Text that another host chose comes last, after the fixed columns. */
+function entryCells(entry: ListedEntry): string[] {
+  const firstSeen = entry.firstSeen === null ? '-' : formatLocalTime(Date.parse(entry.firstSeen));
+  const start = [firstSeen, entry.author ?? '-'];
+  if (entry.type !== 'host') return [...start, entry.type, entry.text];
+  const { role, status, peer, label, fingerprint } = entry;
+  const name = label.includes(peer) ? label : `${label} (${peer})`;
+  const type = status === 'active' ? role : `${role}, ${status}`;
+  return [...start, type, `${fingerprint ?? 'Weave Net 2'}  ${name}`];
+}

@@ -1,0 +1,165 @@
+/**
+ * Decides what a removal or a password rotation keeps and what it drops. The preview and the change
+ * itself use the same plan, so they cannot disagree.
+ */
+import type { ListedEntry, ListedHost, MembersChangeSummary } from '../../api/members.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { escapeUnprintable } from '../../core/text.js';
+import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
+import { formatPolicyKey } from '../../mesh/members/trust-store.js';
+import {
+  fingerprintOf,
+  type MemberDirectory,
+  type MemberDirectoryDeps,
+  readMemberDirectory,
+} from './member-directory.js';
+
+/** The hosts, rules and routes that a rotation keeps, by `formatEntryId`. */
+export type KeptEntries = ReadonlyMap<string, ListedEntry>;
+
+export interface ChangeIntent {
+  readonly remove: ReadonlySet<PeerName>;
+  /** Whether to rotate the password even if all removed hosts are workers. */
+  readonly mustRotate: boolean;
+  /** Entries first seen after this Unix time are dropped. It is infinite if none are. */
+  readonly sinceMs: number;
+  /** The entries that the user has agreed to keep, or null if there was no preview. */
+  readonly approved: KeptEntries | null;
+}
+
+export interface ChangePlanDeps extends MemberDirectoryDeps {
+  /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
+  readonly nodeOf: (peer: string) => string | null;
+}
+
+export interface ChangePlan {
+  readonly summary: MembersChangeSummary;
+  readonly kept: KeptEntries;
+  /** The peer names that lose all of their keys, and the removed Weave Net 2 hosts. */
+  readonly removedNames: readonly PeerName[];
+  /** The hosts that stay, except for this host. */
+  readonly remaining: ReadonlyMap<PeerName, ListedHost>;
+}
+
+type Entry = MemberSummary | PolicySummary;
+type Fate = 'kept' | 'removed' | 'departed' | 'too-new' | 'unapproved' | 'shadowed';
+
+const isHost = (entry: Entry): entry is MemberSummary => 'keyId' in entry;
+
+/** Identifies an entry. An admin can certify one key under several names, so both are included. */
+export const formatEntryId = (entry: Entry): string =>
+  isHost(entry)
+    ? `host ${entry.name} ${Buffer.from(entry.publicKey).toString('base64')}`
+    : formatPolicyKey(entry);
+
+export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePlan {
+  const { members, mesh, nodeOf } = deps;
+  const { remove, approved } = intent;
+  const directory = readMemberDirectory(deps);
+  // A host without a certificate can only have taken part by knowing the password.
+  const keyless = [...remove].filter((name) => members.store.holderOf(name) === null);
+  const rotates =
+    intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...remove]);
+  const keys = directory.keys.filter(({ name }) => name !== members.name);
+  const policies = rotates
+    ? [...members.policies('rule'), ...members.policies('route')].filter((one) => one.isActive)
+    : [];
+
+  const fates = new Map<Entry, Fate>();
+  const keptNames = new Set<PeerName>();
+  const decide = (entry: Entry): Fate => {
+    if (isHost(entry) && remove.has(entry.name)) return 'removed';
+    // An admin that has left still knows the password, so only a rotation can remove it.
+    const hasLeft = isHost(entry) && mesh.hasLeftPermanently(entry.name);
+    if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
+    if (entry.firstSeenMs > intent.sinceMs) return 'too-new';
+    if (rotates && approved?.has(formatEntryId(entry)) === false) {
+      return isHost(entry) && keptNames.has(entry.name) ? 'shadowed' : 'unapproved';
+    }
+    return isHost(entry) && keptNames.has(entry.name) ? 'shadowed' : 'kept';
+  };
+  // The keys of a name are listed lowest first, so the lowest acceptable key keeps the name.
+  for (const entry of [...keys, ...policies]) {
+    fates.set(entry, decide(entry));
+    if (isHost(entry) && fates.get(entry) === 'kept') keptNames.add(entry.name);
+  }
+
+  const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);
+  const select = (fate: Fate): Entry[] => newestFirst.filter((one) => fates.get(one) === fate);
+  const describe = (entry: Entry): ListedEntry => describeEntry(entry, directory);
+  const describeHosts = (hosts: readonly MemberSummary[]): ListedHost[] =>
+    hosts.map((key) => describeKey(key, directory));
+  const keptKeys = select('kept').filter(isHost);
+  const removedKeys = select('removed').filter(isHost);
+  const tokens = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
+  const kept = new Map(select('kept').map((entry) => [formatEntryId(entry), describe(entry)]));
+  const remaining = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
+  const describeLegacy = (name: PeerName): ListedHost => describeLegacyPeer(name, directory);
+
+  const rotation = {
+    isNewCa: !members.isAdmin,
+    kept: [...kept.values()],
+    tooNew: select('too-new').map(describe),
+    addedAfterPreview: select('unapproved').map(describe),
+    removedAfterPreview: [...(approved ?? [])].flatMap(([id, entry]) => (kept.has(id) ? [] : entry)),
+    unknownEntries: members.unknownEntries,
+    demoted: [...remaining.values()].filter(
+      ({ role, peer }) => role === 'admin' && nodeOf(peer) === null,
+    ),
+    disconnected: directory.legacyPeers.filter((name) => !remove.has(name)).map(describeLegacy),
+  };
+  const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
+  return {
+    summary: {
+      removed: [...describeHosts(removedKeys), ...keyless.map(describeLegacy)],
+      departed: describeHosts(select('departed').filter(isHost)),
+      sameToken: describeHosts(keptKeys.filter(({ tokenId }) => tokens.has(tokenId ?? ''))),
+      unreachable: listUnreachable(remaining, mesh),
+      rotation: rotates ? rotation : null,
+    },
+    kept,
+    removedNames: [...new Set([...droppedNames, ...keyless])],
+    remaining,
+  };
+}
+
+export const listUnreachable = (
+  hosts: ChangePlan['remaining'],
+  mesh: Pick<ChangePlanDeps['mesh'], 'canReach'>,
+): ListedHost[] => [...hosts].flatMap(([name, host]) => (mesh.canReach(name) ? [] : host));
+
+function describeEntry(entry: Entry, directory: MemberDirectory): ListedEntry {
+  if (isHost(entry)) return describeKey(entry, directory);
+  return {
+    type: entry.type,
+    text: escapeUnprintable(entry.text),
+    author: directory.labelOf(entry.author),
+    firstSeen: new Date(entry.firstSeenMs).toISOString(),
+  };
+}
+
+function describeKey(key: MemberSummary, { labelOf }: MemberDirectory): ListedHost {
+  return {
+    type: 'host',
+    peer: formatPeerName(key.name),
+    label: labelOf(key.name),
+    role: key.isAdmin ? 'admin' : 'worker',
+    status: key.status,
+    fingerprint: fingerprintOf(key),
+    author: labelOf(key.admittedBy),
+    firstSeen: new Date(key.firstSeenMs).toISOString(),
+  };
+}
+
+function describeLegacyPeer(name: PeerName, { labelOf }: MemberDirectory): ListedHost {
+  return {
+    type: 'host',
+    peer: formatPeerName(name),
+    label: labelOf(name),
+    role: 'admin',
+    status: 'active',
+    fingerprint: null,
+    author: null,
+    firstSeen: null,
+  };
+}
