@@ -158,14 +158,38 @@ const FAULTS = {
     text: 'the peer has no password, but this host has one',
     fix: rejoinRemoteHost,
   },
-  removed: { text: 'this host was removed from the network', fix: rejoinThisHost },
+  // Any host that has the pre-shared key can cause the following refusals, even a removed host.
+  // Their texts therefore attribute the claim to the peer, and their advice is conditional.
+  removed: { text: 'a peer says that this host was removed from the network', fix: rejoinThisHost },
   'new-password': {
-    text: 'the network password has changed, and this host missed the update',
+    text: 'a peer says that the network password has changed and this host is not a member',
+    fix: rejoinThisHost,
+  },
+  'no-certificate': {
+    text: 'a peer says that this host has no certificate for the network',
+    fix: rejoinThisHost,
+  },
+  'name-held': {
+    text: "a peer says that another key holds this host's peer name",
     fix: rejoinThisHost,
   },
   'missed-password': {
-    text: 'the peer missed the latest change of the network password',
+    text: 'the peer uses a former network password and is not a member',
     fix: (host, port) => mergeNetworks(host, port, 'connected'),
+  },
+  'peer-uncertified': {
+    text: 'the peer has no certificate for this network',
+    fix: rejoinRemoteHost,
+  },
+  'peer-name-held': { text: "another key holds the peer's name", fix: rejoinRemoteHost },
+  'other-ca': {
+    text: 'the peer trusts another network password',
+    fix: (host) =>
+      `if you trust ${host}, merge the two sides: run 'weave join-token --admin' on an admin of this side, and the printed command on an admin of the other side`,
+  },
+  'legacy-needs-admin': {
+    text: 'the peer runs Weave Net 2, which a worker can reach only through an admin',
+    fix: (host) => `run 'weave connect ${host}' on an admin, and keep that admin running`,
   },
   'legacy-over-ipv6': {
     text: 'the peer runs Weave Net 2, which requires an IPv4 underlay',

@@ -41,7 +41,10 @@ export function formatChangePreview(summary: MembersChangeSummary): string[] {
   ];
 }
 
-function formatRotationPreview(rotation: RotationSummary, removed: readonly ListedHost[]): string[] {
+function formatRotationPreview(
+  rotation: RotationSummary,
+  removed: readonly ListedHost[],
+): string[] {
   const { isNewCa, kept, tooNew, unknownEntries, demoted, disconnected } = rotation;
   const admins = removed.filter(({ role }) => role === 'admin');
   const reason = isNewCa

@@ -7,6 +7,7 @@ import {
   type HostHealth,
   isUnencryptedConnection,
 } from '../api/host-health.js';
+import { createMemberLabeler } from '../api/host-labels.js';
 import {
   type FrameDropSummary,
   type HostStatusSummary,
@@ -16,7 +17,6 @@ import {
   type PeerConnectionSummary,
   type WorkloadSummary,
 } from '../api/overview.js';
-import { createMemberLabeler } from '../api/host-labels.js';
 import type { MembershipReport, PeerStatusReport, RouterStatusReport } from '../api/report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,

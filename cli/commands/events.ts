@@ -13,7 +13,8 @@ export const events: Command = {
     expectNoArgs(args);
     const list = (await context.router.call(OverviewEndpoints.overview, {})).events.toReversed();
     const text = list.map(
-      (event) => `${formatLocalTime(1000 * event.atSeconds)}  ${event.host}${formatEventSuffix(event)}\n`,
+      (event) =>
+        `${formatLocalTime(1000 * event.atSeconds)}  ${event.host}${formatEventSuffix(event)}\n`,
     );
     printResult(context, text.join('') || 'No events yet.\n', list);
     return EXIT_CODES.ok;

@@ -461,16 +461,30 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** Builds a snapshot from the current records only. The denylist is local and has no part in it. */
   #buildSnapshot(nextCaKey: string, options: RotationOptions): TrustEntry[] {
     const { keepsMember = () => true, keepsPolicy = () => true } = options;
-    const kept: HostCertificate[] = [];
-    const revocations = this.revocations();
+    const kept: CertifiedHostKey[] = [];
+    const rejected: KeyRevocation[] = [];
     for (const name of this.#store.certificates.keys()) {
       const keys = this.#store.unrevokedKeysOf(name);
-      const [holder] = keys;
-      if (holder === undefined) continue;
-      if (name === this.name || keepsMember(this.#summarise(holder, 0))) {
-        kept.push({ ...holder, isAdmin: false });
-      } else revocations.push(...keys.map((key) => this.#revoke(key, 'removed')));
+      // A stolen admin can shadow any host with a lower key, so the holder need not be the one kept.
+      const isLocal = name === this.name;
+      const chosen = keys.find((key, rank) =>
+        isLocal
+          ? equalBytes(key.publicKey, this.hostKey.publicKey)
+          : keepsMember(this.#summarise(key, rank)),
+      );
+      if (chosen !== undefined) kept.push({ ...chosen, isAdmin: false });
+      const passedOver = chosen === undefined ? keys : keys.slice(0, keys.indexOf(chosen));
+      rejected.push(
+        ...passedOver.map((key) => this.#revoke(key, isLocal ? 'replaced' : 'removed')),
+      );
     }
+    // A revocation applies to a key under every name. A stolen admin can certify an honest host's
+    // key under a second name, and dropping that name must not revoke the honest host.
+    const keptKeyIds = new Set([this.#keyId, ...kept.map(({ keyId }) => keyId)]);
+    const revocations = [
+      ...this.revocations(),
+      ...rejected.filter(({ keyId }) => !keptKeyIds.has(keyId)),
+    ];
     const policies = [...this.policies('rule'), ...this.policies('route')]
       .filter((policy) => policy.isActive && keepsPolicy(policy))
       .sort((a, b) => a.firstSeenMs - b.firstSeenMs);

@@ -101,7 +101,9 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
     kept: [...kept.values()],
     tooNew: select('too-new').map(describe),
     addedAfterPreview: select('unapproved').map(describe),
-    removedAfterPreview: [...(approved ?? [])].flatMap(([id, entry]) => (kept.has(id) ? [] : entry)),
+    removedAfterPreview: [...(approved ?? [])].flatMap(([id, entry]) =>
+      kept.has(id) ? [] : entry,
+    ),
     unknownEntries: members.unknownEntries,
     demoted: [...remaining.values()].filter(
       ({ role, peer }) => role === 'admin' && nodeOf(peer) === null,

@@ -13,8 +13,7 @@ import type {
   MembersChangePreview,
   MembersChangeResult,
 } from '../../api/members.js';
-import { encodeUtf8, toHex } from '../../core/bytes.js';
-import { parseNetworkPassword } from '../../core/crypto/network-password.js';
+import { toHex } from '../../core/bytes.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
@@ -89,11 +88,12 @@ export class MemberService {
   /**
    * Rotates to a password from `generatePassword` that is already in the Kubernetes Secret, and
    * removes the given peers. On a worker, the rotation has no link to the former CA key.
+   * @throws If the new state cannot be saved. Nothing has changed in that case.
    */
-  async rotateTo(password: string, removedPeers: readonly string[]): Promise<MembersChangeResult> {
+  rotateTo(password: string, removedPeers: readonly string[]): void {
     const remove = new Set(removedPeers.map(parseName));
     const intent = { remove, mustRotate: true, sinceMs: Number.POSITIVE_INFINITY, approved: null };
-    return await this.#apply(planChange(intent, this.#deps), password);
+    this.#rotate(planChange(intent, this.#deps).kept, password);
   }
 
   /** @throws {RequestError} With code `not-admin`, and the names of the admins, on a worker. */
@@ -102,7 +102,9 @@ export class MemberService {
     if (members.isAdmin) return;
     const { keys, labelOf } = readMemberDirectory(this.#deps);
     const admins = keys
-      .filter(({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name)
+      .filter(
+        ({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name,
+      )
       .map(({ name }) => name)
       .filter((name) => !mesh.hasLeftPermanently(name))
       .sort((a, b) => Number(mesh.canReach(b)) - Number(mesh.canReach(a)));
@@ -111,33 +113,6 @@ export class MemberService {
         ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
         : `Run this command on an admin: ${joinLabels(admins.map(labelOf), MAX_NAMED_ADMINS)}.`;
     throw new RequestError('not-admin', `${labelOf(members.name)} is a worker. ${advice}`, 403);
-  }
-
-  isAdmin(): boolean {
-    return this.#deps.members.isAdmin;
-  }
-
-  isMember(peer: string): boolean {
-    return this.#deps.members.keyOf(parseName(peer)) !== null;
-  }
-
-  /** Returns the current password, or null on a worker. The result must be kept secret. */
-  password(): string | null {
-    return this.#deps.members.password();
-  }
-
-  /** Returns a new password for `rotateTo`. Nothing changes yet. */
-  generatePassword(): string {
-    return this.#deps.members.generatePassword();
-  }
-
-  /** Applies a password that root has provided (see `NetworkMembership.setPassword`). */
-  setPassword(password: string): boolean {
-    return this.#deps.members.setPassword(parseNetworkPassword(encodeUtf8(password)));
-  }
-
-  classifyPassword(password: string): 'current' | 'retired' | 'unknown' {
-    return this.#deps.members.classifyPassword(parseNetworkPassword(encodeUtf8(password)));
   }
 
   /**
@@ -197,7 +172,7 @@ export class MemberService {
   }
 
   /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
-  async #apply(plan: ChangePlan, password?: string): Promise<MembersChangeResult> {
+  async #apply(plan: ChangePlan): Promise<MembersChangeResult> {
     const { members, membersStore, mesh } = this.#deps;
     const { summary, kept, removedNames, remaining } = plan;
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
@@ -206,15 +181,10 @@ export class MemberService {
       await membersStore.flush();
       saved = { passwordFile: null, password: null };
     } else {
-      const keeps = (one: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(one));
-      const rotation = members.prepareRotation({
-        keepsMember: keeps,
-        keepsPolicy: keeps,
-        ...(password === undefined ? {} : { password }),
-      });
-      membersStore.commitRotation(rotation);
+      const password = members.generatePassword();
+      this.#rotate(kept, password);
       const { passwordFile } = membersStore;
-      saved = { passwordFile, password: passwordFile === null ? rotation.password : null };
+      saved = { passwordFile, password: passwordFile === null ? password : null };
     }
     // After a forced rotation, this host is alone and cannot safely take over any addresses.
     const isAlone = summary.rotation?.isNewCa === true;
@@ -227,9 +197,20 @@ export class MemberService {
       unreachable: listUnreachable(remaining, mesh),
       members: remaining.size + 1,
       confirmations,
-      addresses: released.reduce<number>((sum, one) => sum + (typeof one === 'number' ? one : 0), 0),
+      addresses: released.reduce<number>(
+        (sum, one) => sum + (typeof one === 'number' ? one : 0),
+        0,
+      ),
       faults: released.filter((one) => typeof one === 'string'),
     };
+  }
+
+  #rotate(kept: KeptEntries, password: string): void {
+    const { members, membersStore } = this.#deps;
+    const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
+    membersStore.commitRotation(
+      members.prepareRotation({ keepsMember: keeps, keepsPolicy: keeps, password }),
+    );
   }
 
   /** Waits for the remaining neighbours to confirm the change, and returns how many have. */

@@ -2,7 +2,11 @@
 import type { MembershipReport } from '../../api/report.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { escapeUnprintable } from '../../core/text.js';
-import { fingerprintOf, type MemberDirectoryDeps, readMemberDirectory } from './member-directory.js';
+import {
+  fingerprintOf,
+  type MemberDirectoryDeps,
+  readMemberDirectory,
+} from './member-directory.js';
 
 /** @param passwordFile The file that holds the current password, or null if there is none. */
 export function buildMembersReport(

@@ -2,20 +2,24 @@
  * Derives health warnings from the status of the mesh and from the trust store. Each warning gives
  * the cause and the fix.
  */
-import { describeFault, explainLocalMemberStatus, explainNetworkRejection } from '../../api/faults.js';
+import {
+  describeFault,
+  explainLocalMemberStatus,
+  explainNetworkRejection,
+} from '../../api/faults.js';
 import { joinLabels } from '../../api/host-labels.js';
-import { MAX_PEERS } from '../../core/limits.js';
-import { parseTargetHost } from '../../core/target-address.js';
-import type { NetworkMembership } from '../../mesh/members/members.js';
-import type { LocalMemberStatus } from '../../mesh/members/membership-types.js';
-import type { MemberDirectory } from './member-directory.js';
 import type { HealthTracker } from '../../core/health.js';
 import { type Cidr, formatCidr, isIpv6, parseEndpointIp } from '../../core/ip.js';
+import { MAX_PEERS } from '../../core/limits.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { parseTargetHost } from '../../core/target-address.js';
 import { escapeUnprintable } from '../../core/text.js';
 import type { HostNetwork } from '../../host/index.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { LocalMemberStatus } from '../../mesh/members/membership-types.js';
 import type { MeshStatus } from '../../mesh/status.js';
+import type { MemberDirectory } from './member-directory.js';
 import type { RouterInfo } from './router-info.js';
 
 /** Maximum number of hosts named in one warning. */

@@ -13,10 +13,10 @@ import { listReportProblems } from '../../api/findings.js';
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../api/host-labels.js';
 import { formatLocalTime } from '../../api/overview-format.js';
 import type {
-  MemberKeyStatus,
   ConnectionStatusReport,
   DnsStatusReport,
   IpamStatusReport,
+  MemberKeyStatus,
   NullableList,
   PodNetworkReport,
   RoundTripTimeReport,

@@ -205,6 +205,12 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     },
   },
   'missed-password': 'it takes a third host; the remedy is that of password-only-local',
+  'no-certificate': 'its fix is the same as for `removed`',
+  'name-held': 'its fix is the same as for `removed`',
+  'peer-uncertified': 'its fix is the same as for `password-only-local`',
+  'peer-name-held': 'its fix is the same as for `password-only-local`',
+  'other-ca': 'e2e/mesh/remove follows this fix',
+  'legacy-needs-admin': 'it needs a Weave Net 2 router',
   'legacy-over-ipv6': 'it takes a router of Weave Net 2',
   'name-collision': 'it takes a router of Weave Net 2',
   'no-common-cipher': {

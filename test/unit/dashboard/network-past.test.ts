@@ -17,7 +17,7 @@ import {
 } from '../../support/browser/synthetic-network.js';
 
 const POLL_INTERVAL_MS = 10_000;
-const EMPTY_RECORD: StoredEventLog = { events: [], hosts: {}, version: '', passwordId: '' };
+const EMPTY_RECORD: StoredEventLog = { events: [], hosts: {}, version: '' };
 const [, one, two, three] = [0, 1, 2, 3].map(nicknameOf);
 
 /** Returns a function that polls a simulated network several times and returns the new events. */
@@ -49,8 +49,14 @@ test('the event log records one event whenever a host joins, fails, recovers or 
   assert.deepEqual(see(4), [`${three} has joined`, `${two} has recovered`]);
   assert.deepEqual(see(3, {}, 11), [], 'it may come back');
   assert.deepEqual(see(3, {}, 3), [`${three} has left`]);
-  assert.deepEqual(see(3, {}, 2, { removed: [`x by ${one}`] }), [`x was removed by ${one}`]);
-  assert.equal(events.list[0]?.text, `was removed by ${one}`, 'newest first');
+  const removal = {
+    atSeconds: 0,
+    level: 'ok',
+    host: 'x by y',
+    text: `was removed by ${one}`,
+  } as const;
+  events.append([removal]);
+  assert.deepEqual(events.list[0], removal, 'newest first');
 });
 
 test('the event log records that a host joined once it has exchanged data, even if the host is unhealthy', () => {
@@ -111,21 +117,6 @@ test('the event log survives a router restart without duplicates and records a v
   assert.deepEqual(see(3), [`${two} has recovered`]);
   assert.deepEqual(see(3, {}, 2, { version: '3.1.0' }), [`${nicknameOf(0)} was updated to 3.1.0`]);
   assert.equal(later.list.length, 5);
-});
-
-test('logs a password change, even if it happened while the router was stopped', () => {
-  const events = new NetworkEventLog(EMPTY_RECORD, 0);
-  const news = [`${nicknameOf(0)} received the new network password`];
-  assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'a' }), []);
-  assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'b' }), news);
-  assert.deepEqual(
-    watcher(new NetworkEventLog(events.record, 0))(1, {}, 2, { passwordId: 'b' }),
-    [],
-  );
-  assert.deepEqual(
-    watcher(new NetworkEventLog(events.record, 0))(1, {}, 2, { passwordId: 'c' }),
-    news,
-  );
 });
 
 test('the event log records a host as relayed only if its direct connection has failed', () => {

@@ -45,7 +45,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     memberNicknames: {},
     adminCaKey: null,
     nameConflict: null,
-    record: { events: [], hosts: {}, version: '', passwordId: '' },
+    record: { events: [], hosts: {}, version: '' },
   });
   assert.equal(statSync(store.path).mode & 0o777, 0o600);
 });
