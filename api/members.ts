@@ -107,7 +107,10 @@ export interface MembersChangeResult extends MembersChangeSummary {
   readonly members: number;
   /** The number of remaining neighbours that have confirmed the change. */
   readonly confirmations: number;
-  /** The file that holds the new password, or null if no file does or the password is unchanged. */
+  /**
+   * The file that holds the new password, or a description of the Kubernetes Secret that does. Null
+   * if neither exists or the password is unchanged.
+   */
   readonly passwordFile: string | null;
   /** The new password if no file holds it, and otherwise null. It must be kept secret. */
   readonly password: string | null;

@@ -7,10 +7,10 @@ import type { Env } from '../core/env.js';
 import type { Logger } from '../core/log.js';
 import type { WatchedResource } from './client/resource-watcher.js';
 import type { KubernetesNode, NodeDeps } from './node/kubernetes-node.js';
-import type { NodeConfig } from './node/router-interface.js';
+import type { NodeConfig, RouterMembershipOperations } from './node/router-interface.js';
 import type { Environment } from './options.js';
 
-export type { KubernetesNode };
+export type { KubernetesNode, RouterMembershipOperations };
 
 /**
  * Prepares this Kubernetes node for running a router. It waits until the router is allowed to

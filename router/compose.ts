@@ -199,7 +199,11 @@ export class RouterInstance {
     const { ipam, names, vms } = workloads;
 
     const nodeOf = (peer: string): string | null => kubernetes?.nodeOf(peer) ?? null;
-    const membership = startMembership(this.context, peers, { ipam, nodeOf });
+    const membership = startMembership(this.context, peers, {
+      ipam,
+      nodeOf,
+      ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
+    });
     this.#use('membership', membership);
 
     const nickname = (): string => mesh.topology.self.nickname;
@@ -334,11 +338,10 @@ export class RouterInstance {
     const { found, workloads, membership, cni, reporting, peerApi } = parts;
     const router = {
       peers: peerApi.commands,
-      members: membership?.service ?? null,
+      members: membership?.forNode ?? null,
       attachments: workloads.attachments,
       names: workloads.names,
       reporter: reporting.reporter,
-      stop: () => this.#requestStop(parts),
     };
     const { env } = this.context;
     this.#use('node setup', kubernetes.start(router, { env, cni, name: found.name }));

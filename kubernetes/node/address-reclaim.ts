@@ -83,6 +83,11 @@ export interface AddressRangeReclaimerDeps {
    * `weave-net` ConfigMap. Defaults to false.
    */
   readonly isEncrypted?: boolean;
+  /**
+   * Reports whether a peer is a member of the mesh. The peer of a deleted node stays in the
+   * ConfigMap while it is one, so that its pending removal survives a restart of the routers.
+   */
+  readonly isMember?: (peer: string) => boolean;
 }
 
 /**
@@ -117,6 +122,7 @@ export class AddressRangeReclaimer {
   readonly #random: () => number;
   readonly #isReady: (node: string) => boolean;
   readonly #isEncrypted: boolean;
+  readonly #isMember: (peer: string) => boolean;
   #state: State;
   /** The names of the cluster's nodes, or null until they have been listed. */
   #nodes: ReadonlySet<string> | null = null;
@@ -157,6 +163,7 @@ export class AddressRangeReclaimer {
     this.#random = deps.random;
     this.#isReady = deps.isReady ?? (() => true);
     this.#isEncrypted = deps.isEncrypted ?? false;
+    this.#isMember = deps.isMember ?? (() => false);
     this.#state = { kind: 'resting', atMs: nowMs + this.#random() * FIRST_RETRY_MS };
   }
 
@@ -393,7 +400,8 @@ export class AddressRangeReclaimer {
 
   /**
    * Returns a removed peer that is due to be checked for remaining IP address ranges, or null if
-   * there is none. A peer qualifies only if its node has been deleted or now runs a different peer.
+   * there is none. A peer qualifies only if its node now runs a different peer, or if its node has
+   * been deleted and the peer is no longer a member.
    */
   #nextFormer(nowMs: number): string | null {
     const { former, peers } = this.#record;
@@ -402,7 +410,8 @@ export class AddressRangeReclaimer {
     for (const [peer, node] of former) {
       const atMs = this.#clearAtMs.get(peer) ?? nowMs + RECHECK_DELAY_MS;
       this.#clearAtMs.set(peer, atMs);
-      if (nowMs >= atMs && (inUse.has(node) || this.#nodes?.has(node) === false)) return peer;
+      const isRemoved = this.#nodes?.has(node) === false && !this.#isMember(peer);
+      if (nowMs >= atMs && (inUse.has(node) || isRemoved)) return peer;
     }
     return null;
   }

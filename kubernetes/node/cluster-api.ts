@@ -8,8 +8,8 @@ import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
 import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-reclaim.js';
-import type { Annotations } from './cluster-record.js';
-import type { PasswordSecretState, StoredPassword } from './network-password.js';
+import { type Annotations, peerNameSchema } from './cluster-record.js';
+import type { RotationNote, StoredPassword } from './network-password.js';
 
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';
@@ -17,6 +17,8 @@ const CONFIG_MAP = 'weave-net';
 const CONFIG_MAPS_PATH = `/api/v1/namespaces/${NAMESPACE}/configmaps`;
 const CONFIG_MAP_PATH = `${CONFIG_MAPS_PATH}/${CONFIG_MAP}`;
 const JSON_TYPE = 'application/json';
+/** The annotation of the password Secret that contains a `RotationNote` as JSON. */
+const ROTATION_ANNOTATION = 'weave-net/rotation';
 
 /** The label selector for the DaemonSet's pods. */
 const POD_LABEL = 'name=weave-net';
@@ -42,7 +44,14 @@ const serviceRangesSchema = z.object({
   items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
 });
 const namespaceSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
-const secretSchema = z.looseObject({ data: z.record(z.string(), z.string()).nullish() });
+const secretSchema = z.looseObject({
+  metadata: z.looseObject({ annotations: z.record(z.string(), z.string()).nullish() }),
+  data: z.record(z.string(), z.string()).nullish(),
+});
+const rotationNoteSchema = z.object({
+  from: z.string().nullable(),
+  removed: z.array(peerNameSchema),
+});
 type ConfigMap = z.infer<typeof configMapSchema>;
 
 const fromBase64 = (text: string): string => Buffer.from(text, 'base64').toString('utf8');
@@ -186,58 +195,40 @@ export class ClusterApi {
     return await orNull(409, () => orNull(404, () => this.#client.json(call)));
   }
 
-  /**
-   * Reads the network password from its Secret. Returns null if the Secret does not exist. The
-   * `password` field is null if the Secret's key is missing or empty.
-   */
-  async readPassword(secret: PasswordSecret): Promise<StoredPassword | null> {
-    const data = await this.#readSecret(secret);
-    if (data === null) return null;
-    const encoded = data[secret.key] ?? '';
-    return { password: encoded === '' ? null : fromBase64(encoded) };
-  }
-
-  /**
-   * Reads the password Secret and classifies its contents. Returns `old` if the password has been
-   * superseded, `empty` if the Secret's data has no entry for the password, and `current`
-   * otherwise. Returns null if the Secret does not exist.
-   *
-   * An entry that contains an empty string is not reported as `empty`, because administrators use
-   * it to disable encryption.
-   * @param isOld Reports whether a password has been superseded by a newer one.
-   */
-  async passwordState(
-    secret: PasswordSecret,
-    isOld: (password: string) => boolean,
-  ): Promise<PasswordSecretState | null> {
-    const data = await this.#readSecret(secret);
-    if (data === null) return null;
-    const encoded = data[secret.key];
-    if (encoded === undefined) return 'empty';
-    return isOld(fromBase64(encoded)) ? 'old' : 'current';
-  }
-
-  async #readSecret({ namespace, name }: PasswordSecret): Promise<Record<string, string> | null> {
+  /** Reads the network password from its Secret. Returns null if the Secret does not exist. */
+  async readPassword({ namespace, name, key }: PasswordSecret): Promise<StoredPassword | null> {
     const permission = `get secrets/${name} in ${namespace}`;
     const path = secretPath(namespace, name);
     const value = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
     if (value === null) return null;
     this.#secret = secretSchema.parse(value);
-    return this.#secret.data ?? {};
+    const { data, metadata } = this.#secret;
+    const encoded = data?.[key];
+    return {
+      password: encoded === undefined ? null : fromBase64(encoded),
+      rotation: parseRotationNote(metadata.annotations?.[ROTATION_ANNOTATION]),
+    };
   }
 
   /**
-   * Writes the password to the Secret, which must have been read first. Returns false if the Secret
-   * has changed since that read.
+   * Writes the password and its rotation note to the Secret, which must have been read first.
+   * Returns false if the Secret has changed since that read.
    */
-  async writePassword({ namespace, name, key }: PasswordSecret, password: string) {
+  async writePassword(
+    { namespace, name, key }: PasswordSecret,
+    password: string,
+    rotation: RotationNote | null = null,
+  ): Promise<boolean> {
     const old = this.#secret;
     const data = { ...old?.data, [key]: Buffer.from(password, 'utf8').toString('base64') };
+    const { [ROTATION_ANNOTATION]: _, ...annotations } = old?.metadata.annotations ?? {};
+    if (rotation !== null) annotations[ROTATION_ANNOTATION] = JSON.stringify(rotation);
+    const value = { ...old, metadata: { ...old?.metadata, annotations }, data };
     const call = {
       method: 'PUT',
       path: secretPath(namespace, name),
       permission: `update secrets/${name} in ${namespace}`,
-      body: { type: JSON_TYPE, value: { ...old, data } },
+      body: { type: JSON_TYPE, value },
     } as const;
     return (await orNull(409, () => this.#client.json(call))) !== null;
   }
@@ -246,6 +237,15 @@ export class ClusterApi {
     this.#configMap = configMapSchema.parse(value);
     const { resourceVersion, uid, annotations } = this.#configMap.metadata;
     return { resourceVersion, uid, annotations: annotations ?? {} };
+  }
+}
+
+/** Parses the rotation annotation. Returns null if it is absent or malformed. */
+function parseRotationNote(text: string | undefined): RotationNote | null {
+  try {
+    return text === undefined ? null : rotationNoteSchema.parse(JSON.parse(text));
+  } catch {
+    return null;
   }
 }
 

@@ -17,8 +17,10 @@ import type { WatchedResource } from '../client/resource-watcher.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-reclaim.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { NodeList, type NodeState } from './node-list.js';
-import { DeletedNodeTracker } from './remove-deleted-nodes.js';
+import { DeletedNodeTracker, listUncertifiedNodes } from './remove-deleted-nodes.js';
 import type { RouterMembershipOperations, RouterPeerOperations } from './router-interface.js';
+
+type Membership = Pick<RouterMembershipOperations, 'isMember'>;
 
 export interface ClusterMembershipOptions {
   readonly nodeName: string;
@@ -41,7 +43,7 @@ export interface ClusterMembershipDeps {
    * this node's peer name, and `record` is the ConfigMap's UID.
    */
   readonly onListed: (peer: string, record: string) => void;
-  readonly env: Pick<Env, 'clock' | 'random' | 'log'>;
+  readonly env: Pick<Env, 'clock' | 'random' | 'log' | 'health'>;
 }
 
 /**
@@ -51,6 +53,8 @@ export interface ClusterMembershipDeps {
 const TARGETS_DELAY_MS = 1_000;
 const TARGETS_JITTER_MS = 4_000;
 const TARGETS_RETRY_MS = 10_000;
+/** Maximum number of node names in one warning. */
+const MAX_NAMED_NODES = 5;
 
 export class ClusterMembershipController {
   readonly #options: ClusterMembershipOptions;
@@ -108,6 +112,11 @@ export class ClusterMembershipController {
     return this.#nodes.stateOf(this.#options.nodeName);
   }
 
+  /** Returns whether the cluster's nodes have been listed, and this node is not among them. */
+  isDeleted(): boolean {
+    return this.#nodes.isComplete && this.ownNode() === undefined;
+  }
+
   /**
    * Waits until the cluster's nodes have been listed, and returns the node addresses that the
    * router should connect to. Returns null on timeout.
@@ -154,20 +163,21 @@ export class ClusterMembershipController {
    * Registers a newly started router in the `weave-net` ConfigMap, and starts keeping the peer list
    * there up to date.
    * @param peer The router's peer name, formatted as a MAC address.
-   * @param isEncrypted Whether the router has a network password. If so, the ConfigMap marks the
-   *   network as encrypted.
+   * @param members The router's membership, or null if the network has no password. If it has one,
+   *   the ConfigMap marks the network as encrypted.
    */
-  join(peer: string, router: RouterPeerOperations, isEncrypted: boolean): void {
+  join(peer: string, router: RouterPeerOperations, members: Membership | null): void {
     const { clock } = this.#deps.env;
     const random = (): number => this.#deps.env.random.float();
     const self = { peer, node: this.#options.nodeName };
     const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
+    const isMember = (other: string): boolean => members?.isMember(other) ?? false;
     this.#router = router;
     this.#listedIn = null;
     this.#deleted = new DeletedNodeTracker(peer);
     this.#reclaim = new AddressRangeReclaimer(
       self,
-      { random, isReady, isEncrypted },
+      { random, isReady, isMember, isEncrypted: members !== null },
       clock.nowMs(),
     );
     this.#nodesChanged();
@@ -197,10 +207,14 @@ export class ClusterMembershipController {
   /**
    * Removes the peers of deleted Kubernetes nodes from the mesh. Only one node in the cluster
    * performs these removals. On all other nodes, this method changes nothing.
+   * @param rotate Changes the network password and removes the given peers.
    */
-  async removeDeletedNodes(members: RouterMembershipOperations): Promise<void> {
+  async removeDeletedNodes(
+    members: Membership,
+    rotate: (removedPeers: readonly string[]) => Promise<void>,
+  ): Promise<void> {
     const { api } = this.#deps;
-    const { clock, log } = this.#deps.env;
+    const { clock, log, health } = this.#deps.env;
     const [deletedNodes, reclaim] = [this.#deleted, this.#reclaim];
     if (deletedNodes === null || reclaim === null || !this.#nodes.isComplete) return;
     const view = {
@@ -210,14 +224,31 @@ export class ClusterMembershipController {
       isMember: (peer: string) => members.isMember(peer),
     };
     const due = deletedNodes.due(view, clock.nowMs());
+    const warn = (reason: string | null): void => {
+      const nodes = formatNodeNames(due.map(({ node }) => node));
+      const text = `deleted nodes still have access to the network (${nodes}): ${reason}`;
+      health.set('deleted nodes', reason === null ? null : text);
+    };
+    if (due.length === 0) return warn(null);
+    const uncertified = listUncertifiedNodes(view);
+    if (uncertified.length > 0) {
+      return warn(
+        `changing the password would disconnect nodes that run Weave Net 2 or have never connected (${formatNodeNames(uncertified)}); upgrade, repair or delete those nodes`,
+      );
+    }
     // Confirm each deletion with the API server, because the node list may be stale.
     const exist = await Promise.all(due.map(({ node }) => api.nodeExists(node)));
     const removed = due.filter((_, index) => exist[index] === false);
-    if (removed.length === 0) return;
+    if (removed.length === 0) return warn(null);
+    try {
+      await rotate(removed.map(({ peer }) => peer));
+    } catch (error) {
+      return warn(errorText(error));
+    }
     deletedNodes.handleRemoved(clock.nowMs());
     const nodes = removed.map(({ node }) => node).join(' ');
-    log.info('removing deleted nodes from the network and rotating the password', { nodes });
-    await members.change({ remove: removed.map(({ peer }) => peer), back: [] });
+    log.info('removed deleted nodes from the network and rotated the password', { nodes });
+    warn(null);
   }
 
   #nodesChanged(): void {
@@ -336,4 +367,9 @@ export class ClusterMembershipController {
     this.#listedIn = listedIn;
     onListed(self.peer, listedIn);
   }
+}
+
+function formatNodeNames(nodes: readonly string[]): string {
+  const more = nodes.length > MAX_NAMED_NODES ? ` and ${nodes.length - MAX_NAMED_NODES} more` : '';
+  return `${nodes.slice(0, MAX_NAMED_NODES).join(', ')}${more}`;
 }

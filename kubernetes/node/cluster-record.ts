@@ -44,12 +44,12 @@ export type Annotations = Readonly<Record<string, string>>;
  * The schema of a peer name, which is formatted as a MAC address. Peer names are used in annotation
  * keys, so an arbitrary string could overwrite an unrelated annotation.
  */
-const peerName = z.string().regex(/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i);
+export const peerNameSchema = z.string().regex(/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i);
 const peersSchema = z.object({
-  Peers: z.array(z.object({ PeerName: peerName, NodeName: z.string() })).nullish(),
+  Peers: z.array(z.object({ PeerName: peerNameSchema, NodeName: z.string() })).nullish(),
 });
 
-const formerSchema = z.record(peerName, z.string());
+const formerSchema = z.record(peerNameSchema, z.string());
 
 /**
  * Returns the key of the annotation that records which node is reclaiming a peer's address ranges.

@@ -35,15 +35,15 @@ import { ClusterApi } from './cluster-api.js';
 import { ClusterMembershipController } from './cluster-member.js';
 import { createNodeFileManager, type NodeFileManager } from './host-files.js';
 import { NodeMaintenance } from './maintenance.js';
-import {
-  canRejoinWithNewPassword,
-  type PasswordSecretContext,
-  syncPasswordSecret,
-  waitForNetworkPassword,
-} from './provide-password.js';
+import { PasswordSecretSync, rotationError } from './password-sync.js';
+import { cachePassword, waitForNetworkPassword } from './provide-password.js';
 import { raisePodCpuWeight } from './raise-cpu-share.js';
 import { ReadinessFile } from './ready-file.js';
-import type { NodeConfig, NodeRouterServices } from './router-interface.js';
+import type {
+  NodeConfig,
+  NodeRouterServices,
+  RouterMembershipOperations,
+} from './router-interface.js';
 import { findServiceRangeOverlap } from './service-range-overlap.js';
 import {
   explainMissingQuorum,
@@ -57,6 +57,7 @@ import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby.j
 const STARTING = 'the router is starting';
 const READY_INTERVAL_MS = 5_000;
 const MEMBERS_INTERVAL_MS = 10_000;
+const PASSWORD_INTERVAL_MS = 1_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
 const STANDBY_POLL_MS = 1_000;
 /** How long to wait for the node list before starting the router without it. */
@@ -87,14 +88,11 @@ interface NodeComponents extends NodeDeps {
   readonly api: ClusterApi;
   readonly member: ClusterMembershipController;
   readonly readyFile: ReadinessFile;
-  readonly passwords: PasswordSecretContext;
   /**
    * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
    * Net is the cluster's primary network.
    */
   readonly second: SecondaryNetworkController | null;
-  /** The network password, or an empty string if encryption is disabled. It must not be logged. */
-  readonly password: string;
   /**
    * Additional environment variables for the router, with settings that were obtained from the
    * cluster: the network password, the peers and the initial IPAM peer count. Don't log this
@@ -161,8 +159,7 @@ export async function prepareNode(
   nodeWatcher.start();
   const nodes = () => member.peers(PEERS_TIMEOUT_MS);
   const passwords = { secret: passwordSecret, api, nodes, running, log };
-  const password =
-    processEnv['WEAVE_PASSWORD'] ?? (await waitForNetworkPassword(passwords, wasReady));
+  const password = await waitForNetworkPassword(passwords, processEnv['WEAVE_PASSWORD'], wasReady);
   if (!isRestart && !(await isServed())) await staleStateCheck.check();
   if (!isRestart) {
     const hasOtherRouter = await isServed();
@@ -201,7 +198,7 @@ export async function prepareNode(
     variables['KUBE_PEERS'] = peers.join(' ');
     variables['IPALLOC_INIT'] = processEnv['IPALLOC_INIT'] || `consensus=${member.routerCount()}`;
   }
-  const created = { client, host, api, member, readyFile, passwords, second, password, variables };
+  const created = { client, host, api, member, readyFile, second, variables };
   return new KubernetesNode({ config, kubernetes, processEnv, env, ...created });
 }
 
@@ -314,6 +311,8 @@ export class KubernetesNode {
   readonly #components: NodeComponents;
   /** The running router, or null while it is starting. */
   #router: NodeRouterServices | null = null;
+  /** The running router's link to the password Secret, or null if there is no Secret. */
+  #passwordSync: PasswordSecretSync | null = null;
   #isSetUp = false;
   #isLeaving = false;
   /**
@@ -393,15 +392,9 @@ export class KubernetesNode {
     this.#router = router;
     this.#abort = new AbortController();
     const { signal } = this.#abort;
-    this.#components.member.join(
-      formatPeerName(name),
-      router.peers,
-      this.#components.password !== '',
-    );
+    this.#components.member.join(formatPeerName(name), router.peers, router.members);
     scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
-    scheduler.every(MEMBERS_INTERVAL_MS, 'reconcile membership', () =>
-      this.#reconcileMembers(router),
-    );
+    if (router.members !== null) this.#startMembershipTasks(router.members, scheduler);
     this.#setUp(router, pods, scheduler, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
     });
@@ -413,6 +406,7 @@ export class KubernetesNode {
     this.#components.second?.end();
     this.#components.member.leave();
     this.#router = null;
+    this.#passwordSync = null;
     this.#isSetUp = false;
   }
 
@@ -443,21 +437,48 @@ export class KubernetesNode {
   }
 
   /**
-   * Removes deleted nodes from the mesh. Then, if other peers are rejecting this node because the
-   * network password has changed, restarts the router with the new password from the Secret.
+   * Stores the password of a rotation that a user has requested on this node. The caller must
+   * publish the snapshot only if this succeeds.
+   * @returns A description of the Secret, for the user.
+   * @throws {RequestError} With code `password-secret`.
    */
-  async #reconcileMembers(router: NodeRouterServices): Promise<void> {
-    const { member, passwords, env } = this.#components;
-    const { log } = env;
-    const { members } = router;
-    if (members === null) return;
-    await member.removeDeletedNodes(members);
-    if (!(await canRejoinWithNewPassword(members, passwords))) return;
-    log.warn(
-      'peers are rejecting this node and the network password has changed; restarting with the new password',
+  async storeNewPassword(password: string, removedPeers: readonly string[]): Promise<string> {
+    const sync = this.#requirePasswordSync();
+    await sync.storeNewPassword(password, removedPeers, true);
+    return `the Secret ${sync.secretName}`;
+  }
+
+  #requirePasswordSync(): PasswordSecretSync {
+    if (this.#passwordSync !== null) return this.#passwordSync;
+    throw rotationError(
+      this.#router === null
+        ? STARTING
+        : 'the other nodes could not learn it; set PASSWORD_SECRET to the Secret that holds it',
     );
-    // The kubelet restarts the container, which then reads the new password from the Secret.
-    router.stop();
+  }
+
+  /** Starts following the password Secret and removing deleted nodes from the network. */
+  #startMembershipTasks(members: RouterMembershipOperations, scheduler: Scheduler): void {
+    const { api, kubernetes, member, env } = this.#components;
+    scheduler.every(MEMBERS_INTERVAL_MS, 'remove deleted nodes', () =>
+      member.removeDeletedNodes(members, (peers) => this.#requirePasswordSync().rotate(peers)),
+    );
+    const secret = kubernetes.passwordSecret;
+    if (secret === null) return;
+    const sync = new PasswordSecretSync({
+      members,
+      secretName: `${secret.namespace}/${secret.name}`,
+      read: () => api.readPassword(secret),
+      write: (password, rotation) => api.writePassword(secret, password, rotation),
+      cache: cachePassword,
+      nodeCount: () => member.nodeCount(),
+      env,
+    });
+    this.#passwordSync = sync;
+    scheduler.every(PASSWORD_INTERVAL_MS, 'password Secret sync', async () => {
+      // A deleted node may still be able to read the Secret, and would rejoin after its removal.
+      if (!member.isDeleted()) await sync.poll();
+    });
   }
 
   async #updateReadiness(): Promise<void> {
@@ -479,7 +500,7 @@ export class KubernetesNode {
     scheduler: Scheduler,
     signal: AbortSignal,
   ): Promise<void> {
-    const { second, member, passwords, env } = this.#components;
+    const { second, member, env } = this.#components;
     const { health, log } = env;
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal });
     const notReadyReason = async (): Promise<string | null> => {
@@ -503,9 +524,6 @@ export class KubernetesNode {
     }
     this.#isSetUp = true;
     await this.#updateReadiness();
-    // Wait until the router is ready before syncing the password to the Secret. This ensures that a
-    // node never stores a password that its peers reject.
-    await syncPasswordSecret(router.members, passwords, () => member.nodeCount(), pause);
   }
 
   /** Sets up the node with Weave Net as the cluster's primary network. */

@@ -15,16 +15,27 @@
  *   node to restore the Secret.
  */
 import { WeaveError } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
+
+/** Describes the rotation that stored the Secret's password. It is written in the same update. */
+export interface RotationNote {
+  /**
+   * The CA key that the rotation replaces, or null if the rotation has no link to the former key. A
+   * note with a key is deleted once the snapshot is known to exist.
+   */
+  readonly from: string | null;
+  /** The names of the peers that the rotation removes. */
+  readonly removed: readonly string[];
+}
 
 export interface StoredPassword {
-  /** The password, or null if the Secret is empty. */
+  /** The password, or null if the Secret has no entry for it. */
   readonly password: string | null;
+  readonly rotation: RotationNote | null;
 }
 
 export interface PasswordDeps {
   /** Reads the Secret. Returns null if it does not exist. */
-  readonly read: () => Promise<StoredPassword | null>;
+  readonly read: () => Promise<Pick<StoredPassword, 'password'> | null>;
   /**
    * Writes the password to the Secret. Returns false if the Secret has changed since it was read.
    */
@@ -36,7 +47,7 @@ export interface PasswordDeps {
   readonly isClusterUnencrypted: () => Promise<boolean>;
   /** Reports whether any of the cluster's routers is currently running with a password. */
   readonly isEncryptedRouterRunning: () => Promise<boolean>;
-  /** Generates a password from 32 cryptographically random bytes. */
+  /** Generates a random network password. */
   readonly generate: () => string;
 }
 
@@ -59,7 +70,7 @@ export async function loadOrGeneratePassword(
         'the network password Secret does not exist; apply the manifest again, or create the Secret',
       );
     }
-    if (stored.password !== null) {
+    if (stored.password !== null && stored.password !== '') {
       checkText(stored.password);
       return { password: stored.password, source: 'stored' };
     }
@@ -86,58 +97,4 @@ function checkText(password: string): void {
     'password-secret-invalid',
     'the network password Secret is not valid UTF-8 text; store a text password, such as the output of "openssl rand -base64 24"',
   );
-}
-
-/**
- * The state of the Kubernetes Secret that stores the network password. `current` means that it
- * needs no update, `old` means that it contains a superseded password, and `empty` means that it
- * contains no password.
- */
-export type PasswordSecretState = 'current' | 'old' | 'empty';
-
-export interface PasswordSecretMaintenanceDeps {
-  /** Reads the state of the Secret. Returns null if it does not exist. */
-  readonly readState: () => Promise<PasswordSecretState | null>;
-  /**
-   * Writes the current password to the Secret. Returns false if the Secret has changed since it was
-   * read.
-   */
-  readonly store: () => Promise<boolean>;
-  /** Returns the number of nodes that poll the password Secret. */
-  readonly nodes: () => number;
-  /** Returns a random number in [0, 1). */
-  readonly random: () => number;
-  readonly log: Logger;
-  readonly sleep: (ms: number) => Promise<void>;
-}
-
-/**
- * The average interval between reads of the password Secret across the whole cluster. Each node
- * multiplies this by the number of nodes, so the load on the API server does not grow with the
- * cluster.
- */
-const POLL_INTERVAL_MS = 10_000;
-
-/**
- * Polls the Kubernetes Secret that stores the network password, and rewrites it if the password is
- * outdated or has been erased. The loop ends only when `deps.sleep` rejects.
- */
-export async function maintainPasswordSecret(deps: PasswordSecretMaintenanceDeps): Promise<never> {
-  const { readState: readSecretState, store, nodes, random, log, sleep } = deps;
-  // Make the first poll happen soon, even in a large cluster, by starting with `pollers` set to 1.
-  // This node can restore an erased Secret only after it has seen the current password in that
-  // Secret at least once.
-  for (let [wasStored, pollers] = [false, 1]; ; pollers = Math.max(1, nodes())) {
-    // Add jitter so that nodes that started together don't poll together.
-    await sleep(POLL_INTERVAL_MS * pollers * 2 * random());
-    try {
-      const state = await readSecretState();
-      wasStored ||= state === 'current';
-      if ((state === 'old' || (state === 'empty' && wasStored)) && (await store())) {
-        log.info('stored the current network password in its Secret', { before: state });
-      }
-    } catch {
-      // Try again at the next poll. An API server outage is reported elsewhere.
-    }
-  }
 }

@@ -1,9 +1,10 @@
-/** Keeps the network password in sync between the cluster's Secret and this node's router. */
+/** Provides the network password with which this node's router starts. */
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { RouterClient } from '../../api/router-client.js';
+import { generateNetworkPassword } from '../../core/crypto/network-password.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import type { Logger } from '../../core/log.js';
@@ -12,13 +13,12 @@ import { systemRandom } from '../../sys/random.js';
 import type { PasswordSecret } from '../options.js';
 import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
-import { loadOrGeneratePassword, maintainPasswordSecret } from './network-password.js';
-import type { RouterMembershipOperations } from './router-interface.js';
+import { loadOrGeneratePassword } from './network-password.js';
 
 /**
  * The path at which the network password is cached, in the pod's memory-backed volume. The cache
- * lets the router restart while the API server is down. It is needed by pods that started before
- * the password Secret was filled, because they don't have the password in their environment.
+ * lets the router restart while the API server is down. It also takes precedence over the pod's
+ * environment, which can hold a retired password, or a new one whose snapshot has not arrived.
  */
 const CACHE_PATH = '/run/ready/password';
 const RETRY_MS = 2_000;
@@ -42,15 +42,20 @@ export interface PasswordSecretContext {
 }
 
 /**
- * Fetches the network password from the Kubernetes Secret, retrying until it succeeds. Returns an
- * empty string if the network is unencrypted.
- * @param wasReady Whether this pod was ready before its container restarted. If so, the password
- *   that it cached is used instead.
+ * Returns the network password from the cache, the environment or the Kubernetes Secret, in that
+ * order. Reading the Secret is retried until it succeeds. Returns an empty string if the network is
+ * unencrypted.
+ * @param configured The value of WEAVE_PASSWORD, if that variable is set.
+ * @param wasReady Whether this pod was ready before its router restarted. If not, the cached
+ *   password may be the cause, and is ignored.
  */
 export async function waitForNetworkPassword(
   context: PasswordSecretContext,
+  configured: string | undefined,
   wasReady: boolean,
 ): Promise<string> {
+  const cached = wasReady && existsSync(CACHE_PATH) ? readFileSync(CACHE_PATH, 'utf8') : null;
+  if (configured !== undefined) return cached || configured;
   const { secret, api, log } = context;
   if (secret === null) {
     log.warn(
@@ -58,7 +63,7 @@ export async function waitForNetworkPassword(
     );
     return '';
   }
-  if (wasReady && existsSync(CACHE_PATH)) return readFileSync(CACHE_PATH, 'utf8');
+  if (cached !== null) return cached;
   const record = async () => decodeClusterRecord((await api.readRecord())?.annotations ?? {});
   const startedMs = performance.now();
   for (let last = ''; ; await sleep(RETRY_MS)) {
@@ -74,13 +79,12 @@ export async function waitForNetworkPassword(
           performance.now() - startedMs < RESTORE_TIMEOUT_MS &&
           (await record()).isEncrypted &&
           (await anyRouterRuns(context)),
-        generate: () => Buffer.from(systemRandom.bytes(32)).toString('base64url'),
+        generate: () => generateNetworkPassword(systemRandom),
       });
       if (source === 'none') {
         log.warn('this cluster has no network password; see docs/migration.md to set one');
       } else log.info('using the network password from the Secret', { source });
-      // Caching is best-effort. Without the file, the next start reads the Secret again.
-      await replaceFile(CACHE_PATH, Buffer.from(password), 0o600).catch(() => {});
+      await cachePassword(password);
       return password;
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
@@ -90,43 +94,9 @@ export async function waitForNetworkPassword(
   }
 }
 
-/**
- * Keeps the Kubernetes Secret up to date with the router's current network password. The loop runs
- * until the `sleep` callback rejects.
- * @param count Returns the number of nodes in the cluster, which determines how often to poll.
- */
-export async function syncPasswordSecret(
-  members: RouterMembershipOperations | null,
-  { secret, api, log }: PasswordSecretContext,
-  count: () => number,
-  sleep: (ms: number) => Promise<void>,
-): Promise<void> {
-  if (secret === null || members === null) return;
-  const isOld = (text: string): boolean =>
-    text !== members.password() && members.isKnownPassword(text);
-  await maintainPasswordSecret({
-    readState: () => api.passwordState(secret, isOld),
-    store: () => api.writePassword(secret, members.password()),
-    nodes: count,
-    random: () => systemRandom.float(),
-    log,
-    sleep,
-  });
-}
-
-/**
- * Reports whether restarting with the password from the Kubernetes Secret would let this node
- * rejoin the network. That is the case if other peers reject this node and the Secret contains a
- * password that this node has never had. A node can end up in this state if it was removed by
- * mistake or was offline for a long time.
- */
-export async function canRejoinWithNewPassword(
-  members: RouterMembershipOperations,
-  { secret, api }: Pick<PasswordSecretContext, 'secret' | 'api'>,
-): Promise<boolean> {
-  if (secret === null || !members.isExcluded()) return false;
-  const text = (await api.readPassword(secret))?.password ?? null;
-  return text !== null && !members.isKnownPassword(text);
+/** Saves the password for the next start. Errors are ignored, because the cache is optional. */
+export async function cachePassword(password: string): Promise<void> {
+  await replaceFile(CACHE_PATH, Buffer.from(password), 0o600).catch(() => {});
 }
 
 async function anyRouterRuns({ nodes, running }: PasswordSecretContext): Promise<boolean> {

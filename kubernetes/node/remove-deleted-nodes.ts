@@ -30,13 +30,27 @@ export interface PeerOfDeletedNode {
   readonly node: string;
 }
 
+/**
+ * Returns the existing nodes whose peers have no certificate, which is the case for Weave Net 2.
+ * A rotation would disconnect them, because they cannot learn the new password.
+ */
+export function listUncertifiedNodes({
+  record,
+  nodes,
+  isMember,
+}: ClusterMembershipSnapshot): readonly string[] {
+  const certified = new Set(record.peers.flatMap(({ peer, node }) => (isMember(peer) ? node : [])));
+  const listed = new Set(record.peers.map(({ node }) => node));
+  return [...listed].filter((node) => nodes.has(node) && !certified.has(node));
+}
+
 export class DeletedNodeTracker {
   /** The local peer name. */
   readonly #self: string;
   /**
    * The deleted nodes that are still members of the mesh, keyed by peer name. They are tracked here
-   * because they may be removed from the `weave-net` ConfigMap before they are removed from the
-   * mesh. Holds at most one entry for each mesh member.
+   * because the `weave-net` ConfigMap lists only a limited number of deleted nodes.
+   * Holds at most one entry for each mesh member.
    */
   readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number }>();
   #lastMs = Number.NEGATIVE_INFINITY;
@@ -47,7 +61,7 @@ export class DeletedNodeTracker {
 
   /**
    * Returns the peers that should now be removed from the mesh because their Kubernetes nodes were
-   * deleted. Only one node in the cluster performs removals: the Ready node with the lowest peer
+   * deleted. Only one node in the cluster performs removals: the Ready member with the lowest peer
    * name. On all other nodes, the result is empty.
    */
   due(
@@ -65,7 +79,9 @@ export class DeletedNodeTracker {
     for (const [peer, { node }] of this.#gone) {
       if (nodes.has(node) || !isMember(peer)) this.#gone.delete(peer);
     }
-    const readyPeers = record.peers.filter(({ node }) => nodes.has(node) && isReady(node));
+    const readyPeers = record.peers.filter(
+      ({ peer, node }) => nodes.has(node) && isReady(node) && isMember(peer),
+    );
     const [first] = readyPeers.map(({ peer }) => peer).sort();
     if (first !== this.#self || nowMs - this.#lastMs < MIN_REMOVAL_INTERVAL_MS) return [];
     return [...this.#gone]

@@ -1,5 +1,4 @@
 /** Declares the router configuration and services that a Kubernetes node depends on. */
-import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
@@ -38,8 +37,6 @@ export interface NodeRouterServices {
      */
     readonly health: { ready(): Promise<ProbeResult>; checkLocal(): ProbeResult };
   };
-  /** Starts a clean shutdown of the process. */
-  stop(): void;
 }
 
 interface ProbeResult {
@@ -57,19 +54,35 @@ export interface RouterPeerOperations {
   removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;
 }
 
+/** Peer names are formatted as MAC addresses. Passwords must never be logged. */
 export interface RouterMembershipOperations {
-  change(request: ChangeMembersRequest): Promise<ChangeMembersReply>;
-  /**
-   * Reports whether a peer is a member of the mesh. The peer name is formatted as a MAC address.
-   */
+  /** The public CA key that the router trusts, in hex. */
+  readonly caKey: string;
+  /** Whether the router has the current password. */
+  readonly isAdmin: boolean;
+  /** Whether the router has the snapshot of the rotation that created its CA key. */
+  readonly hasSnapshot: boolean;
+  /** Returns the number of members that have an admin certificate. */
+  adminCount(): number;
   isMember(peer: string): boolean;
+  connectionSummary(): {
+    /** Whether the router has an established connection to any peer. */
+    readonly isConnected: boolean;
+    /** Whether a connection has failed in a way that suggests a missed rotation at either end. */
+    readonly hasMetOtherCaKey: boolean;
+  };
+  /** Returns the current password, or null on a worker. */
+  password(): string | null;
+  /** Returns a new password with the network's pre-shared key. Nothing changes yet. */
+  generatePassword(): string;
+  /** Returns whether a password has the network's pre-shared key. */
+  hasSamePsk(password: string): boolean;
+  classifyPassword(password: string): 'current' | 'retired' | 'unknown';
   /**
-   * Reports whether other peers reject this host, because it was removed or missed a password
-   * rotation.
+   * Makes the router an admin. An unknown password also replaces the CA key, discards all records
+   * and closes all sessions. Returns false if the password is retired.
    */
-  isExcluded(): boolean;
-  /** Returns the current network password. */
-  password(): string;
-  /** Reports whether `password` is the current network password or an earlier one. */
-  isKnownPassword(password: string): boolean;
+  setPassword(password: string): boolean;
+  /** Publishes a snapshot for a new password. On a worker, the snapshot has no link. */
+  rotateTo(password: string, removedPeers: readonly string[]): void;
 }

@@ -4,6 +4,7 @@
  * separately because they start at different stages of the router's startup.
  */
 import type { RouterFeature } from '../../api/feature.js';
+import type { RouterMembershipOperations } from '../../kubernetes/index.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import { JoinService } from './join-service.js';
@@ -12,6 +13,7 @@ import { MemberService, type MemberServiceDeps } from './member-service.js';
 import { peerMetrics } from './metrics.js';
 import { formatPeerNameChangeWarning } from './name-taken.js';
 import { collectNetworkSecrets } from './network-secrets.js';
+import { createNodeMembership } from './node-membership.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
 import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
 import {
@@ -95,18 +97,20 @@ export function createPeerManagementFeature(
 export interface MembershipFeature extends RouterFeature {
   readonly service: MemberService;
   readonly monitor: MembershipMonitor;
+  /** The operations that a Kubernetes node uses to follow its password Secret. */
+  readonly forNode: RouterMembershipOperations;
 }
 
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
   { env, store, members: membersStore }: PeerManagementContext,
   { members, peering }: PeerManagementFeature,
-  { ipam, nodeOf }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf'>,
+  { ipam, ...cluster }: Pick<MemberServiceDeps, 'ipam' | 'nodeOf' | 'storeInSecret'>,
 ): MembershipFeature | null {
   if (members === null) return null;
   const deps = { env, store, members, mesh: peering.runner, ipam };
   const confirmations = () => peering.mesh.membershipConfirmations();
-  const service = new MemberService({ ...deps, membersStore, nodeOf, confirmations });
+  const service = new MemberService({ ...deps, ...cluster, membersStore, confirmations });
   const monitor = new MembershipMonitor(deps);
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
   env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
@@ -116,6 +120,11 @@ export function startMembership(
   return {
     service,
     monitor,
+    forNode: createNodeMembership({
+      members,
+      connections: () => peering.runner.status().connections,
+      rotateTo: (password, removedPeers) => service.rotateTo(password, removedPeers),
+    }),
     routes: createMemberApiRoutes(service),
     report: () => ({ extras: { Members: buildMembersReport(deps, membersStore.passwordFile) } }),
   };

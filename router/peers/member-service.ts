@@ -49,6 +49,11 @@ export type MemberServiceDeps = ChangePlanDeps &
     readonly membersStore: Pick<MembersStore, 'commitRotation' | 'flush' | 'passwordFile'>;
     /** Returns the neighbours that have confirmed the last change made on this host. */
     readonly confirmations: () => readonly PeerName[];
+    /**
+     * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a description
+     * of the Secret. The rotation must not happen if this fails.
+     */
+    readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
   };
 
 export class MemberService {
@@ -173,7 +178,7 @@ export class MemberService {
 
   /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
   async #apply(plan: ChangePlan): Promise<MembersChangeResult> {
-    const { members, membersStore, mesh } = this.#deps;
+    const { members, membersStore, mesh, storeInSecret } = this.#deps;
     const { summary, kept, removedNames, remaining } = plan;
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
     if (summary.rotation === null) {
@@ -182,8 +187,10 @@ export class MemberService {
       saved = { passwordFile: null, password: null };
     } else {
       const password = members.generatePassword();
+      const secret =
+        storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
       this.#rotate(kept, password);
-      const { passwordFile } = membersStore;
+      const passwordFile = secret ?? membersStore.passwordFile;
       saved = { passwordFile, password: passwordFile === null ? password : null };
     }
     // After a forced rotation, this host is alone and cannot safely take over any addresses.

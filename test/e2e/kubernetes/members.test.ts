@@ -1,58 +1,166 @@
 /**
- * Tests that the Kubernetes Secret and the network password stay in sync.
+ * Tests that the Kubernetes Secret decides the network password of real routers.
  *
- *   API server, [h1 node-a] 198.51.100.1 ── switch ── 198.51.100.2 [h2, any other member]
+ *   API server, [h1 node-a] ──┬── [h2 node-b]
+ *                             └── [h3, a worker outside the cluster]
  */
 import assert from 'node:assert/strict';
-import { readFileSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import type { TestContext } from 'node:test';
+import { encodeUtf8, toHex } from '../../../core/bytes.js';
+import { SigningKey } from '../../../core/crypto/host-key.js';
+import {
+  formatNetworkPassword,
+  parseNetworkPassword,
+} from '../../../core/crypto/network-password.js';
 import { e2e } from '../../support/e2e.js';
+import { fasterClock } from '../../support/fakes/fast-clock.js';
 import { KubernetesApi, type StoredObject } from '../../support/fakes/kubernetes-api.js';
 import type { Host } from '../../support/lab/host.js';
-import { KUBE_PASSWORD, KubeNode } from '../../support/lab/kube-node.js';
+import { KubeNode, logOf } from '../../support/lab/kube-node.js';
+import type { BackgroundProcess, Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
-const LIMIT_MS = 60_000;
+const LIMIT_MS = 90_000;
+const PEERS_ANNOTATION = 'kube-peers.weave.works/peers';
+
+interface Fixture {
+  readonly api: KubernetesApi;
+  readonly hosts: readonly [Host, Host, Host];
+  readonly pods: readonly [BackgroundProcess, BackgroundProcess];
+  /** Returns the password in the Secret. */
+  readonly stored: () => string;
+}
+
+function putNode(api: KubernetesApi, name: string, address: string): void {
+  const status = {
+    addresses: [{ type: 'InternalIP', address }],
+    conditions: [{ type: 'Ready', status: 'True' }],
+  };
+  api.put('nodes', { metadata: { name }, status } as StoredObject);
+}
+
+function putSecret(api: KubernetesApi, password: string | null, rotation?: object): void {
+  const annotations = rotation && { 'weave-net/rotation': JSON.stringify(rotation) };
+  const data = password === null ? {} : { password: btoa(password) };
+  api.put('secrets', { metadata: { name: 'weave-password', annotations }, data } as StoredObject);
+}
+
+/** Starts a new cluster of two nodes, and waits until both are ready. */
+async function startCluster(lab: Lab, t: TestContext, env = {}): Promise<Fixture> {
+  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [h1, h2] = hosts;
+  const api = KubernetesApi.start({ netns: h1.netns });
+  t.after(() => api.down());
+  putSecret(api, null);
+  const url = api.url.replace('127.0.0.1', h1.address);
+  const nodes = [new KubeNode(h1, 'node-a', url), new KubeNode(h2, 'node-b', url)] as const;
+  for (const { name, host } of nodes) putNode(api, name, host.address);
+  const start = (node: KubeNode): BackgroundProcess =>
+    node.start({ PASSWORD_SECRET: 'kube-system/weave-password/password', ...env });
+  const pods = [start(nodes[0]), start(nodes[1])] as const;
+  await waitFor('readiness', LIMIT_MS, () => nodes.every((node) => node.readiness('pod') === 'ok'));
+  const stored = (): string => {
+    const [secret] = api.list('secrets') as unknown as { data: { password?: string } }[];
+    return atob(secret?.data.password ?? '');
+  };
+  return { api, hosts, pods, stored };
+}
+
+const countInLog = (pod: BackgroundProcess, text: string): number =>
+  logOf(pod).split(text).length - 1;
+
+e2e('rotations go through the Secret, and an outside worker survives them', [], async (lab, t) => {
+  const { api, hosts, pods, stored } = await startCluster(lab, t);
+  const [h1, h2, h3] = hosts;
+  const first = stored();
+  assert.match(first, /^weave3-/);
+  assert.equal((await h1.report()).Router.ProtocolMinVersion, 1, 'Weave Net 2 is accepted');
+  const [token = ''] = /weave-\S+/.exec(await h1.weaveOk('join-token')) ?? [];
+  await h3.weaveOk(
+    ...['join', h1.address, token, '--name', h3.name, '--socket', h3.socketPath],
+    ...['--docker-api=', '--ipalloc-range=', '--no-expose', '--no-dns'],
+    ...['--db-prefix', `${h3.folder}/db`, '--log-file', `${h3.folder}/log`],
+    ...['--password-file', `${h3.folder}/password`],
+  );
+  await h3.waitEstablished(h1);
+  await h3.waitEstablished(h2);
+  const countClosedSessions = (): Promise<number[]> =>
+    Promise.all(hosts.map(async (host) => (await host.report()).Router.TerminationCount));
+  const closed = await countClosedSessions();
+
+  api.forbidden = 'secrets';
+  const refused = await h1.weave('password', 'rotate', '--yes');
+  assert.match(refused.stderr, /cannot change the network password: the Secret .* cannot be read/);
+  api.forbidden = null;
+
+  await h1.weaveOk('password', 'rotate', '--yes');
+  const second = stored();
+  assert.notEqual(second, first);
+  await waitFor('the new password on node-b', LIMIT_MS, () =>
+    logOf(pods[1]).includes('read the new network password'),
+  );
+  putSecret(api, first);
+  await waitFor('the repair of the Secret', LIMIT_MS, () => stored() === second);
+
+  // Leave the Secret as a node would if it crashed before publishing its snapshot.
+  const { psk, caSeed } = parseNetworkPassword(encodeUtf8(second));
+  const third = formatNetworkPassword(psk, new Uint8Array(32).fill(3));
+  putSecret(api, third, { from: toHex(new SigningKey(caSeed).publicKey), removed: [] });
+  await waitFor('the completion', LIMIT_MS, () =>
+    pods.some((pod) => logOf(pod).includes('completing an interrupted rotation')),
+  );
+  await waitFor(
+    'an admin on node-b',
+    LIMIT_MS,
+    async () => (await h2.weave('join-token')).code === 0,
+  );
+  await h2.weaveOk('password', 'rotate', '--yes');
+  assert.notEqual(stored(), third);
+  assert.deepEqual(await countClosedSessions(), closed);
+
+  await h2.weaveOk('remove', '--yes', h3.name);
+  for (const pod of pods) {
+    assert.equal(countInLog(pod, 'without its snapshot'), 0);
+    for (const password of [first, second, third]) assert.equal(countInLog(pod, password), 0);
+  }
+});
 
 e2e(
-  'a removed node rejoins the network by reading the rotated password from the Kubernetes Secret',
+  'a deleted node is removed once no Weave Net 2 node is left, and rejoins if it registers again',
   [],
   async (lab, t) => {
-    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-    const api = KubernetesApi.start({ netns: h1.netns });
-    t.after(() => api.down());
-    api.put('nodes', { metadata: { name: 'node-a' } });
-    const store = (password: string): void => {
-      const data = { password: Buffer.from(password).toString('base64') };
-      api.put('secrets', { metadata: { name: 'weave-password' }, data } as StoredObject);
-    };
-    const stored = (): string => {
-      const [secret] = api.list('secrets') as unknown as { data: { password: string } }[];
-      return Buffer.from(secret?.data.password ?? '', 'base64').toString('utf8');
-    };
-    store(KUBE_PASSWORD);
-    const file = join(h2.folder, 'password');
-    writeFileSync(file, `${KUBE_PASSWORD}\n`, { mode: 0o600 });
-    const newest = (): string => readFileSync(file, 'utf8').trim();
-    await h2.startRouter({ args: ['--password-file', file, '--ipalloc-range', '10.44.0.0/16'] });
+    const { api, hosts, pods, stored } = await startCluster(lab, t, fasterClock(4));
+    const [h1, h2, h3] = hosts;
+    const first = stored();
+    // A Weave Net 2 node is listed in the ConfigMap, but has no certificate.
+    putNode(api, 'legacy', h3.address);
+    const [record] = api.list('configmaps') as unknown as [
+      StoredObject & { metadata: { annotations: Record<string, string> } },
+    ];
+    const { Peers } = JSON.parse(record.metadata.annotations[PEERS_ANNOTATION] ?? '');
+    Peers.push({ PeerName: '00:00:00:00:00:01', NodeName: 'legacy' });
+    record.metadata.annotations[PEERS_ANNOTATION] = JSON.stringify({ Peers });
+    api.put('configmaps', record);
 
-    const node = new KubeNode(h1, 'node-a', api.url);
-    const secret = 'kube-system/weave-password/password';
-    const start = () => node.start({ KUBE_PEERS: h2.address, PASSWORD_SECRET: secret });
-    const pod = start();
-    await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
-    await h2.weaveOk('password', 'rotate');
-    assert.notEqual(newest(), KUBE_PASSWORD);
-    await waitFor('the newest password in the secret', LIMIT_MS, () => stored() === newest());
+    api.remove('nodes', { metadata: { name: 'node-b' } });
+    await waitFor('the warning', LIMIT_MS, () =>
+      /still have access to the network \(node-b\).*Weave Net 2.*\(legacy\)/.test(logOf(pods[0])),
+    );
+    assert.equal(stored(), first);
 
-    // Remove the node by mistake, and store the new password as the other nodes in a real cluster
-    // would.
-    await h2.weaveOk('remove', '--yes', h1.name);
-    store(newest());
-    assert.equal(await pod.ended, 0, 'the kubelet starts it again');
-    start();
-    await waitFor('its return', LIMIT_MS, () => node.readiness('pod') === 'ok');
-    await h2.waitEstablished(h1);
+    api.remove('nodes', { metadata: { name: 'legacy' } });
+    await waitFor('the rotation', LIMIT_MS, () => stored() !== first);
+    await waitFor(
+      'the end of the session',
+      LIMIT_MS,
+      async () => !(await h1.weaveOk('status', 'connections')).includes('established'),
+    );
+    assert.equal(countInLog(pods[1], 'without its snapshot'), 0);
+
+    putNode(api, 'node-b', h2.address);
+    await waitFor('its return', LIMIT_MS, async () =>
+      (await h1.weaveOk('status', 'connections')).includes('established'),
+    );
   },
 );

@@ -53,11 +53,14 @@ const UID = 'uid-1';
 
 class Rig {
   readonly membership: AddressRangeReclaimer;
+  readonly members = new Set<string>();
   nowMs = 0;
 
   constructor(nodes: readonly string[] | null = ['node-a', 'node-b'], isEncrypted = false) {
     const self = { peer: A, node: 'node-a' };
-    this.membership = new AddressRangeReclaimer(self, { random: () => 0.5, isEncrypted }, 0);
+    const isMember = (peer: string): boolean => this.members.has(peer);
+    const deps = { random: () => 0.5, isEncrypted, isMember };
+    this.membership = new AddressRangeReclaimer(self, deps, 0);
     if (nodes !== null) this.membership.handleNodes(new Set(nodes), 0);
   }
 
@@ -228,6 +231,15 @@ describe('address reclamation', () => {
     assert.equal(rig.read(after), null);
     const replaced = annotations({ [A]: 'node-a', [C]: 'node-b' }, {}, { [B]: 'node-b' });
     assert.deepEqual(rig.read(replaced), { kind: 'clear', peer: B });
+  });
+
+  it('the ConfigMap keeps the peer of a deleted node while that peer is still a member', () => {
+    const rig = new Rig(['node-a']);
+    rig.members.add(B);
+    const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
+    for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(after), null);
+    rig.members.delete(B);
+    assert.deepEqual(rig.read(after), { kind: 'clear', peer: B });
   });
 
   it("a replacement host with the same node name can reclaim the old peer's addresses", () => {

@@ -5,10 +5,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { WeaveError } from '../../../../core/errors.js';
-import { silentLogger } from '../../../../core/log.js';
 import {
   loadOrGeneratePassword,
-  maintainPasswordSecret,
   type PasswordDeps,
 } from '../../../../kubernetes/node/network-password.js';
 
@@ -88,78 +86,9 @@ test('rejects a password Secret that contains NUL bytes or invalid UTF-8', async
   }
 });
 
-test('a running node restores the password if the Kubernetes Secret that holds it is emptied', async () => {
+test('does not fill an emptied Secret while other routers are using a password', async () => {
   const secret = new FakeSecret();
   const deps = { ...secret.deps(), isEncryptedRouterRunning: async () => true };
   await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });
   assert.equal(secret.password, null, 'a new one would cut this node off');
-
-  // The Secret is initially empty because the password came from elsewhere. It is then set,
-  // deleted and recreated empty.
-  const looks = ['empty', 'current', null, 'empty', 'current'] as const;
-  const over = new Error('over');
-  const stored: number[] = [];
-  let look = -1;
-  const keeping = maintainPasswordSecret({
-    readState: async () => looks[look] ?? null,
-    store: async () => stored.push(look) > 0,
-    nodes: () => 3,
-    random: () => 0.5,
-    log: silentLogger,
-    sleep: async (ms) => {
-      assert.equal(ms, look < 0 ? 10_000 : 30_000, 'in a large cluster the next look is far away');
-      look += 1;
-      if (look === looks.length) throw over;
-    },
-  });
-  await assert.rejects(keeping, over);
-  assert.deepEqual(stored, [3]);
-});
-
-test('replaces an outdated password in the Secret with the current one', async () => {
-  let stored = 0;
-  const over = new Error('over');
-  const keeping = maintainPasswordSecret({
-    readState: async () => (stored === 0 ? 'old' : 'current'),
-    store: async () => ++stored > 0,
-    nodes: () => 1,
-    random: () => 0.5,
-    log: silentLogger,
-    sleep: async () => {
-      if (stored > 0) throw over;
-    },
-  });
-  await assert.rejects(keeping, over);
-  assert.equal(stored, 1);
-});
-
-test('a cluster of 1,000 nodes restores the password within five minutes after its Secret is emptied', async () => {
-  const count = 1000;
-  let [nowMs, isStored, restoredMs] = [0, true, Number.POSITIVE_INFINITY];
-  const sleepers: { readonly atMs: number; readonly wake: () => void }[] = [];
-  for (let node = 0; node < count; node++) {
-    let looks = 0;
-    void maintainPasswordSecret({
-      readState: async () => (isStored ? 'current' : 'empty'),
-      store: async () => {
-        [isStored, restoredMs] = [true, nowMs];
-        return true;
-      },
-      nodes: () => count,
-      log: silentLogger,
-      random: () => (node * 0.618 + ++looks * 0.377) % 1,
-      sleep: (ms) => new Promise((wake) => sleepers.push({ atMs: nowMs + ms, wake })),
-    });
-  }
-  // After five minutes, a new node would generate a different password.
-  const [emptiedMs, limitMs] = [60_000, 300_000];
-  while (restoredMs > nowMs && nowMs < limitMs) {
-    const next = sleepers.reduce((first, one) => (one.atMs < first.atMs ? one : first));
-    sleepers.splice(sleepers.indexOf(next), 1);
-    if (nowMs < emptiedMs && next.atMs >= emptiedMs) isStored = false;
-    nowMs = next.atMs;
-    next.wake();
-    await new Promise(setImmediate);
-  }
-  assert.ok(restoredMs < limitMs);
 });

@@ -4,6 +4,7 @@ import { test } from 'node:test';
 import {
   type ClusterMembershipSnapshot,
   DeletedNodeTracker,
+  listUncertifiedNodes,
 } from '../../../../kubernetes/node/remove-deleted-nodes.js';
 
 const MINUTE = 60_000;
@@ -59,4 +60,13 @@ test('cleanup of deleted nodes does not remove a re-registered node or a host ou
   assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { former: ['c'] }), MINUTE)), '');
   const outside = view(['a', 'b', 'c', 'd'], { members: ['a', 'b', 'c', 'd', 'x'] });
   assert.equal(peersOf(one.due(outside, 5 * MINUTE)), '');
+});
+
+test('a Weave Net 2 node is reported as uncertified, and is not chosen to remove deleted nodes', () => {
+  const mixed = view(['a', 'b', 'd'], { members: ['b', 'c', 'd'] });
+  assert.deepEqual(listUncertifiedNodes(mixed), ['node-a']);
+  assert.deepEqual(listUncertifiedNodes(view(['b', 'd'], { members: ['b', 'c', 'd'] })), []);
+  const tracker = new DeletedNodeTracker('b');
+  tracker.due(mixed, 0);
+  assert.equal(peersOf(tracker.due(mixed, MINUTE)), 'c');
 });
