@@ -57,10 +57,12 @@ export const StateFileName = {
   /** The file that stores the host's 32-byte private key. See api/io/host-key-file.ts. */
   hostKey: 'host-key',
   /**
-   * The file that stores the member list and the network password. See
-   * router/peers/members-store.ts.
+   * The file that stores the network's keys and certificates, and on an admin also the password.
+   * See router/peers/members-store.ts.
    */
   members: 'members.json',
+  /** The file that stores the result of `weave join` until the router has applied it. */
+  pendingJoin: 'pending-join.json',
   /**
    * The file that stores the DNS names, attachments and addresses of local workloads. See
    * workloads/registry/workload-store.ts.

@@ -1,5 +1,6 @@
 /**
- * `POST /join-token` issues a token with which new hosts can join. Weave Net 2 has no such route.
+ * `POST /join-token` issues a token with which new hosts can join, and `POST /join` makes a running
+ * router redeem one. Weave Net 2 has no such routes.
  */
 import { definePostEndpoint } from '../core/json-endpoint.js';
 
@@ -12,6 +13,8 @@ export interface JoinTokenRequest {
   readonly seconds: number;
   /** Maximum number of hosts that may use the token, or null for no limit. */
   readonly uses: number | null;
+  /** Whether the host receives the password and becomes an admin. `uses` must then be 1. */
+  readonly isAdmin?: boolean | undefined;
 }
 
 export interface JoinTokenReply {
@@ -21,6 +24,37 @@ export interface JoinTokenReply {
   readonly expires: string;
   /** The port that the new host should connect to. */
   readonly port: number;
+  /** The role that the new host gets, or null if the network is not encrypted and has no roles. */
+  readonly role: 'admin' | 'worker' | null;
+  /** Whether a user chose the current password, so that a worker may be able to guess it. */
+  readonly isPasswordGuessable: boolean;
+}
+
+/** The timeout allows for three attempts, because a host may need a new key and a new name. */
+export const JOIN_ENDPOINT = definePostEndpoint<JoinRequest, JoinReply>('/join', {
+  timeoutMs: 40_000,
+});
+
+export interface JoinRequest {
+  /** The `HOST[:PORT]` of the router that issued the token. */
+  readonly peer: string;
+  readonly token: string;
+}
+
+export interface JoinReply {
+  readonly isAdmin: boolean;
+  /** The peer name that this host takes because its own is in use, or null if it keeps its name. */
+  readonly newName: string | null;
+}
+
+/** The output of `weaver --print-identity`, which `weave join` needs if the router is stopped. */
+export interface LocalIdentity {
+  /** The peer name that the router would use, in MAC address format. */
+  readonly name: string;
+  /** Whether the peer name is set by the `name` option. */
+  readonly isNameConfigured: boolean;
+  /** The path prefix of the state files. */
+  readonly dbPrefix: string;
 }
 
 /** Maximum token lifetime: one year. */
@@ -36,6 +70,7 @@ export const NETWORK_WIDE_OPTION_NAMES = [
   'ipalloc-range6',
   'ipalloc-default-subnet',
   'dns-domain',
+  'min-protocol-version',
 ] as const;
 export type NetworkWideOptions = Readonly<
   Partial<Record<(typeof NETWORK_WIDE_OPTION_NAMES)[number], string>>

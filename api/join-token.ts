@@ -14,6 +14,8 @@ const ISSUER_OFFSET = TOKEN_ID_BYTES + TOKEN_SECRET_BYTES;
 /** Length of the 40 token bytes when encoded as base64url. */
 export const TOKEN_BASE64_LENGTH = 54;
 
+export const INVALID_JOIN_TOKEN_MESSAGE = `invalid join token: expected 'weave-' and ${TOKEN_BASE64_LENGTH} characters, as printed by 'weave join-token'`;
+
 export interface JoinToken {
   readonly id: Uint8Array;
   readonly secret: Uint8Array;

@@ -3,7 +3,7 @@
  * cleaning up after it. Tests substitute a fake implementation.
  */
 import type { FaultCode } from '../api/faults.js';
-import type { NetworkSecrets } from '../api/join-exchange.js';
+import type { JoinTokenReply, NetworkWideOptions } from '../api/join-token-request.js';
 import type { ContainerHostsFile } from '../core/etc-hosts-of-container.js';
 import type { Family } from '../core/ip.js';
 
@@ -23,6 +23,21 @@ export interface LaunchedRouter {
   readonly notes?: readonly string[];
   /** Returns the last lines of the log if the router has exited, or null while it is running. */
   exited(): { readonly log: string } | null;
+}
+
+/** The result of a join that the issuer of the token has accepted. */
+export interface AcceptedJoin {
+  readonly role: JoinTokenReply['role'];
+  /** The peer name that this host takes because its own is in use, or null if it keeps its name. */
+  readonly newName: string | null;
+  /** The router options that the issuer sent. Their names have not been checked. */
+  readonly options: NetworkWideOptions;
+  /**
+   * Saves the result for the router's next start. In an encrypted network, this also replaces the
+   * password file: an admin stores the password in it, and a worker leaves it empty.
+   * @throws {CliCommandError} If that fails, in which case nothing has changed.
+   */
+  save(passwordFile: string): void;
 }
 
 export interface HostActions {
@@ -100,18 +115,12 @@ export interface HostActions {
    */
   readToken(file: string | null): Promise<string>;
   /**
-   * Presents a join token to a remote router, and returns the network password and settings that
-   * the router sends back.
+   * Presents a join token to a remote router, and returns its reply. This host is not changed.
    * @param peer The remote router, as `HOST[:PORT]`.
    * @param request The options that the local router will be launched with.
    * @throws {CliCommandError} If the join fails or the options are invalid.
    */
-  askToJoin(peer: string, token: string, request: LaunchRequest): Promise<NetworkSecrets>;
-  /**
-   * Writes the password to a file that only root can read.
-   * @throws {CliCommandError} If the file cannot be written.
-   */
-  savePassword(password: string, path: string): void;
+  askToJoin(peer: string, token: string, request: LaunchRequest): Promise<AcceptedJoin>;
   /** Asks a yes/no question. Returns null if stdin is not a terminal. */
   confirm(question: string): Promise<boolean | null>;
   /** Read-only access to the host's state, for `weave doctor`. */

@@ -1,27 +1,28 @@
 /** Issues join tokens and formats the command that redeems them. */
 
-import { JOIN_TOKEN_ENDPOINT, type JoinTokenRequest } from '../api/join-token-request.js';
+import {
+  JOIN_TOKEN_ENDPOINT,
+  type JoinTokenReply,
+  type JoinTokenRequest,
+} from '../api/join-token-request.js';
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
 import { replaceTargetPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
 
-export interface JoinInvitation {
+export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
   /** The `HOST[:PORT]` at which other hosts can reach this host. */
   readonly peer: string;
-  readonly token: string;
-  readonly expires: string;
 }
 
 export async function requestJoinInvitation(
   limits: JoinTokenRequest,
   { router, host }: CommandContext,
 ): Promise<JoinInvitation> {
-  const { token, expires, port } = await router.call(JOIN_TOKEN_ENDPOINT, limits);
+  const { port, ...issued } = await router.call(JOIN_TOKEN_ENDPOINT, limits);
   const address = host.ownAddress() ?? 'THIS_HOST';
   return {
     peer: port === DEFAULT_MESH_PORT ? address : replaceTargetPort(address, port),
-    token,
-    expires,
+    ...issued,
   };
 }
 

@@ -7,6 +7,7 @@ import { existsSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_PASSWORD_PATH } from '../api/defaults.js';
+import { hasStoredMembership } from '../api/io/pending-join.js';
 import { ApiResponseError } from '../api/transport.js';
 import { connect } from '../cli/commands/connect.js';
 import { join, joinToken } from '../cli/commands/join.js';
@@ -73,7 +74,8 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
     return value === null ? [] : `--${name}=${value}`;
   });
   const { version } = context.host;
-  const input = { argv, env: process.env, readFile: readLocalFile, hostName: hostname(), version };
+  const files = { readFile: readLocalFile, hasMembership: hasStoredMembership };
+  const input = { argv, env: process.env, ...files, hostName: hostname(), version };
   const request = parseStartupAction(input);
   const address = request.kind === 'run' ? request.loaded.config.status : null;
   if (address?.kind !== 'tcp') return null;
@@ -84,11 +86,11 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
 async function joinInstructions(): Promise<string> {
   try {
     const line = formatJoinCommand(
-      await requestJoinInvitation({ seconds: 3600, uses: 1 }, context),
+      await requestJoinInvitation({ seconds: 3600, uses: 1, isAdmin: true }, context),
       context,
     );
     return (
-      'To add a host, run this as root in a checkout on that host (the token is secret, single-use and valid for an hour):' +
+      'To add a second admin, run this as root in a checkout on that host (the token is secret, single-use and valid for an hour):' +
       `\n\n    ${line}`
     );
   } catch (error) {

@@ -48,6 +48,7 @@ import { createRouterHttpApi } from './http/index.js';
 import { inspectHost } from './inspect-host.js';
 import { lockAndLoadState } from './open-state.js';
 import { createPeerApi, createPeerManagementFeature, startMembership } from './peers/index.js';
+import { startRejoining } from './peers/start-rejoining.js';
 import { createRouterHandover } from './process/create-take-over.js';
 import { createLifecycleRoutes } from './process/routes.js';
 import { SystemdNotifier } from './process/service-manager.js';
@@ -106,7 +107,7 @@ export class RouterInstance {
     const service = this.#notifyServiceManager(parts);
     const { peering } = parts.peers;
     await peering.connected;
-    this.#deps.checkNameConflict();
+    this.#deps.checkIdentity();
     this.#startKubernetesNode(parts);
     return { service, peering, flows: parts.dataPlane.flows };
   }
@@ -132,7 +133,7 @@ export class RouterInstance {
     found: HostFeature,
     takeOver: RouterHandover,
   ): Promise<ForwardingStageComponents> {
-    const { config, env, store, members } = this.context;
+    const { config, env, store } = this.context;
     const { name, host, hostDeps } = found;
     const rules = createAllowRulesFeature(config, { env, store, host, hostDeps });
     this.#use('allow rules', rules);
@@ -142,12 +143,7 @@ export class RouterInstance {
     };
     let hasOldRules = false;
     const prepareHost = async (): Promise<void> => {
-      if (takeOver.isPending) {
-        // This process is about to replace a running router. It first opens test connections to the
-        // peers, which requires the current network password from the member list.
-        members.open(name);
-        await preload();
-      }
+      if (takeOver.isPending) await preload();
       await takeOver.finish();
       store.load();
       hasOldRules = await host.setUpBridge();
@@ -169,12 +165,16 @@ export class RouterInstance {
    */
   async #createMesh(parts: ForwardingStageComponents): Promise<MeshStageComponents> {
     const { config, env, store, shutdown } = this.context;
-    const { onNameLost, kubernetes } = this.#deps;
+    const { onIdentityChange, kubernetes } = this.#deps;
     const { found, rules, dataPlane } = parts;
     const { name, host, hostDeps } = found;
     const shared = { env, store, shutdown, name, host, hostDeps };
 
-    const peers = createPeerManagementFeature(this.context, { ...shared, dataPlane, onNameLost });
+    const peers = createPeerManagementFeature(this.context, {
+      ...shared,
+      dataPlane,
+      onIdentityChange,
+    });
     this.#use('peers', peers);
     const { peering, members } = peers;
     const { mesh } = peering;
@@ -225,7 +225,7 @@ export class RouterInstance {
   }: MeshStageComponents): Promise<void> {
     await peering.start();
     await peering.connect();
-    this.#deps.checkNameConflict();
+    this.#deps.checkIdentity();
     await workloads.serving;
     if (hasOldRules) await found.host.setUpRules();
     peering.watchNetwork();
@@ -284,6 +284,7 @@ export class RouterInstance {
     const peerDeps = { host, overlay, probes, ipam, localMacs, assertAdmin };
     const peerApi = createPeerApi(this.context, peers, peerDeps);
     this.#use('peer commands', peerApi);
+    this.#use('rejoining', startRejoining(this.context, peers, peerApi, this.#deps));
     return { ...parts, policies, cni, docker, api, reporting, dashboard, peerApi };
   }
 

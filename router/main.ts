@@ -7,6 +7,8 @@ import { existsSync, mkdirSync, realpathSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_DB_PREFIX } from '../api/defaults.js';
+import { hasStoredMembership, readPendingJoin } from '../api/io/pending-join.js';
+import type { LocalIdentity } from '../api/join-token-request.js';
 import { systemClock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { HealthTracker } from '../core/health.js';
@@ -178,11 +180,11 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
   );
 
 /**
- * Implements `--print-peer-name`: prints the peer name that a router would use with this
- * configuration, without modifying the host.
+ * Returns the peer name that a router would use with this configuration, and where it would keep
+ * its state. The host is not modified.
  */
-async function printPeerName(loaded: LoadedConfig): Promise<void> {
-  const { config } = loaded;
+async function findIdentity({ config }: LoadedConfig): Promise<LocalIdentity> {
+  const { dbPrefix } = config;
   const health = new HealthTracker({ clock: systemClock, log: silentLogger });
   const { StateStore } = await import('./state/state-store.js');
   const { peerName } = new StateStore(config, { log: silentLogger, health }).peek();
@@ -190,12 +192,12 @@ async function printPeerName(loaded: LoadedConfig): Promise<void> {
     {
       option: config.name,
       bridgeMac: bridgeMac(config.bridge),
-      stored: peerName,
+      stored: readPendingJoin(dbPrefix)?.name ?? peerName,
       systemIds: readSystemIds(config.hostRoot),
     },
     systemRandom,
   );
-  process.stdout.write(`${formatPeerName(name)}\n`);
+  return { name: formatPeerName(name), isNameConfigured: config.name !== null, dbPrefix };
 }
 
 function saveConfig(path: string, text: string): void {
@@ -226,6 +228,7 @@ const readConfig = (): StartupAction =>
     ...given,
     env: { ...given.env, ...clusterVariables },
     readFile: readLocalFile,
+    hasMembership: hasStoredMembership,
     hostName: hostname(),
     version,
   });
@@ -244,7 +247,11 @@ async function main(): Promise<void> {
       }
       return;
     case 'print-peer-name':
-      return printPeerName(request.loaded);
+      process.stdout.write(`${(await findIdentity(request.loaded)).name}\n`);
+      return;
+    case 'print-identity':
+      process.stdout.write(`${JSON.stringify(await findIdentity(request.loaded))}\n`);
+      return;
     case 'save-config':
       return saveConfig(request.path, request.text);
     case 'run':

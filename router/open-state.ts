@@ -1,5 +1,6 @@
 /** Locks and loads the state files that the router keeps across restarts. */
 import { removeStateFiles } from '../api/io/stored-files.js';
+import { adoptJoinedPeerName } from './peers/change-identity.js';
 import { assertNoPeerNameConflict } from './peers/name-taken.js';
 import type { RouterHandover } from './process/take-over.js';
 import type { RouterInstanceContext } from './run-context.js';
@@ -36,5 +37,6 @@ export async function lockAndLoadState(
     { store, random: env.random, log: env.log },
   );
   store.load();
+  if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
   assertNoPeerNameConflict(name, store.state.nameConflict);
 }

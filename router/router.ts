@@ -1,16 +1,19 @@
 /**
- * Manages the router's lifecycle: start, stop, and restart under a new peer name after a name
- * conflict. The components are assembled in compose.ts.
+ * Manages the router's lifecycle: start, stop, and restart with a new peer name or host
+ * key. The components are assembled in compose.ts.
  */
 import { systemClock } from '../core/clock.js';
-import { errorText } from '../core/errors.js';
+import { errorText, WeaveError } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { ShutdownCoordinator } from '../core/shutdown.js';
-import type { PeerNameOwner } from '../mesh/peer/duplicate-peer-name.js';
 import { RouterInstance } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
-import { replacePeerIdentity } from './peers/change-identity.js';
-import { MembersStore } from './peers/members-store.js';
+import {
+  discardHostKey,
+  type IdentityChange,
+  replacePeerIdentity,
+} from './peers/change-identity.js';
+import { type ConfiguredPassword, MembersStore } from './peers/members-store.js';
 import { createPeerNameConflictError } from './peers/name-taken.js';
 import { filterSupportedCiphers } from './process/usable-ciphers.js';
 import type { RouterDeps, RouterInstanceContext } from './run-context.js';
@@ -21,54 +24,57 @@ export class Router {
   readonly #deps: RouterDeps;
   /**
    * The configuration and services that are kept when the router restarts within this process,
-   * which it does after a peer name conflict.
+   * which it does to change its identity.
    */
   readonly #context: Omit<RouterInstanceContext, 'shutdown'>;
   #run: RouterInstance;
   #isStopping = false;
-  /**
-   * Set when another host turns out to have the same peer name, and describes that host. This
-   * router must then restart under a new name. It is null if there is no conflict.
-   */
-  #nameOwner: PeerNameOwner | null = null;
+  /** The reason why this router must restart with another identity, or null if there is none. */
+  #identityChange: IdentityChange | null = null;
   /** The started components, or null until the router is ready. */
   #running: RunningComponents | null = null;
 
-  constructor({ config, args, password, passwordFile }: LoadedConfig, deps: RouterDeps) {
+  constructor(loaded: LoadedConfig, deps: RouterDeps) {
+    const { config, args, password, passwordFile, isMember } = loaded;
     const { log, random, health, version } = deps;
     const { dbPrefix } = config;
     const env = { clock: systemClock, random, log, health, scheduler: new Scheduler(health) };
     const store = new StateStore({ dbPrefix }, deps);
+    const isKubernetesNode = config.kubernetes !== null;
+    const members = new MembersStore(
+      { dbPrefix, password, passwordFile, isMember, isKubernetesNode },
+      env,
+    );
     this.#deps = deps;
     this.#context = {
       config: { ...config, ciphers: filterSupportedCiphers(config.ciphers) },
       args,
-      hasPassword: password !== null,
+      hasPassword: members.isEncrypted,
       version,
       env,
       store,
-      members: new MembersStore({ dbPrefix, password, passwordFile }, env),
+      members,
     };
     this.#run = this.#makeRun();
   }
 
   /**
-   * Starts the router. If startup reveals that another host has the same peer name, the router
-   * takes a new name and starts again.
+   * Starts the router. If startup reveals that it needs another peer name or host key, the router
+   * changes its identity and starts again.
    * @throws {WeaveError} If startup fails. The components that had started are stopped first.
    */
   async start(): Promise<void> {
     try {
       const running = await this.#run.start();
-      this.#checkNameConflict();
+      this.#checkIdentity();
       this.#running = running;
     } catch (error) {
-      const holder = this.#nameOwner;
-      if (holder === null || this.#isStopping) {
+      const change = this.#identityChange;
+      if (change === null || this.#isStopping) {
         await this.#run.stop();
         throw error;
       }
-      await this.#giveUpName(holder);
+      await this.#changeIdentity(change);
       await this.start();
     }
   }
@@ -87,9 +93,9 @@ export class Router {
     await this.#running?.peering.setPeers(peers);
   }
 
-  /** Returns whether `password` is the current network password or a previous one. */
-  isOwnPassword(password: Uint8Array): boolean {
-    return this.#context.members.isKnownPassword(password);
+  /** Applies the password of a reloaded configuration. Returns false if that needs a restart. */
+  reloadPassword(configured: ConfiguredPassword): boolean {
+    return this.#context.members.reloadPassword(configured);
   }
 
   /** Enables or disables flow sampling. */
@@ -119,32 +125,34 @@ export class Router {
       { ...this.#context, shutdown: new ShutdownCoordinator(log) },
       {
         ...this.#deps,
-        onNameLost: (holder) => this.#handleNameLost(holder),
-        checkNameConflict: () => this.#checkNameConflict(),
+        onIdentityChange: (change) => this.#handleIdentityChange(change),
+        checkIdentity: () => this.#checkIdentity(),
       },
     );
   }
 
   /**
-   * Aborts startup if another host has been found to have the same peer name.
-   * @throws {WeaveError} With code `name-taken`.
+   * Aborts startup if this host needs another identity.
+   * @throws {WeaveError} With code `name-taken` or `key-replaced`.
    */
-  #checkNameConflict(): void {
-    if (this.#nameOwner !== null) throw createPeerNameConflictError(this.#nameOwner);
+  #checkIdentity(): void {
+    const change = this.#identityChange;
+    if (change === null) return;
+    if (change.type === 'name-lost') throw createPeerNameConflictError(change.holder);
+    throw new WeaveError('key-replaced', 'this host must restart with a new host key');
   }
 
   /**
-   * Called when another host has the same peer name and this host must give the name up. Restarts
-   * the router under a new name. If the router is still starting, `start` performs the restart
-   * instead.
+   * Restarts the router with another identity. If the router is still starting, `start` performs
+   * the restart instead.
    */
-  #handleNameLost(holder: PeerNameOwner): void {
-    this.#nameOwner = holder;
+  #handleIdentityChange(change: IdentityChange): void {
+    this.#identityChange ??= change;
     if (this.#running === null) return;
     this.#running.service.restarting();
     this.#running = null;
     const restart = async (): Promise<void> => {
-      await this.#giveUpName(holder);
+      await this.#changeIdentity(change);
       await this.start();
     };
     restart().catch((error: unknown) => {
@@ -153,22 +161,25 @@ export class Router {
   }
 
   /**
-   * Stops the router, discards its peer name and its overlay addresses, and creates a new
-   * `RouterInstance` that is ready to be started.
+   * Stops the router, discards the identity that it must no longer use, and creates a new
+   * `RouterInstance` that is ready to be started. Addresses are discarded only with the peer name.
    */
-  async #giveUpName(holder: PeerNameOwner): Promise<void> {
+  async #changeIdentity(change: IdentityChange): Promise<void> {
     await this.#run.stop();
-    const { name: former = null, host = null } = this.#run.host ?? {};
-    for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
-    this.#nameOwner = null;
     const { config, store, env } = this.#context;
-    const options = {
-      dbPrefix: config.dbPrefix,
-      isOption: config.name !== null,
-      former,
-      holder,
-    };
-    await replacePeerIdentity(options, { store, env });
+    const { dbPrefix } = config;
+    const { name: former = null, host = null } = this.#run.host ?? {};
+    if (change.type === 'name-lost' || (change.type === 'joined' && change.isRenamed)) {
+      for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
+    }
+    this.#identityChange = null;
+    if (change.type === 'name-lost') {
+      const options = { dbPrefix, isOption: config.name !== null, former, holder: change.holder };
+      await replacePeerIdentity(options, { store, env });
+    } else if (change.type === 'key-revoked') {
+      env.log.warn('the host key has been revoked; restarting with a new key');
+      discardHostKey(dbPrefix);
+    }
     this.#run = this.#makeRun();
   }
 }

@@ -8,8 +8,8 @@ import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { ShutdownCoordinator } from '../core/shutdown.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
-import type { PeerNameOwner } from '../mesh/peer/duplicate-peer-name.js';
 import type { RouterConfig } from './options/router-config.js';
+import type { IdentityChange } from './peers/change-identity.js';
 import type { MembersStore } from './peers/members-store.js';
 import type { StateStore } from './state/state-store.js';
 
@@ -33,20 +33,17 @@ export interface RouterDeps {
 
 /** The dependencies that `Router` passes to each `RouterInstance` that it creates. */
 export interface RouterInstanceDeps extends RouterDeps {
-  /** Called after the mesh has stopped because another host has the same peer name. */
-  readonly onNameLost: (holder: PeerNameOwner) => void;
-  /**
-   * Throws a `WeaveError` with code `name-taken` if `onNameLost` has been called. It is used to
-   * abort startup after a peer name conflict.
-   */
-  readonly checkNameConflict: () => void;
+  /** Called when the router must restart with another peer name or host key. */
+  readonly onIdentityChange: (change: IdentityChange) => void;
+  /** Aborts startup by throwing a `WeaveError` if `onIdentityChange` has been called. */
+  readonly checkIdentity: () => void;
 }
 
 export interface RouterInstanceContext {
   readonly config: RouterConfig;
   /** The user's options as command-line arguments, without the password and the peers. */
   readonly args: readonly string[];
-  /** Whether a network password is configured. */
+  /** Whether the network has a password, and so is encrypted. A worker doesn't know the password. */
   readonly hasPassword: boolean;
   /** The router version. */
   readonly version: string;

@@ -16,6 +16,8 @@ import { formatJoinCommand, requestJoinInvitation } from '../issue-token.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;
+/** The HTTP status with which a worker refuses a request that needs an admin. */
+const NOT_ADMIN_STATUS = 403;
 /** How long `weave launch` waits for the first peer connection when it is run on a terminal. */
 const CONNECT_TIMEOUT_MS = 5_000;
 
@@ -100,14 +102,18 @@ export const launch: Command = {
 
 async function showJoinLine(context: CommandContext): Promise<void> {
   try {
-    const issued = await requestJoinInvitation({ seconds: 3600, uses: 1 }, context);
+    const issued = await requestJoinInvitation({ seconds: 3600, uses: 1, isAdmin: true }, context);
+    const command = `    ${formatJoinCommand(issued, context)}\n`;
     context.note(
-      'To add another host to this network, run this command on it as root within an hour:\n\n' +
-        `    ${formatJoinCommand(issued, context)}\n`,
+      issued.role === null
+        ? `To add another host to this network, run this command on it as root within an hour:\n\n${command}`
+        : `To add a second admin, which can control the network like this host, run this command on it as root within an hour:\n\n${command}\nFor hosts that you trust less, run 'weave join-token'.`,
     );
   } catch (error) {
     // The router is running, so failing to issue a token is not fatal.
     if (!(error instanceof ApiResponseError)) throw error;
+    // Only admins issue tokens, so there is nothing to show on a worker.
+    if (error.status === NOT_ADMIN_STATUS) return;
     context.note(`Failed to create a join token: ${error.message}`);
   }
 }

@@ -9,11 +9,11 @@ import {
   type RouterExitRecord,
   StateFileName,
 } from '../../api/host-resources.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../api/io/connect-options.js';
 import { errorCode } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { HostInspector } from '../host-actions.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
 import { findIpv4DefaultRouteDevice } from './default-route.js';
 
 const MAX_FAULT_CHARS = 300;

@@ -7,27 +7,24 @@ import { join } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
-import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/stored-files.js';
+import type { LocalIdentity } from '../../api/join-token-request.js';
 import { ApiErrorStatus } from '../../api/transport.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/containers.js';
 import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
 import { readPackageVersion } from '../../core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../../core/io/router-requirements.js';
-import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { makePathOptionsAbsolute } from '../absolute-paths.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
-import { findOptionValue } from '../parse-args.js';
 import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './cni-plugin.js';
 import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.js';
 import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
-import { readToken, redeemJoinToken } from './join.js';
+import { askToJoin, readToken } from './join.js';
 import { removeLaunchSettings, saveSettingsAndStartRouter, usesHostConfigFile } from './launch.js';
 import { detectUnderlayAddress } from './own-address.js';
-import { savePassword } from './password-file.js';
 import { cleanUpHost, findLeftoverResources } from './run-clean-up.js';
 
 const DNS_TIMEOUT_MS = 2000;
@@ -78,11 +75,8 @@ export function createHostActions(): HostActions {
     readToken,
     askToJoin: (peer, token, given) => {
       const options = makePathOptionsAbsolute(given.options, process.cwd());
-      const request = { ...given, options };
-      const dbPrefix = findOptionValue('db-prefix', options) ?? DEFAULT_DB_PREFIX;
-      return redeemJoinToken(peer, token, { name: futurePeerName(request), dbPrefix });
+      return askToJoin(peer, token, findLocalIdentity({ ...given, options }));
     },
-    savePassword,
     confirm,
     inspector: hostInspector,
     probePeer,
@@ -124,13 +118,13 @@ function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOpti
 }
 
 /**
- * Returns the peer name that the router will use with these options.
+ * Returns the peer name and the state location that the router will use with these options.
  * @throws {CliCommandError} If an option is invalid.
  */
-function futurePeerName(request: LaunchRequest): PeerName {
-  const { exitCode, stdout, stderr } = runWeaver(['--print-peer-name'], request);
+function findLocalIdentity(request: LaunchRequest): LocalIdentity {
+  const { exitCode, stdout, stderr } = runWeaver(['--print-identity'], request);
   if (exitCode !== 0) throw new CliCommandError(exitCode, stderr.trimEnd());
-  return parsePeerName(stdout.trim());
+  return JSON.parse(stdout) as LocalIdentity;
 }
 
 /**

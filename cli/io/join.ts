@@ -1,20 +1,28 @@
 /** Performs the network and file I/O for `weave join`. */
 
 import { randomBytes } from 'node:crypto';
-import { readFileSync, rmSync } from 'node:fs';
-import { connect } from 'node:net';
+import { readFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
-import { StateFileName } from '../../api/host-resources.js';
-import type { JoinIdentity, NetworkSecrets } from '../../api/join-exchange.js';
-import { type JoinToken, parseJoinToken, TOKEN_BASE64_LENGTH } from '../../api/join-token.js';
-import { errorText, ProtocolError } from '../../core/errors.js';
-import type { PeerName } from '../../core/peer-name.js';
-import { DEFAULT_MESH_PORT } from '../../core/ports.js';
-import { parseTargetAddress, replaceTargetPort } from '../../core/target-address.js';
+import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../api/join-token.js';
+import type { LocalIdentity } from '../../api/join-token-request.js';
+import { errorText, WeaveError } from '../../core/errors.js';
+import { parsePeerName } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
+import type { AcceptedJoin } from '../host-actions.js';
+import { savePassword } from './password-file.js';
 
-const TIMEOUT_MS = 10_000;
+const EXIT_CODE_BY_ERROR: Readonly<Record<string, number>> = {
+  'join-timeout': EXIT_CODES.timeout,
+  'join-unreachable': EXIT_CODES.refused,
+};
+
+const random: Random = {
+  bytes: (count) => new Uint8Array(randomBytes(count)),
+  uint64: () => randomBytes(8).readBigUInt64LE(),
+  float: () => randomBytes(4).readUInt32LE() / 2 ** 32,
+};
+
 /**
  * Reads a join token from a file, or from stdin if `file` is null.
  * @throws {CliCommandError} If the file cannot be read.
@@ -31,90 +39,42 @@ export async function readToken(file: string | null): Promise<string> {
 }
 
 /**
- * Generates a new key pair for this host, and uses the join token to get it admitted to the
- * network. On success, stores the key and returns the network password and settings.
- * @throws {CliCommandError} If the join is rejected, in which case nothing is changed on this host.
+ * Redeems a join token for a host whose router is stopped. Nothing on this host changes until the
+ * caller saves the result.
+ * @throws {CliCommandError} If the join is rejected.
  */
-export async function redeemJoinToken(
+export async function askToJoin(
   peer: string,
   text: string,
-  { name, dbPrefix }: { readonly name: PeerName; readonly dbPrefix: string },
-): Promise<NetworkSecrets> {
+  { name, isNameConfigured, dbPrefix }: LocalIdentity,
+): Promise<AcceptedJoin> {
   const token = parseJoinToken(text);
-  if (token === null) {
-    throw new CliCommandError(
-      EXIT_CODES.badInput,
-      `invalid join token: expected 'weave-' and ${TOKEN_BASE64_LENGTH} characters, as printed by 'weave join-token'`,
-    );
-  }
+  if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
   // Load the crypto modules lazily, because no other command needs them.
-  const { HostKey } = await import('../../core/crypto/host-key.js');
-  const { storeHostKey } = await import('../../api/io/host-key-file.js');
-  const seed = randomBytes(32);
-  const secrets = await runJoinExchange(peer, token, { name, hostKey: new HostKey(seed) });
-  try {
-    // If this host belonged to another network before, delete that network's stored membership
-    // list.
-    rmSync(`${dbPrefix}${StateFileName.members}`, { force: true });
-    storeHostKey(dbPrefix, seed);
-  } catch (error) {
-    const text = `failed to store this host's private key: ${errorText(error)}`;
-    throw new CliCommandError(
-      EXIT_CODES.failed,
-      `${text}\nThe join token has already been used, so you need a new token to try again`,
-    );
-  }
-  return secrets;
-}
-
-async function runJoinExchange(
-  peer: string,
-  token: JoinToken,
-  identity: JoinIdentity,
-): Promise<NetworkSecrets> {
-  const { runJoinInitiator, JoinExchange } = await import('../../api/join-exchange.js');
-  const random = {
-    bytes: (count: number) => new Uint8Array(randomBytes(count)),
-    uint64: () => randomBytes(8).readBigUInt64LE(),
-    float: () => randomBytes(4).readUInt32LE() / 2 ** 32,
-  };
-  const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
-  const target = parseTargetAddress(peer);
-  const port = Number(target.port ?? DEFAULT_MESH_PORT);
-  const where = replaceTargetPort(peer, port);
-  return await new Promise((resolve, reject) => {
-    const socket = connect({ host: target.host, port, ...SLOW_LINK_CONNECT_OPTIONS });
-    const fail = (message: string, exitCode: number = EXIT_CODES.failed): void => {
-      socket.destroy();
-      reject(new CliCommandError(exitCode, message));
-    };
-    const timer = setTimeout(
-      () =>
-        fail(
-          `no response from ${where}; check that TCP port ${port} is open on that host`,
-          EXIT_CODES.timeout,
-        ),
-      TIMEOUT_MS,
-    );
-    const advance = (chunk?: Uint8Array): void => {
-      try {
-        socket.write(exchange.handleBytes(chunk));
-      } catch (error) {
-        if (!(error instanceof ProtocolError)) throw error;
-        fail(`${where} refused to let this host join: ${error.message}`);
-      }
-      if (exchange.result === null) return;
-      socket.destroy();
-      resolve(exchange.result);
-    };
-    socket.on('connect', () => advance());
-    socket.on('data', advance);
-    socket.on('error', (error) =>
-      fail(`cannot reach ${where}: ${errorText(error)}`, EXIT_CODES.refused),
-    );
-    socket.on('close', () => {
-      clearTimeout(timer);
-      fail(`${where} closed the connection; check the router's log on that host`);
-    });
+  const { redeemJoinToken } = await import('../../api/io/redeem-join-token.js');
+  const { readHostKey } = await import('../../api/io/host-key-file.js');
+  const { removePendingJoin, savePendingJoin } = await import('../../api/io/pending-join.js');
+  const hostKeySeed = readHostKey(dbPrefix);
+  const applicant = { name: parsePeerName(name), isNameConfigured, hostKeySeed };
+  const { join, options } = await redeemJoinToken(peer, token, applicant, random).catch((error) => {
+    if (!(error instanceof WeaveError)) throw error;
+    throw new CliCommandError(EXIT_CODE_BY_ERROR[error.code] ?? EXIT_CODES.failed, error.message);
   });
+  const { grant } = join;
+  const save = (passwordFile: string): void => {
+    let isSaved = false;
+    try {
+      savePendingJoin(dbPrefix, join);
+      isSaved = true;
+      if (grant !== null) savePassword(grant.password, passwordFile);
+    } catch (error) {
+      if (isSaved) removePendingJoin(dbPrefix);
+      throw new CliCommandError(
+        EXIT_CODES.failed,
+        `failed to complete the join: ${errorText(error)}\nThe join token has already been used, so you need a new token to try again`,
+      );
+    }
+  };
+  const role = grant && (grant.password === null ? 'worker' : 'admin');
+  return { role, newName: join.isRenamed ? join.name : null, options, save };
 }

@@ -6,15 +6,16 @@ import { replaceFileSync } from '../../core/io/replace-file.js';
 import { CliCommandError, EXIT_CODES } from '../exit.js';
 
 /**
- * Atomically writes the password file, creating its directory if necessary.
+ * Atomically writes the password file, creating its directory if necessary. If `password` is null,
+ * the file is left empty, as it is on a worker.
  * @throws {CliCommandError} If the password is invalid or cannot be written.
  */
-export function savePassword(password: string, path: string): void {
-  assertPasswordIsSingleLine(password);
+export function savePassword(password: string | null, path: string): void {
+  if (password !== null) assertPasswordIsSingleLine(password);
   try {
     // The directory is world-readable because it also holds the config file.
     mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
-    replaceFileSync(path, `${password}\n`);
+    replaceFileSync(path, password === null ? '' : `${password}\n`);
   } catch (error) {
     throw new CliCommandError(
       EXIT_CODES.failed,

@@ -5,7 +5,6 @@
  */
 import { connect } from 'node:net';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
-import type { NetworkPassword } from '../../core/crypto/network-password.js';
 import { ProtocolError } from '../../core/errors.js';
 import { type Ip, ipFamily, parseEndpoint } from '../../core/ip.js';
 import { UNKNOWN_PEER } from '../../core/peer-name.js';
@@ -25,8 +24,8 @@ import {
 const LIMIT_MS = 5_000;
 
 export interface HandshakeProbeOptions extends Pick<HandshakeOptions, 'minVersion' | 'maxVersion'> {
-  /** The network password, or null if the network has none. */
-  readonly password: NetworkPassword | null;
+  /** The network's pre-shared key and password, or null if it has none. A worker has no `text`. */
+  readonly password: { readonly psk: Uint8Array; readonly text: Uint8Array | null } | null;
   /** Acceptable data plane ciphers, or null to skip the cipher check. */
   readonly ciphers: readonly Cipher[] | null;
   /** Source addresses, at most one per family. An empty list means any address. */

@@ -21,6 +21,9 @@ import type {
 import { V3KeyExchange } from './key-exchange-v3.js';
 import { LegacyKeyExchange } from './legacy/key-exchange.js';
 
+const ACCEPT_LEGACY_HINT =
+  '; to accept Weave Net 2 peers, launch all Weave Net 3 hosts with --min-protocol-version=2';
+
 /** The range of protocol versions that a router offers. */
 export interface ProtocolVersionRange {
   readonly min: ProtocolVersion;
@@ -153,7 +156,7 @@ export class Handshake {
       throw new ProtocolError(
         'version-mismatch',
         `remote version range [${theirMin},${theirMax}] is incompatible with ours ` +
-          `[${min},${max}]`,
+          `[${min},${max}]${min === 3 && theirMax === 2 ? ACCEPT_LEGACY_HINT : ''}`,
       );
     }
     return version as ProtocolVersion;

@@ -90,6 +90,7 @@ export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
   config: 'this option is only allowed on the command line',
   'check-config': 'this option is only allowed on the command line',
   'save-config': 'this option is only allowed on the command line',
+  'print-identity': 'this option is only allowed on the command line',
   'print-peer-name': 'this option is only allowed on the command line',
   'take-over': 'this option is only allowed on the command line',
   kubernetes: 'this option is only allowed on the command line',

@@ -105,6 +105,11 @@ const protocolVersion = createOptionSchema(
   (value) => ({ '1': 1, '2': 2, '3': 3 })[value] as 1 | 2 | 3 | undefined,
 );
 
+/** A protocol version, or null if the option is not set. */
+const optionalProtocolVersion = createOptionSchema('1, 2 or 3', (value) =>
+  value === '' ? null : protocolVersion.parse(value),
+);
+
 const general = {
   help: flagOption('print this help'),
   version: flagOption('print the version'),
@@ -116,6 +121,7 @@ const general = {
   ),
   'check-config': flagOption('validate the options and the configuration file, then exit'),
   'print-peer-name': flagOption('print the peer name that this router would use, then exit'),
+  'print-identity': flagOption('print the peer name and the state location as JSON, then exit'),
   'save-config': flagOption('save the given options to the configuration file, then exit'),
   'take-over': flagOption('replace the router running on this host with minimal interruption'),
 };
@@ -173,9 +179,9 @@ const security = {
     'WEAVE_PASSWORD',
   ),
   'min-protocol-version': valueOption(
-    protocolVersion,
-    'minimum protocol version to accept; 3 rejects Weave Net 2 peers',
-    '1',
+    optionalProtocolVersion,
+    'minimum protocol version to accept; 3 rejects Weave Net 2 peers (default: 3 if the network was founded with a generated password outside Kubernetes, otherwise 1)',
+    '',
     'WEAVE_MIN_PROTOCOL_VERSION',
   ),
   'max-protocol-version': valueOption(

@@ -47,7 +47,7 @@ export interface LoadedPassword {
   readonly password: Uint8Array | null;
   /**
    * The path of the password file, or null if the password did not come from a file that the router
-   * can update. If the file is empty, the router generates a password on its first start.
+   * can update. An empty file means that this host is a worker, or has yet to found a network.
    */
   readonly file: string | null;
   readonly warnings: readonly string[];
@@ -59,11 +59,16 @@ const VISIBLE =
 /**
  * Reads and validates the network password.
  * @param source The setting that supplies the password, or null if none was given.
+ * @param isMember Whether this host belongs to an encrypted network, and so needs no password.
  * @throws {ConfigError} If the password is invalid, or if its file is missing or empty. Throwing
- *   prevents the router from falling back to running unencrypted. An empty /etc/weave/password is
- *   not an error: it tells the router to generate a password.
+ *   prevents the router from falling back to running unencrypted. An empty file is not an error on
+ *   a member, or if it is /etc/weave/password, where it tells the router to generate a password.
  */
-export function readPassword(source: PasswordSource | null, readFile: FileReader): LoadedPassword {
+export function readPassword(
+  source: PasswordSource | null,
+  readFile: FileReader,
+  isMember = false,
+): LoadedPassword {
   if (source === null) return { password: null, file: null, warnings: [] };
   if (source.kind === 'text') {
     checkEncoding(source.value, source);
@@ -80,8 +85,11 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
   const reading = readFile(source.value);
   if (!reading.ok) throw new ConfigError(source.field, reading.text);
   checkEncoding(reading.text, source);
-  if (reading.text === '' && source.value === DEFAULT_PASSWORD_PATH) {
-    return { password: null, file: source.value, warnings: [] };
+  const file = source.kind === 'file' ? source.value : null;
+  if (
+    isMember ? reading.text.trim() === '' : reading.text === '' && file === DEFAULT_PASSWORD_PATH
+  ) {
+    return { password: null, file, warnings: [] };
   }
   const line = reading.text.replace(/(\r?\n)+$/, '');
   if (/[\r\n]/.test(line)) {
@@ -113,7 +121,6 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
       `the password in ${source.value} begins or ends with whitespace, which is treated as part of the password`,
     );
   }
-  const file = source.kind === 'file' ? source.value : null;
   return { password, file, warnings };
 }
 

@@ -71,6 +71,7 @@ function buildConfig(
      */
     host: Object.freeze(values.host),
     port: values.port,
+    /** The oldest protocol version to accept, or null for the default. See peers/min-protocol-version.ts. */
     minProtocolVersion: values['min-protocol-version'],
     maxProtocolVersion: values['max-protocol-version'],
     /** The peer name, or null to choose one automatically. See peers/choose-peer-name.ts. */
@@ -152,10 +153,13 @@ function buildConfig(
 export interface LoadedConfig {
   readonly config: RouterConfig;
   /**
-   * The network password, which must never be logged. If it is null but `passwordFile` is set, the
-   * router has yet to generate a password. If both are null, encryption is disabled.
+   * The configured password, which must never be logged. If it is null and this host is not a
+   * member, the router either generates a password in `passwordFile`, or runs without encryption
+   * if there is no such file.
    */
   readonly password: Uint8Array | null;
+  /** Whether the stored state shows that this host belongs to an encrypted network. */
+  readonly isMember: boolean;
   /**
    * The path of the password file, or null if the password is not in a file that the router can
    * update.
@@ -184,6 +188,8 @@ export interface ConfigInput {
   readonly argv: readonly string[];
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly readFile: FileReader;
+  /** Returns whether the state at this path prefix belongs to a member of an encrypted network. */
+  readonly hasMembership?: (dbPrefix: string) => boolean;
   readonly hostName: string;
   readonly version: string;
 }
@@ -194,7 +200,7 @@ export interface ConfigInput {
  */
 export type StartupAction =
   | { readonly kind: 'run'; readonly loaded: LoadedConfig }
-  | { readonly kind: 'print-peer-name'; readonly loaded: LoadedConfig }
+  | { readonly kind: 'print-peer-name' | 'print-identity'; readonly loaded: LoadedConfig }
   /** A request to write `text` to the configuration file at `path`. */
   | { readonly kind: 'save-config'; readonly path: string; readonly text: string }
   | {
@@ -235,6 +241,7 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
     return exit(0, 'ok\n', warnings.map((warning) => `warning: ${warning}\n`).join(''));
   }
   if (asked('save-config')) return saveRequest(input, argv);
+  if (asked('print-identity')) return { kind: 'print-identity', loaded };
   return { kind: asked('print-peer-name') ? 'print-peer-name' : 'run', loaded };
 }
 
@@ -277,23 +284,27 @@ function loadConfig(
       errors.push(peerError(peer, errorText(error), argv, file));
     }
   }
+  // On Kubernetes, the cluster's settings decide whether the network is encrypted.
+  const isMember =
+    values?.kubernetes === false && input.hasMembership?.(values['db-prefix']) === true;
   let password: Uint8Array | null = null;
   let passwordFile: string | null = null;
   let isPasswordUnset = false;
   try {
     const source = passwordSource(file.settings, env, argv.settings, input);
     isPasswordUnset = source === null;
-    const found = readPassword(source, input.readFile);
+    const found = readPassword(source, input.readFile, isMember);
     password = found.password;
     passwordFile = found.file;
     warnings.push(...found.warnings);
+    if (isMember && source?.kind === 'text' && password === null) warnings.push(STAYS_ENCRYPTED);
   } catch (error) {
     if (!(error instanceof ConfigFault)) throw error;
     errors.push(error);
   }
   if (values === null || errors.length > 0) return { loaded: null, errors };
   checkOptionConflicts(values, argv.peers, errors);
-  const isUnencrypted = password === null && passwordFile === null;
+  const isUnencrypted = password === null && passwordFile === null && !isMember;
   if (isUnencrypted && values['min-protocol-version'] === 3) {
     errors.push(
       new ConfigFault('--min-protocol-version', 'protocol version 3 requires a password'),
@@ -304,7 +315,7 @@ function loadConfig(
   if (errors.length > 0) return { loaded: null, errors };
   const config = buildConfig(values, peers, { ipam, kubernetes }, input.hostName);
   warnings.push(...exposureWarnings(config), ...getIpamConfigWarnings(ipam, config.name));
-  if (isPasswordUnset) warnings.push(NO_PASSWORD);
+  if (isPasswordUnset && !isMember) warnings.push(NO_PASSWORD);
   else if (password !== null && isWeakPassword(decodeUtf8(password))) warnings.push(WEAK_PASSWORD);
   if (isUnencrypted && config.trustedSubnets.length > 0) {
     warnings.push('--trusted-subnets has no effect without a password');
@@ -316,6 +327,7 @@ function loadConfig(
     config,
     password,
     passwordFile,
+    isMember,
     warnings,
     overrideWarnings,
     given,
@@ -423,7 +435,7 @@ function checkOptionConflicts(
   if (values.resume && peers.length > 0) {
     errors.push(new ConfigFault('--resume', 'this option cannot be combined with a list of peers'));
   }
-  if (values['min-protocol-version'] > values['max-protocol-version']) {
+  if ((values['min-protocol-version'] ?? 1) > values['max-protocol-version']) {
     errors.push(
       new ConfigFault(
         '--min-protocol-version',
@@ -486,6 +498,8 @@ function passwordSource(
 }
 
 const NO_PASSWORD = `no password is set, so traffic is not encrypted and any host that can reach this router can join the mesh; write a password to ${DEFAULT_PASSWORD_PATH}, or pass --password= to confirm that this is intended`;
+const STAYS_ENCRYPTED =
+  "the empty password does not disable encryption, because this host is a member of an encrypted network; to leave that network, run 'weave reset'";
 const WEAK_PASSWORD =
   'the password is easy to guess; generate a stronger one with "openssl rand -base64 24"';
 

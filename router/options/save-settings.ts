@@ -14,7 +14,7 @@ const LAUNCH_COMMENT = ' set by weave launch';
 /** Options that apply to a single invocation and are never saved. */
 const TRANSIENT_OPTIONS: ReadonlySet<string> = new Set([
   ...['config', 'check-config', 'save-config', 'print-peer-name', 'version', 'help'],
-  ...['take-over', 'resume'],
+  ...['print-identity', 'take-over', 'resume'],
 ]);
 
 export interface SettingsToSave {

@@ -1,10 +1,12 @@
 /**
- * Gives this host a new peer name and host key after it loses a conflict with another host that has
- * the same peer name. Such conflicts typically result from cloning a disk. The rule that decides
- * which host keeps the name is in mesh/peer/duplicate-peer-name.ts.
+ * Changes this host's identity. A host takes a new peer name and host key after it loses a conflict
+ * with another host that has the same name, which typically results from cloning a disk. The rule
+ * that decides which host keeps the name is in mesh/peer/duplicate-peer-name.ts. A host whose key
+ * was revoked takes only a new key.
  */
 import { rmSync } from 'node:fs';
 import { StateFileName } from '../../api/host-resources.js';
+import { readPendingJoin, removePendingJoin } from '../../api/io/pending-join.js';
 import type { Env } from '../../core/env.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
@@ -12,6 +14,17 @@ import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
 import { toLocallyAdministeredPeerName } from './derive-peer-name.js';
 import { describePeerNameOwner } from './name-taken.js';
 import type { PeersState } from './state.js';
+
+/**
+ * The reason why the router must restart with another identity.
+ * - `name-lost`: Another host keeps the peer name. This host needs a new name, key and addresses.
+ * - `key-revoked`: This host needs a new key, and keeps its name and addresses.
+ * - `joined`: `weave join` has admitted this host with a new key, and possibly with a new name.
+ */
+export type IdentityChange =
+  | { readonly type: 'name-lost'; readonly holder: PeerNameOwner }
+  | { readonly type: 'key-revoked' }
+  | { readonly type: 'joined'; readonly isRenamed: boolean };
 
 export interface ReplaceIdentityOptions {
   readonly dbPrefix: string;
@@ -43,7 +56,8 @@ export async function replacePeerIdentity(
   const described = describePeerNameOwner(holder);
   // Delete the old state before storing the new name. If the process dies in between, the next
   // start still has the old name, detects the conflict again and repeats these steps.
-  forgetPeer(dbPrefix);
+  discardAddresses(dbPrefix);
+  discardHostKey(dbPrefix);
   store.update({
     peerName,
     exposures: null,
@@ -62,13 +76,35 @@ export async function replacePeerIdentity(
 }
 
 /**
- * Deletes the state tied to the old peer name: IPAM data, join tokens, the host key and the member
- * list. The password and the connection targets are kept, so that the host can rejoin its network.
- * The router must be stopped.
+ * Takes the peer name under which `weave join` has admitted this host, if that join has not been
+ * applied yet. Call this before the addresses are loaded.
  */
-function forgetPeer(dbPrefix: string): void {
-  const { addresses, addressJournal, joinTokens, hostKey, members } = StateFileName;
-  for (const file of [addresses, addressJournal, joinTokens, hostKey, members]) {
-    rmSync(`${dbPrefix}${file}`, { force: true });
-  }
+export async function adoptJoinedPeerName(
+  dbPrefix: string,
+  store: ReplaceIdentityDeps['store'] & Pick<StoredState<PeersState>, 'state'>,
+): Promise<void> {
+  const join = readPendingJoin(dbPrefix);
+  if (join === null || join.name === store.state.peerName) return;
+  if (join.isRenamed) discardAddresses(dbPrefix);
+  store.update({ peerName: join.name, ...(join.isRenamed && { exposures: null }) });
+  await store.flush();
+}
+
+/**
+ * Deletes the host key and everything that is valid only for that key, so that the next start
+ * generates a new one. The membership state is kept, so that the host can rejoin its network. The
+ * router must be stopped.
+ */
+export function discardHostKey(dbPrefix: string): void {
+  removePendingJoin(dbPrefix);
+  removeFiles(dbPrefix, [StateFileName.joinTokens, StateFileName.hostKey]);
+}
+
+/** Deletes the IPAM data, which belongs to the former peer name. */
+function discardAddresses(dbPrefix: string): void {
+  removeFiles(dbPrefix, [StateFileName.addresses, StateFileName.addressJournal]);
+}
+
+function removeFiles(dbPrefix: string, names: readonly string[]): void {
+  for (const name of names) rmSync(`${dbPrefix}${name}`, { force: true });
 }

@@ -3,24 +3,23 @@
  * router fills it in on its first start. Generating the password at first start rather than at
  * installation ensures that hosts created from the same disk image get different passwords.
  */
-import { existsSync } from 'node:fs';
-import { StateFileName } from '../../api/host-resources.js';
 import { encodeUtf8 } from '../../core/bytes.js';
-import { formatNetworkPassword } from '../../core/crypto/network-password.js';
+import { generateNetworkPassword } from '../../core/crypto/network-password.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
 import type { Random } from '../../core/random.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**
- * If the password file is empty, generates a network password, saves it in that file, and returns
- * the configuration with the new password. Otherwise returns the configuration unchanged.
+ * If the password file is empty and this host is not a member of a network, generates a password,
+ * saves it in that file, and returns the configuration with the new password. Otherwise returns the
+ * configuration unchanged.
  * @throws {WeaveError} With code `password-missing` if the file cannot be written, or if this host
  *   is meant to be part of an existing network and so needs that network's password.
  */
 export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): LoadedConfig {
-  const { config, password, passwordFile } = loaded;
-  if (password !== null || passwordFile === null) return loaded;
+  const { config, password, passwordFile, isMember } = loaded;
+  if (password !== null || passwordFile === null || isMember) return loaded;
   const [peer] = config.peers;
   if (peer !== undefined) {
     throw new WeaveError(
@@ -28,11 +27,7 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
       `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: weave launch --password= ${peer}`,
     );
   }
-  if (existsSync(`${config.dbPrefix}${StateFileName.members}`)) {
-    const text = `the password file ${passwordFile} is empty, but this host already belongs to a network; write the network password to it`;
-    throw new WeaveError('password-missing', text);
-  }
-  const generated = formatNetworkPassword(random.bytes(16), random.bytes(32));
+  const generated = generateNetworkPassword(random);
   try {
     replaceFileSync(passwordFile, `${generated}\n`);
   } catch (error) {

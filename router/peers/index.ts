@@ -12,7 +12,7 @@ import { MembershipMonitor } from './member-monitor.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
 import { peerMetrics } from './metrics.js';
 import { formatPeerNameChangeWarning } from './name-taken.js';
-import { collectNetworkSecrets } from './network-secrets.js';
+import { collectNetworkOptions } from './network-options.js';
 import { createNodeMembership } from './node-membership.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
 import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
@@ -63,9 +63,17 @@ export function createPeerManagementFeature(
   const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock);
 
   const { dbPrefix } = config;
-  const secrets = collectNetworkSecrets(config, context.members.password);
+  const networkOptions = collectNetworkOptions(config, members?.psk ?? null);
   const identity = { name, hostKey: members?.hostKey ?? loadOrCreateHostKey(dbPrefix, env) };
-  const join = new JoinService({ dbPrefix, identity, secrets }, { env, members });
+  const join = new JoinService(
+    { dbPrefix, identity, networkOptions },
+    {
+      env,
+      members,
+      saveMembers: () => context.members.saveSync(),
+      isReachable: (peer) => mesh.canReach(peer),
+    },
+  );
   runner.acceptJoinClients(join.protocol);
   runner.addCounters(() => join.counters);
 

@@ -5,21 +5,24 @@
 import { z } from 'zod';
 import { StateFileName } from '../../api/host-resources.js';
 import {
+  computeNetworkTag,
   JOIN_GREETING,
   JoinExchange,
   type JoinIdentity,
+  type JoiningHost,
   JoinRejectionCode,
   type JoinTokenIssuer,
-  type NetworkSecrets,
   runJoinResponder,
 } from '../../api/join-exchange.js';
 import { formatJoinToken } from '../../api/join-token.js';
-import { fromHex } from '../../core/bytes.js';
+import type { JoinTokenReply, NetworkWideOptions } from '../../api/join-token-request.js';
+import { equalBytes, fromHex } from '../../core/bytes.js';
 import { computeHostId } from '../../core/crypto/host-key.js';
+import { isGeneratedPassword } from '../../core/crypto/network-password.js';
 import type { Env } from '../../core/env.js';
-import { errorText, RequestError } from '../../core/errors.js';
+import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { formatPeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import type {
   JoinClientConnection,
@@ -27,6 +30,8 @@ import type {
   JoinProtocol,
 } from '../../mesh/io/runner.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
+import type { JoinGrant } from '../../mesh/members/membership-types.js';
+import { computeHostKeyId } from '../../mesh/members/trust-record.js';
 import { AcceptRateLimiter } from '../../mesh/peer/accept-gate.js';
 import { type IssuedJoinToken, type JoinTokenLimits, JoinTokenRegistry } from './join-tokens.js';
 
@@ -43,24 +48,31 @@ const tokensSchema = z.array(
     issuedMs: z.number(),
     expiresMs: z.number(),
     usesLeft: z.number().int().nullable(),
-    passwordId: z.string(),
+    isReusable: z.boolean(),
+    isAdmin: z.boolean(),
+    epoch: z.string(),
   }),
 );
 
 export interface JoinServiceOptions {
   readonly dbPrefix: string;
   readonly identity: JoinIdentity;
-  /**
-   * The network password and options that are sent to joining hosts. If the member list holds a
-   * newer password, that password is sent instead.
-   */
-  readonly secrets: NetworkSecrets;
+  /** The router options that joining hosts copy. */
+  readonly networkOptions: NetworkWideOptions;
 }
 
 export interface JoinServiceDeps {
   readonly env: Env;
-  /** The member list, or null if the network is not encrypted. */
-  readonly members: Pick<NetworkMembership, 'passwordId' | 'password' | 'admit'> | null;
+  /** This host's membership, or null if the network is not encrypted. */
+  readonly members: NetworkMembership | null;
+  /** Writes the membership to disk before it returns, and throws if that fails. */
+  readonly saveMembers: () => void;
+  /** Returns whether a running host with this peer name is connected to the mesh. */
+  readonly isReachable: (name: PeerName) => boolean;
+}
+
+export interface JoinTokenDetails extends Omit<JoinTokenReply, 'expires' | 'port'> {
+  readonly expiresMs: number;
 }
 
 interface Waiting {
@@ -117,17 +129,22 @@ export class JoinService {
   }
 
   /**
-   * Issues a join token and stores it on disk.
-   * @throws {RequestError} If the token cannot be stored. Such a token is not handed out, because
-   *   it would stop working when the router restarts.
+   * Issues a join token and stores it on disk. The caller must have checked that this host is an
+   * admin. A token from a worker would be rejected when it is redeemed.
+   * @throws {RequestError} If an admin token is requested for several hosts, or if the token cannot
+   *   be stored. Such a token would stop working when the router restarts.
    */
-  issue(limits: JoinTokenLimits): { token: string; expiresMs: number } {
-    const { members } = this.#deps;
-    const { clock } = this.#deps.env;
-    const wallMs = clock.wallMs();
+  issue(limits: JoinTokenLimits): JoinTokenDetails {
+    const { members, saveMembers, env } = this.#deps;
+    if (limits.isAdmin && limits.uses !== 1) {
+      throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
+    }
+    const wallMs = env.clock.wallMs();
     const tokens = this.#load();
-    const token = tokens.issue(limits, wallMs, members?.passwordId ?? '');
+    const token = tokens.issue(limits, wallMs, members?.tokenEpoch ?? '');
     try {
+      // The token is valid only in the current epoch, so the epoch must survive a restart too.
+      saveMembers();
       this.#file.replaceSync([...tokens.list()]);
     } catch (error) {
       throw new RequestError(
@@ -138,7 +155,13 @@ export class JoinService {
     }
     const { name, hostKey } = this.#options.identity;
     const issuer = computeHostId(name, hostKey.publicKey);
-    return { token: formatJoinToken({ ...token, issuer }), expiresMs: wallMs + limits.validMs };
+    const password = members?.password() ?? null;
+    return {
+      token: formatJoinToken({ ...token, issuer }),
+      expiresMs: wallMs + limits.validMs,
+      role: members && (limits.isAdmin ? 'admin' : 'worker'),
+      isPasswordGuessable: password !== null && !isGeneratedPassword(password),
+    };
   }
 
   #load(): JoinTokenRegistry {
@@ -209,7 +232,10 @@ export class JoinService {
     const { identity } = this.#options;
     const issuer: JoinTokenIssuer = {
       identity,
-      find: (id) => this.#find(id),
+      find: (id) => {
+        const token = this.#find(id);
+        return typeof token === 'number' ? token : fromHex(token.secret);
+      },
       admit: (id, host) => this.#admitHost(id, host, remoteAddr),
     };
     const exchange = new JoinExchange(runJoinResponder(issuer, random));
@@ -229,12 +255,13 @@ export class JoinService {
     };
   }
 
-  #find(id: Uint8Array): Uint8Array | JoinRejectionCode {
+  #find(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
     const { members } = this.#deps;
     const { clock } = this.#deps.env;
     try {
-      const token = this.#load().find(id, clock.wallMs(), members?.passwordId ?? '');
-      return typeof token === 'number' ? token : fromHex(token.secret);
+      const token = this.#load().find(id, clock.wallMs(), members?.tokenEpoch ?? '');
+      const isVoid = typeof token !== 'number' && members?.isAdmin === false;
+      return isVoid ? JoinRejectionCode.replaced : token;
     } catch (error) {
       // Catch disk errors, so that a remote client cannot crash the router.
       const text = 'cannot read the join tokens';
@@ -244,34 +271,90 @@ export class JoinService {
   }
 
   /**
-   * Admits a host that has presented a valid join token, and returns the network password and
-   * settings for it. The use of the token is saved to disk first, so that a crash cannot allow more
-   * joins than the token permits.
+   * Admits a host that has presented a valid join token, and returns its certificate and the
+   * network's settings. The use of the token is saved to disk first, so that a crash cannot allow
+   * more joins than the token permits.
    */
   #admitHost(
     id: Uint8Array,
-    { name, publicKey }: Parameters<JoinTokenIssuer['admit']>[1],
+    host: JoiningHost,
     remoteAddr: string,
   ): ReturnType<JoinTokenIssuer['admit']> {
-    const { members } = this.#deps;
-    const { log } = this.#deps.env;
     // Check the token again. Since the client's first message, the token may have expired or been
     // used up by another host.
-    const refusal = this.#find(id);
-    if (typeof refusal === 'number') return refusal;
+    const token = this.#find(id);
+    if (typeof token === 'number') return token;
+    const refusal = this.#checkIdentity(host, token);
+    if (refusal !== null) return refusal;
     const tokens = this.#load();
+    const unused = tokens.list();
     tokens.use(id);
+    if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
+    const grant = this.#certify(host, token);
+    if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);
+    if (typeof grant === 'number') return grant;
+    const role = grant === null ? {} : { role: token.isAdmin ? 'admin' : 'worker' };
+    const fields = { peer: formatPeerName(host.name), ...role, remoteAddr };
+    this.#deps.env.log.info('host joined with a token', fields);
+    return { grant, isReusable: token.isReusable, options: this.#options.networkOptions };
+  }
+
+  /** Returns the reason why the host cannot join with this name and key, or null if it can. */
+  #checkIdentity(host: JoiningHost, token: IssuedJoinToken): JoinRejectionCode | null {
+    const { members, isReachable } = this.#deps;
+    const { name, publicKey, networkTag } = host;
+    if (networkTag !== null) {
+      const expected = members && computeNetworkTag(members.psk, fromHex(token.id));
+      const isSameNetwork = expected !== null && equalBytes(networkTag, expected);
+      if (!isSameNetwork) return JoinRejectionCode.otherNetwork;
+    }
+    if (members === null) return null;
+    if (name === members.name) return JoinRejectionCode.nameHeld;
+    const standing = members.checkJoiningHost(host);
+    if (standing === 'key-revoked') return JoinRejectionCode.keyRevoked;
+    const keyId = computeHostKeyId(publicKey);
+    const known = members.list();
+    // A revocation applies to a key under all of its names, so each name needs its own key.
+    if (known.some((member) => member.keyId === keyId && member.name !== name)) {
+      return JoinRejectionCode.keyRevoked;
+    }
+    // Admitting the host revokes all other keys for its name. A reusable token must never do that,
+    // because every host that has joined with the token still has it.
+    const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
+    if (hasRival && token.isReusable) return JoinRejectionCode.nameHeld;
+    // If the member with this key is running but the joining host's router is not, the joining host
+    // is a clone of that member.
+    const isAnotherHost =
+      standing === 'name-held' || (standing === 'member' && networkTag === null);
+    return isAnotherHost && isReachable(name) ? JoinRejectionCode.nameHeld : null;
+  }
+
+  /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */
+  #certify(host: JoiningHost, token: IssuedJoinToken): JoinGrant | JoinRejectionCode | null {
+    const { members, saveMembers, env } = this.#deps;
+    if (members === null) return null;
     try {
-      this.#file.replaceSync([...tokens.list()]);
+      const grant = members.admit(host, { isAdmin: token.isAdmin, tokenId: token.id });
+      saveMembers();
+      return grant;
+    } catch (error) {
+      env.log.error('failed to issue a certificate to a joining host', { error: errorText(error) });
+      const isFull = errorCode(error) === 'membership-full';
+      return isFull ? JoinRejectionCode.membershipFull : JoinRejectionCode.certificateUnsaved;
+    }
+  }
+
+  /** Replaces the stored tokens. Returns false, and keeps the tokens on disk, if that fails. */
+  #saveTokens(tokens: readonly IssuedJoinToken[]): boolean {
+    const { log, random } = this.#deps.env;
+    try {
+      this.#file.replaceSync([...tokens]);
+      this.#tokens = new JoinTokenRegistry(tokens, random);
+      return true;
     } catch (error) {
       log.error('failed to record the use of a join token', { error: errorText(error) });
-      // Discard the in-memory change. The tokens are reloaded from disk on next use.
       this.#tokens = null;
-      return JoinRejectionCode.unsaved;
+      return false;
     }
-    members?.admit(name, publicKey);
-    log.info('host joined with a token', { peer: formatPeerName(name), remoteAddr });
-    const { password, options } = this.#options.secrets;
-    return { password: members?.password() ?? password, options };
   }
 }

@@ -28,18 +28,22 @@ export interface IssuedJoinToken {
   readonly expiresMs: number;
   /** The number of remaining uses, or null for unlimited. */
   readonly usesLeft: number | null;
+  /** Whether the token was issued for more than one host. */
+  readonly isReusable: boolean;
+  /** Whether the token makes a host an admin. */
+  readonly isAdmin: boolean;
   /**
-   * Identifies the network password that was current when the token was issued. The token is only
-   * accepted while that password is in use. Removing a host changes the password, and so revokes
-   * any tokens that the removed host may know.
+   * The membership's `tokenEpoch` when the token was issued. It changes with every removal and
+   * rotation, which voids any token that a removed host may know.
    */
-  readonly passwordId: string;
+  readonly epoch: string;
 }
 
 export interface JoinTokenLimits {
   readonly validMs: number;
   /** The number of hosts that may use the token, or null for unlimited. */
   readonly uses: number | null;
+  readonly isAdmin?: boolean | undefined;
 }
 
 export class JoinTokenRegistry {
@@ -59,9 +63,9 @@ export class JoinTokenRegistry {
 
   /** Creates a token and evicts old ones. `wallMs` is the current Unix time in milliseconds. */
   issue(
-    { validMs, uses }: JoinTokenLimits,
+    { validMs, uses, isAdmin = false }: JoinTokenLimits,
     wallMs: number,
-    passwordId: string,
+    epoch: string,
   ): Pick<JoinToken, 'id' | 'secret'> {
     for (const [id, { expiresMs }] of this.#tokens) {
       if (expiresMs + RETENTION_MS < wallMs) this.#tokens.delete(id);
@@ -78,17 +82,19 @@ export class JoinTokenRegistry {
       issuedMs: wallMs,
       expiresMs: wallMs + validMs,
       usesLeft: uses,
-      passwordId,
+      isReusable: uses !== 1,
+      isAdmin,
+      epoch,
     });
     return { id, secret };
   }
 
   /** Returns the token if it is valid, or the reason for rejecting it. */
-  find(id: Uint8Array, wallMs: number, passwordId: string): IssuedJoinToken | JoinRejectionCode {
+  find(id: Uint8Array, wallMs: number, epoch: string): IssuedJoinToken | JoinRejectionCode {
     const token = this.#tokens.get(toHex(id));
     if (token === undefined) return JoinRejectionCode.unknownToken;
     if (token.usesLeft === 0) return JoinRejectionCode.usedUp;
-    if (token.passwordId !== passwordId) return JoinRejectionCode.replaced;
+    if (token.epoch !== epoch) return JoinRejectionCode.replaced;
     const isValid = wallMs >= token.issuedMs - MAX_STEP_MS && wallMs < token.expiresMs;
     return isValid ? token : JoinRejectionCode.expired;
   }

@@ -118,10 +118,11 @@ export class PeerCommands {
     await ipam?.runner.leave();
   }
 
-  joinToken({ seconds, uses }: JoinTokenRequest): JoinTokenReply {
+  joinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
     this.#deps.assertAdmin();
-    const { token, expiresMs } = this.#deps.join.issue({ validMs: seconds * 1000, uses });
-    return { token, expires: new Date(expiresMs).toISOString(), port: this.#port };
+    const limits = { validMs: seconds * 1000, uses, isAdmin };
+    const { expiresMs, ...issued } = this.#deps.join.issue(limits);
+    return { ...issued, expires: new Date(expiresMs).toISOString(), port: this.#port };
   }
 
   async ping(target: PingTarget): Promise<PingReply> {

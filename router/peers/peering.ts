@@ -17,14 +17,15 @@ import { MeshRunner } from '../../mesh/io/runner.js';
 import { TcpTransport } from '../../mesh/io/tcp.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
 import { Mesh } from '../../mesh/mesh.js';
-import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
 import { IPV4_RANGE_FEATURE_KEY, IPV6_RANGE_FEATURE_KEY } from '../../mesh/peer/features.js';
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';
+import type { IdentityChange } from './change-identity.js';
 import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-start-targets.js';
 import { waitForInitialConnections } from './first-connections.js';
 import type { MembersStore } from './members-store.js';
+import { chooseMinProtocolVersion } from './min-protocol-version.js';
 import { HostNetworkChangeWatcher } from './network-watch.js';
 import { NatPmpPortMapper } from './port-mapping.js';
 import type { PeersState } from './state.js';
@@ -71,8 +72,8 @@ export interface PeerConnectionServiceDeps {
   readonly host: HostNetwork;
   readonly hostDeps: Pick<HostFeature['hostDeps'], 'ipv6Mapping'>;
   readonly dataPlane: Pick<DataPlaneFeature, 'overlay' | 'lanes' | 'kernel'>;
-  /** Called after the mesh has stopped because another host has the same peer name. */
-  readonly onNameLost: (holder: PeerNameOwner) => void;
+  /** Called when the router must restart with another peer name or host key. */
+  readonly onIdentityChange: (change: IdentityChange) => void;
 }
 
 export class PeerConnectionService {
@@ -302,7 +303,7 @@ export class PeerConnectionService {
         shortId: fastdp?.inheritedShortId ?? randomIntBelow(random, SHORT_IDS),
         port: config.port,
         members,
-        minVersion: config.minProtocolVersion,
+        minVersion: chooseMinProtocolVersion(config, members?.psk ?? null),
         maxVersion: config.maxProtocolVersion,
         discovery: config.discovery,
         connLimit: config.connLimit,
@@ -318,13 +319,14 @@ export class PeerConnectionService {
 
   #makeRunner(): MeshRunner {
     const { config, members, store, env } = this.#context;
-    const { host, onNameLost } = this.#deps;
+    const { host, onIdentityChange } = this.#deps;
     return new MeshRunner({
       mesh: this.mesh,
       tcp: new TcpTransport({ addresses: config.host, port: config.port }, env),
       ...env,
       onMembersChanged: () => members.update(),
-      onNameLost,
+      onNameLost: (holder) => onIdentityChange({ type: 'name-lost', holder }),
+      onKeyRevoked: () => onIdentityChange({ type: 'key-revoked' }),
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours
           .map(({ address }) => parseEndpointIp(address))

@@ -35,6 +35,7 @@ const joinTokenRequest = z.strictObject({
     .min(1, 'expected at least 1 host')
     .max(1_000_000)
     .nullable(),
+  isAdmin: z.boolean('expected true or false').optional(),
 });
 
 const peerNames = z

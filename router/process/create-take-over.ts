@@ -3,10 +3,10 @@
  * handover, the new settings are checked in two ways: by starting a temporary test router (a dry
  * run), and by making test connections to peers. This file provides both checks.
  */
-import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { HostFeature } from '../../host/index.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../../mesh/io/handshake-probe.js';
 import { shouldReuseStoredPeers } from '../peers/choose-start-targets.js';
+import { chooseMinProtocolVersion } from '../peers/min-protocol-version.js';
 import { buildHandshakeFeatures } from '../peers/peering.js';
 import type { RouterDeps, RouterInstanceContext } from '../run-context.js';
 import { RouterHandover } from './take-over.js';
@@ -25,12 +25,15 @@ export function createRouterHandover(
   processEnv: RouterDeps['processEnv'],
 ): RouterHandover {
   const { config, env } = run.context;
+  let probeOptions: HandshakeProbeOptions | null = null;
   return new RouterHandover(config, {
     env,
     dryRun: () => tryDryRun(run, processEnv),
     newPeers: () => newPeers(run.context),
-    probe: (address) =>
-      probeHandshake(address, buildProbeOptions(run.context), { random: env.random }),
+    probe: (address) => {
+      probeOptions ??= buildProbeOptions(run.context);
+      return probeHandshake(address, probeOptions, { random: env.random });
+    },
   });
 }
 
@@ -51,7 +54,7 @@ async function tryDryRun(
     dbPrefix,
     socketPath: socketPath ?? '',
     args: context.args,
-    password: context.members.password,
+    password: context.members.configuredPassword,
     env: processEnv,
   });
 }
@@ -67,9 +70,9 @@ function newPeers({ config, store }: RouterInstanceContext): readonly string[] {
 }
 
 function buildProbeOptions({ config, members }: RouterInstanceContext): HandshakeProbeOptions {
-  const password = members.password && parseNetworkPassword(members.password);
+  const password = members.peekCredentials();
   return {
-    minVersion: config.minProtocolVersion,
+    minVersion: chooseMinProtocolVersion(config, password?.psk ?? null),
     maxVersion: config.maxProtocolVersion,
     addresses: config.host,
     password,

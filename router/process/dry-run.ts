@@ -15,7 +15,7 @@ import { createHttpTransport } from '../../api/io/http-transport.js';
 import { listStateFiles } from '../../api/io/stored-files.js';
 import { RouterClient } from '../../api/router-client.js';
 import { decodeUtf8 } from '../../core/bytes.js';
-import { errorText } from '../../core/errors.js';
+import { errorCode, errorText } from '../../core/errors.js';
 import { getAddressBitLength, type Ip, isLinkLocal } from '../../core/ip.js';
 import { listLocalAddresses, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
@@ -43,7 +43,7 @@ export interface DryRunOptions {
   readonly socketPath: string;
   /** All settings, as command-line arguments. */
   readonly args: readonly string[];
-  /** The secret network password, or null if there is none. */
+  /** The configured password, or null if there is none. A worker's keys are in the copied state. */
   readonly password: Uint8Array | null;
   /** The environment of the current process. */
   readonly env: Readonly<Record<string, string | undefined>>;
@@ -97,8 +97,13 @@ function copyState(dbPrefix: string, directory: string): void {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   for (const path of listStateFiles(dbPrefix)) {
     const name = path.slice(dbPrefix.length);
-    if (!NOT_COPIED.some((other) => name.startsWith(other)))
+    if (NOT_COPIED.some((other) => name.startsWith(other))) continue;
+    try {
       copyFileSync(path, `${directory}/${name}`);
+    } catch (error) {
+      // The running router may have renamed a temporary file since the directory was listed.
+      if (errorCode(error) !== 'ENOENT') throw error;
+    }
   }
 }
 

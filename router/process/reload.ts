@@ -1,8 +1,9 @@
 /**
  * Reloads the configuration on SIGHUP. Changes to the log level, the log format, the peers and flow
- * sampling take effect immediately. Any other change needs a new router process. Under systemd,
- * that process is started automatically and takes over. Without systemd, the user must restart the
- * router, and `weave status` lists the settings that are waiting for the restart.
+ * sampling take effect immediately, and the current network password makes a worker an admin. Any
+ * other change needs a new router process. Under systemd, that process is started automatically and
+ * takes over. Without systemd, the user must restart the router, and `weave status` lists the
+ * settings that are waiting for the restart.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
@@ -38,8 +39,8 @@ export interface ConfigReloaderDeps {
     setPeers(peers: readonly string[]): Promise<void>;
     /** Enables or disables flow sampling. */
     sampleFlows(enabled: boolean): void;
-    /** Returns whether `password` is the current network password or a previous one. */
-    isOwnPassword(password: Uint8Array): boolean;
+    /** Applies the configured password. Returns false if that needs a restart. */
+    reloadPassword(configured: Pick<LoadedConfig, 'password' | 'passwordFile'>): boolean;
     /**
      * Tells systemd that a configuration reload has started (`isFinished` is false) or has
      * finished.
@@ -108,6 +109,7 @@ export class ConfigReloader {
     router.sampleFlows(loaded.config.sampleFlows);
     for (const warning of loaded.warnings) log.warn(warning);
     const waiting = this.#waitingForRestart(loaded);
+    if (!router.reloadPassword(loaded)) waiting.push('password');
     health.set(
       'reload',
       waiting.map((option) => `${option} was changed; restart the router to apply it`),
@@ -124,19 +126,15 @@ export class ConfigReloader {
     this.#deps.health.set('configuration', overrideWarnings);
   }
 
-  /** Returns the names of the changed options that require a restart. */
+  /** Returns the names of the changed options that require a restart, except for the password. */
   #waitingForRestart(loaded: LoadedConfig): string[] {
-    const { options, password } = loaded;
+    const { options } = loaded;
     const before = this.#started;
-    const names = Object.keys(options).filter(
+    return Object.keys(options).filter(
       (name) =>
         !LIVE.has(name) &&
         !name.startsWith('password') &&
         !isDeepStrictEqual(options[name], before.options[name]),
     );
-    const isSame =
-      isDeepStrictEqual(password, before.password) ||
-      (password !== null && this.#deps.router.isOwnPassword(password));
-    return isSame ? names : [...names, 'password'];
   }
 }

@@ -339,7 +339,8 @@ function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: In
   return { sealed };
 }
 
-function joining({ token_id, token_secret, password, options, host, router }: Input): object {
+function joining({ token_id, token_secret, host, router, ...fields }: Input): object {
+  const reply: Input = fields;
   const identityOf = (end: Input) => ({ hostKey: keyOf(end), name: parsePeerName(end.name) });
   const identity = identityOf(router);
   const issuer = computeHostId(identity.name, identity.hostKey.publicKey);
@@ -347,12 +348,12 @@ function joining({ token_id, token_secret, password, options, host, router }: In
   const asking = new JoinExchange(
     runJoinInitiator(token, identityOf(host), scriptedRandom(host.random)),
   );
-  const door = { identity, find: () => token.secret, admit: () => ({ password, options }) };
+  const door = { identity, find: () => token.secret, admit: () => reply as never };
   const answering = new JoinExchange(runJoinResponder(door, scriptedRandom(router.random)));
   const writes = [asking.handleBytes()];
   for (const end of [answering, asking, answering]) writes.push(end.handleBytes(writes.at(-1)));
   asking.handleBytes(writes.at(-1));
-  assert.deepEqual(asking.result, { password, options });
+  assert.deepEqual(asking.result, reply);
   return { token: formatJoinToken(token), writes };
 }
 

@@ -59,9 +59,18 @@ export class FakePeers implements PeerCommandHandlers {
     await this.#ipam()?.runner.leave();
   }
 
-  joinToken({ seconds, uses }: JoinTokenRequest): JoinTokenReply {
+  /** Whether the fake network's password was chosen by a user. */
+  isPasswordGuessable = false;
+
+  joinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
     this.#calls.push(`join-token ${seconds} ${uses}`);
-    return { token: 'weave-TOKEN', expires: '2026-01-02T00:00:00.000Z', port: 6783 };
+    return {
+      token: 'weave-TOKEN',
+      expires: '2026-01-02T00:00:00.000Z',
+      port: 6783,
+      role: isAdmin ? 'admin' : 'worker',
+      isPasswordGuessable: this.isPasswordGuessable,
+    };
   }
 
   async ping(target: PingTarget): Promise<PingReply> {

@@ -27,7 +27,11 @@ import { ProtocolError } from '../../../core/errors.js';
 import { peerNameFromNumber } from '../../../core/peer-name.js';
 import { systemRandom } from '../../../sys/random.js';
 
-const SECRETS: NetworkSecrets = { password: 'sesame', options: { 'ipalloc-range': '10.5.0.0/16' } };
+const SECRETS: NetworkSecrets = {
+  grant: null,
+  isReusable: false,
+  options: { 'ipalloc-range': '10.5.0.0/16' },
+};
 const identityOf = (name: number) => ({
   hostKey: new HostKey(systemRandom.bytes(32)),
   name: peerNameFromNumber(name),
@@ -101,7 +105,7 @@ test('the router learns the name and authenticated public key of the joining hos
   };
   join(router({ admit }));
   const { name, hostKey } = NEWCOMER;
-  assert.deepEqual(seen, [TOKEN.id, { name, publicKey: hostKey.publicKey }]);
+  assert.deepEqual(seen, [TOKEN.id, { name, publicKey: hostKey.publicKey, networkTag: null }]);
 });
 
 test('a host whose join token is refused receives the reason', () => {

@@ -8,8 +8,8 @@ import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { FaultCode } from '../../../api/faults.js';
 import { createHttpTransport } from '../../../api/io/http-transport.js';
-import type { NetworkSecrets } from '../../../api/join-exchange.js';
 import type {
+  AcceptedJoin,
   HostActions,
   HostInspector,
   LaunchedRouter,
@@ -128,9 +128,10 @@ export class FakeHost implements HostActions {
     return { docker0: '172.17.0.1', mybr0: '172.18.0.1' }[name] ?? null;
   }
 
-  /** The secrets that the remote router returns on join, or the error if it refuses. */
-  secrets: NetworkSecrets | Error = {
-    password: 'sesame',
+  /** The remote router's reply to a join request, or the error if it refuses. */
+  joinReply: Omit<AcceptedJoin, 'save'> | Error = {
+    role: 'admin',
+    newName: null,
     options: { 'ipalloc-range': '10.5.0.0/16' },
   };
   asked: string[] = [];
@@ -143,15 +144,15 @@ export class FakeHost implements HostActions {
 
   async askToJoin(peer: string, token: string) {
     this.asked.push(`${peer} ${token}`);
-    if (this.secrets instanceof Error) throw this.secrets;
-    return this.secrets;
+    if (this.joinReply instanceof Error) throw this.joinReply;
+    const { role } = this.joinReply;
+    return {
+      ...this.joinReply,
+      save: (path: string) => void this.saved.push(`${role} in ${path}`),
+    };
   }
 
   saved: string[] = [];
-
-  savePassword(password: string, path: string) {
-    this.saved.push(`${password} in ${path}`);
-  }
 
   /** The user's reply to confirmation prompts, or null if there is no interactive terminal. */
   consent: boolean | null = null;

@@ -53,7 +53,7 @@ test("weave join stores the password and launches a router with the network's op
   assert.equal(outcome.code, 0);
   assert.match(outcome.stderr, /^Connected to host7, encrypted\.$/m);
   assert.deepEqual(host.asked, ['192.0.2.7 weave-T']);
-  assert.deepEqual(host.saved, ['sesame in /etc/weave/password']);
+  assert.deepEqual(host.saved, ['admin in /etc/weave/password']);
   const range = '--ipalloc-range=10.5.0.0/16';
   const options = ['--password-file=/etc/weave/password', range, '--mtu=1400', '192.0.2.7'];
   assert.deepEqual(host.launches, [{ options, password: null, logFile: '/l', isPermanent: true }]);
@@ -83,14 +83,14 @@ test('weave join does not override options given by the user', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.check = { exitCode: 1, stderr: 'checked' };
   await weave(['join', 'h', 'weave-T', '--password-file', '/p', '--ipalloc-range', '10.9.0.0/16']);
-  assert.deepEqual(host.saved, ['sesame in /p']);
+  assert.deepEqual(host.saved, ['admin in /p']);
   assert.deepEqual(host.launches, []);
 });
 
 test("weave join dials the remote peer on that peer's port even if a different local --port is given", async (t) => {
   const { host, weave } = await fixture(t, false);
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
-  host.secrets = { password: null, options: { port: '6790' } };
+  host.joinReply = { role: null, newName: null, options: { port: '6790' } };
   await weave(['join', 'h', 'weave-T', '--port=7000']);
   await weave(['join', 'h:6791', 'weave-T', '--port=7000']);
   assert.deepEqual(
@@ -107,7 +107,7 @@ test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
   const old = { WEAVE_PASSWORD: 'of another network' };
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
   await weave(['join', 'h', 'weave-T'], old);
-  host.secrets = { password: null, options: {} };
+  host.joinReply = { role: null, newName: null, options: {} };
   await weave(['join', 'h', 'weave-T'], old);
   assert.deepEqual(
     host.launches.map(({ options, password }) => [options[0], password]),
@@ -120,7 +120,7 @@ test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
 
 test('weave join changes nothing if the token is refused or a router is already running', async (t) => {
   const { host, weave, startRouter } = await fixture(t, false);
-  host.secrets = new CliCommandError(
+  host.joinReply = new CliCommandError(
     EXIT_CODES.failed,
     'h:6783 refused to let this host join: expired',
   );
@@ -135,7 +135,7 @@ test('weave join changes nothing if the token is refused or a router is already 
 test('weave join rejects unexpected options sent by the remote router', async (t) => {
   const { host, weave } = await fixture(t, false);
   const options = { 'ipalloc-range': '10.5.0.0/16', 'http-changes': 'any' };
-  host.secrets = { password: 'sesame', options };
+  host.joinReply = { role: 'admin', newName: null, options };
   const { code, stderr } = await weave(['join', 'h', 'weave-T']);
   assert.equal(code, EXIT_CODES.failed);
   assert.match(stderr, /^h sent the option --http-changes, which this version does not accept/);

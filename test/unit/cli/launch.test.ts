@@ -44,6 +44,7 @@ test('when run in a terminal, weave launch prints a join command if a join token
   };
   const { stderr } = await weave(['launch']);
   assert.match(stderr, /^ {4}echo weave-TOKEN \| weave join 192\.0\.2\.1$/m);
+  assert.match(stderr, /^To add a second admin, .*trust less, run 'weave join-token'\.$/ms);
   const made = await fixture(t, false);
   setRouterPid(made.control, 42);
   made.host.isTerminal = true;
@@ -272,7 +273,12 @@ test('weave reset names a file that it cannot remove and reports incomplete clea
 
 test('the CLI reports an unwritable file by name, without a stack trace', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.savePassword = () => writeFileSync('/proc/nowhere/password', '');
+  host.askToJoin = async () => ({
+    role: 'admin',
+    newName: null,
+    options: {},
+    save: () => writeFileSync('/proc/nowhere/password', ''),
+  });
   const { code, stderr } = await weave(['join', '192.0.2.1', 'weave-T']);
   assert.match(stderr, /^ENOENT: .*'\/proc\/nowhere\/password'\n$/);
   assert.equal(code, 1);

@@ -54,7 +54,7 @@ test('uses the default configuration when no options are given', () => {
   assert.deepEqual(rest, {
     host: [],
     port: 6783,
-    minProtocolVersion: 1,
+    minProtocolVersion: null,
     maxProtocolVersion: 3,
     name: null,
     nickname: 'host1',

@@ -12,6 +12,7 @@ const STARTED: LoadedConfig = {
   options: {},
   password: encodeUtf8('one'),
   passwordFile: '/p',
+  isMember: true,
   warnings: [],
   overrideWarnings: [],
   given: '',
@@ -32,7 +33,7 @@ test('a configuration reload starts a new router process if a changed setting ne
       setPeers: async () => undefined,
       sampleFlows: () => undefined,
       reloading: () => undefined,
-      isOwnPassword: (password) => Buffer.from(password).toString() === 'newest',
+      reloadPassword: ({ password }) => Buffer.from(password ?? []).toString() !== 'two',
     },
   });
   reload.allow();
@@ -43,7 +44,6 @@ test('a configuration reload starts a new router process if a changed setting ne
     // The router wrote this password itself, so no restart is needed.
     [{ password: encodeUtf8('newest') }, 1],
     [{ password: encodeUtf8('two') }, 2],
-    [{ password: null }, 3],
   ] as const) {
     next = { ...STARTED, ...changed };
     await reload.run();

@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { StateFileName } from '../../../../api/host-resources.js';
+import { savePendingJoin } from '../../../../api/io/pending-join.js';
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
 import { HostKey } from '../../../../core/crypto/host-key.js';
@@ -58,9 +59,13 @@ async function writeAll(dbPrefix: string): Promise<void> {
   const { owned: _, ...head } = ADDRESSES;
   await addresses.save({ head, holders: new Map(), snapshot: () => ADDRESSES });
   await addresses.close();
+  const join = { name: '', isRenamed: false, hostKeySeed: '', grant: null, reusableToken: null };
+  savePendingJoin(dbPrefix, join);
   const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
-  const secrets = { password: 'sesame', options: {} };
-  new JoinService({ dbPrefix, identity, secrets }, { env: testEnv(), members: null }).issue({
+  new JoinService(
+    { dbPrefix, identity, networkOptions: {} },
+    { env: testEnv(), members: null, saveMembers: () => {}, isReachable: () => false },
+  ).issue({
     validMs: 60_000,
     uses: 1,
   });

@@ -4,14 +4,14 @@ import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
 import { deriveDefaultIpv6Range } from '../../../../core/ipv6-mapping.js';
 import type { RouterConfig } from '../../../../router/options/router-config.js';
-import { collectNetworkSecrets } from '../../../../router/peers/network-secrets.js';
+import { collectNetworkOptions } from '../../../../router/peers/network-options.js';
 
 test('sends the IPv6 range to a joining host only if it differs from the default', () => {
   const range = parseCidr('10.40.0.0/16');
   const sharedWith = (ipv6Range: ReturnType<typeof parseCidr> | null): string | undefined => {
     const ipam = { universe: range, defaultSubnet: range, ipv6Range };
     const config = { ipam, dns: null, port: 6783 } as unknown as RouterConfig;
-    return collectNetworkSecrets(config, null).options['ipalloc-range6'];
+    return collectNetworkOptions(config, null)['ipalloc-range6'];
   };
   // The default is omitted because older versions reject unknown options.
   assert.equal(sharedWith(deriveDefaultIpv6Range(range)), undefined);

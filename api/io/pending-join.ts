@@ -1,0 +1,95 @@
+/**
+ * Stores the result of `weave join` until the router has applied it. A join can change the peer
+ * name, the host key and the membership state, which are in three different files. Writing the
+ * result to a single file first makes the join atomic: if the router stops halfway through, it
+ * applies the result again at its next start.
+ */
+import { rmSync } from 'node:fs';
+import { z } from 'zod';
+import { WeaveError } from '../../core/errors.js';
+import { DurableFile } from '../../core/io/durable-file.js';
+import { silentLogger } from '../../core/log.js';
+import { StateFileName } from '../host-resources.js';
+import { listStateFiles } from './stored-files.js';
+
+const hexBytes = (count: number) => z.string().regex(new RegExp(`^[0-9a-f]{${2 * count}}$`));
+
+export const joinGrantSchema = z.object({
+  psk: hexBytes(16),
+  caKey: hexBytes(32),
+  certificate: z.string().regex(/^([0-9a-f]{2})+$/),
+  password: z.string().min(1).nullable(),
+});
+
+/** A reusable worker token, and the `HOST:PORT` of the router that issued it. */
+export const reusableTokenSchema = z.object({ peer: z.string(), token: z.string() });
+export type ReusableToken = z.infer<typeof reusableTokenSchema>;
+
+const pendingJoinSchema = z.object({
+  /** The peer name under which this host was admitted, in MAC address format. */
+  name: z.string(),
+  /** Whether this host had to choose a new name. Its former addresses must then be discarded. */
+  isRenamed: z.boolean(),
+  /** The seed of the host key that was certified, in hex. */
+  hostKeySeed: hexBytes(32),
+  /** The certificate and the network's keys, or null if the network is not encrypted. */
+  grant: joinGrantSchema.nullable(),
+  /** The token that this host used, if other hosts can use it too. A clone of this host needs it. */
+  reusableToken: reusableTokenSchema.nullable(),
+});
+
+/** The result of a successful join. It contains secrets. */
+export type PendingJoin = z.infer<typeof pendingJoinSchema>;
+
+const openFile = <T>(path: string, content: z.ZodType<T>): DurableFile<T> =>
+  new DurableFile({ path, content }, { log: silentLogger });
+
+const pendingJoinFile = (dbPrefix: string): DurableFile<PendingJoin> =>
+  openFile(`${dbPrefix}${StateFileName.pendingJoin}`, pendingJoinSchema);
+
+/** Returns the join that has not been applied yet, or null if there is none or it is unreadable. */
+export const readPendingJoin = (dbPrefix: string): PendingJoin | null =>
+  pendingJoinFile(dbPrefix).peek();
+
+/**
+ * Saves the result of a join, in a file that only root can read.
+ * @throws {WeaveError} With code `ca-key-retired` if the issuer uses a password that this host knows
+ *   to be a former one, or `state-unwritable`. Nothing has changed in either case.
+ */
+export function savePendingJoin(dbPrefix: string, join: PendingJoin): void {
+  const schema = z.object({ retiredCaKeys: z.array(z.string()) });
+  const state = openFile(`${dbPrefix}${StateFileName.members}`, schema).peek();
+  if (join.grant !== null && state?.retiredCaKeys.includes(join.grant.caKey)) {
+    throw new WeaveError(
+      'ca-key-retired',
+      'the host that issued the token still uses a former network password; use a token from an admin that has the current password',
+    );
+  }
+  pendingJoinFile(dbPrefix).replaceSync(join);
+}
+
+export function removePendingJoin(dbPrefix: string): void {
+  rmSync(pendingJoinFile(dbPrefix).path, { force: true });
+}
+
+/** Returns the paths of the membership state, including copies that were set aside as corrupt. */
+export const listMembershipFiles = (dbPrefix: string): string[] =>
+  listStateFiles(dbPrefix).filter((path) => path.includes(StateFileName.members, dbPrefix.length));
+
+/**
+ * Returns whether this host belongs to an encrypted network. Corrupt files count too, because the
+ * router must not mistake their loss for permission to run without encryption.
+ */
+export function hasStoredMembership(dbPrefix: string): boolean {
+  const pending = readPendingJoin(dbPrefix);
+  if (pending !== null) return pending.grant !== null;
+  const names = [StateFileName.members, StateFileName.pendingJoin];
+  try {
+    return listStateFiles(dbPrefix).some((path) =>
+      names.some((name) => path.includes(name, dbPrefix.length)),
+    );
+  } catch {
+    // Only root may list the state directory. Other users can't start a router anyway.
+    return true;
+  }
+}

@@ -1,0 +1,144 @@
+/**
+ * Redeems a join token at the router that issued it. The CLI does this for a host whose router is
+ * stopped, and a running router does it for itself. Nothing on this host is changed.
+ */
+import { connect } from 'node:net';
+import { z } from 'zod';
+import { toHex } from '../../core/bytes.js';
+import { HOST_KEY_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
+import { errorText, ProtocolError, WeaveError } from '../../core/errors.js';
+import { formatPeerName, type PeerName, peerNameFromBytes } from '../../core/peer-name.js';
+import { DEFAULT_MESH_PORT } from '../../core/ports.js';
+import type { Random } from '../../core/random.js';
+import { parseTargetAddress, replaceTargetPort } from '../../core/target-address.js';
+import {
+  JoinExchange,
+  type JoiningIdentity,
+  type NetworkSecrets,
+  runJoinInitiator,
+} from '../join-exchange.js';
+import { formatJoinToken, type JoinToken } from '../join-token.js';
+import type { NetworkWideOptions } from '../join-token-request.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
+import { joinGrantSchema, type PendingJoin } from './pending-join.js';
+
+const TIMEOUT_MS = 10_000;
+
+const secretsSchema = z.object({
+  grant: joinGrantSchema.nullable(),
+  isReusable: z.boolean(),
+  options: z.record(z.string(), z.string()),
+});
+
+export interface JoinApplicant {
+  readonly name: PeerName;
+  /** Whether the peer name is set by the `name` option, so that this host can't choose another. */
+  readonly isNameConfigured: boolean;
+  /** The seed of the stored host key, or null if this host has no key yet. */
+  readonly hostKeySeed: Uint8Array | null;
+  /** The network of this host's running router. It is omitted if the router is stopped. */
+  readonly runningNetwork?: JoiningIdentity['runningNetwork'];
+}
+
+export interface RedeemedJoinToken {
+  readonly join: PendingJoin;
+  /** The router options that the issuer sent. The caller must check their names. */
+  readonly options: NetworkWideOptions;
+}
+
+/**
+ * Asks the issuer to admit this host. If the host key has been revoked, the request is repeated
+ * with a new key. If another host has the peer name, it is repeated with a new name and a new key.
+ * @param peer The issuer, as `HOST[:PORT]`.
+ * @throws {WeaveError} With the codes of `requestJoin`.
+ */
+export async function redeemJoinToken(
+  peer: string,
+  token: JoinToken,
+  applicant: JoinApplicant,
+  random: Random,
+): Promise<RedeemedJoinToken> {
+  let { name } = applicant;
+  let seed = applicant.hostKeySeed ?? random.bytes(HOST_KEY_SEED_BYTES);
+  const retryable = new Set(['join-key-revoked', 'join-name-held']);
+  for (;;) {
+    try {
+      const identity = { ...applicant, name, hostKey: new HostKey(seed) };
+      const { grant, isReusable, options } = await requestJoin(peer, token, identity, random);
+      const join = {
+        name: formatPeerName(name),
+        isRenamed: name !== applicant.name,
+        hostKeySeed: toHex(seed),
+        grant,
+        reusableToken: isReusable ? { peer, token: formatJoinToken(token) } : null,
+      };
+      return { join, options };
+    } catch (error) {
+      // Each reason is retried only once, so that a faulty issuer cannot cause an endless loop.
+      if (!(error instanceof WeaveError) || !retryable.delete(error.code)) throw error;
+      seed = random.bytes(HOST_KEY_SEED_BYTES);
+      if (error.code === 'join-key-revoked') continue;
+      if (applicant.isNameConfigured) {
+        const text = `${error.message}. Remove the "name" option, so that this host can choose another name`;
+        throw new WeaveError(error.code, text);
+      }
+      name = generatePeerName(random);
+    }
+  }
+}
+
+/** Returns a random peer name that is a locally administered unicast MAC address. */
+function generatePeerName(random: Random): PeerName {
+  const bytes = random.bytes(6);
+  bytes[0] = ((bytes[0] as number) & 0xfe) | 0x02;
+  return peerNameFromBytes(bytes);
+}
+
+/**
+ * Runs the join exchange once over TCP.
+ * @throws {WeaveError} With code `join-timeout`, `join-unreachable`, `join-closed` or
+ *   `join-invalid`, or with one of the codes of `JoinExchange.handleBytes`.
+ */
+export function requestJoin(
+  peer: string,
+  token: JoinToken,
+  identity: JoiningIdentity,
+  random: Random,
+): Promise<NetworkSecrets> {
+  const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
+  const target = parseTargetAddress(peer);
+  const port = Number(target.port ?? DEFAULT_MESH_PORT);
+  const where = replaceTargetPort(peer, port);
+  return new Promise((resolve, reject) => {
+    const socket = connect({ host: target.host, port, ...SLOW_LINK_CONNECT_OPTIONS });
+    const fail = (code: string, message: string): void => {
+      socket.destroy();
+      reject(new WeaveError(code, message));
+    };
+    const timer = setTimeout(() => {
+      const text = `no response from ${where}; check that TCP port ${port} is open on that host`;
+      fail('join-timeout', text);
+    }, TIMEOUT_MS);
+    const advance = (chunk?: Uint8Array): void => {
+      try {
+        socket.write(exchange.handleBytes(chunk));
+        if (exchange.result === null) return;
+        resolve(secretsSchema.parse(exchange.result));
+        socket.destroy();
+      } catch (error) {
+        if (error instanceof ProtocolError) {
+          fail(error.code, `${where} refused to let this host join: ${error.message}`);
+        } else fail('join-invalid', `${where} sent an invalid reply to the join request`);
+      }
+    };
+    socket.on('connect', () => advance());
+    socket.on('data', advance);
+    socket.on('error', (error) =>
+      fail('join-unreachable', `cannot reach ${where}: ${errorText(error)}`),
+    );
+    socket.on('close', () => {
+      clearTimeout(timer);
+      fail('join-closed', `${where} closed the connection; check the router's log on that host`);
+    });
+  });
+}

@@ -1,0 +1,43 @@
+/** Connects the `RejoinService` to the router: its API route, its timer and the mesh. */
+import { z } from 'zod';
+import type { RouterFeature } from '../../api/feature.js';
+import { JOIN_ENDPOINT } from '../../api/join-token-request.js';
+import { createPostRoute } from '../../core/io/route-helpers.js';
+import type { PeerApi, PeerManagementFeature } from './index.js';
+import type { PeerConnectionServiceDeps, PeerManagementContext } from './peering.js';
+import { RejoinService } from './rejoin-service.js';
+
+const CLONE_CHECK_INTERVAL_MS = 1_000;
+
+const joinRequestSchema = z.strictObject({
+  peer: z.string('expected HOST[:PORT]').max(300, 'expected HOST[:PORT]'),
+  token: z.string('expected a join token'),
+});
+
+export function startRejoining(
+  { config, env, members: store }: PeerManagementContext,
+  { peering }: PeerManagementFeature,
+  { commands }: PeerApi,
+  { onIdentityChange }: Pick<PeerConnectionServiceDeps, 'onIdentityChange'>,
+): RouterFeature {
+  const { dbPrefix, port, name, kubernetes } = config;
+  const service = new RejoinService(
+    { dbPrefix, port, isNameConfigured: name !== null, isKubernetesNode: kubernetes !== null },
+    {
+      env,
+      store,
+      connect: async (peer) => {
+        await commands.connect([peer], false);
+        peering.runner.handleNetworkChange(new Set());
+      },
+      restart: ({ isRenamed }) => onIdentityChange({ type: 'joined', isRenamed }),
+    },
+  );
+  env.scheduler.every(CLONE_CHECK_INTERVAL_MS, 'certificate of a clone', () => {
+    void service.certifyClone();
+  });
+  const route = createPostRoute(JOIN_ENDPOINT, joinRequestSchema, (body) => service.join(body), {
+    mayBlock: true,
+  });
+  return { routes: [route], stop: () => service.stop() };
+}
