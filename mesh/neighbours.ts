@@ -139,7 +139,7 @@ export class NeighbourManager {
     if (isAdmitted(session) && !reason.byUs) {
       this.#deps.chosen.noteEnded(session.introduction.name, nowMs);
     }
-    const remoteName = connection.introduction?.name ?? null;
+    const remoteName = session.hasProvedName ? (connection.introduction?.name ?? null) : null;
     const peer = remoteName === this.#self ? null : remoteName;
     if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
     else if (isAdmitted(session)) this.dialer.refresh(nowMs);

@@ -480,6 +480,7 @@ export class SessionManager {
   #end(session: Session, reason: CloseReason, nowMs: number): void {
     const { counters, onAction, onEnded } = this.#deps;
     if (!this.table.remove(session)) return;
+    session.hasProvedName = isAdmitted(session) || this.admission.isTrusted(session);
     this.admission.forget(session);
     const sessionKey = session.connection.introduction?.sessionKey ?? null;
     if (sessionKey !== null) wipeBytes(sessionKey);

@@ -40,6 +40,11 @@ const MAX_ADMISSION_MESSAGES = 16;
 const HELLO_RATE = { capacity: 32, refillMs: 1_000 } as const;
 /** Maximum number of records in a `hello` message. The newest ones are sent. */
 const MAX_HELLO_RECORDS = 4;
+/**
+ * Maximum size of a record in a `hello` message. It limits the memory that a peer can occupy before
+ * its admission. A certificate that replaces 64 keys has about 2,300 bytes.
+ */
+const MAX_HELLO_RECORD_BYTES = 4_096;
 
 /** The reason why a session was refused. `silent` means that the peer did not respond in time. */
 export interface MembershipRejection {
@@ -181,7 +186,7 @@ export class MembershipExchange {
     switch (message.kind) {
       case 'hello':
         if (!peer.hellos.tryTake(nowMs)) throw invalid('the peer changes its CA key too often');
-        peer.hello = message;
+        peer.hello = { ...message, records: selectHelloRecords(message.records) };
         peer.presented = null;
         peer.reply = 'nothing';
         peer.hasSentRecords = false;
@@ -197,11 +202,11 @@ export class MembershipExchange {
         return;
       case 'name-free':
         if (!peer.isPending || !peer.isCertified) return;
-        this.#deps.members.takeOverName();
-        this.#sendHello(peer);
+        // An unchanged `hello` would only make the peer repeat its message.
+        if (this.#deps.members.takeOverName()) this.#sendHello(peer);
         break;
       case 'stored':
-        peer.confirmedId = message.recordId;
+        if (!peer.isPending) peer.confirmedId = message.recordId;
         return;
     }
     this.review(connId, nowMs);
@@ -284,9 +289,7 @@ export class MembershipExchange {
   #checkCertificate(peer: Neighbour, hello: MembershipHello): MembershipRefusalReason | null {
     const { members } = this.#deps;
     const { store } = members;
-    peer.presented ??= hello.records
-      .slice(0, MAX_HELLO_RECORDS)
-      .filter((one) => store.isAuthentic(one));
+    peer.presented ??= hello.records.filter((one) => store.isAuthentic(one));
     const known = store.findCertificate(peer.name, peer.publicKey);
     const certificates = [
       ...(known === null ? [] : [known]),
@@ -388,8 +391,7 @@ export class MembershipExchange {
       caKey,
       hasSnapshot: store.rotationRecords[0]?.isSnapshot === true,
       hasPassword: isAdmin,
-      records:
-        store.findCertificate(name, hostKey.publicKey)?.records.slice(-MAX_HELLO_RECORDS) ?? [],
+      records: selectHelloRecords(store.findCertificate(name, hostKey.publicKey)?.records ?? []),
     });
   }
 
@@ -447,5 +449,8 @@ export class MembershipExchange {
     this.#deps.send(connId, encodeMembershipMessage(message));
   }
 }
+
+const selectHelloRecords = (records: readonly TrustRecord[]): TrustRecord[] =>
+  records.filter(({ bytes }) => bytes.length <= MAX_HELLO_RECORD_BYTES).slice(-MAX_HELLO_RECORDS);
 
 const invalid = (text: string): DecodeError => new DecodeError('members-message', text);

@@ -172,8 +172,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** Whether a host was removed as a worker although it has the password, which must be rotated. */
   get isPasswordExposed(): boolean {
     return [...this.#store.revocations.values()].some(
-      ({ name, keyId, reason }) =>
+      ({ name, keyId, reason, record }) =>
         reason === 'removed' &&
+        // A host that was removed before the last rotation got the current password on purpose.
+        !record.isSnapshot &&
         this.#store.certificates.get(name)?.some((one) => one.keyId === keyId && one.isAdmin),
     );
   }
@@ -360,15 +362,17 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /**
    * Revokes all other keys for this host's peer name, as after a reinstallation. Call this only if
-   * no running host holds the name. It does nothing on a worker, or if this host's key is revoked.
+   * no running host holds the name. Returns false, without changing anything, on a worker or if this
+   * host's key is revoked.
    */
-  takeOverName(): void {
-    if (!this.isAdmin || this.#store.revocations.has(this.#keyId)) return;
+  takeOverName(): boolean {
+    if (!this.isAdmin || this.#store.revocations.has(this.#keyId)) return false;
     const self = { name: this.name, publicKey: this.hostKey.publicKey };
     const known = this.#store.certificates.get(this.name) ?? [];
     // Repeat earlier revocations too, because the neighbour that is waiting may not have them.
     const keys = new Set([...this.#store.unrevokedKeysOf(this.name), ...known]);
     this.#certify(self, { isAdmin: true, tokenId: null }, [...keys]);
+    return true;
   }
 
   /**

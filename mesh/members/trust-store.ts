@@ -60,7 +60,7 @@ export interface TrustStoreContent {
 export interface TrustStoreUpdate {
   /** The records that were new and have been stored. */
   readonly added: readonly TrustRecord[];
-  /** Whether a record named the trusted CA key but had an invalid signature. */
+  /** Whether a record or a link claimed to come from the trusted CA key, but did not. */
   readonly isForged: boolean;
 }
 
@@ -108,17 +108,7 @@ export class TrustStore {
    * key has signed. It does not matter who sent them. Processing stops at the first forged record.
    */
   receive(records: readonly TrustRecord[]): TrustStoreUpdate {
-    for (const snapshot of records) {
-      const { caKey, isSnapshot } = snapshot;
-      if (!isSnapshot || caKey === this.#caKey || this.retiredCaKeys.has(caKey)) continue;
-      const links = listCaKeyLinks(records.filter((record) => record.caKey === caKey));
-      if (!this.#linksLeadTo(caKey, links)) continue;
-      if (!isTrustRecordSignedBy(fromHex(caKey), snapshot, this.#isSigned)) {
-        return { added: [], isForged: true };
-      }
-      remember(this.retiredCaKeys, this.#caKey);
-      this.#switchTo(caKey);
-    }
+    if (this.#followRotation(records) === 'forged') return { added: [], isForged: true };
     const added: TrustRecord[] = [];
     for (const record of records) {
       if (record.caKey !== this.#caKey || this.records.has(record.id)) continue;
@@ -182,10 +172,32 @@ export class TrustStore {
   }
 
   /**
-   * Returns whether a chain of valid links leads from the current CA key to `target`. The search
-   * runs forward from the current key, so a sender that has only former keys causes little work.
+   * Moves to the CA key of a snapshot if links lead there. An honest message has records of only
+   * one CA key, so only the first candidate is checked, which limits the work for each message.
    */
-  #linksLeadTo(target: string, links: readonly CaKeyLink[]): boolean {
+  #followRotation(records: readonly TrustRecord[]): 'followed' | 'ignored' | 'forged' {
+    const snapshot = records.find(
+      ({ isSnapshot, caKey }) =>
+        isSnapshot && caKey !== this.#caKey && !this.retiredCaKeys.has(caKey),
+    );
+    if (snapshot === undefined) return 'ignored';
+    const { caKey } = snapshot;
+    const links = listCaKeyLinks(records.filter((record) => record.caKey === caKey));
+    const chain = this.#findChainTo(caKey, links);
+    if (chain === 'missing') return 'ignored';
+    if (chain === 'forged' || !isTrustRecordSignedBy(fromHex(caKey), snapshot, this.#isSigned)) {
+      return 'forged';
+    }
+    remember(this.retiredCaKeys, this.#caKey);
+    this.#switchTo(caKey);
+    return 'followed';
+  }
+
+  /**
+   * Searches for a chain of valid links from the current CA key to `target`. The search runs forward
+   * from the current key, so a sender that has only former keys causes little work.
+   */
+  #findChainTo(target: string, links: readonly CaKeyLink[]): 'found' | 'missing' | 'forged' {
     const byFormerKey = new Map<string, CaKeyLink[]>();
     for (const link of links.slice(0, 2 * MAX_CA_KEY_LINKS)) {
       const known = byFormerKey.get(link.from);
@@ -198,11 +210,11 @@ export class TrustStore {
       for (const link of byFormerKey.get(key) ?? []) {
         if (reached.has(link.to)) continue;
         if (isCaKeyLinkValid(link, this.#isSigned)) reached.add(link.to);
-        else if (++invalidLinks >= MAX_INVALID_LINKS) return false;
-        if (reached.has(target)) return true;
+        else if (++invalidLinks >= MAX_INVALID_LINKS) return 'forged';
+        if (reached.has(target)) return 'found';
       }
     }
-    return false;
+    return invalidLinks > 0 ? 'forged' : 'missing';
   }
 
   #switchTo(caKey: string): void {

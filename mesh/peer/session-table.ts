@@ -33,6 +33,11 @@ export interface Session {
   readonly connection: Connection;
   /** The peer's handshake information, or null until the session is admitted. */
   introduction: PeerHandshakeInfo | null;
+  /**
+   * Whether the peer had proved its name when the session ended. Any host with the pre-shared key
+   * can complete the handshake under any name.
+   */
+  hasProvedName?: boolean;
   readonly openedMs: number;
   /** Whether an overlay transport currently carries data in both directions. */
   established: boolean;
@@ -98,7 +103,10 @@ export class SessionTable {
 
   /** Returns the sessions with neighbours that run Weave Net 2. */
   legacySessions(): AdmittedSession[] {
-    return [...this.admitted()].filter(({ introduction }) => introduction.namePriorityMs === null);
+    // A peer with a host key runs version 3, even if it omits the feature to pose as a legacy peer.
+    return [...this.admitted()].filter(
+      ({ introduction }) => introduction.namePriorityMs === null && introduction.hostKey === null,
+    );
   }
 
   admittedPeers(): ReadonlySet<PeerName> {
