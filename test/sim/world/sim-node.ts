@@ -62,6 +62,8 @@ export class SimNode implements SimHost {
   targets: readonly string[] = [];
   /** The host that won this host's peer name in a collision, or null if the name was not lost. */
   lostTo: PeerNameOwner | null = null;
+  /** Whether the router has stopped because it must replace its host key. */
+  isKeyRevoked = false;
   /** Total bytes sent to other routers over TCP. */
   bytesSent = 0;
   readonly #driver: Driver;
@@ -193,6 +195,9 @@ export class SimNode implements SimHost {
         break;
       case 'name-lost':
         this.lostTo = action.holder;
+        break;
+      case 'key-revoked':
+        this.isKeyRevoked = true;
         break;
       case 'targets-changed':
         this.targets = action.texts;

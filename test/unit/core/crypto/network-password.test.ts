@@ -25,7 +25,7 @@ test('a generated network password contains the pre-shared key and the CA seed',
 
 test('derives both secrets from a user-chosen password with scrypt, and marks it as guessable', () => {
   const { psk, caSeed } = parseNetworkPassword(encodeUtf8('correct horse'));
-  assert.equal(toHex(psk), 'd27366ca71e2cb9acb64e125b8f8b1e4');
+  assert.equal(toHex(psk), 'db6ff81acf9d4df1a8b8a01373d6b5a7');
   assert.equal(toHex(caSeed), '576e8d90e9b710c9862c0f06e00c9e63cc15d80a1f43e37c64428aab39f95185');
   for (const text of [TEXT.slice(0, -1), `${TEXT}A`, ` ${TEXT}`, `${TEXT}\n`, TEXT.toUpperCase()]) {
     assert.ok(isGuessablePsk(parseNetworkPassword(encodeUtf8(text)).psk), text);

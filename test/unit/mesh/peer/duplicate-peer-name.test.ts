@@ -29,7 +29,7 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeigh
       uid: () => uid,
       isAlone: () => isAlone,
       isNew: () => false,
-      rivalKeys: () => [],
+      rivalKeys: () => (hostKey === ownKey ? [] : [ownKey.publicKey]),
       keyOf: () => ownKey.publicKey,
       onAnswer: (_, kept) => {
         state.answers.push(kept === null ? 'released' : 'kept');
@@ -112,9 +112,18 @@ test('a new host gives up its peer name if a host with a different key is using 
   const refuse = (nowMs: number): void =>
     newcomer.claims.handleRefusal(encodePeerNameInUseMessage('', answer), nowMs);
   refuse(2 * HOUR);
-  assert.equal(newcomer.isLost, false, 'others may let it in, and then the first one has lied');
+  assert.equal(newcomer.isLost, false, 'another neighbour may still admit the host');
   refuse(2 * HOUR + 5_000);
   assert.equal(newcomer.isLost, true);
+});
+
+test('an isolated host keeps its peer name if the key that claims it has no certificate', () => {
+  const victim = host(7n, ownKey, true);
+  const answer = ask(host(5n, hostKeyOf(neighbour)), victim);
+  for (const nowMs of [2 * HOUR, 3 * HOUR]) {
+    victim.claims.handleRefusal(encodePeerNameInUseMessage('', answer), nowMs);
+  }
+  assert.equal(victim.isLost, false);
 });
 
 test("a reply to a peer name query is accepted only if it is signed by the name's owner", () => {

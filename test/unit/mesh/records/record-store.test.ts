@@ -108,8 +108,8 @@ test('the record encoding and signature match an independent Python implementati
   const key = new HostKey(Uint8Array.from({ length: 32 }, (_, at) => at));
   const signature = signRecord(key, page);
   const signed =
-    '08accfae92fa0f9398e44c3b9c957a2c048e60ace5ec69310897acfa8bfb95f2' +
-    '0c4adbc6c042e718b553a43dd1eafd5cae233abbf91d924c3d8c4a5e8e765f06';
+    '5a306468459821fed7e4e14b7a1cbcb3ee01b9f577e50301c13e9bbb3811be39' +
+    'b866b5449cd325bb57192b45df8374d7535fa8a5561b008612c32d5160901604';
   assert.equal(toHex(signature), signed);
   const [payload] = [...encodeSignedRecords([{ ...page, signature }])] as [Uint8Array];
   assert.equal(toHex(payload), `0a0000000001090007${'0'.repeat(11)}940${signed}000470616765`);

@@ -1,0 +1,42 @@
+/** Loads the membership code for the checker, either unchanged or with a planted bug. */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { NetworkMembership } from '../../../mesh/members/members.js';
+import { MembershipExchange } from '../../../mesh/members/members-exchange.js';
+
+export interface MembershipCode {
+  readonly NetworkMembership: typeof NetworkMembership;
+  readonly MembershipExchange: typeof MembershipExchange;
+}
+
+/** Replaces text that occurs exactly once in a compiled module of mesh/members/. */
+export type CodePatch = readonly [
+  module: 'trust-store' | 'members' | 'members-exchange',
+  before: string,
+  after: string,
+];
+
+export const REAL_MEMBERSHIP_CODE: MembershipCode = { NetworkMembership, MembershipExchange };
+
+const DIRECTORY = new URL('../../../mesh/members/', import.meta.url);
+
+/** Imports a patched copy of the modules. It fails if a patch no longer applies. */
+export async function loadPatchedCode(patches: readonly CodePatch[]): Promise<MembershipCode> {
+  const toUrl = (module: CodePatch[0]): string => {
+    // Collapse indented line breaks, so that patches do not depend on the compiler's formatting.
+    let source = readFileSync(new URL(`${module}.js`, DIRECTORY), 'utf8')
+      .replace(/^\s*\/\/.*$/gm, '')
+      .replace(/\n\s+/g, ' ');
+    for (const [, before, after] of patches.filter(([name]) => name === module)) {
+      const parts = source.split(before);
+      assert.equal(parts.length, 2, `${module}.js must contain this text once: ${before}`);
+      source = parts.join(after);
+    }
+    source = source.replace(/ from '(\.[^']+)';/g, (_, path: string) => {
+      const url = path === './trust-store.js' ? toUrl('trust-store') : new URL(path, DIRECTORY);
+      return ` from '${url}';`;
+    });
+    return `data:text/javascript;base64,${Buffer.from(source).toString('base64')}`;
+  };
+  return { ...(await import(toUrl('members'))), ...(await import(toUrl('members-exchange'))) };
+}

@@ -1,0 +1,127 @@
+/** Tests the encoding and the size limits of trust records and membership messages. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { concatBytes, toHex } from '../../../../core/bytes.js';
+import { isSignedBy, SigningKey } from '../../../../core/crypto/host-key.js';
+import { DecodeError } from '../../../../core/errors.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import {
+  decodeMembershipMessage,
+  encodeMembershipMessage,
+  type MembershipMessage,
+} from '../../../../mesh/members/messages.js';
+import {
+  batchTrustRecords,
+  decodeTrustRecord,
+  decodeTrustRecordList,
+  encodeTrustRecordList,
+  isCaKeyLinkValid,
+  isTrustRecordSignedBy,
+  signCaKeyLink,
+  signTrustRecord,
+  type TrustEntry,
+  type TrustRecord,
+} from '../../../../mesh/members/trust-record.js';
+import { hostKeyOf } from '../../../support/members.js';
+
+const [name, author] = [2, 1] as [PeerName, PeerName];
+const ca = new SigningKey(new Uint8Array(32).fill(1));
+const { publicKey } = hostKeyOf(name);
+const link = signCaKeyLink(ca, '22'.repeat(32));
+const ENTRIES: TrustEntry[] = [
+  { type: 'certificate', name, publicKey, isAdmin: true, tokenId: '0102030405060708', author },
+  { type: 'certificate', name, publicKey, isAdmin: false, tokenId: null, author },
+  { type: 'revocation', name, keyId: 'ab'.repeat(16), reason: 'removed', author },
+  { type: 'revocation', name, keyId: 'cd'.repeat(16), reason: 'replaced', author },
+  { type: 'rule', text: 'wéb db', version: 2 ** 48 - 1, isActive: true, author },
+  { type: 'route', text: 'x'.repeat(255), version: 0, isActive: false, author },
+  link,
+];
+const record = signTrustRecord(ca, { isSnapshot: true, author, entries: ENTRIES });
+
+/** Decodes an unsigned record with the given encoded entries. */
+const decodeWithEntries = (entries: Uint8Array): TrustRecord =>
+  decodeTrustRecord(concatBytes(record.bytes.subarray(0, 39), entries, new Uint8Array(64)));
+/** Encodes entries of an unknown type that have no content. */
+const emptyEntries = (count: number): Uint8Array => new Uint8Array(3 * count);
+
+test('decodes every type of entry to the value that was signed', () => {
+  assert.deepEqual(record.entries, ENTRIES);
+  assert.deepEqual(
+    [record.caKey, record.isSnapshot, record.author],
+    [toHex(ca.publicKey), true, 1],
+  );
+});
+
+test('the signature covers every byte of a record', () => {
+  assert.ok(isTrustRecordSignedBy(ca.publicKey, record, isSignedBy));
+  for (let at = 0; at < record.bytes.length; at++) {
+    const bytes = record.bytes.map((byte, i) => (i === at ? byte ^ 1 : byte));
+    assert.ok(!isTrustRecordSignedBy(ca.publicKey, { ...record, bytes }, isSignedBy), `byte ${at}`);
+  }
+});
+
+test('a link is valid only for the two keys that it was signed for', () => {
+  assert.ok(isCaKeyLinkValid(link, isSignedBy));
+  assert.ok(!isCaKeyLinkValid({ ...link, to: '23'.repeat(32) }, isSignedBy));
+  assert.ok(!isCaKeyLinkValid({ ...link, from: link.to, to: link.from }, isSignedBy));
+});
+
+test('counts entries of an unknown type, and ignores trailing bytes in a known entry', () => {
+  const rule = [3, 0, 17, ...new Uint8Array(13), 1, 0x61, 0xff, 0xff];
+  const decoded = decodeWithEntries(Uint8Array.of(99, 0, 1, 7, ...rule));
+  assert.equal(decoded.unknownEntries, 1);
+  assert.deepEqual(decoded.entries, [
+    { type: 'rule', text: 'a', version: 0, isActive: false, author: 0 },
+  ]);
+});
+
+test('rejects a truncated entry, and a rule that would not fit in a snapshot', () => {
+  for (const type of [1, 2, 3, 4, 5]) {
+    assert.throws(() => decodeWithEntries(Uint8Array.of(type, 0, 2, 0, 0)), DecodeError);
+  }
+  assert.throws(() => decodeWithEntries(Uint8Array.of(99, 0, 2, 0)), DecodeError);
+  assert.throws(() => decodeTrustRecord(record.bytes.subarray(0, 102)), DecodeError);
+  const invalidText = [3, 0, 114, ...new Uint8Array(13), 100, ...new Uint8Array(100).fill(0xff)];
+  assert.throws(() => decodeWithEntries(Uint8Array.from(invalidText)), /not valid UTF-8/);
+});
+
+test('limits the size of a record, its entries, and the records and entries in a message', () => {
+  assert.throws(() => decodeTrustRecord(new Uint8Array(2 * 1024 * 1024 + 1)), /2097153 bytes/);
+  assert.throws(() => decodeWithEntries(emptyEntries(32_769)), /too many entries/);
+  const full = decodeWithEntries(emptyEntries(32_768));
+  const decodeCopies = (one: TrustRecord, count: number): TrustRecord[] =>
+    decodeTrustRecordList(encodeTrustRecordList(Array(count).fill(one)));
+  assert.equal(decodeCopies(record, 16).length, 16);
+  assert.throws(() => decodeCopies(record, 17), /too many records/);
+  assert.throws(() => decodeCopies(full, 3), /too many records or entries/);
+});
+
+test('splits records into batches that the decoder accepts', () => {
+  const full = decodeWithEntries(emptyEntries(32_768));
+  const records = [...Array(20).fill(record), full, full, full, record];
+  const batches = [...batchTrustRecords(records)].map(encodeTrustRecordList);
+  assert.deepEqual(
+    batches.flatMap(decodeTrustRecordList).map(({ id }) => id),
+    records.map(({ id }) => id),
+  );
+});
+
+test('decodes every membership message to the value that was encoded', () => {
+  const { caKey, id: recordId } = record;
+  const messages: MembershipMessage[] = [
+    { kind: 'hello', caKey, hasSnapshot: true, hasPassword: false, records: [record] },
+    { kind: 'hello', caKey, hasSnapshot: false, hasPassword: true, records: [] },
+    { kind: 'records', records: [record, record] },
+    { kind: 'accept' },
+    { kind: 'refuse', reason: 'name-held' },
+    { kind: 'name-free' },
+    { kind: 'stored', recordId },
+  ];
+  for (const message of messages) {
+    const payload = encodeMembershipMessage(message);
+    assert.deepEqual(decodeMembershipMessage(payload), message);
+    assert.throws(() => decodeMembershipMessage(payload.subarray(0, -1)), DecodeError);
+  }
+  assert.equal(decodeMembershipMessage(Uint8Array.of(99)), null);
+});
