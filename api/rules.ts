@@ -4,6 +4,8 @@ import type { PolicyExplanationReply } from './policies.js';
 
 export const AllowRuleEndpoints = {
   change: definePostEndpoint<AllowRuleChangeRequest, AllowRuleChangeReply>('/rules'),
+  /** Counts the neighbours that have confirmed the last rule or approval signed on this host. */
+  confirmations: defineGetEndpoint<{ readonly count: number }>('/rules/confirmations'),
   /**
    * Explains whether the rules allow a connection. `from` and `to` are addresses or peer names.
    * The reply is null if there are no rules.
@@ -18,7 +20,7 @@ export const AllowRuleEndpoints = {
 
 export const LanRouteEndpoints = {
   list: defineGetEndpoint<readonly AdvertisedRouteInfo[]>('/routes'),
-  change: definePostEndpoint<LanRouteChangeRequest, readonly AdvertisedRouteInfo[]>('/routes'),
+  change: definePostEndpoint<LanRouteChangeRequest, LanRouteChangeReply>('/routes'),
 };
 
 /** Body of `POST /rules`. */
@@ -32,6 +34,8 @@ export interface AllowRuleChangeRequest {
 }
 
 export interface AllowRuleChangeReply {
+  /** Whether the change is signed with the CA key, in which case other hosts confirm it. */
+  readonly isSigned: boolean;
   readonly target: string;
   /**
    * All rules that apply to the destination after the change, each formatted like `web -> db
@@ -55,6 +59,11 @@ export interface AllowRuleChangeReply {
 /** The `weave allow` section of the report. It is only present while there are rules. */
 export interface AllowRulesReport {
   readonly Rules: readonly string[];
+  /**
+   * Where each entry of `Rules` comes from, such as `added by host1`. It is absent if the network
+   * has no password.
+   */
+  readonly Origins?: Readonly<Record<string, string>>;
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
   /**
@@ -67,14 +76,33 @@ export interface AllowRulesReport {
 /** Body of `POST /routes`. */
 export interface LanRouteChangeRequest {
   readonly network: string;
-  readonly action: 'add' | 'remove';
+  /** `add` and `remove` change this host's offer. `approve` and `revoke` change an approval. */
+  readonly action: 'add' | 'remove' | 'approve' | 'revoke';
+  /** The gateway's nickname or peer name, for `approve` and `revoke`. */
+  readonly gateway?: string | undefined;
 }
 
-/** An external network that one or more hosts advertise, as listed by `/routes`. */
+export interface LanRouteChangeReply {
+  /** Whether an approval was changed with the CA key, in which case other hosts confirm it. */
+  readonly isSigned: boolean;
+}
+
+/** A gateway that offers a network, is approved for it, or both. */
+export interface RouteGatewayInfo {
+  /** The gateway's nickname, or its peer name if the nickname is unknown or ambiguous. */
+  readonly gateway: string;
+  readonly isOffered: boolean;
+  /** The admin that approved the gateway, or null if the offer is waiting for approval. */
+  readonly approvedBy: string | null;
+}
+
+/** An external network that is offered or approved, as listed by `/routes`. */
 export interface AdvertisedRouteInfo {
   readonly network: string;
-  /** Nicknames of the gateway hosts. The first is the active gateway. */
+  /** Nicknames of the usable gateways. The first is the active gateway. */
   readonly gateways: readonly string[];
+  /** The offers and approvals for this network. It is empty if the network has no password. */
+  readonly approvals: readonly RouteGatewayInfo[];
   /** One message for each host that has not installed the route to this network, explaining why. */
   readonly exceptions: readonly string[];
 }

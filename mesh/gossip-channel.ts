@@ -57,6 +57,8 @@ export interface DigestSyncState {
    * Returns the parts of the state that have the given keys, or null if there is nothing to send.
    */
   stateOf(keys: ReadonlySet<number>): GossipData | null;
+  /** Called when a neighbour's digests show that it has the same state as this router. */
+  onMatch?(): void;
 }
 
 export interface GossipChannel {

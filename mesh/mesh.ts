@@ -338,6 +338,11 @@ export class Mesh {
     return this.#sessions.admission.confirmations();
   }
 
+  /** Returns whether the trust records have matched a neighbour's under the current CA key. */
+  isMembershipSynced(): boolean {
+    return this.#trustRecords?.isSynced === true;
+  }
+
   /** The most recently calculated routes. */
   get routes(): Routes {
     return this.#topology.routes.routes;

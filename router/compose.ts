@@ -35,6 +35,7 @@ import { dockerStateSection } from '../docker/state.js';
 import type { HostFeature } from '../host/index.js';
 import { createLanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
+import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { createMulticastFeature } from '../multicast/index.js';
 import { createAllowRulesFeature } from '../policy/allow/index.js';
 import { createNetworkPolicyFeature } from '../policy/network-policy/index.js';
@@ -190,7 +191,17 @@ export class RouterInstance {
     });
     this.#use('multicast groups', multicast);
     const roundTrips = subscribeToPeerRtts(mesh, env);
-    const lans = createLanGateway(config, { ...shared, mesh, isSynced });
+    const authority: PolicyAuthority | null = members && {
+      members,
+      assertAdmin: () => membership?.service.assertAdmin(),
+      flush: () => this.context.members.flush(),
+      isSynced: () => mesh.isMembershipSynced(),
+      nicknameOf: (peer) =>
+        mesh.topology.peers.get(peer)?.nickname ||
+        store.state.memberNicknames[formatPeerName(peer)] ||
+        formatPeerName(peer),
+    };
+    const lans = createLanGateway(config, { ...shared, mesh, authority, isSynced });
     this.#use('LAN gateway', lans);
 
     const sections = [cniStoreSection, dockerStateSection];
@@ -213,7 +224,8 @@ export class RouterInstance {
       vms,
       nickname,
     };
-    rules.connect(mesh, residents, isSynced);
+    const { isGatewayFor } = lans;
+    rules.connect({ mesh, authority, isGatewayFor, hasRemoteNames: isSynced }, residents);
     return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
   }
 

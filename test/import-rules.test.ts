@@ -70,6 +70,7 @@ const PURE_OUTSIDE_LIBRARIES = [
   'policy/allow/rule.ts',
   'policy/allow/rule-tables.ts',
   'policy/allow/shared-rules.ts',
+  'policy/allow/target-names.ts',
   'policy/parse-flow.ts',
   'kubernetes/client/reflector.ts',
   'kubernetes/node/address-reclaim.ts',

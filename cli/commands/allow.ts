@@ -54,6 +54,7 @@ export const allow: Command = {
     const reply = await router.call(AllowRuleEndpoints.change, request);
     const { target, rules, unknown, deniedConnections } = reply;
     const report = await waitForGossipAndFetchReport(context);
+    if (reply.isSigned) await warnIfUnconfirmed(report, context);
     const lines = [
       rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only:`,
       ...indented(rules),
@@ -75,6 +76,19 @@ export async function waitForGossipAndFetchReport({
   if ((report.Router.Peers ?? []).length < 2) return report;
   await host.sleep(PROPAGATION_DELAY_MS);
   return await router.report();
+}
+
+/** Warns if a signed change exists only on this host, although the network has other members. */
+export async function warnIfUnconfirmed(
+  report: RouterStatusReport,
+  context: CommandContext,
+): Promise<void> {
+  if (assessHostHealth(report).length < 2) return;
+  const { count } = await context.router.call(AllowRuleEndpoints.confirmations, {});
+  if (count > 0) return;
+  context.note(
+    "Warning: no other host has confirmed this change. It will spread when one connects, but is lost if this host's disk fails or the password is rotated elsewhere first.",
+  );
 }
 
 function enforcementGaps(report: RouterStatusReport): string[] {
@@ -115,14 +129,20 @@ async function confirmRestriction(
 
 async function listRules(context: CommandContext): Promise<number> {
   const report = await context.router.report();
-  const { Rules: rules = [], Denied: refused = [] } = report.WeaveNet?.Rules ?? {};
+  const {
+    Rules: rules = [],
+    Origins: origins,
+    Denied: refused = [],
+  } = report.WeaveNet?.Rules ?? {};
+  const withOrigin = (rule: string): string =>
+    origins?.[rule] === undefined ? rule : `${rule} (${origins[rule]})`;
   const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
-    ...(hasRules ? [...rules, ...enforcementGaps(report)] : [NO_RULES]),
+    ...(hasRules ? [...rules.map(withOrigin), ...enforcementGaps(report)] : [NO_RULES]),
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
     ...indented(refused.map(formatDeniedTraffic)),
   ];
-  printResult(context, joinLines(lines), { rules, unenforced, refused });
+  printResult(context, joinLines(lines), { rules, origins, unenforced, refused });
   return EXIT_CODES.ok;
 }

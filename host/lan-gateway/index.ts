@@ -17,7 +17,7 @@ export interface LanGatewayConfig {
  * The LAN gateway feature. It needs no `stop` method, because its periodic check ends with the
  * scheduler and its kernel routes stay in place.
  */
-export interface LanGateway extends RouterFeature {
+export interface LanGateway extends RouterFeature, Pick<LanRouteService, 'isGatewayFor'> {
   /**
    * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
    * can remove the routes.
@@ -35,5 +35,9 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
     { bridge, dockerBridges, range: ipam?.universe ?? null },
     deps,
   );
-  return { routes: createLanGatewayApiRoutes(service), stopChecks: () => service.stop() };
+  return {
+    routes: createLanGatewayApiRoutes(service),
+    isGatewayFor: (gateway, address) => service.isGatewayFor(gateway, address),
+    stopChecks: () => service.stop(),
+  };
 }

@@ -2,15 +2,22 @@
  * Implements `weave route`, which routes traffic to LANs behind other hosts. A gateway advertises
  * its LANs in the mesh's record store. Every other host routes each LAN through the reachable
  * gateway with the lowest peer name. A host that cannot install the route publishes the reason.
+ *
+ * In a network with a password, an offer counts only if an admin has approved it (see
+ * route-approvals.ts). An approved LAN without a usable gateway gets an unreachable route, so that
+ * its traffic does not leave unencrypted through the default route.
  */
 import { z } from 'zod';
 import { describeFault } from '../../api/faults.js';
-import type { AdvertisedRouteInfo, LanRouteChangeRequest } from '../../api/rules.js';
+import type {
+  AdvertisedRouteInfo,
+  LanRouteChangeReply,
+  LanRouteChangeRequest,
+} from '../../api/rules.js';
 import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
-import { describeReservedRangeOverlap } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
@@ -25,12 +32,15 @@ import {
 import type { PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
+import { createValidatorFromParser } from '../../core/text.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import { parseNetwork } from './parse-network.js';
+import { RouteApprovals } from './route-approvals.js';
 import type { LanGatewayState } from './state.js';
 
 /** Maximum number of networks that one gateway may advertise. */
@@ -41,16 +51,6 @@ const MAX_ROUTES = 256;
  * route has changed.
  */
 const MAX_IDLE_CHECKS = 6;
-/**
- * The shortest prefix length that a gateway may advertise. A larger network would divert much of
- * every host's Internet traffic.
- */
-const MIN_PREFIX_BITS = 8;
-/**
- * The IPv4 link-local range. It is never routed over the overlay, because cloud metadata services
- * in this range serve instance credentials.
- */
-const LINK_LOCAL = parseCidr('169.254.0.0/16');
 /**
  * A routing rule with this source (0.0.0.0) matches new outgoing connections, because the kernel
  * looks up a connection's route before it chooses a source address.
@@ -81,6 +81,8 @@ export interface LanRouteServiceOptions {
 
 export interface LanRouteServiceDeps {
   readonly mesh: Mesh;
+  /** The network's certificate authority, or null if the network has no password. */
+  readonly authority: PolicyAuthority | null;
   readonly host: HostNetwork;
   readonly hostDeps: HostDeps;
   readonly store: StoredState<LanGatewayState>;
@@ -100,6 +102,8 @@ export class LanRouteService {
    * host's own entry.
    */
   readonly #records = new Map<PeerName, RouteRecord>();
+  /** The route approvals, or null if the network has no password and needs none. */
+  readonly #approvals: RouteApprovals | null;
   readonly #queue = new SerialQueue();
   #lastInputs = '';
   #idleChecks = 0;
@@ -117,6 +121,10 @@ export class LanRouteService {
       onRecords: (host, [record]) =>
         record ? this.#records.set(host, record) : this.#records.delete(host),
     });
+    const { authority } = deps;
+    this.#approvals = authority && new RouteApprovals({ ...deps, authority });
+    this.#approvals?.update();
+    this.#blockUntilSynced();
     this.#endChecks = deps.env.scheduler.every(500, 'LAN route check', () => this.#check());
   }
 
@@ -127,12 +135,31 @@ export class LanRouteService {
   }
 
   /**
-   * Starts or stops advertising a route to a network.
-   * @throws {RequestError} If the network is invalid or this host cannot be its gateway.
+   * Changes this host's offer or a gateway's approval. On an admin, adding or removing an offer
+   * also changes the approval for this host.
+   * @throws {RequestError} If the network is invalid, this host cannot be its gateway, or the
+   *   change needs an admin.
    */
-  async change({ network: text, action }: LanRouteChangeRequest): Promise<void> {
-    const { store } = this.#deps;
+  async change({
+    network: text,
+    action,
+    gateway = '',
+  }: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
+    const { store, authority } = this.#deps;
     const network = parseNetwork(text);
+    let isSigned: boolean;
+    if (action === 'add' || action === 'remove') isSigned = this.#changeOffer(network, action);
+    else if (this.#approvals === null) {
+      const message = 'this network has no password, so its routes need no approval';
+      throw new RequestError('route-refused', message, 409);
+    } else isSigned = this.#approvals[action](formatCidr(network), gateway);
+    await Promise.all([store.flush(), authority?.flush(), this.#check()]);
+    return { isSigned };
+  }
+
+  /** Starts or stops offering a network. Returns whether an approval was signed as well. */
+  #changeOffer(network: Cidr, action: 'add' | 'remove'): boolean {
+    const { store } = this.#deps;
     const name = formatCidr(network);
     const others = store.state.routes.filter((one) => one !== name);
     const problem =
@@ -143,17 +170,28 @@ export class LanRouteService {
           ? `a host can advertise routes to at most ${MAX_OFFERS} networks`
           : this.#offerProblem(network);
     if (problem) throw new RequestError('route-refused', `${problem}; nothing was changed`, 409);
+    const isSigned = this.#approvals?.setOwnApproval(name, action === 'add') ?? false;
     store.update({ routes: action === 'add' ? [...others, name] : others });
-    await Promise.all([store.flush(), this.#check()]);
+    return isSigned;
+  }
+
+  /** Returns whether a host is an approved gateway for a network that contains the address. */
+  isGatewayFor(gateway: PeerName, address: Ip): boolean {
+    return this.#approvals?.coversAddress(gateway, address) ?? false;
   }
 
   list(): readonly AdvertisedRouteInfo[] {
     const { records: recordStore, topology } = this.#deps.mesh;
-    return [...this.#gateways()].map(([network, gateways]) => ({
+    this.#approvals?.update();
+    const [usable, offered] = [this.#gateways(), this.#gateways(() => true)];
+    const networks = new Set([...usable.keys(), ...this.#approvedNetworks(), ...offered.keys()]);
+    return [...networks].map((network) => ({
       network,
-      gateways: gateways.map((name) => topology.peers.get(name)?.nickname ?? ''),
+      gateways: (usable.get(network) ?? []).map((name) => topology.peers.get(name)?.nickname ?? ''),
+      approvals: this.#approvals?.describe(network, offered.get(network) ?? []) ?? [],
       exceptions: [...topology.peers].flatMap(([name, { nickname }]) => {
         const { keeps, lacks } = this.#records.get(name) ?? EMPTY_RECORD;
+        if (!usable.has(network)) return [];
         if (!recordStore.isOrigin(name))
           return `${nickname} runs Weave Net 2, which does not support this route`;
         if (keeps.includes(network)) return `${nickname} uses its own route to ${network} instead`;
@@ -163,12 +201,23 @@ export class LanRouteService {
     }));
   }
 
-  /** Returns the reachable gateways for each network, sorted by peer name. */
-  #gateways(): Map<string, PeerName[]> {
+  /** Returns the networks whose traffic must not follow the default route. */
+  #approvedNetworks(): string[] {
+    return this.#approvals?.networks().slice(0, MAX_ROUTES) ?? [];
+  }
+
+  /**
+   * Returns the reachable gateways for each network, sorted by peer name.
+   * @param counts Selects the offers to include. By default, these are the approved ones.
+   */
+  #gateways(
+    counts = (network: string, gateway: PeerName) => this.#approvals?.has(network, gateway) ?? true,
+  ): Map<string, PeerName[]> {
     const all = new Map<string, PeerName[]>();
     for (const [name, { offers }] of [...this.#records].sort(([a], [b]) => a - b)) {
       if (offers.length === 0 || !this.#deps.mesh.canReach(name)) continue;
-      for (const network of offers.filter((one) => all.has(one) || all.size < MAX_ROUTES)) {
+      for (const network of offers) {
+        if (!counts(network, name) || (!all.has(network) && all.size >= MAX_ROUTES)) continue;
         all.set(network, [...(all.get(network) ?? []), name]);
       }
     }
@@ -177,8 +226,15 @@ export class LanRouteService {
 
   async #check(): Promise<void> {
     const { store, isSynced } = this.#deps;
-    const isIdle = this.#records.size + store.state.routes.length === 0;
-    const inputs = JSON.stringify([[...this.#gateways()], store.state.routes, isSynced()]);
+    this.#approvals?.update();
+    const approved = this.#approvedNetworks();
+    const isIdle = this.#records.size + store.state.routes.length + approved.length === 0;
+    const inputs = JSON.stringify([
+      [...this.#gateways()],
+      approved,
+      store.state.routes,
+      isSynced(),
+    ]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
     this.#idleChecks = 0;
     await this.#queue.run('', () => this.#apply());
@@ -186,13 +242,8 @@ export class LanRouteService {
   }
 
   async #apply(): Promise<void> {
-    const { host, hostDeps, isSynced } = this.#deps;
-    const { ip, netns } = hostDeps;
-    const [localRoutes, links, exposed] = [
-      this.#ownRoutes(),
-      ip.links(netns.host),
-      this.#exposed(),
-    ];
+    const { host, isSynced } = this.#deps;
+    const [localRoutes, exposed] = [this.#ownRoutes(), this.#exposed()];
     const offers = this.#offers();
     const addresses = offers.length === 0 ? [] : exposed.map(({ address }) => address);
     const record: RouteRecord = {
@@ -217,16 +268,46 @@ export class LanRouteService {
       else routes.push({ destination, gateway, device: this.#options.bridge });
     }
     const reached = routes.map(({ destination }) => destination);
-    await host.setLans({ offered: offers.map(parseNetwork), reached });
+    const approved = this.#approvedNetworks();
+    const served = offers.filter((text) => this.#approvals === null || approved.includes(text));
+    await host.setLans({ offered: served.map(parseNetwork), reached });
     this.#publish(record);
-    if (!isSynced()) return;
-    const smaller = localRoutes.filter(({ destination }) => covers(routes, destination));
-    const containers = links
+    if (!isSynced()) return this.#blockUntilSynced();
+    // A host without an overlay address never uses a gateway, so it keeps its default route.
+    const usable = this.#gateways();
+    const orphaned = exposed.length === 0 ? [] : approved.filter((text) => !usable.has(text));
+    this.#install([...routes, ...this.#unreachableRoutes(orphaned)], false);
+  }
+
+  /**
+   * Blocks the approved networks that have no route yet, as after a reboot. The routes that a
+   * previous router installed stay in place.
+   */
+  #blockUntilSynced(): void {
+    const approved = this.#approvedNetworks();
+    if (approved.length > 0) this.#install(this.#unreachableRoutes(approved), true);
+  }
+
+  /** Returns an unreachable route for each network that this host has no route of its own to. */
+  #unreachableRoutes(networks: readonly string[]): RouteState[] {
+    const localRoutes = this.#ownRoutes();
+    return networks
+      .map(parseNetwork)
+      .filter((network) => !this.#overlapsOverlay(network) && !covers(localRoutes, network))
+      .map((destination) => ({ destination, gateway: null, device: '' }));
+  }
+
+  #install(routes: readonly RouteState[], keepsExisting: boolean): void {
+    const { host, hostDeps } = this.#deps;
+    const { ip, netns } = hostDeps;
+    const smaller = this.#ownRoutes().filter(({ destination }) => covers(routes, destination));
+    const containers = ip
+      .links(netns.host)
       .filter(({ name }) => isDockerBridge(name, this.#options.dockerBridges))
       .flatMap((link) => link.addresses.filter(({ address }) => !isIpv6(address)));
-    const sources = [NO_SOURCE, ...[...exposed, ...containers].map(networkOf)];
-    const isChanged = ip.syncLanRoutes(netns.host, { routes: [...routes, ...smaller], sources });
-    if (isChanged) host.routes.check();
+    const sources = [NO_SOURCE, ...[...this.#exposed(), ...containers].map(networkOf)];
+    const plan = { routes: [...routes, ...smaller], sources, keepsExisting };
+    if (ip.syncLanRoutes(netns.host, plan)) host.routes.check();
   }
 
   /**
@@ -304,29 +385,6 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
       destination.prefixLength <= prefixLength &&
       cidrContains(destination, address),
   );
-
-/**
- * Parses a network that is to be routed.
- * @throws {RequestError} `network-invalid` if it is malformed, too large, reserved or not IPv4.
- */
-function parseNetwork(text: string): Cidr {
-  const invalid = (why: string): RequestError =>
-    new RequestError('network-invalid', `cannot route ${truncateForErrorMessage(text)}: ${why}`);
-  if (!createValidatorFromParser(parseCidr)(text))
-    throw invalid('expected a network like 192.168.1.0/24');
-  const network = networkOf(parseCidr(text));
-  if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');
-  if (network.prefixLength < MIN_PREFIX_BITS) {
-    throw invalid(
-      `a network this large would override the default route on every host; use a prefix length of at least /${MIN_PREFIX_BITS}`,
-    );
-  }
-  const reserved = cidrsOverlap(network, LINK_LOCAL)
-    ? 'the network contains link-local addresses'
-    : describeReservedRangeOverlap(network);
-  if (reserved !== null) throw invalid(reserved);
-  return network;
-}
 
 /**
  * Decodes the JSON in which a host publishes the LAN routes that it offers.

@@ -6,15 +6,13 @@ import type { LanRouteService } from './route-service.js';
 
 const routeRequest = z.strictObject({
   network: z.string().max(300),
-  action: z.enum(['add', 'remove']),
+  action: z.enum(['add', 'remove', 'approve', 'revoke']),
+  gateway: z.string().max(300).optional(),
 });
 
 export const createLanGatewayApiRoutes = (
   service: Pick<LanRouteService, 'change' | 'list'>,
 ): Route[] => [
   createGetRoute(LanRouteEndpoints.list, () => service.list()),
-  createPostRoute(LanRouteEndpoints.change, routeRequest, async (request) => {
-    await service.change(request);
-    return service.list();
-  }),
+  createPostRoute(LanRouteEndpoints.change, routeRequest, (request) => service.change(request)),
 ];

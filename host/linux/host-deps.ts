@@ -74,6 +74,8 @@ export interface LanRoutingPlan {
   readonly routes: readonly RouteState[];
   /** The source networks to which the routes apply. */
   readonly sources: readonly Cidr[];
+  /** Whether to keep all installed routes and rules, and only add the missing ones. */
+  readonly keepsExisting?: boolean;
 }
 
 /** Reads and changes interfaces, addresses and routes. */

@@ -17,20 +17,19 @@ import { withNetlink } from './with-netlink.js';
 const PRIORITY = 32_760;
 
 /** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
-export const syncLanRoutes = (netns: NetnsHandle, { routes, sources }: LanRoutingPlan): boolean =>
+export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean =>
   withNetlink(netns, (netlink) => {
+    const { routes, sources, keepsExisting = false } = plan;
     const wanted = routes.map(({ destination, gateway, device }): KernelRouteEntry => {
       return { destination, gateway, device: device === '' ? 0 : netlink.link(device).index };
     });
-    const routesChanged = syncRouteTable(
-      netlink,
-      netlink.routes(4, LAN_ROUTING_TABLE),
-      wanted,
-      LAN_ROUTING_TABLE,
-    );
+    const installed = netlink.routes(4, LAN_ROUTING_TABLE);
+    const all = keepsExisting ? [...installed, ...wanted] : wanted;
+    const routesChanged = syncRouteTable(netlink, installed, all, LAN_ROUTING_TABLE);
     const present = netlink.rules(4).filter(({ table }) => table === LAN_ROUTING_TABLE);
-    const texts = routes.length === 0 ? [] : [...new Set(sources.map(formatCidr))];
     const had = present.map(({ source }) => formatCidr(source));
+    const needed = routes.length === 0 ? [] : sources.map(formatCidr);
+    const texts = [...new Set(keepsExisting ? [...had, ...needed] : needed)];
     const removed = present.filter(
       (_, at) => !texts.includes(had[at] ?? '') || had.indexOf(had[at] ?? '') < at,
     );

@@ -5,6 +5,7 @@
  * routes, including any route that the user's route replaced.
  */
 import {
+  LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
@@ -142,7 +143,10 @@ function overlayDevices(
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 
-/** Returns the user's policy routing rules that send external traffic over the overlay. */
+/**
+ * Returns the policy routing rules that send external traffic over the overlay. The rules of `weave
+ * route` always count, because their unreachable routes would otherwise block mesh connections.
+ */
 const rulesOver = (
   netlink: RouteNetlink,
   family: Family,
@@ -152,10 +156,12 @@ const rulesOver = (
   netlink
     .rules(family)
     .filter(({ table }) => !KNOWN_TABLES.includes(table))
-    .filter(({ table }) =>
-      netlink
-        .routes(family, table)
-        .some((route) => overlay.has(route.device) && !isOverlaySubnet(route.destination, plan)),
+    .filter(
+      ({ table }) =>
+        table === LAN_ROUTING_TABLE ||
+        netlink
+          .routes(family, table)
+          .some((route) => overlay.has(route.device) && !isOverlaySubnet(route.destination, plan)),
     );
 
 const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan | null): boolean =>

@@ -225,7 +225,10 @@ function respondToStep(
   if (step === 'compare') {
     const sums = bucketSums(localDigests, count);
     for (let i = 0; i < count; i++) if (reader.u64be() !== sums[i]) chosen.add(i);
-    if (chosen.size === 0) return nothing;
+    if (chosen.size === 0) {
+      channel.parts.onMatch?.();
+      return nothing;
+    }
     const buckets = bucketsFor(channel);
     if (count < buckets) return { ...nothing, reply: createDigestSyncRequest(channel, buckets) };
     return { ...nothing, reply: toGossipData({ step: 'ask', channel, count, chosen }) };

@@ -38,6 +38,9 @@ export class TrustRecordChannel implements PartialGossipChannel {
   readonly parts: DigestSyncState = {
     digests: () => this.#digests,
     stateOf: (keys) => toUpdate(this.#records().filter(({ id }) => keys.has(partKeyOf(id)))),
+    onMatch: () => {
+      this.#isSynced = true;
+    },
   };
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: TopologyGossipSender | null = null;
@@ -47,6 +50,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
   readonly #forgeries = new Map<PeerName, TokenBucket>();
   /** The new records that did not arrive by gossip, and that `settle` has yet to pass on. */
   #unsent: TrustRecord[] = [];
+  #isSynced = false;
   #hasChanged = false;
   #hasNewCertificate = false;
   #repairAtMs: number | null = null;
@@ -58,6 +62,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
     members.subscribe(({ records, source, caKeyChange }) => {
       if (caKeyChange !== null) {
         this.#digests.clear();
+        this.#isSynced = false;
         this.#unsent = [];
       }
       this.#addDigests(records);
@@ -68,6 +73,11 @@ export class TrustRecordChannel implements PartialGossipChannel {
       // The membership exchange sends snapshots to the neighbours that need them.
       if (source !== 'gossip') this.#unsent.push(...records.filter((one) => !one.isSnapshot));
     });
+  }
+
+  /** Whether the records have matched a neighbour's since the start or the last CA key change. */
+  get isSynced(): boolean {
+    return this.#isSynced;
   }
 
   /** Sends the pending updates. Call this after every membership change, and on `nextTimeout`. */

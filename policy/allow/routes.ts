@@ -12,8 +12,11 @@ const ruleRequest = z.strictObject({
   isDryRun: z.boolean().optional(),
 });
 
-export const createAllowRuleRoutes = (rules: Pick<RuleService, 'change' | 'explain'>): Route[] => [
+export const createAllowRuleRoutes = (
+  rules: Pick<RuleService, 'change' | 'countConfirmations' | 'explain'>,
+): Route[] => [
   createPostRoute(AllowRuleEndpoints.change, ruleRequest, (request) => rules.change(request)),
+  createGetRoute(AllowRuleEndpoints.confirmations, () => ({ count: rules.countConfirmations() })),
   createGetRoute(AllowRuleEndpoints.explain, ({ from = '', to = '', port = '' }) =>
     rules.explain(from, to, port),
   ),

@@ -31,6 +31,7 @@ import { BridgePortTracker } from './bridge-ports.js';
 import { type AllowRule, stripDnsDomain } from './rule.js';
 import { type AllowRuleIdentity, type DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import { ALLOW_RULE_NFT_TABLE_REFS, type BridgePort, compileAllowTables } from './rule-tables.js';
+import type { TargetNameAuthority } from './target-names.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -72,6 +73,7 @@ export class AllowRuleEnforcer {
   readonly #ports: BridgePortTracker;
   readonly #drops: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
+  readonly #targetNames: TargetNameAuthority;
   #rules: readonly AllowRule[];
   /**
    * The services that provide the names and addresses of this host and its workloads. Null while
@@ -83,12 +85,18 @@ export class AllowRuleEnforcer {
   #lastSnapshot = '';
   #idleChecks = 0;
 
-  constructor(options: EnforcerOptions, deps: EnforcerDeps, rules: readonly AllowRule[]) {
+  constructor(
+    options: EnforcerOptions,
+    deps: EnforcerDeps,
+    rules: readonly AllowRule[],
+    targetNames: TargetNameAuthority,
+  ) {
     const { host, hostDeps, env } = deps;
     const { clock, log } = env;
     this.#options = options;
     this.#deps = deps;
     this.#rules = rules;
+    this.#targetNames = targetNames;
     this.#ports = new BridgePortTracker(this.#links());
     this.#conntrackFlusher = new ConntrackFlusher(env);
     this.#netfilter = new BridgeNetfilter(options.bridge, hostDeps);
@@ -194,7 +202,9 @@ export class AllowRuleEnforcer {
 
   #createEvaluator(): RuleEvaluator {
     const names = this.#identities?.names ?? { table: new DnsNameTable(), domain: '.' };
-    return new RuleEvaluator(this.#rules, names, this.#deps.hostDeps.ipv6Mapping);
+    return new RuleEvaluator(this.#rules, names, this.#deps.hostDeps.ipv6Mapping, (claim) =>
+      this.#targetNames.accepts(claim),
+    );
   }
 
   #links(): LinkState[] {
@@ -205,6 +215,7 @@ export class AllowRuleEnforcer {
   #compile(): readonly NftTableSpec[] {
     const { host, hostDeps, env } = this.#deps;
     const [evaluator, identities] = [this.#createEvaluator(), this.#identities];
+    if (identities !== null) this.#targetNames.remember(this.#rules, identities.names);
     const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
     const requestedAddresses = (id: string): Ip[] =>

@@ -4,10 +4,12 @@
  *
  * Names that a host's root user assigns are trusted. A name that a VM chooses for itself is not
  * trusted, because the VM can pick any name and any address. Such a name can match the target of a
- * rule, but never the source.
+ * rule, but never the source. For a target, it also matters which host published the name (see
+ * target-names.ts).
  */
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
@@ -17,6 +19,7 @@ import {
   type AllowRule,
   ANY_SOURCE_KEYWORD,
   DENY_ALL_SOURCE_KEYWORD,
+  isNamedEndpoint,
   parseEndpointCidr,
   stripDnsDomain,
 } from './rule.js';
@@ -37,6 +40,16 @@ export interface DnsNameLookup {
   readonly domain: string;
 }
 
+/** A host's statement, in an address record or a CNAME, that a rule's target has an address. */
+export interface TargetNameClaim {
+  readonly target: string;
+  readonly address: Ip;
+  readonly origin: PeerName;
+}
+
+/** Returns whether a claim may decide which rules guard its address. */
+export type TargetNameFilter = (claim: TargetNameClaim) => boolean;
+
 /** Maximum number of CNAME records to follow for one name. */
 const MAX_ALIASES = 4;
 
@@ -54,8 +67,17 @@ export class RuleEvaluator {
    * the rules mention.
    */
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
+  /** Caches the results of `targetAddresses`. */
+  readonly #targetAddresses = new Map<string, ReadonlySet<Ip>>();
+  readonly #acceptsClaim: TargetNameFilter;
 
-  constructor(rules: readonly AllowRule[], names: DnsNameLookup, ipv6Mapping: Ipv4ToIpv6Mapping) {
+  constructor(
+    rules: readonly AllowRule[],
+    names: DnsNameLookup,
+    ipv6Mapping: Ipv4ToIpv6Mapping,
+    acceptsClaim: TargetNameFilter,
+  ) {
+    this.#acceptsClaim = acceptsClaim;
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
     this.#names = names;
@@ -64,15 +86,44 @@ export class RuleEvaluator {
 
   /** Returns the A and AAAA records for a name, following CNAMEs. */
   entriesOf(name: string): readonly DnsNameEntry[] {
+    return this.#resolve(name, () => true).filter(isAddressRecord);
+  }
+
+  /**
+   * Returns the records that select a rule's target. A record counts only if the claim of its own
+   * publisher is accepted, and also the claims of the hosts whose CNAMEs lead to it.
+   */
+  targetEntriesOf(target: string): readonly DnsNameEntry[] {
+    // Consider every record here, so that a flood of CNAMEs cannot hide a legitimate one.
+    const candidates = this.#resolve(target, () => true, Infinity).filter(isAddressRecord);
+    const direct = new Set(this.#names.table.lookUp(`${target}.${this.#names.domain}`));
+    return candidates.filter((entry) => {
+      const address = entry.data as Ip;
+      const accepts = ({ origin }: DnsNameEntry) => this.#acceptsClaim({ target, address, origin });
+      return (
+        accepts(entry) && (direct.has(entry) || this.#resolve(target, accepts).includes(entry))
+      );
+    });
+  }
+
+  /** Returns all records for a name, and follows the CNAMEs for which `follows` returns true. */
+  #resolve(
+    name: string,
+    follows: (alias: DnsNameEntry) => boolean,
+    maxAliases = MAX_ALIASES,
+  ): DnsNameEntry[] {
     const { table, domain } = this.#names;
     const found = new Set(table.lookUp(`${name}.${domain}`));
-    let aliases = 0;
+    const visited = new Set<string>();
     // Iterating over a Set also visits the entries that are added during the loop.
-    for (const { type, data } of found) {
-      if (type !== 'CNAME' || ++aliases > MAX_ALIASES) continue;
-      for (const entry of table.lookUp(data.toLowerCase())) found.add(entry);
+    for (const alias of found) {
+      const next = alias.data.toLowerCase();
+      if (alias.type !== 'CNAME' || visited.has(next) || visited.size >= maxAliases) continue;
+      if (!follows(alias)) continue;
+      visited.add(next);
+      for (const entry of table.lookUp(next)) found.add(entry);
     }
-    return [...found].filter(({ type }) => type === 'A' || type === 'AAAA');
+    return [...found];
   }
 
   /**
@@ -100,6 +151,17 @@ export class RuleEvaluator {
     return addresses;
   }
 
+  /** Returns the addresses that a target name selects. Names that VMs chose are not included. */
+  targetAddresses(target: string): ReadonlySet<Ip> {
+    const addresses =
+      this.#targetAddresses.get(target) ??
+      new Set(
+        this.addressesOf(this.targetEntriesOf(target).filter((one) => !isDnsNameChosenByVm(one))),
+      );
+    this.#targetAddresses.set(target, addresses);
+    return addresses;
+  }
+
   /**
    * Returns the IP networks that a rule's source or target covers. For a CIDR, these are the CIDR
    * itself and the IPv6 network derived from it. For a DNS name, the result is empty.
@@ -109,6 +171,7 @@ export class RuleEvaluator {
     return network === null ? [] : this.#derivedIpv6.withDerived([network]);
   }
 
+  /** Returns whether a rule's source matches an address. */
   has(endpoint: string, address: Ip): boolean {
     if (endpoint === ANY_SOURCE_KEYWORD || endpoint === DENY_ALL_SOURCE_KEYWORD)
       return endpoint === ANY_SOURCE_KEYWORD;
@@ -121,8 +184,10 @@ export class RuleEvaluator {
    * result means that no rule protects it, so it accepts all incoming traffic.
    */
   targetsOf({ addresses, labels }: AllowRuleIdentity): string[] {
+    const selects = (to: string, address: Ip): boolean =>
+      isNamedEndpoint(to) ? this.targetAddresses(to).has(address) : this.has(to, address);
     return this.targets.filter(
-      (to) => labels.includes(to) || addresses.some((address) => this.has(to, address)),
+      (to) => labels.includes(to) || addresses.some((address) => selects(to, address)),
     );
   }
 
@@ -183,6 +248,8 @@ export class RuleEvaluator {
     return [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data }))];
   }
 }
+
+const isAddressRecord = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
 
 /**
  * Reports whether a DNS record contains a name that a VM chose for itself. Such a name is not

@@ -1,7 +1,7 @@
 /**
- * The router's side of `weave allow`. It replicates and stores the rules, runs the enforcer while
- * any rule exists, and explains their effect. A host that cannot enforce the rules publishes the
- * reason in the mesh's record store.
+ * The router's side of `weave allow`. It runs the enforcer while any rule exists, and explains the
+ * effect of the rules. A host that cannot enforce them publishes the reason in the mesh's record
+ * store.
  */
 
 import type { PolicyExplanationReply } from '../../api/policies.js';
@@ -20,9 +20,18 @@ import type { StoredState } from '../../core/stored-state.js';
 import { escapeUnprintable, truncateText } from '../../core/text.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
-import { type AllowRule, formatAllowRule, isNamedEndpoint, parseRule } from './rule.js';
+import {
+  type AllowRule,
+  formatAllowRule,
+  formatCanonicalRule,
+  isNamedEndpoint,
+  MAX_RULES,
+  parseAndSortRules,
+  parseRule,
+} from './rule.js';
 import {
   AllowRuleEnforcer,
   type EnforcerDeps,
@@ -31,12 +40,14 @@ import {
   type LocalIdentitySources,
 } from './rule-enforcer.js';
 import { type AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
+import { createRuleSource, listSavedRules, type RuleSource } from './rule-source.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './rule-tables.js';
-import { AllowRuleReplicator, listActiveRules, type RuleRecord } from './shared-rules.js';
 import type { AllowRulesState } from './state.js';
+import { createPublisherCheck, TargetNameAuthority } from './target-names.js';
 import { listIncomingTcpConnections } from './tcp-connections.js';
 
 const MAX_TEXT_CHARS = 300;
+const UNPARSABLE_RULES = 'some rules require a newer version; upgrade Weave Net on this host';
 
 export interface RuleServiceOptions extends EnforcerOptions {
   /**
@@ -50,14 +61,21 @@ export interface RuleServiceDeps extends EnforcerDeps {
   readonly store: StoredState<AllowRulesState>;
 }
 
-interface Network {
+export interface RuleNetworkDeps {
   readonly mesh: Mesh;
-  readonly shared: AllowRuleReplicator;
+  /** The network's certificate authority, or null if the network has no password. */
+  readonly authority: PolicyAuthority | null;
+  /** Returns whether a host is an approved gateway for the LAN that contains an address. */
+  readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
   /**
    * Reports whether the DNS name table is complete enough to evaluate rules. That is the case once
    * the DNS records of other hosts have arrived, or if there are no such records to wait for.
    */
   readonly hasRemoteNames: () => boolean;
+}
+
+interface Network extends RuleNetworkDeps {
+  readonly source: RuleSource;
 }
 
 export class RuleService {
@@ -68,6 +86,7 @@ export class RuleService {
    * Holds at most one entry for each host in the mesh.
    */
   readonly #remoteProblems = new Map<PeerName, string>();
+  readonly #targetNames: TargetNameAuthority;
   #publishedProblem = '';
   #rules: readonly AllowRule[] = [];
   #network: Network | null = null;
@@ -85,6 +104,7 @@ export class RuleService {
   constructor(options: RuleServiceOptions, deps: RuleServiceDeps) {
     this.#options = options;
     this.#deps = deps;
+    this.#targetNames = new TargetNameAuthority(deps.store, () => deps.hostDeps.ipv6Mapping);
   }
 
   /**
@@ -99,7 +119,7 @@ export class RuleService {
       table === ALLOW_RULE_NFT_TABLE_REFS[0].name;
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
-    this.#rules = listActiveRules(store.state.rules);
+    this.#rules = parseAndSortRules(listSavedRules(store.state));
     await this.#syncEnforcer();
     if (isFresh) await this.#enforcer?.settle();
   }
@@ -108,35 +128,27 @@ export class RuleService {
    * Subscribes to allow rules from other hosts and to changes in the DNS name table. Call this
    * before the mesh starts.
    */
-  connect(
-    mesh: Mesh,
-    identities: LocalIdentitySources | null,
-    hasRemoteNames: () => boolean,
-  ): void {
-    const { store } = this.#deps;
-    const { clock, scheduler } = this.#deps.env;
-    const { records: recordStore, topology } = mesh;
-    const self = topology.self.name;
-    const shared = new AllowRuleReplicator(store.state.rules, {
-      self,
-      recordStore,
-      rank: () =>
-        [...topology.peers.keys()].filter((one) => one < self && recordStore.isOrigin(one)).length,
-      wallMs: () => clock.wallMs(),
-      onChange: (records) => this.#applyRecords(records),
-    });
+  connect(network: RuleNetworkDeps, identities: LocalIdentitySources | null): void {
+    const { store, env } = this.#deps;
+    const { scheduler } = env;
+    const { mesh, authority } = network;
+    const { records: recordStore } = mesh;
+    const onChange = (): void => this.#applySavedRules();
+    const source = createRuleSource({ mesh, authority, store, env, onChange });
     recordStore.subscribe(HOST_RECORD_TYPE.ruleFault, {
       decode: (content) => escapeUnprintable(truncateText(decodeUtf8(content), MAX_TEXT_CHARS)),
       onRecords: (host, [text]) =>
         text ? this.#remoteProblems.set(host, text) : this.#remoteProblems.delete(host),
     });
-    this.#network = { mesh, shared, hasRemoteNames };
+    this.#network = { ...network, source };
+    this.#targetNames.connect(createPublisherCheck(network));
     this.#identities = identities;
     const update = (): void => this.#enforcer?.update(this.#rules, identities);
     if (identities !== null) {
       identities.names.table.onChange = update;
       identities.names.onNamed = (id) => this.admit(id);
     }
+    source.check();
     update();
     scheduler.every(500, 'rules', () => this.#check());
   }
@@ -157,12 +169,11 @@ export class RuleService {
     await this.#enforcer?.admit(id);
   }
 
-  #applyRecords(records: readonly RuleRecord[]): void {
+  #applySavedRules(): void {
     const { store } = this.#deps;
     const { log } = this.#deps.env;
-    store.update({ rules: [...records] });
     const before = new Set(this.#rules.map(formatAllowRule));
-    this.#rules = listActiveRules(records);
+    this.#rules = parseAndSortRules(listSavedRules(store.state));
     const added = this.#rules.map(formatAllowRule).filter((text) => !before.delete(text));
     const [addedText, removedText] = [added, [...before]].map((all) =>
       truncateText(all.join(', '), MAX_TEXT_CHARS),
@@ -175,16 +186,21 @@ export class RuleService {
 
   /** Whether the network has any rules, including rules that this version cannot parse. */
   get #hasRules(): boolean {
-    return this.#rules.length > 0 || (this.#network?.shared.fault ?? null) !== null;
+    return this.#rules.length > 0 || this.#versionProblem !== null;
+  }
+
+  /** An error message if the network has rules that this version cannot parse, or else null. */
+  get #versionProblem(): string | null {
+    return this.#network?.source.hasUnparsableRules ? UNPARSABLE_RULES : null;
   }
 
   async #check(): Promise<void> {
-    const { mesh, shared, hasRemoteNames } = this.#network as Network;
-    shared.check(this.#deps.env.clock.nowMs());
+    const { mesh, source, hasRemoteNames } = this.#network as Network;
+    source.check();
     if (this.#enforcer === null) await this.#syncEnforcer();
     if (hasRemoteNames()) this.#enforcer?.enforce();
     this.#enforcer?.check();
-    const localResult = this.#enforcer?.fault ?? shared.fault;
+    const localResult = this.#enforcer?.fault ?? this.#versionProblem;
     this.#deps.env.health.set(
       'rules',
       localResult && `allow rules are not fully enforced on this host: ${localResult}`,
@@ -205,7 +221,12 @@ export class RuleService {
     const work = async (): Promise<void> => {
       if (this.#isStopped) return;
       if (this.#rules.length > 0 && exemption === null) {
-        this.#enforcer ??= new AllowRuleEnforcer(this.#options, this.#deps, this.#rules);
+        this.#enforcer ??= new AllowRuleEnforcer(
+          this.#options,
+          this.#deps,
+          this.#rules,
+          this.#targetNames,
+        );
         this.#enforcer.update(this.#rules, this.#identities);
         if (!this.#hasTables) this.#enforcer.enforce();
         this.#hasTables = true;
@@ -225,7 +246,8 @@ export class RuleService {
 
   /**
    * Adds or removes a rule, and reports the effect. A dry run only reports the effect.
-   * @throws {RequestError} If the rule is invalid, DNS is disabled, or the change cannot be saved.
+   * @throws {RequestError} If the rule is invalid, this host is a worker, DNS is disabled, or the
+   *   change cannot be saved.
    */
   async change({
     from,
@@ -243,7 +265,15 @@ export class RuleService {
       );
     }
     const rule = parseRule(from, to, identities.names.domain);
+    const { source, authority } = this.#network as Network;
+    const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
+    source.check();
+    source.assertAllowed(change);
     const others = this.#rules.filter((one) => formatAllowRule(one) !== formatAllowRule(rule));
+    if (change.isActive && others.length >= MAX_RULES) {
+      const text = `the limit of ${MAX_RULES} rules has been reached; give several workloads the same DNS name, and write one rule for that name`;
+      throw new RequestError('too-many-rules', text, 409);
+    }
     const before = this.#createEvaluator(identities);
     const after = this.#createEvaluator(identities, action === 'add' ? [...others, rule] : others);
     // Returns whether this rule change restricts access to a workload or host. Adding the first
@@ -256,8 +286,8 @@ export class RuleService {
         : before.targetsOf(identity).includes(rule.to));
     const effect = await this.#effect(isNarrowed, after, identities);
     if (!isDryRun) {
-      this.#network?.shared.set(rule, action === 'add');
-      await Promise.all([this.#enforcerSync, store.flush()]);
+      source.set(change);
+      await Promise.all([this.#enforcerSync, store.flush(), authority?.flush()]);
       await this.#enforcer?.settle();
       await this.#check();
       if (store.saveError !== null) {
@@ -270,14 +300,20 @@ export class RuleService {
     );
     const unknown = [
       ...(before.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
-      ...(isLocalHost || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
+      ...(isLocalHost || before.targetEntriesOf(rule.to).length > 0 ? [] : [rule.to]),
     ];
     return {
       ...effect,
+      isSigned: authority?.members.isAdmin === true,
       target: rule.to,
       rules: this.#rules.filter((one) => one.to === rule.to).map(formatAllowRule),
       unknown: [...new Set(unknown)].filter(isNamedEndpoint),
     };
+  }
+
+  /** Returns the number of neighbours that have confirmed the last change signed on this host. */
+  countConfirmations(): number {
+    return this.#network?.mesh.membershipConfirmations().length ?? 0;
   }
 
   /**
@@ -334,7 +370,7 @@ export class RuleService {
     if (identities === null || !this.#hasRules) return null;
     // Report the result as unknown if a newer version of Weave Net has published a rule that this
     // version cannot parse. That rule might allow or block the connection.
-    const fault = this.#network?.shared.fault ?? null;
+    const fault = this.#versionProblem;
     if (fault !== null) return { allowed: null, lines: [`unknown: ${fault}`] };
     const evaluator = this.#createEvaluator(identities);
     const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
@@ -368,7 +404,8 @@ export class RuleService {
   /** Builds the rules section of the status report. Returns null if there are no rules. */
   report(): AllowRulesReport | null {
     if (this.#network === null || !this.#hasRules) return null;
-    const { records: recordStore, topology } = this.#network.mesh;
+    const { mesh, source, authority } = this.#network;
+    const { records: recordStore, topology } = mesh;
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
       const published =
         name === topology.self.name ? this.#publishedProblem : this.#remoteProblems.get(name);
@@ -377,13 +414,17 @@ export class RuleService {
     });
     return {
       Rules: this.#rules.map(formatAllowRule),
+      ...(authority === null ? {} : { Origins: source.describeOrigins() }),
       Unenforced: unenforced.sort(),
       Denied: this.#enforcer?.refusals.list(this.#deps.env.clock.nowMs()) ?? [],
     };
   }
 
+  /** Creates an evaluator that predicts how each target's own host applies the rules. */
   #createEvaluator({ names }: LocalIdentitySources, rules = this.#rules): RuleEvaluator {
-    return new RuleEvaluator(rules, names, this.#deps.hostDeps.ipv6Mapping);
+    return new RuleEvaluator(rules, names, this.#deps.hostDeps.ipv6Mapping, (claim) =>
+      this.#targetNames.isAcceptedByOwner(claim, names),
+    );
   }
 }
 

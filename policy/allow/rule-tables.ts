@@ -125,49 +125,62 @@ export function compileAllowTables(
   const protectedPorts = state.ports.filter((port) => evaluator.targetsOf(port).length > 0);
   const protectedHost =
     state.self !== null && evaluator.targetsOf(state.self).length > 0 ? [state.self] : [];
-  const namedTargets = evaluator.targets.filter(isNamedEndpoint).map((to) => ({
-    to,
-    addresses: addressesOfTarget(to, evaluator, state),
-  }));
+  const namedTargets = evaluator.targets.filter(isNamedEndpoint);
   const sets: Sets = Object.assign(
     addressSets('protected', [
       ...sourceAddresses,
       ...[...protectedPorts, ...protectedHost].flatMap((one) => one.addresses),
     ]),
-    addressSets(
-      'targets',
-      namedTargets.flatMap(({ addresses }) => addresses),
-    ),
     ...sources.map((name) =>
       addressSets(`from-${shortHash(name)}-`, evaluator.trustedAddresses(name)),
     ),
-    ...namedTargets.map(({ to, addresses }) => addressSets(`to-${shortHash(to)}-`, addresses)),
   );
+  const targetSets = (addressesOf: (to: string) => Ip[]): Sets =>
+    Object.assign(
+      addressSets('targets', namedTargets.flatMap(addressesOf)),
+      ...namedTargets.map((to) => addressSets(`to-${shortHash(to)}-`, addressesOf(to))),
+    );
+  const selected = (to: string): Ip[] => [
+    ...evaluator.targetAddresses(to),
+    ...state.vms.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
+  ];
+  const hostSets = {
+    ...sets,
+    ...targetSets(selected),
+    // These sets include the targets on other hosts, regardless of which host published the name.
+    ...addressSets(
+      'all-targets',
+      namedTargets.flatMap((to) => [
+        ...selected(to),
+        ...evaluator.addressesOf(evaluator.entriesOf(to)),
+      ]),
+    ),
+  };
+  const portSets = {
+    ...sets,
+    ...targetSets((to) => [...selected(to), ...remoteVmAddresses(to, evaluator, state)]),
+  };
   const chains = sharedChains(evaluator);
   return [
-    { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, sets, chains) },
-    { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, sets, chains) },
+    { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, hostSets, chains) },
+    { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, portSets, chains) },
   ];
 }
 
 /**
- * Returns all IP addresses that a rule's target name refers to. This includes the addresses of VMs
- * on other hosts, because a VM may migrate to this host at any time.
+ * Returns the addresses of the VMs on other hosts that have a target's name, because a VM may
+ * migrate to this host at any time. Any host can publish such a name, so it is ignored for an
+ * address that belongs to a local VM or is already a target. It can therefore never allow traffic.
  */
-function addressesOfTarget(
+function remoteVmAddresses(
   to: string,
   evaluator: RuleEvaluator,
   { vms }: AllowRuleCompilerInput,
 ): Ip[] {
-  const isLocalVmAddress = (address: Ip): boolean =>
-    vms.some((one) => one.addresses.includes(address));
-  return [
-    ...evaluator.trustedAddresses(to),
-    ...evaluator
-      .addressesOf(evaluator.entriesOf(to).filter(isDnsNameChosenByVm))
-      .filter((one) => !isLocalVmAddress(one)),
-    ...vms.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
-  ];
+  return evaluator
+    .addressesOf(evaluator.entriesOf(to).filter(isDnsNameChosenByVm))
+    .filter((address) => !vms.some((one) => one.addresses.includes(address)))
+    .filter((address) => evaluator.targetsOf({ addresses: [address], labels: [] }).length === 0);
 }
 
 const matchNetwork = (network: Cidr): string =>
@@ -204,8 +217,8 @@ function sharedChains(evaluator: RuleEvaluator): Chains {
   };
 }
 
-const toTargets = (evaluator: RuleEvaluator): string[] => [
-  ...perFamily((ip, family) => `${ip} daddr @targets${family}`),
+const toTargets = (evaluator: RuleEvaluator, set = 'targets'): string[] => [
+  ...perFamily((ip, family) => `${ip} daddr @${set}${family}`),
   ...evaluator.targets.flatMap((to) => evaluator.networksOf(to).map(matchNetwork)),
 ];
 
@@ -311,7 +324,9 @@ function hostTable(
       // Drop a workload's traffic to a protected target if masquerading has changed its source to
       // this host's address. Otherwise the workload would gain the access that the rules grant to
       // this host.
-      masqueraded: { rules: toTargets(evaluator).map((match) => `${match} goto spoofed`) },
+      masqueraded: {
+        rules: toTargets(evaluator, 'all-targets').map((match) => `${match} goto spoofed`),
+      },
       ...hook(
         'postrouting',
         110,

@@ -18,6 +18,7 @@ import type { Protocol } from '../compiler/objects.js';
 
 export const ANY_SOURCE_KEYWORD = 'any';
 export const DENY_ALL_SOURCE_KEYWORD = 'nobody';
+export const MAX_RULES = 1000;
 /**
  * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
  */
@@ -132,6 +133,23 @@ export function parseCanonicalRule(text: string): AllowRule | null {
     ? parseRule(source, target)
     : null;
   return rule !== null && formatCanonicalRule(rule) === text ? rule : null;
+}
+
+/** Parses canonical rule texts, skips the invalid ones, and sorts the rules by target. */
+export const parseAndSortRules = (texts: Iterable<string>): AllowRule[] =>
+  [...texts]
+    .flatMap((text) => parseCanonicalRule(text) ?? [])
+    .sort((a, b) =>
+      `${a.to} ${formatCanonicalRule(a)}` < `${b.to} ${formatCanonicalRule(b)}` ? -1 : 1,
+    );
+
+/** Formats a rule as the arguments of `weave allow`, such as `web db:53/udp`. */
+export function formatRuleArguments({ from, to, ports }: AllowRule): string {
+  if (ports === null) return `${from} ${to}`;
+  const protocol = ports.protocol === 'TCP' ? '' : `/${ports.protocol.toLowerCase()}`;
+  const service = `:${formatPortRange(ports)}${protocol}`;
+  // The quotes keep the shell from expanding the brackets around an IPv6 network.
+  return to.includes(':') ? `${from} '[${to}]${service}'` : `${from} ${to}${service}`;
 }
 
 /** Formats a rule for display, such as `web -> db tcp/5432`. */

@@ -1,24 +1,25 @@
 /**
- * Replicates the `weave allow` rules across the mesh. Every host stores all rules, but only one
- * host publishes each rule in the record store. Initially, that is the host on which the rule was
- * created. If the publisher leaves, the remaining host with the lowest peer name republishes the
- * rule. The longer a rule stays unpublished, the more hosts try to republish it.
+ * Replicates the `weave allow` rules in a network without a password, where any host may change
+ * them. Every host stores all rules, but only one host publishes each rule in the record store.
+ * Initially, that is the host on which the rule was created. If the publisher leaves, the remaining
+ * host with the lowest peer name republishes the rule. The longer a rule stays unpublished, the
+ * more hosts try to republish it.
  *
  * Rules are published in batches. Each rule in a batch is encoded as the following fields:
  *
- *    edition  6 bytes, big-endian
+ *    version  6 bytes, big-endian
  *    state    1 byte: 1 if the rule is active, 0 if it was removed
  *    length   1 byte: the size of the text in bytes
  *    text     the rule's canonical text
  *
- * The edition is a version number: for the same rule text, the higher edition wins. Hosts that have
- * received the same records therefore have the same rules, regardless of the order of arrival.
+ * For the same rule text, the higher version wins. Hosts that have received the same records
+ * therefore have the same rules, regardless of the order of arrival.
  */
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8, equalBytes } from '../../core/bytes.js';
-import { DecodeError, RequestError } from '../../core/errors.js';
+import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
-import { type AllowRule, formatCanonicalRule, parseCanonicalRule } from './rule.js';
+import { MAX_RULES, parseCanonicalRule } from './rule.js';
 
 export interface RuleRecord {
   /** The rule's canonical text. */
@@ -28,11 +29,10 @@ export interface RuleRecord {
    * wins. The value is the Unix time of the change in milliseconds, or the previous version plus
    * one if that is greater.
    */
-  readonly edition: number;
-  readonly isOn: boolean;
+  readonly version: number;
+  readonly isActive: boolean;
 }
 
-export const MAX_RULES = 1000;
 /**
  * Maximum number of rules to store, counting both active rules and tombstones for removed rules.
  * When the limit is exceeded, the oldest tombstones are evicted first.
@@ -73,17 +73,15 @@ export class AllowRuleReplicator {
   readonly #deps: AllowRuleReplicatorDeps;
   /**
    * The latest known state of every rule, including removed rules, keyed by the rule's canonical
-   * text. BOUNDED by MAX_RECORDS.
+   * text. It holds at most MAX_RECORDS entries.
    */
   #records = new Map<string, RuleRecord>();
   /**
    * The rules that each of the other hosts currently publishes to the mesh, keyed by peer name.
-   * BOUNDED by the record store's limits.
    */
   readonly #remoteRecords = new Map<PeerName, readonly RuleRecord[]>();
   /**
    * The hosts that publish an active rule in a format that this version of Weave Net cannot parse.
-   * BOUNDED by the record store's limits.
    */
   readonly #newerHosts = new Set<PeerName>();
   /** The texts of the rules that this host publishes. */
@@ -113,40 +111,16 @@ export class AllowRuleReplicator {
     });
   }
 
-  /**
-   * An error message if other hosts publish rules that this version of Weave Net cannot parse, and
-   * therefore cannot enforce. Null otherwise.
-   */
-  get fault(): string | null {
-    return this.#newerHosts.size === 0
-      ? null
-      : 'some rules require a newer version; upgrade Weave Net on this host';
+  /** Whether another host publishes an active rule that this version of Weave Net cannot parse. */
+  get hasUnparsableRules(): boolean {
+    return this.#newerHosts.size > 0;
   }
 
-  /**
-   * Adds or removes a rule, and publishes the change.
-   * @throws {RequestError} `rule-unknown`, `too-many-rules`
-   */
-  set(rule: AllowRule, isOn: boolean): void {
-    const text = formatCanonicalRule(rule);
+  /** Adds or removes the rule with this canonical text, and publishes the change. */
+  set(text: string, isActive: boolean): void {
     const known = this.#records.get(text);
-    if (!isOn && known?.isOn !== true) {
-      throw new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");
-    }
-    if (
-      isOn &&
-      known?.isOn !== true &&
-      listActiveRules(this.#records.values()).length >= MAX_RULES
-    ) {
-      const advice = 'give several workloads the same DNS name, and write one rule for that name';
-      throw new RequestError(
-        'too-many-rules',
-        `the limit of ${MAX_RULES} rules has been reached; ${advice}`,
-        409,
-      );
-    }
-    const edition = Math.max(Math.floor(this.#deps.wallMs()), (known?.edition ?? 0) + 1);
-    this.#merge([{ text, edition, isOn }]);
+    const version = Math.max(Math.floor(this.#deps.wallMs()), (known?.version ?? 0) + 1);
+    this.#merge([{ text, version, isActive }]);
     this.#deps.onChange([...this.#records.values()]);
     this.#published.add(text);
     this.#write();
@@ -188,7 +162,7 @@ export class AllowRuleReplicator {
 
   #receive(records: readonly RuleRecord[]): void {
     const latest = this.#deps.wallMs() + MAX_AHEAD_MS;
-    const acceptableRecords = records.filter(({ edition }) => edition <= latest);
+    const acceptableRecords = records.filter(({ version }) => version <= latest);
     if (acceptableRecords.length < records.length) this.#isDue = true;
     const taken = this.#merge(acceptableRecords);
     for (const { text } of taken) this.#published.delete(text);
@@ -230,16 +204,8 @@ export class AllowRuleReplicator {
   }
 }
 
-/** Returns the active rules in the given records, sorted by target. */
-export const listActiveRules = (records: Iterable<RuleRecord>): AllowRule[] =>
-  [...records]
-    .flatMap(({ text, isOn }) => (isOn ? (parseCanonicalRule(text) ?? []) : []))
-    .sort((a, b) =>
-      `${a.to} ${formatCanonicalRule(a)}` < `${b.to} ${formatCanonicalRule(b)}` ? -1 : 1,
-    );
-
 const isNewer = (a: RuleRecord, b: RuleRecord): boolean =>
-  a.edition === b.edition ? b.isOn && !a.isOn : a.edition > b.edition;
+  a.version === b.version ? b.isActive && !a.isActive : a.version > b.version;
 
 /**
  * A comparator that sorts first the rules that are most important to keep when the storage limit is
@@ -247,14 +213,14 @@ const isNewer = (a: RuleRecord, b: RuleRecord): boolean =>
  * evict existing rules. Removed rules follow, from newest to oldest.
  */
 const byRetentionPriority = (a: RuleRecord, b: RuleRecord): number =>
-  Number(b.isOn) - Number(a.isOn) ||
-  (a.isOn ? a.edition - b.edition : b.edition - a.edition) ||
+  Number(b.isActive) - Number(a.isActive) ||
+  (a.isActive ? a.version - b.version : b.version - a.version) ||
   (a.text < b.text ? -1 : 1);
 
 export function encodeRuleRecords(records: readonly RuleRecord[]): Uint8Array {
   const writer = new ByteWriter();
-  for (const { text, edition, isOn } of records) {
-    writer.u48be(edition).u8(Number(isOn)).u8(text.length).bytes(encodeUtf8(text));
+  for (const { text, version, isActive } of records) {
+    writer.u48be(version).u8(Number(isActive)).u8(text.length).bytes(encodeUtf8(text));
   }
   return writer.finish();
 }
@@ -262,7 +228,7 @@ export function encodeRuleRecords(records: readonly RuleRecord[]): Uint8Array {
 function decodeBatch(content: Uint8Array): { known: RuleRecord[]; hasNewer: boolean } {
   const records = decodeRuleRecords(content);
   const known = new Set(records.filter(({ text }) => parseCanonicalRule(text) !== null));
-  return { known: [...known], hasNewer: records.some((one) => one.isOn && !known.has(one)) };
+  return { known: [...known], hasNewer: records.some((one) => one.isActive && !known.has(one)) };
 }
 
 /**
@@ -275,9 +241,9 @@ export function decodeRuleRecords(content: Uint8Array): RuleRecord[] {
   for (let count = 1; reader.remaining > 0; count++) {
     if (count > RULES_PER_BATCH)
       throw new DecodeError('rules-invalid', 'too many rules in one record');
-    const [edition, isOn] = [reader.u48be(), reader.u8() === 1];
+    const [version, isActive] = [reader.u48be(), reader.u8() === 1];
     const text = decodeUtf8(reader.bytes(reader.u8()));
-    records.push({ text, edition, isOn });
+    records.push({ text, version, isActive });
   }
   return records;
 }

@@ -191,8 +191,8 @@ const rulePages: FuzzTarget = {
     encodeRuleRecords(
       ['web [db]:53/UDP', '10.0.0.0/8 [fd00::/64]'].map((text) => ({
         text,
-        edition: 7,
-        isOn: true,
+        version: 7,
+        isActive: true,
       })),
     ),
     Buffer.from('{"addresses":["10.32.0.1"],"offers":["192.168.1.0/24"],"keeps":[],"lacks":[]}'),

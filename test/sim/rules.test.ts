@@ -1,6 +1,6 @@
 /**
- * Checks that access rules reach every host and survive partitions, restarts and the loss of the
- * host that created them.
+ * Checks that unsigned access rules reach every host and survive partitions, restarts and the loss
+ * of the host that created them.
  *
  * @suite short
  */
@@ -10,14 +10,14 @@ import type { PeerName } from '../../core/peer-name.js';
 import { NOOP_GOSSIP_SENDER } from '../../mesh/gossip-channel.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { RecordStore } from '../../mesh/records/record-store.js';
-import { formatAllowRule, parseRule } from '../../policy/allow/rule.js';
+import { formatAllowRule, parseAndSortRules } from '../../policy/allow/rule.js';
 import { RuleService } from '../../policy/allow/rule-service.js';
 import {
   AllowRuleReplicator,
   encodeRuleRecords,
-  listActiveRules,
   type RuleRecord,
 } from '../../policy/allow/shared-rules.js';
+import { allowRulesStateSchema } from '../../policy/allow/state.js';
 import { searchSize } from '../support/thoroughness.js';
 import { converge } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
@@ -25,7 +25,9 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const shown = (records: readonly RuleRecord[] = []): string =>
-  listActiveRules(records).map(formatAllowRule).join(', ');
+  parseAndSortRules(records.flatMap(({ text, isActive }) => (isActive ? text : [])))
+    .map(formatAllowRule)
+    .join(', ');
 
 /** A simulated mesh in which every host replicates access rules. */
 class Hosts {
@@ -57,12 +59,12 @@ class Hosts {
     return node;
   }
 
-  set(node: SimNode, to: string, isOn: boolean): void {
-    node.input(() => this.#rules.get(node)?.set(parseRule('web', to), isOn));
+  set(node: SimNode, to: string, isActive: boolean): void {
+    node.input(() => this.#rules.get(node)?.set(`web [${to}]`, isActive));
   }
 
-  faultOf(node: SimNode): string | null | undefined {
-    return this.#rules.get(node)?.fault;
+  hasUnparsableRules(node: SimNode): boolean | undefined {
+    return this.#rules.get(node)?.hasUnparsableRules;
   }
 
   run(seconds: number): void {
@@ -121,14 +123,14 @@ test('a malicious member cannot create an access rule that is impossible to remo
     const [honest, attacker] = [hosts.start(1), hosts.start(2)];
     hosts.run(10);
     const century = 100 * 365 * 24 * 3600_000;
-    const editions = {
+    const versions = {
       'web [a]': 2 ** 48 - 1,
       'web [b]': Math.floor(hosts.network.nowMs) + century,
     };
-    const records = Object.entries(editions).map(([text, edition]) => ({
+    const records = Object.entries(versions).map(([text, version]) => ({
       text,
-      edition,
-      isOn: true,
+      version,
+      isActive: true,
     }));
     attacker.input(() =>
       attacker.mesh.records.publish(HOST_RECORD_TYPE.rules, 9, encodeRuleRecords(records)),
@@ -147,19 +149,20 @@ test('a host warns about an access rule written by a newer release until the rul
     const hosts = new Hosts(random);
     const [older, newer] = [hosts.start(1), hosts.start(2)];
     hosts.run(10);
-    const faults = [true, false].map((isOn, edition) => {
-      const records = ['web [a]', 'web [b] on Mondays'].map((text) => ({ text, edition, isOn }));
+    const faults = [true, false].map((isActive, version) => {
+      const records = ['web [a]', 'web [b] on Mondays'].map((text) => ({
+        text,
+        version,
+        isActive,
+      }));
       newer.input(() =>
         newer.mesh.records.publish(HOST_RECORD_TYPE.rules, 9, encodeRuleRecords(records)),
       );
       hosts.run(2);
-      assert.equal(shown(hosts.disks.get(older.name)), isOn ? 'web -> a' : '');
-      return hosts.faultOf(older);
+      assert.equal(shown(hosts.disks.get(older.name)), isActive ? 'web -> a' : '');
+      return hosts.hasUnparsableRules(older);
     });
-    assert.deepEqual(faults, [
-      'some rules require a newer version; upgrade Weave Net on this host',
-      null,
-    ]);
+    assert.deepEqual(faults, [true, false]);
   });
 });
 
@@ -170,14 +173,19 @@ test('a host that cannot parse any access rule reports that it does not know whe
     const newer = network.addNode({ name: 2 as PeerName, channels: [] });
     // The service needs no real host dependencies, because it applies nothing without a parsable
     // rule.
-    const env = { clock: { wallMs: () => network.nowMs }, scheduler: { every: () => {} } };
-    const service = new RuleService({} as never, { env, store: { state: { rules: [] } } } as never);
-    service.connect(older.mesh, { names: { table: {} } } as never, () => true);
+    const env = {
+      clock: { wallMs: () => network.nowMs, nowMs: () => network.nowMs },
+      scheduler: { every: () => {} },
+    };
+    const store = { state: allowRulesStateSchema.parse({}) };
+    const service = new RuleService({} as never, { env, store } as never);
+    const deps = { mesh: older.mesh, authority: null, isGatewayFor: () => false };
+    service.connect({ ...deps, hasRemoteNames: () => true }, { names: { table: {} } } as never);
     const explain = () => service.explain('10.32.0.1', '10.32.0.2', '80');
     newer.connect([older]);
     network.run(10_000);
     assert.deepEqual([service.report(), explain()], [null, null]);
-    const page = encodeRuleRecords([{ text: 'web [b] on Mondays', edition: 1, isOn: true }]);
+    const page = encodeRuleRecords([{ text: 'web [b] on Mondays', version: 1, isActive: true }]);
     newer.input(() => newer.mesh.records.publish(HOST_RECORD_TYPE.rules, 0, page));
     network.run(2_000);
     assert.deepEqual(service.report()?.Rules, []);
@@ -240,7 +248,7 @@ test('when the host that created an access rule leaves a 1,000-host network, onl
         }
       }
     };
-    hosts.at(-1)?.rules.set(parseRule('web', 'db'), true);
+    hosts.at(-1)?.rules.set('web [db]', true);
     run(3);
     assert.deepEqual(
       [new Set(hosts.map(({ disk }) => disk.text)), written],

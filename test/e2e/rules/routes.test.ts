@@ -9,7 +9,13 @@ import assert from 'node:assert/strict';
 import { e2e, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
-import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
+import {
+  changeRule,
+  demoteOtherAdmins,
+  Member,
+  NAMED_ARGS,
+  startNamed,
+} from '../../support/lab/named-hosts.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
@@ -67,6 +73,7 @@ e2eOnBothPaths(
     await h2.weaveOk('route', 'add', LAN);
     const expected =
       `All hosts and their workloads reach ${LAN} through host1, falling back to host2.\n` +
+      '  host1 was approved by host1.\n  host2 was approved by host2.\n' +
       `host4 uses its own route to ${LAN} instead.\n`;
     await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === expected);
     assert.equal(await print(web, printer), '192.168.1.1');
@@ -85,7 +92,7 @@ e2eOnBothPaths(
     assert.equal(await print(web, printer), '192.168.1.2');
     lab.ip(h2.netns, ['link set lan down']);
     await waitFor('its withdrawal', 10_000, async () =>
-      (await h3.weaveOk('route')).startsWith('No routes'),
+      (await h3.weaveOk('route')).startsWith(`Traffic to ${LAN} is blocked`),
     );
     assert.match(
       await h2.weaveOk('status'),
@@ -127,6 +134,8 @@ e2e(
     );
     // New mesh connections also stay on the underlay.
     await h2.stopRouter();
+    // Without its routes, as after a reboot, the router first blocks the approved network.
+    lab.ip(h2.netns, ['route flush table 22352']);
     await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
     await h2.waitEstablished(h1);
     await waitFor('the route', 10_000, () => far.reaches(neighbour, IPP));
@@ -149,3 +158,44 @@ e2e(
     );
   },
 );
+
+e2e("a worker's route is used only while an admin approves it", [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2);
+  const [h1, h2] = hosts as [Host, Host];
+  const printer = printerBehind(lab, 'lan', [h2]);
+  lab.sysctl(h2.netns, 'net/ipv4/ip_forward', '1');
+  lab.ip(h1.netns, [`route replace default via ${h2.addresses.at(-1)}`]);
+  await startNamed(hosts, { password: PASSWORD });
+  await demoteOtherAdmins(h1, [h2]);
+  const path = async (): Promise<string> => {
+    const { stdout } = await lab.exec(h1.netns, ['ip', 'route', 'get', PRINTER]);
+    return /dev (\S+)/.exec(stdout)?.[1] ?? 'blocked';
+  };
+  const waitForPath = (device: string) =>
+    waitFor(`the path ${device}`, 20_000, async () => (await path()) === device);
+
+  const offer = await h2.weaveOk('route', 'add', LAN);
+  const approve = /Run this on an admin: weave (.*)/.exec(offer)?.[1]?.split(' ') ?? [];
+  assert.deepEqual(approve, ['route', 'approve', LAN, 'host2']);
+  assert.match((await h2.weave(...approve)).stderr, /host2 is a worker/);
+  assert.match(await h1.weaveOk('route'), /host2 offers it and is waiting for approval/);
+  assert.equal(await path(), 'eth0');
+
+  assert.match(await h1.weaveOk(...approve), /through host2\.\n {2}host2 was approved by host1\./);
+  await waitForPath('weave');
+  assert.equal(await print(Member.of(h1), printer), '192.168.1.2');
+  assert.match((await h2.weave('route', 'revoke', LAN, 'host2')).stderr, /host2 is a worker/);
+  await h1.weaveOk('route', 'revoke', LAN, 'host2');
+  await waitForPath('eth0');
+  await h1.weaveOk(...approve);
+  await waitForPath('weave');
+
+  // Simulate a reboot with a new password, after which the gateway is no longer a member.
+  await h1.stopRouter();
+  lab.ip(h1.netns, ['route flush table 22352']);
+  await h1.startRouter({ args: NAMED_ARGS, password: `new-${PASSWORD}` });
+  assert.equal(await path(), 'blocked');
+  assert.ok((await h1.weaveOk('status')).includes(`weave route approve ${LAN} ${h2.name}`));
+  await h1.weaveOk('route', 'revoke', LAN, h2.name);
+  await waitForPath('eth0');
+});

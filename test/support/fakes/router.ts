@@ -62,11 +62,19 @@ export class FakeRouter {
       ...createFirewallProbeRoutes({
         probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),
-      ...createLanGatewayApiRoutes({ change: async () => {}, list: () => [] }),
+      ...createLanGatewayApiRoutes({ change: async () => ({ isSigned: false }), list: () => [] }),
       ...createAllowRuleRoutes({
+        countConfirmations: () => 0,
         change: async ({ from, to, action }) => {
           calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);
-          return { target: to, rules: [], unknown: [], deniedConnections: [], restrictedHosts: [] };
+          return {
+            target: to,
+            rules: [],
+            unknown: [],
+            deniedConnections: [],
+            restrictedHosts: [],
+            isSigned: false,
+          };
         },
         explain: () => null,
       }),

@@ -64,3 +64,14 @@ export async function changeRule(host: Host, rule: string, action = 'add'): Prom
   const reply = await host.api('POST', '/rules', body, { 'Content-Type': 'application/json' });
   if (reply.status !== 200) throw new Error(`${action} ${rule}: ${reply.body}`);
 }
+
+/** Rotates the password on one admin, and waits until that has made the other hosts workers. */
+export async function demoteOtherAdmins(admin: Host, others: readonly Host[]): Promise<void> {
+  await admin.weaveOk('password', 'rotate', '--yes');
+  for (const host of others) {
+    await waitFor(`${host.nickname} to become a worker`, 10_000, async () => {
+      const { stderr } = await host.weave('allow', '--remove', 'no', 'such-rule');
+      return stderr.includes('is a worker');
+    });
+  }
+}

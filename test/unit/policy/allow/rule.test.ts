@@ -5,6 +5,7 @@ import fc from 'fast-check';
 import {
   formatAllowRule,
   formatCanonicalRule,
+  formatRuleArguments,
   parseCanonicalRule,
   parseRule,
 } from '../../../../policy/allow/rule.js';
@@ -21,6 +22,7 @@ test('normalises each allow rule to a canonical form', () => {
   ] as const) {
     assert.equal(formatAllowRule(parse(typed)), shown);
     assert.deepEqual(parseCanonicalRule(formatCanonicalRule(parse(typed))), parse(typed));
+    assert.deepEqual(parse(formatRuleArguments(parse(typed)).replaceAll("'", '')), parse(typed));
   }
 });
 

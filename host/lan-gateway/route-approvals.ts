@@ -1,0 +1,225 @@
+/**
+ * Manages the approvals that let a gateway attract other hosts' traffic. An approval is a `route`
+ * entry, signed with the CA key, whose text has this format:
+ *
+ *   NETWORK PEER-NAME KEY-ID
+ *
+ * The key ID ties the approval to one host key, so that the approval does not pass to a later host
+ * with the same peer name.
+ */
+import type { RouteGatewayInfo } from '../../api/rules.js';
+import type { Env } from '../../core/env.js';
+import { RequestError } from '../../core/errors.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+import type { StoredState } from '../../core/stored-state.js';
+import { createValidatorFromParser, truncateForErrorMessage } from '../../core/text.js';
+import {
+  EnforcedPolicies,
+  isEnforcedPolicy,
+  type PolicyAuthority,
+  type PolicyFormat,
+  type SavedPolicy,
+} from '../../mesh/members/enforced-policies.js';
+import { parseNetwork } from './parse-network.js';
+import type { LanGatewayState } from './state.js';
+
+interface Approval {
+  /** The network in canonical CIDR notation. */
+  readonly network: string;
+  readonly cidr: Cidr;
+  readonly gateway: PeerName;
+  readonly keyId: string;
+}
+
+export interface RouteApprovalsDeps {
+  readonly authority: PolicyAuthority;
+  readonly store: Pick<StoredState<LanGatewayState>, 'state' | 'update'>;
+  readonly env: Pick<Env, 'health' | 'log'>;
+}
+
+export class RouteApprovals {
+  readonly #deps: RouteApprovalsDeps;
+  readonly #policies: EnforcedPolicies;
+  /** The parsed form of the entries in `#policies`. */
+  #approvals: readonly (Approval & SavedPolicy)[] = [];
+
+  constructor(deps: RouteApprovalsDeps) {
+    const { authority, store, env } = deps;
+    this.#deps = deps;
+    const format: PolicyFormat = {
+      type: 'route',
+      subjectOf: (text) => {
+        const approval = parseApproval(text);
+        const isVoid = approval === null || authority.members.store.denylist.has(approval.keyId);
+        return isVoid ? null : approval.network;
+      },
+      formatWarning,
+    };
+    this.#policies = new EnforcedPolicies(store.state.routeApprovals, format, {
+      ...authority,
+      log: env.log,
+      onChange: (routeApprovals) => {
+        store.update({ routeApprovals });
+        this.#parseEntries();
+      },
+    });
+    this.#parseEntries();
+  }
+
+  /** Applies the membership changes since the last call, and updates the warnings. */
+  update(): void {
+    this.#policies.update();
+    this.#deps.env.health.set('unsigned routes', this.#policies.warnings);
+  }
+
+  /** Returns the approved networks, including those carried over from a former CA key. */
+  networks(): string[] {
+    return [...new Set(this.#approvals.filter(isEnforcedPolicy).map(({ network }) => network))];
+  }
+
+  /** Returns whether the current CA key has approved this gateway for the network. */
+  has(network: string, gateway: PeerName): boolean {
+    return this.#validFor(gateway).some((one) => one.network === network);
+  }
+
+  /** Returns whether the gateway is approved for a network that contains the address. */
+  coversAddress(gateway: PeerName, address: Ip): boolean {
+    return this.#validFor(gateway).some(({ cidr }) => cidrContains(cidr, address));
+  }
+
+  /** Lists the gateways that offer a network or are approved for it. */
+  describe(network: string, offeredBy: readonly PeerName[]): RouteGatewayInfo[] {
+    const { nicknameOf } = this.#deps.authority;
+    const signed = this.#approvals.filter(
+      (one) => one.network === network && one.status === 'signed',
+    );
+    return [...new Set([...offeredBy, ...signed.map(({ gateway }) => gateway)])].map((name) => {
+      const isOffered = offeredBy.includes(name);
+      const approval = (isOffered ? this.#validFor(name) : signed).find(
+        (one) => one.network === network && one.gateway === name,
+      );
+      // The result appears in a command for root to paste, and a worker chooses its own nickname.
+      const nickname = nicknameOf(name);
+      const isSafe = /^\w[\w.-]*$/.test(nickname) && this.#membersCalled(nickname).length === 1;
+      return {
+        gateway: isSafe ? nickname : formatPeerName(name),
+        isOffered,
+        approvedBy: approval === undefined ? null : nicknameOf(approval.author as PeerName),
+      };
+    });
+  }
+
+  /**
+   * Approves a gateway, which need not offer the network yet. Always returns true.
+   * @param host The gateway's nickname or peer name.
+   * @throws {RequestError} If this host is a worker, or `host` does not identify one member.
+   */
+  approve(network: string, host: string): boolean {
+    this.#deps.authority.assertAdmin();
+    this.#sign(network, this.#resolve(host));
+    return true;
+  }
+
+  /**
+   * Withdraws an approval. Returns whether the change was signed. Root on a worker may discard an
+   * approval that only its own host remembers.
+   * @throws {RequestError} If there is no such approval, or if withdrawing it needs an admin.
+   */
+  revoke(network: string, host: string): boolean {
+    const { members, assertAdmin } = this.#deps.authority;
+    const found = this.#find(network, this.#resolve(host));
+    if (found.length === 0 || found.some(({ status }) => status === 'signed')) assertAdmin();
+    if (found.length === 0) {
+      throw refusal(`${host} is not approved for ${network}; run 'weave route' to list the routes`);
+    }
+    const texts = found.map(({ text }) => text);
+    if (members.isAdmin) this.#policies.sign(texts, false);
+    else this.#policies.discard(texts);
+    return members.isAdmin;
+  }
+
+  /** Approves or revokes this host as a gateway if it is an admin. Returns whether it did. */
+  setOwnApproval(network: string, isApproved: boolean): boolean {
+    const { isAdmin, name } = this.#deps.authority.members;
+    const texts = this.#find(network, name).map(({ text }) => text);
+    if (!isAdmin || (!isApproved && texts.length === 0)) return false;
+    if (isApproved) this.#sign(network, name);
+    else this.#policies.sign(texts, false);
+    return true;
+  }
+
+  #sign(network: string, gateway: PeerName): void {
+    const key = this.#deps.authority.members.store.acceptedKeyOf(gateway);
+    const name = formatPeerName(gateway);
+    if (key === null) throw refusal(`${name} is not a member of this network`);
+    const text = `${network} ${name} ${key.keyId}`;
+    const outdated = this.#find(network, gateway).flatMap((one) =>
+      one.text === text ? [] : one.text,
+    );
+    if (outdated.length > 0) this.#policies.sign(outdated, false);
+    this.#policies.sign([text], true);
+  }
+
+  #find(network: string, gateway: PeerName): SavedPolicy[] {
+    this.#policies.update();
+    return this.#approvals.filter((one) => one.network === network && one.gateway === gateway);
+  }
+
+  /** Returns the signed approvals for the key that currently holds a peer name. */
+  #validFor(gateway: PeerName): (Approval & SavedPolicy)[] {
+    const keyId = this.#deps.authority.members.store.acceptedKeyOf(gateway)?.keyId;
+    return this.#approvals.filter(
+      (one) => one.status === 'signed' && one.gateway === gateway && one.keyId === keyId,
+    );
+  }
+
+  /** Resolves a host argument. A peer name comes first, because hosts choose their nicknames. */
+  #resolve(host: string): PeerName {
+    if (host.includes(':') && createValidatorFromParser(parsePeerName)(host)) {
+      return parsePeerName(host);
+    }
+    const [name, ...others] = this.#membersCalled(host);
+    if (name !== undefined && others.length === 0) return name;
+    const problem = name === undefined ? 'no member is' : 'several members are';
+    throw refusal(
+      `${problem} called ${truncateForErrorMessage(host)}; use a peer name from 'weave status members'`,
+    );
+  }
+
+  #membersCalled(nickname: string): PeerName[] {
+    const { members, nicknameOf } = this.#deps.authority;
+    return [...members.store.certificates.keys()].filter(
+      (name) => members.keyOf(name) !== null && nicknameOf(name) === nickname,
+    );
+  }
+
+  #parseEntries(): void {
+    this.#approvals = this.#policies.entries.flatMap((entry) => {
+      const approval = parseApproval(entry.text);
+      return approval === null ? [] : { ...entry, ...approval };
+    });
+  }
+}
+
+/** Parses the text of an approval. Returns null unless it is exactly in the canonical format. */
+function parseApproval(text: string): Approval | null {
+  const [, network = '', name = '', keyId = ''] = /^(\S+) (\S+) ([0-9a-f]{32})$/.exec(text) ?? [];
+  if (!createValidatorFromParser(parseNetwork)(network)) return null;
+  if (!createValidatorFromParser(parsePeerName)(name)) return null;
+  const [cidr, gateway] = [parseNetwork(network), parsePeerName(name)];
+  const isCanonical = formatCidr(cidr) === network && formatPeerName(gateway) === name;
+  return isCanonical ? { network, cidr, gateway, keyId } : null;
+}
+
+function formatWarning({ text, status }: SavedPolicy): string {
+  const { network, gateway } = parseApproval(text) as Approval;
+  const args = `${network} ${formatPeerName(gateway)}`;
+  const problem =
+    status === 'lost'
+      ? `the approval of the route to ${network} was lost when the network password changed`
+      : `traffic to ${network} is blocked, because its route is not approved with the current network password`;
+  return `${problem}; restore the route on an admin with 'weave route approve ${args}', or discard it here with 'weave route revoke ${args}'`;
+}
+
+const refusal = (text: string): RequestError => new RequestError('route-refused', text, 409);

@@ -1,0 +1,167 @@
+/**
+ * Connects the rules in `state.json` to the network. With a password, rules are entries that an
+ * admin signs with the CA key. Without one, they are unsigned records that any host may change.
+ * When a host gains or loses its password, its rules are converted, so that no target opens.
+ */
+import type { Env } from '../../core/env.js';
+import { RequestError } from '../../core/errors.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { StoredState } from '../../core/stored-state.js';
+import {
+  EnforcedPolicies,
+  isEnforcedPolicy,
+  type PolicyAuthority,
+  type PolicyFormat,
+  type SavedPolicy,
+} from '../../mesh/members/enforced-policies.js';
+import type { Mesh } from '../../mesh/mesh.js';
+import {
+  type AllowRule,
+  formatAllowRule,
+  formatRuleArguments,
+  parseCanonicalRule,
+} from './rule.js';
+import { AllowRuleReplicator } from './shared-rules.js';
+import type { AllowRulesState } from './state.js';
+
+export interface RuleChange {
+  /** The rule's canonical text. */
+  readonly text: string;
+  readonly isActive: boolean;
+}
+
+export interface RuleSource {
+  /** Whether the network has an active rule that this version of Weave Net cannot parse. */
+  readonly hasUnparsableRules: boolean;
+  /** Processes pending changes. Call this periodically. */
+  check(): void;
+  /** @throws {RequestError} With code `rule-unknown` or `not-admin`. */
+  assertAllowed(change: RuleChange): void;
+  /** Applies a change that has passed `assertAllowed`. */
+  set(change: RuleChange): void;
+  /** Describes where each rule comes from. The keys are the results of `formatAllowRule`. */
+  describeOrigins(): Record<string, string>;
+}
+
+export interface RuleSourceDeps {
+  readonly mesh: Pick<Mesh, 'records' | 'topology'>;
+  readonly authority: PolicyAuthority | null;
+  readonly store: Pick<StoredState<AllowRulesState>, 'state' | 'update'>;
+  readonly env: Pick<Env, 'clock' | 'health' | 'log'>;
+  /** Called after the rules in `store` have changed. */
+  readonly onChange: () => void;
+}
+
+/** Returns the canonical texts of the saved rules that this host must enforce. */
+export const listSavedRules = ({ rules, signedRules }: AllowRulesState): Set<string> =>
+  new Set(
+    [...rules.filter((one) => one.isActive), ...signedRules.entries.filter(isEnforcedPolicy)].map(
+      ({ text }) => text,
+    ),
+  );
+
+export const createRuleSource = (deps: RuleSourceDeps): RuleSource =>
+  deps.authority === null ? createUnsignedSource(deps) : createSignedSource(deps, deps.authority);
+
+function createUnsignedSource({ mesh, store, env, onChange }: RuleSourceDeps): RuleSource {
+  const { records: recordStore, topology } = mesh;
+  const self = topology.self.name;
+  const { rules, signedRules } = store.state;
+  if (signedRules.entries.length > 0) {
+    const converted = signedRules.entries
+      .filter(isEnforcedPolicy)
+      .map(({ text }) => ({ text, version: 0, isActive: true }));
+    store.update({ rules: [...rules, ...converted], signedRules: { caKey: null, entries: [] } });
+  }
+  const replicator = new AllowRuleReplicator(store.state.rules, {
+    self,
+    recordStore,
+    rank: () =>
+      [...topology.peers.keys()].filter((one) => one < self && recordStore.isOrigin(one)).length,
+    wallMs: () => env.clock.wallMs(),
+    onChange: (records) => {
+      store.update({ rules: [...records] });
+      onChange();
+    },
+  });
+  return {
+    get hasUnparsableRules() {
+      return replicator.hasUnparsableRules;
+    },
+    check: () => replicator.check(env.clock.nowMs()),
+    assertAllowed: ({ text, isActive }) => {
+      if (!isActive && !listSavedRules(store.state).has(text)) throw unknownRuleError();
+    },
+    set: ({ text, isActive }) => replicator.set(text, isActive),
+    describeOrigins: () => ({}),
+  };
+}
+
+function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): RuleSource {
+  const { store, env, onChange } = deps;
+  const { members } = authority;
+  const { rules, signedRules } = store.state;
+  if (rules.length > 0) {
+    const converted = rules
+      .filter(({ isActive }) => isActive)
+      .map(({ text }): SavedPolicy => ({ text, author: null, version: 0, status: 'pending' }));
+    const entries = [...signedRules.entries, ...converted];
+    store.update({ rules: [], signedRules: { ...signedRules, entries } });
+  }
+  const policies = new EnforcedPolicies(store.state.signedRules, RULE_FORMAT, {
+    ...authority,
+    log: env.log,
+    onChange: (state) => {
+      store.update({ signedRules: state });
+      onChange();
+    },
+  });
+  const find = (text: string) => policies.entries.find((one) => one.text === text);
+  return {
+    get hasUnparsableRules() {
+      return policies.hasIgnoredEntries;
+    },
+    check: () => {
+      policies.update();
+      env.health.set('unsigned rules', policies.warnings);
+    },
+    assertAllowed: ({ text, isActive }) => {
+      const status = find(text)?.status;
+      // Root on a worker may discard a rule that only its own host remembers.
+      if (isActive || status === undefined || status === 'signed') authority.assertAdmin();
+      if (!isActive && status === undefined) throw unknownRuleError();
+    },
+    set: ({ text, isActive }) => {
+      if (isActive || members.isAdmin) policies.sign([text], isActive);
+      else policies.discard([text]);
+    },
+    describeOrigins: () =>
+      Object.fromEntries(
+        policies.entries
+          .filter(isEnforcedPolicy)
+          .map(({ text, status, author }) => [
+            formatAllowRule(parseCanonicalRule(text) as AllowRule),
+            status === 'signed'
+              ? `added by ${authority.nicknameOf(author as PeerName)}`
+              : "unsigned, kept by this host; see 'weave status'",
+          ]),
+      ),
+  };
+}
+
+const RULE_FORMAT: PolicyFormat = {
+  type: 'rule',
+  subjectOf: (text) => parseCanonicalRule(text)?.to ?? null,
+  formatWarning: ({ text, status }) => {
+    const rule = parseCanonicalRule(text) as AllowRule;
+    const [shown, args] = [formatAllowRule(rule), formatRuleArguments(rule)];
+    const problem =
+      status === 'lost'
+        ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`
+        : `the rule ${shown} is not signed with the current network password, but this host still enforces it`;
+    return `${problem}; restore it on an admin with 'weave allow ${args}', or discard it here with 'weave allow --remove ${args}'`;
+  },
+};
+
+const unknownRuleError = (): RequestError =>
+  new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");

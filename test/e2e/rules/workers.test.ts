@@ -1,0 +1,118 @@
+/**
+ * Tests that root on a worker cannot change rules or rename another host's workload, and that rules
+ * survive a password rotation and the loss of the membership records.
+ *
+ *   web, evil ── [h1, admin] ── [h2] ── db, cache
+ *                       └─ [h3] ─┘
+ */
+import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
+import { StateFileName } from '../../../api/host-resources.js';
+import { e2e, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import {
+  changeRule,
+  demoteOtherAdmins,
+  Member,
+  NAMED_ARGS,
+  startNamed,
+} from '../../support/lab/named-hosts.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { holdFor, waitFor } from '../../support/wait.js';
+
+const PORT = 5432;
+
+const waitForRefusal = (from: Member, to: Member): Promise<boolean> =>
+  waitFor(`refusal by ${to.ipv4}`, 10_000, async () => !(await from.reaches(to.ipv4, PORT)));
+
+/** Sends datagrams to the targets until the returned function is called. */
+function startProbing(from: Member, targets: readonly Member[]): () => void {
+  const timer = setInterval(() => {
+    for (const { ipv4 } of targets) from.send(ipv4, PORT, 'intrusion');
+  }, 5).unref();
+  return () => clearInterval(timer);
+}
+
+e2e("a worker cannot change rules or rename another host's workload", [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 3);
+  const [h1, h2, h3] = hosts as [Host, Host, Host];
+  await startNamed(hosts, { password: PASSWORD });
+  const [web, evil] = [await Member.attach(h1, ['web']), await Member.attach(h1, ['evil'], [PORT])];
+  const db = await Member.attach(h2, ['db'], [PORT]);
+  const cache = await Member.attach(h2, ['cache'], [PORT]);
+  // While h3 is still an admin, it gives one of h2's workloads a protected name.
+  await h3.weaveOk('dns-add', cache.ipv4, '-h', 'db.weave.local');
+  await changeRule(h1, 'any public');
+  const added = await h3.weave('allow', 'web', 'db');
+  assert.deepEqual([added.code, added.stderr], [0, '']);
+  for (const target of [db, cache]) await waitForRefusal(evil, target);
+  const stopProbing = startProbing(evil, [db, cache]);
+  await demoteOtherAdmins(h1, [h2, h3]);
+
+  for (const args of [
+    ['any', 'db'],
+    ['--remove', 'web', 'db'],
+  ]) {
+    const { code, stderr } = await h3.weave('allow', ...args);
+    assert.equal(code, 1);
+    assert.match(stderr, /host3 is a worker\. Run this command on an admin: host1\./);
+  }
+  assert.match(
+    await h2.weaveOk('allow'),
+    /^web -> db \(added by host3\)\nany -> public \(added by host1\)\n/,
+  );
+
+  await h3.weaveOk('dns-add', db.ipv4, '-h', 'public.weave.local');
+  await h3.weaveOk('dns-add', evil.ipv4, '-h', 'db.weave.local');
+  await waitFor('the forged name', 10_000, async () =>
+    (await h2.weaveOk('status', 'dns')).includes('public'),
+  );
+  await holdFor(1500);
+  assert.ok(await db.reaches(evil.ipv4, PORT, 5000), 'a forged name does not close a workload');
+
+  await h2.stopRouter();
+  await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
+  await waitFor('the allowed source', 20_000, () => web.reaches(cache.ipv4, PORT));
+  await holdFor(4000);
+  stopProbing();
+  assert.deepEqual([...db.heard, ...cache.heard], []);
+
+  await h1.weaveOk('dns-add', db.ipv4, '-h', 'public.weave.local');
+  await waitFor("the admin's name", 10_000, () => evil.reaches(db.ipv4, PORT));
+});
+
+e2e('rules stay in force after corrupt membership records or a new password', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2);
+  const [h1, h2] = hosts as [Host, Host];
+  await startNamed(hosts, { password: PASSWORD });
+  const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
+  const evil = await Member.attach(h2, ['evil']);
+  await changeRule(h1, 'web db');
+  await waitForRefusal(evil, db);
+  const stopProbing = startProbing(evil, [db]);
+  await h1.stopRouter();
+  assert.match((await h2.weave('allow', 'nobody', 'nas')).stderr, /no other host has confirmed/);
+  await changeRule(h2, 'nobody nas', 'remove');
+
+  const options = { args: NAMED_ARGS, password: PASSWORD };
+  const waitForWarning = (host: Host, isExpected: boolean) =>
+    waitFor('the status', 20_000, async () => {
+      return (await host.weaveOk('status')).includes("'weave allow web db'") === isExpected;
+    });
+  await h2.stopRouter();
+  writeFileSync(`${h2.folder}/db${StateFileName.members}`, 'corrupt');
+  await h2.startRouter(options);
+  await waitForWarning(h2, true);
+
+  await h2.stopRouter();
+  const changed = { ...options, password: `new-${PASSWORD}` };
+  await h1.startRouter(changed);
+  await h2.startRouter({ ...changed, peers: [h1.address] });
+  await waitFor('the allowed source', 20_000, () => web.reaches(db.ipv4, PORT));
+  await holdFor(3000);
+  await waitForWarning(h1, true);
+  await h1.weaveOk('allow', 'web', 'db');
+  for (const host of hosts) await waitForWarning(host, false);
+  stopProbing();
+  assert.deepEqual([...db.heard], []);
+});

@@ -1,0 +1,47 @@
+/** Builds the membership state and the `state.json` sections that rules and routes depend on. */
+import { encodeUtf8 } from '../../core/bytes.js';
+import { RequestError } from '../../core/errors.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import type { NetworkMembership } from '../../mesh/members/members.js';
+import { membersOf } from './members.js';
+
+export const POLICY_PASSWORD = encodeUtf8('the password of the policy tests');
+
+/** Returns an admin that has no records other than its own certificate. */
+export const createAdmin = (number: number, password = POLICY_PASSWORD): NetworkMembership =>
+  membersOf(number as PeerName, password) as NetworkMembership;
+
+/** Gives every host the records of all the others, as gossip would. */
+export function shareRecords(...hosts: readonly NetworkMembership[]): void {
+  for (const from of hosts) {
+    for (const to of hosts) to.receive([...from.store.records.values()], 'gossip');
+  }
+}
+
+/** Creates a `PolicyAuthority` in which host N has the nickname `hostN`. */
+export const authorityOf = (
+  members: NetworkMembership,
+  isSynced = () => true,
+): PolicyAuthority => ({
+  members,
+  isSynced,
+  assertAdmin: () => {
+    if (!members.isAdmin) throw new RequestError('not-admin', 'this host is a worker', 403);
+  },
+  flush: async () => {},
+  nicknameOf: (name) => `host${name}`,
+});
+
+/** An in-memory replacement for the router's `state.json`. */
+export class MemoryState<State> {
+  state: State;
+
+  constructor(state: State) {
+    this.state = state;
+  }
+
+  update(change: Partial<State>): void {
+    this.state = { ...this.state, ...change };
+  }
+}
