@@ -30,6 +30,9 @@ export function findUnmetRouterRequirement(): string | null {
     return null;
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
-    return `failed to open /dev/net/tun, which the router requires: ${code}; run 'modprobe tun', or if the router runs in a container, start the container with '${CONTAINER_OPTIONS}'`;
+    const fix = `run 'modprobe tun', or if the router runs in a container, start the container with '${CONTAINER_OPTIONS}'`;
+    return code === 'ENOENT'
+      ? `/dev/net/tun is missing, and the router requires it; ${fix}`
+      : `failed to open /dev/net/tun, which the router requires: ${code}; ${fix}`;
   }
 }

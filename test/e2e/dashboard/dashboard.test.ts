@@ -179,7 +179,7 @@ test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in lig
   const program = requireBrowser(t);
   if (program === null) return;
   const { control, browser } = await openSyntheticNetwork(t, program, 1);
-  await browser.waitFor('the page', `/second/.test(${summary})`);
+  await browser.waitFor('the page', `/no other hosts/.test(${summary})`);
   for (const count of [1, 3, 12, 30, 80, 300]) {
     const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
     control.reporter.base = syntheticReport(count, faults);
@@ -188,7 +188,10 @@ test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in lig
     await browser.evaluate('window.isOld = true; location.reload()');
     await browser.waitFor('the new page', '!window.isOld');
     const isLarge = count > 12;
-    await browser.waitFor(`${count} hosts`, `new RegExp('${count} hosts|second').test(${summary})`);
+    await browser.waitFor(
+      `${count} hosts`,
+      `new RegExp('${count} hosts|no other hosts').test(${summary})`,
+    );
     for (const view of [WIDE, PHONE]) {
       await browser.view(view);
       await browser.waitFor(

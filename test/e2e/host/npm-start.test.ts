@@ -78,7 +78,7 @@ e2e(
 const BROKEN_HOSTS = {
   '/dev/net/tun': [
     'rm /dev/net/tun',
-    /\/dev\/net\/tun, which the router requires[\s\S]*--device \/dev\/net\/tun/,
+    /\/dev\/net\/tun is missing.*[\s\S]*--device \/dev\/net\/tun/,
   ],
   CAP_NET_ADMIN: [
     'AS="setpriv --bounding-set=-net_admin"',

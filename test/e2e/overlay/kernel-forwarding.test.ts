@@ -108,11 +108,12 @@ e2e(
     lab.nft(h2.netns, `${fault}; add rule inet no_vxlan in udp dport 6784 drop`);
     await waitFor('answer by sleeve', ANSWER_LIMIT_MS, () => w1.reaches(w2.address));
     await waitOverlays(h1, h2, 'sleeve');
-    assert.match(await statusLine(h1, h2), /sleeve .*\(no fastdp: no reply from the peer\)$/);
-    assert.match(
-      await statusLine(h2, h1),
-      /sleeve .*\(no fastdp: the peer is not receiving heartbeats from this host\)$/,
-    );
+    // Either host can detect the failure first, depending on which one sends a frame first.
+    const lines = [await statusLine(h1, h2), await statusLine(h2, h1)];
+    assert.deepEqual(lines.map((line) => /sleeve .*\(no fastdp: (.*)\)$/.exec(line)?.[1]).sort(), [
+      'no reply from the peer',
+      'the peer is not receiving heartbeats from this host',
+    ]);
     const lost = await lossDuring(w1, w2, async () => {
       lab.nft(h2.netns, 'delete table inet no_vxlan');
       await waitOverlays(h1, h2, 'fastdp');
