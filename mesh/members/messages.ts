@@ -9,7 +9,7 @@
  *   name free    04
  *   stored       05 ‖ record ID 16
  *
- * Source: docs/protocol.md 5.
+ * Source: docs/protocol.md 5.4.
  */
 import { ByteReader, ByteWriter, fromHex, toHex } from '../../core/bytes.js';
 import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';

@@ -13,7 +13,7 @@
  * An author is the peer name of an admin. All admins share one CA key, so an author is shown to the
  * user but never used for a decision. Each entry has its own author, which a snapshot preserves.
  *
- * Source: docs/protocol.md 5.
+ * Source: docs/protocol.md 5.1.
  */
 import { createHash } from 'node:crypto';
 import {
