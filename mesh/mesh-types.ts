@@ -31,7 +31,7 @@ export interface MeshOptions {
   readonly shortId: number | null;
   /** The router's TCP and UDP port. Discovered peers are assumed to use the same port. */
   readonly port: number;
-  /** The membership list, or null if the network has no password and sessions are unencrypted. */
+  /** This host's membership, or null if the network has no password and no encryption. */
   readonly members: NetworkMembership | null;
   readonly minVersion: ProtocolVersion;
   readonly maxVersion: ProtocolVersion;

@@ -322,7 +322,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const { self, keys, isPresent, wallMs } = this.#deps;
     if (origin === self || isPresent(origin)) return true;
     if (recordType < FIRST_PERSISTENT_RECORD_TYPE) return false;
-    // Without host keys there is no membership list, so expire records by age instead.
+    // Without host keys there are no members, so expire records by age instead.
     return keys !== null || (version > wallMs() - KEEP_MS && this.#origins.size < MAX_PEERS);
   }
 

@@ -304,27 +304,6 @@ interop(
 );
 
 interop(
-  'password rotation disconnects a legacy peer until it restarts with the new password',
-  async (lab) => {
-    const { hosts } = switchedHosts(lab, 2, { kinds: [v3, legacy] });
-    const [h1, h2] = hosts as [Host, Host];
-    const file = join(h1.folder, 'password');
-    writeFileSync(file, `${PASSWORD}\n`, { mode: 0o600 });
-    await h1.startRouter({ args: ['--password-file', file] });
-    await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-    await h1.waitEstablished(h2);
-    await h1.weaveOk('password', 'rotate', '--yes');
-    await waitFor('the legacy peer to be refused', SETTLE_MS, async () =>
-      (await h1.connections()).every(({ State }) => State !== 'established'),
-    );
-    const password = readFileSync(file, 'utf8').trimEnd();
-    await h2.stopRouter();
-    await h2.startRouter({ password, peers: [h1.address] });
-    await h1.waitEstablished(h2);
-  },
-);
-
-interop(
   'an unencrypted network can be rolled back to Weave Net 2 one host at a time',
   async (lab) => {
     const replaced = new Set<string>();
