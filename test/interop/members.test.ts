@@ -51,7 +51,9 @@ async function restart(host: Host, password: string, ...peers: Host[]): Promise<
 
 async function isConnected(host: Host, other: Host): Promise<boolean> {
   const connections = await host.connections();
-  return connections.some(({ State, Info }) => State === 'established' && Info.includes(other.name));
+  return connections.some(
+    ({ State, Info }) => State === 'established' && Info.includes(other.name),
+  );
 }
 
 const plug = (host: Host, number: number): Workload =>
@@ -71,10 +73,10 @@ const waitForRule = (host: Host, target: string): Promise<boolean> =>
     (await host.weaveOk('allow')).includes(target),
   );
 
-/** Returns the IDs of the keys that a host accepts for another host's peer name. */
+/** Returns the fingerprints of the unrevoked keys that `observer` has for the member's name. */
 async function keysOf(member: Host, observer: Host): Promise<string[]> {
-  const { Members } = (await observer.report()).WeaveNet;
-  return @@KEYS@@;
+  const hosts = (await observer.report()).WeaveNet?.Members?.Hosts ?? [];
+  return hosts.flatMap((one) => (one.Peer === member.name ? one.Fingerprint : []));
 }
 
 interop(
@@ -139,25 +141,21 @@ interop('a host can be rolled back to Weave Net 2 and upgraded again', async (la
   const { hosts } = switchedHosts(lab, 3, { kinds: [v3, v3, switchable] });
   const [h1, h2, h3] = hosts as ThreeHosts;
   await startMesh(hosts, { password: PASSWORD });
-  const w1 = plug(h1, 1);
+  const [w1, w3] = [plug(h1, 1), plug(h3, 3)];
   const [firstKey] = await keysOf(h3, h1);
   assert.ok(firstKey);
 
-  await h3.stopRouter();
-  // Weave Net 2 creates its own bridge and cannot share it with the devices of this version.
-  lab.ip(h3.netns, ['link del weave']);
   current = legacy;
   await restart(h3, PASSWORD, h1, h2);
   await waitFullMesh(hosts, DEADLINE_MS);
-  await waitForReply(w1, plug(h3, 3));
+  await waitForReply(w1, w3);
   for (const host of [h1, h2]) assert.deepEqual(await keysOf(h3, host), []);
 
-  await h3.stopRouter();
   current = v3;
   await restart(h3, PASSWORD, h1, h2);
   // The host finds its former key revoked, and takes a new key under the same peer name.
   await waitFullMesh(hosts, DEADLINE_MS);
-  await waitForReply(w1, plug(h3, 4));
+  await waitForReply(w1, w3);
   const keys = await keysOf(h3, h1);
   assert.equal(keys.length, 1);
   assert.notEqual(keys[0], firstKey);

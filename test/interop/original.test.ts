@@ -10,8 +10,6 @@
  * @tools ethtool iptables tcpdump
  */
 import assert from 'node:assert/strict';
-import { readFileSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { e2e, PASSWORD, waitFullMesh } from '../support/e2e.js';
 import { type Host, ownRouter, type RouterKind, type RouterOptions } from '../support/lab/host.js';
 import type { Lab } from '../support/lab/lab.js';

@@ -10,7 +10,12 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { JoinExchange, runJoinInitiator, runJoinResponder } from '../../api/join-exchange.js';
+import {
+  JoinExchange,
+  type JoinTokenIssuer,
+  runJoinInitiator,
+  runJoinResponder,
+} from '../../api/join-exchange.js';
 import { formatJoinToken } from '../../api/join-token.js';
 import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
@@ -159,9 +164,12 @@ function session(input: Input): object {
 const caKeyOf = (input: Input): SigningKey => new SigningKey(passwordOf(input).caSeed);
 
 /** Returns the membership state of a host that trusts the CA key of `input.password`. */
-const membershipOf = (input: Input): NetworkMembership =>
+const membershipOf = (
+  input: Input,
+  identity = { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)) },
+): NetworkMembership =>
   new NetworkMembership(
-    { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)), password: passwordOf(input) },
+    { ...identity, password: passwordOf(input) },
     { random: { bytes: (count) => new Uint8Array(count) }, wallMs: () => 0 },
   );
 
@@ -339,22 +347,38 @@ function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: In
   return { sealed };
 }
 
-function joining({ token_id, token_secret, host, router, ...fields }: Input): object {
-  const reply: Input = fields;
+/** Runs a join in which the router grants a certificate to the host, as a worker or as an admin. */
+function joining(input: Input): object {
+  const { token_id: tokenId, admin: isAdmin, options, host, router } = input;
   const identityOf = (end: Input) => ({ hostKey: keyOf(end), name: parsePeerName(end.name) });
   const identity = identityOf(router);
-  const issuer = computeHostId(identity.name, identity.hostKey.publicKey);
-  const token = { id: fromHex(token_id), secret: fromHex(token_secret), issuer };
-  const asking = new JoinExchange(
-    runJoinInitiator(token, identityOf(host), scriptedRandom(host.random)),
-  );
-  const door = { identity, find: () => token.secret, admit: () => reply as never };
-  const answering = new JoinExchange(runJoinResponder(door, scriptedRandom(router.random)));
-  const writes = [asking.handleBytes()];
-  for (const end of [answering, asking, answering]) writes.push(end.handleBytes(writes.at(-1)));
-  asking.handleBytes(writes.at(-1));
-  assert.deepEqual(asking.result, reply);
-  return { token: formatJoinToken(token), writes };
+  const members = membershipOf(input, identity);
+  const token = {
+    id: fromHex(tokenId),
+    secret: fromHex(input.token_secret),
+    issuer: computeHostId(identity.name, identity.hostKey.publicKey),
+  };
+  const joiner = { ...identityOf(host), runningNetwork: host.running ? members : undefined };
+  const initiator = new JoinExchange(runJoinInitiator(token, joiner, scriptedRandom(host.random)));
+  let networkTag: Uint8Array | null = null;
+  const issuer: JoinTokenIssuer = {
+    identity,
+    find: () => token.secret,
+    admit: (_id, joined) => {
+      networkTag = joined.networkTag;
+      return { grant: members.admit(joined, { isAdmin, tokenId }), isReusable: false, options };
+    },
+  };
+  const responder = new JoinExchange(runJoinResponder(issuer, scriptedRandom(router.random)));
+  const writes = [initiator.handleBytes()];
+  for (const end of [responder, initiator, responder]) writes.push(end.handleBytes(writes.at(-1)));
+  initiator.handleBytes(writes.at(-1));
+  return {
+    token: formatJoinToken(token),
+    network_tag: networkTag,
+    writes,
+    reply: initiator.result,
+  };
 }
 
 /** Encodes a value, checks that it decodes to the same value, and returns the bytes. */
