@@ -71,9 +71,13 @@ e2eOnBothPaths(
 
     await h1.weaveOk('route', 'add', LAN);
     await h2.weaveOk('route', 'add', LAN);
+    // The kernel data path runs without a password, so its routes need no approval.
+    const approvals = lab.kernelForwards
+      ? ''
+      : '  host1 was approved by host1.\n  host2 was approved by host2.\n';
     const expected =
       `All hosts and their workloads reach ${LAN} through host1, falling back to host2.\n` +
-      '  host1 was approved by host1.\n  host2 was approved by host2.\n' +
+      approvals +
       `host4 uses its own route to ${LAN} instead.\n`;
     await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === expected);
     assert.equal(await print(web, printer), '192.168.1.1');
@@ -92,7 +96,9 @@ e2eOnBothPaths(
     assert.equal(await print(web, printer), '192.168.1.2');
     lab.ip(h2.netns, ['link set lan down']);
     await waitFor('its withdrawal', 10_000, async () =>
-      (await h3.weaveOk('route')).startsWith(`Traffic to ${LAN} is blocked`),
+      (await h3.weaveOk('route')).startsWith(
+        lab.kernelForwards ? 'No routes' : `Traffic to ${LAN} is blocked`,
+      ),
     );
     assert.match(
       await h2.weaveOk('status'),
