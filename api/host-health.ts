@@ -84,7 +84,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const { Router: router, WeaveNet: weaveNet } = report;
   const connections = new Connections(report);
   // After this router restarts, it no longer knows offline hosts from the mesh topology, so take
-  // their nicknames from the saved member list.
+  // their nicknames from the saved members.
   const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {

@@ -11,6 +11,12 @@ import { projectRoot } from './support/vectors.js';
 /** Retired terms, as lower-case regular expressions, each with the term to use instead. */
 const RETIRED_TERMS: Readonly<Record<string, string>> = {
   doorkeeper: 'handshake credentials',
+  'doors?': 'pre-shared key',
+  'rosters?|member(ship)? lists?': 'snapshot, or trust records',
+  'admission tags?': 'certificate',
+  seniority: 'name priority',
+  'healers?': 'v3 peer',
+  'gifts?': 'range transfer',
   'complaints?': 'warning',
   surroundings: 'Env',
   'thief|thieves': 'attacker',

@@ -190,7 +190,7 @@ step('a service with externalTrafficPolicy Local preserves the client address', 
   const { cluster, second } = current;
   const ports = [{ port: 80, targetPort: WEB_PORT, nodePort: 30080 }];
   const spec = { type: 'NodePort', externalTrafficPolicy: 'Local', selector: { app: 'b' }, ports };
-  await cluster.apply([{ apiVersion: 'v1', kind: 'Service', metadata: { name: 'door' }, spec }]);
+  await cluster.apply([{ apiVersion: 'v1', kind: 'Service', metadata: { name: 'entry' }, spec }]);
   const answer = await waitFor('a response from the NodePort service', LIMIT_MS, async () => {
     const answer = await queryWebServer((argv) => cluster.run(argv), second.address, 30080);
     return answer.by === 'b' && answer;
@@ -358,8 +358,8 @@ step('a Helm upgrade and rollback interrupt traffic only briefly', async (curren
 
 step('uninstalling removes all state from the nodes, including hostPort rules', async (current) => {
   const { cluster, first } = current;
-  await cluster.apply([webPod('door', first, { hostPort: 18_080 })]);
-  await readyPods(cluster, ['door']);
+  await cluster.apply([webPod('entry', first, { hostPort: 18_080 })]);
+  await readyPods(cluster, ['entry']);
   assert.match(await snapshotNode(first), /CNI-HOSTPORT-DNAT .*18080/);
   // Follow the uninstall steps in docs/kubernetes.md.
   await uninstall(cluster);

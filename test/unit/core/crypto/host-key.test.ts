@@ -29,7 +29,7 @@ test('a signature verifies only with the same key, label and content', () => {
   const key = new HostKey(SEED);
   const signature = key.sign('card', encodeUtf8('a'), encodeUtf8('b'));
   assert.ok(isSignedBy(key.publicKey, signature, 'card', encodeUtf8('ab')));
-  assert.ok(!isSignedBy(key.publicKey, signature, 'roster', encodeUtf8('ab')));
+  assert.ok(!isSignedBy(key.publicKey, signature, 'other label', encodeUtf8('ab')));
   assert.ok(!isSignedBy(key.publicKey, signature, 'card', encodeUtf8('ac')));
   assert.ok(
     !isSignedBy(new HostKey(new Uint8Array(32)).publicKey, signature, 'card', encodeUtf8('ab')),
