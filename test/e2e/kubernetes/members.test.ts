@@ -75,11 +75,11 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
   const [h1, h2, h3] = hosts;
   const first = stored();
   assert.match(first, /^weave3-/);
-  assert.equal((await h1.report()).Router.ProtocolMinVersion, 1, 'Weave Net 2 is accepted');
+  assert.equal((await h1.report()).Router.ProtocolMinVersion, 2, 'Weave Net 2 is accepted');
   const [token = ''] = /weave-\S+/.exec(await h1.weaveOk('join-token')) ?? [];
   await h3.weaveOk(
     ...['join', h1.address, token, '--name', h3.name, '--socket', h3.socketPath],
-    ...['--docker-api=', '--ipalloc-range=', '--no-expose', '--no-dns'],
+    ...['--docker-api=', '--no-expose', '--no-dns'],
     ...['--db-prefix', `${h3.folder}/db`, '--log-file', `${h3.folder}/log`],
     ...['--password-file', `${h3.folder}/password`],
   );
@@ -120,6 +120,7 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
   assert.deepEqual(await countClosedSessions(), closed);
 
   await h2.weaveOk('remove', '--yes', h3.name);
+  await h3.weaveOk('stop');
   for (const pod of pods) {
     assert.equal(countInLog(pod, 'without its snapshot'), 0);
     for (const password of [first, second, third]) assert.equal(countInLog(pod, password), 0);
