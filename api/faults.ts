@@ -206,7 +206,8 @@ const FAULTS = {
   },
   'version-mismatch': {
     text: 'the two hosts have no protocol version in common',
-    fix: () => 'launch both hosts with the same --min-protocol-version, or omit the option',
+    fix: () =>
+      'launch both hosts with the same --min-protocol-version; to accept Weave Net 2 peers, set it to 2',
   },
   'connected-to-self': {
     text: 'the peer address is a local address of this host',

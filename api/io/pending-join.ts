@@ -47,6 +47,29 @@ const openFile = <T>(path: string, content: z.ZodType<T>): DurableFile<T> =>
 const pendingJoinFile = (dbPrefix: string): DurableFile<PendingJoin> =>
   openFile(`${dbPrefix}${StateFileName.pendingJoin}`, pendingJoinSchema);
 
+const membershipSchema = z.object({
+  caKey: z.string(),
+  password: z.object({}).nullable(),
+  retiredCaKeys: z.array(z.string()),
+});
+
+const peekMembership = (dbPrefix: string): z.infer<typeof membershipSchema> | null =>
+  openFile(`${dbPrefix}${StateFileName.members}`, membershipSchema).peek();
+
+/**
+ * Returns the role that this host has after a join, or null if the network is not encrypted. An
+ * admin that redeems a worker token for the same CA key still knows the password.
+ */
+export function getRoleAfterJoin(
+  dbPrefix: string,
+  { grant }: PendingJoin,
+): 'admin' | 'worker' | null {
+  if (grant === null) return null;
+  const state = peekMembership(dbPrefix);
+  const hasPassword = state?.caKey === grant.caKey && state.password !== null;
+  return grant.password !== null || hasPassword ? 'admin' : 'worker';
+}
+
 /** Returns the join that has not been applied yet, or null if there is none or it is unreadable. */
 export const readPendingJoin = (dbPrefix: string): PendingJoin | null =>
   pendingJoinFile(dbPrefix).peek();
@@ -57,8 +80,7 @@ export const readPendingJoin = (dbPrefix: string): PendingJoin | null =>
  *   to be a former one, or `state-unwritable`. Nothing has changed in either case.
  */
 export function savePendingJoin(dbPrefix: string, join: PendingJoin): void {
-  const schema = z.object({ retiredCaKeys: z.array(z.string()) });
-  const state = openFile(`${dbPrefix}${StateFileName.members}`, schema).peek();
+  const state = peekMembership(dbPrefix);
   if (join.grant !== null && state?.retiredCaKeys.includes(join.grant.caKey)) {
     throw new WeaveError(
       'ca-key-retired',

@@ -53,7 +53,9 @@ export async function askToJoin(
   // Load the crypto modules lazily, because no other command needs them.
   const { redeemJoinToken } = await import('../../api/io/redeem-join-token.js');
   const { readHostKey } = await import('../../api/io/host-key-file.js');
-  const { removePendingJoin, savePendingJoin } = await import('../../api/io/pending-join.js');
+  const { getRoleAfterJoin, removePendingJoin, savePendingJoin } = await import(
+    '../../api/io/pending-join.js'
+  );
   const hostKeySeed = readHostKey(dbPrefix);
   const applicant = { name: parsePeerName(name), isNameConfigured, hostKeySeed };
   const { join, options } = await redeemJoinToken(peer, token, applicant, random).catch((error) => {
@@ -75,6 +77,6 @@ export async function askToJoin(
       );
     }
   };
-  const role = grant && (grant.password === null ? 'worker' : 'admin');
+  const role = getRoleAfterJoin(dbPrefix, join);
   return { role, newName: join.isRenamed ? join.name : null, options, save };
 }

@@ -15,6 +15,7 @@ import {
   readlinkSync,
   readSync,
   rmSync,
+  statSync,
   writeFileSync,
 } from 'node:fs';
 import { DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
@@ -244,7 +245,7 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
 
 /**
  * Removes the settings that `weave launch` saved in the config file, and keeps any that were added
- * by hand. Returns the path of the password file, or null if there is none.
+ * by hand. Returns the path of the password file, or null if it is missing or empty.
  */
 export function removeLaunchSettings(): string | null {
   if (!inInitialNamespace()) return null;
@@ -252,5 +253,6 @@ export function removeLaunchSettings(): string | null {
   const after = before === null ? null : stripLaunchSettings(before);
   if (after === null) rmSync(DEFAULT_CONFIG_PATH, { force: true });
   else if (after !== before) writeFileSync(DEFAULT_CONFIG_PATH, after);
-  return existsSync(DEFAULT_PASSWORD_PATH) ? DEFAULT_PASSWORD_PATH : null;
+  const passwordBytes = statSync(DEFAULT_PASSWORD_PATH, { throwIfNoEntry: false })?.size ?? 0;
+  return passwordBytes > 0 ? DEFAULT_PASSWORD_PATH : null;
 }

@@ -55,6 +55,8 @@ export const KeyDerivationLabel = {
    */
   session: 'weave-net 3 session psk',
   join: 'weave-net 3 join',
+  /** Label for the tag with which a running host names its network in a join request. */
+  joinNetworkTag: 'weave-net 3 join network tag',
   /** Label for the keys that encrypt datagrams and end-to-end relayed frames. */
   data: 'weave-net 3 data',
   /** Label for the key that protects NAT traversal messages (see mesh/pair/). */

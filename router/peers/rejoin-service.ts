@@ -4,7 +4,11 @@
  * clone of a worker also uses it, without being asked, to get a certificate for its new key.
  */
 import { readHostKey } from '../../api/io/host-key-file.js';
-import type { PendingJoin, ReusableToken } from '../../api/io/pending-join.js';
+import {
+  getRoleAfterJoin,
+  type PendingJoin,
+  type ReusableToken,
+} from '../../api/io/pending-join.js';
 import { redeemJoinToken, requestJoin } from '../../api/io/redeem-join-token.js';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../api/join-token.js';
 import type { JoinReply, JoinRequest } from '../../api/join-token-request.js';
@@ -118,7 +122,7 @@ export class RejoinService {
     env.log.info('joined the network with a token', { issuer: peer, peer: join.name });
     await this.#connect(peer);
     if (!isApplied) setTimeout(() => this.#isStopped || restart(join), RESTART_DELAY_MS);
-    const isAdmin = join.grant.password !== null || (isApplied && members.isAdmin);
+    const isAdmin = getRoleAfterJoin(dbPrefix, join) === 'admin';
     return { isAdmin, newName: join.isRenamed ? join.name : null };
   }
 

@@ -274,6 +274,22 @@ for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
   });
 }
 
+interop(
+  'a network with a generated password accepts a legacy peer only on request',
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2, { kinds: [legacy, v3] }).hosts as [Host, Host];
+    const password = `weave3-${'A'.repeat(64)}`;
+    await h1.startRouter({ password });
+    await h2.startRouter({ password, peers: [h1.address] });
+    await waitFor('reason', SETTLE_MS, async () =>
+      (await h2.connections()).some(({ Info }) => Info.includes('--min-protocol-version=2')),
+    );
+    await h2.stopRouter();
+    await h2.startRouter({ password, args: ['--min-protocol-version=2'], peers: [h1.address] });
+    await h2.waitEstablished(h1);
+  },
+);
+
 interop('--min-protocol-version 3 refuses a legacy peer and reports the reason', async (lab) => {
   const { hosts } = switchedHosts(lab, 2, { kinds: [legacy, v3] });
   const [h1, h2] = hosts as [Host, Host];

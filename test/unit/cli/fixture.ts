@@ -142,7 +142,7 @@ export class FakeHost implements HostActions {
     return this.tokens[file ?? 'stdin'] ?? '';
   }
 
-  async askToJoin(peer: string, token: string) {
+  async askToJoin(peer: string, token: string): Promise<AcceptedJoin> {
     this.asked.push(`${peer} ${token}`);
     if (this.joinReply instanceof Error) throw this.joinReply;
     const { role } = this.joinReply;

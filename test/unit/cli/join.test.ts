@@ -23,6 +23,17 @@ test("weave join-token prints a ready-to-paste command and the token's lifetime"
   assert.equal((JSON.parse(json.stdout) as { peer: string }).peer, '192.0.2.1');
 });
 
+test('join-token adds workers unless it is given --admin, and warns if they could guess the password', async (t) => {
+  const { control, weave } = await fixture(t);
+  assert.doesNotMatch((await weave(['join-token'])).stderr, /Warning/);
+  control.peers.isPasswordGuessable = true;
+  assert.match((await weave(['join-token'])).stderr, /as a worker\..*can guess it offline/s);
+  const { stderr } = await weave(['join-token', '--admin']);
+  assert.match(stderr, /as an admin/);
+  assert.doesNotMatch(stderr, /Warning/);
+  assert.match((await weave(['join-token', '--admin', '--uses=2'])).stderr, /only one host/);
+});
+
 test('join-token prints an npm start command when running from source', async (t) => {
   const { host, weave } = await fixture(t);
   host.isInstalled = false;
@@ -118,16 +129,14 @@ test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
   );
 });
 
-test('weave join changes nothing if the token is refused or a router is already running', async (t) => {
-  const { host, weave, startRouter } = await fixture(t, false);
+test('weave join changes nothing if the token is refused', async (t) => {
+  const { host, weave } = await fixture(t, false);
   host.joinReply = new CliCommandError(
     EXIT_CODES.failed,
     'h:6783 refused to let this host join: expired',
   );
   const refused = await weave(['join', 'h', 'weave-T']);
   assert.deepEqual(refused.stderr, 'h:6783 refused to let this host join: expired\n');
-  await startRouter();
-  assert.equal((await weave(['join', 'h', 'weave-T'])).code, EXIT_CODES.alreadyRunning);
   assert.match((await weave(['join'])).stderr, /expected PEER/);
   assert.deepEqual([host.saved, host.launches], [[], []]);
 });

@@ -22,6 +22,7 @@ interface Given {
   readonly env?: Record<string, string>;
   readonly files?: Record<string, string>;
   readonly mode?: number;
+  readonly isMember?: boolean;
 }
 
 function start(argv: readonly string[], given: Given = {}): StartupAction {
@@ -32,7 +33,14 @@ function start(argv: readonly string[], given: Given = {}): StartupAction {
       : { ok: true, text, mode: given.mode ?? 0o600 };
   };
   const env = given.env ?? {};
-  return parseStartupAction({ argv, env, readFile, hostName: 'host1', version: '3.0.0' });
+  return parseStartupAction({
+    argv,
+    env,
+    readFile,
+    hasMembership: () => given.isMember === true,
+    hostName: 'host1',
+    version: '3.0.0',
+  });
 }
 
 function loaded(argv: readonly string[], given: Given = {}): LoadedConfig {
@@ -259,6 +267,16 @@ test('rejects invalid option values and conflicting options', () => {
     refused(['--max-protocol-version=1', '--min-protocol-version=2']),
     /must not be greater/,
   );
+});
+
+test('a member of an encrypted network needs no password, and cannot disable encryption', () => {
+  const given = { isMember: true, files: { '/p': '' } };
+  for (const argv of [[], ['--password-file=/p']]) {
+    const { password, isMember, warnings } = loaded(['--min-protocol-version=3', ...argv], given);
+    assert.deepEqual([password, isMember, warnings], [null, true, []]);
+  }
+  assert.match(loaded(['--password='], given).warnings.join(), /does not disable encryption/);
+  assert.match(refused(['--password-file=/p'], { files: given.files }), /expected a password/);
 });
 
 test('--min-protocol-version=3 requires a password and causes a warning if the password is weak', () => {

@@ -18,3 +18,16 @@ test('sends the IPv6 range to a joining host only if it differs from the default
   assert.equal(sharedWith(parseCidr('2001:db8:7::/48')), '2001:db8:7::/48');
   assert.equal(sharedWith(null), '');
 });
+
+test('only a network founded with a generated password outside Kubernetes refuses Weave Net 2 by default', () => {
+  const [generated, chosen] = [new Uint8Array(16), new Uint8Array(16).fill(0xff)];
+  const inherited = (psk: Uint8Array | null, changes = {}): string | undefined => {
+    const defaults = { minProtocolVersion: null, maxProtocolVersion: 3, kubernetes: null };
+    const config = { ipam: null, dns: null, ...defaults, ...changes } as unknown as RouterConfig;
+    return collectNetworkOptions(config, psk)['min-protocol-version'];
+  };
+  assert.deepEqual([inherited(generated), inherited(chosen), inherited(null)], ['3', '1', '1']);
+  assert.equal(inherited(generated, { minProtocolVersion: 2 }), '2');
+  assert.equal(inherited(generated, { maxProtocolVersion: 2 }), '1');
+  assert.equal(inherited(generated, { kubernetes: {} }), '1');
+});

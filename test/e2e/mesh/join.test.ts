@@ -1,0 +1,298 @@
+/**
+ * Tests `weave join` on real routers: roles, restarts, rejoining, reinstalled hosts and clones.
+ *
+ *   [h1] ── switch ── [h2]
+ *             |
+ *           [h3]
+ */
+import assert from 'node:assert/strict';
+import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { basename, join } from 'node:path';
+import { listStateFiles } from '../../../api/io/stored-files.js';
+import { generateNetworkPassword } from '../../../core/crypto/network-password.js';
+import { systemRandom } from '../../../sys/random.js';
+import { e2e } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { Workload } from '../../support/lab/workload.js';
+import { waitFor } from '../../support/wait.js';
+
+const DEADLINE_MS = 25_000;
+const RANGE = ['--ipalloc-range', '10.50.0.0/16'];
+
+const passwordFile = (host: Host): string => join(host.folder, 'password');
+const passwordOf = (host: Host): string => readFileSync(passwordFile(host), 'utf8').trim();
+const hostKeyOf = (host: Host): string => readFileSync(join(host.folder, 'dbhost-key'), 'hex');
+const nameOf = async (host: Host): Promise<string> => (await host.report()).Router.Name;
+
+/** Returns the options that keep a router's files in the host's folder. The name is not set. */
+const options = (host: Host): string[] => [
+  ...['--socket', host.socketPath, '--nickname', host.nickname, '--no-expose', '--no-dns'],
+  ...['--docker-api=', '--plugin-mesh-socket=', '--plugin-socket=', '--proxy=false', '--lanes=0'],
+  '--config',
+  join(host.lab.folder, 'empty.yaml'),
+  ...['--db-prefix', join(host.folder, 'db'), '--log-file', join(host.folder, 'log')],
+];
+const withPasswordFile = (host: Host): string[] => [
+  ...options(host),
+  ...['--password-file', passwordFile(host)],
+];
+
+/** Creates the hosts, and founds a network with a generated password on the first one. */
+async function foundNetwork(lab: Lab): Promise<[Host, Host, Host]> {
+  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [h1] = hosts;
+  writeFileSync(join(lab.folder, 'empty.yaml'), '');
+  writeFileSync(passwordFile(h1), generateNetworkPassword(systemRandom), { mode: 0o600 });
+  await h1.weaveOk('launch', ...withPasswordFile(h1), ...RANGE);
+  return hosts;
+}
+
+async function issueToken(issuer: Host, ...flags: string[]): Promise<string> {
+  return /weave-\S+/.exec(await issuer.weaveOk('join-token', ...flags))?.[0] ?? '';
+}
+
+/** Runs `weave join`, which must succeed, and returns its messages. */
+async function joinWith(host: Host, issuer: Host, token: string): Promise<string> {
+  const { code, stderr } = await host.weave(
+    'join',
+    issuer.address,
+    token,
+    ...withPasswordFile(host),
+  );
+  assert.equal(code, 0, stderr);
+  return stderr;
+}
+
+const isAdmin = async (host: Host): Promise<boolean> => (await host.weave('join-token')).code === 0;
+
+const waitConnections = (host: Host, count: number): Promise<unknown> =>
+  waitFor(`${count} connections of ${host.label}`, DEADLINE_MS, async () => {
+    const established = (await host.connections()).filter(({ State }) => State === 'established');
+    return established.length === count && established.every(({ Info }) => /^encrypted/.test(Info));
+  });
+
+const waitStatus = (host: Host, pattern: RegExp): Promise<unknown> =>
+  waitFor(`${pattern} on ${host.label}`, DEADLINE_MS, async () => {
+    const { stdout } = await host.weave('status');
+    if (pattern.test(stdout)) return true;
+    throw new Error(stdout);
+  });
+
+/** Copies a host's state and password file, as cloning its disk would. */
+function cloneDisk(from: Host, to: Host): void {
+  const isState = (path: string): boolean =>
+    path === from.folder || /^(password|db(?!.*(lock|\.new|\.next)$).*)$/.test(basename(path));
+  cpSync(from.folder, to.folder, { recursive: true, filter: isState });
+}
+
+e2e(
+  'a worker stays encrypted without a password, and can be promoted while it runs',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    writeFileSync(passwordFile(h2), 'the password of an earlier network\n', { mode: 0o600 });
+    assert.match(await joinWith(h2, h1, await issueToken(h1)), /as a worker/);
+    assert.equal(passwordOf(h2), '');
+    assert.equal(await isAdmin(h2), false);
+    for (const path of listStateFiles(join(h2.folder, 'db'))) {
+      const content = readFileSync(path, 'latin1');
+      const password = Buffer.from(passwordOf(h1));
+      assert.ok(
+        !content.includes(`${password}`) && !content.includes(password.toString('hex')),
+        path,
+      );
+    }
+    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
+
+    const launch = ['launch', ...RANGE, h1.address];
+    await h2.weaveOk('stop');
+    await h2.weaveOk(...launch, ...options(h2), '--password=', '--min-protocol-version=3');
+    await waitConnections(h2, 1);
+    await h2.weaveOk(...launch, ...withPasswordFile(h2), '--take-over');
+    await waitFor('a reply after the handover', DEADLINE_MS, () => w2.reaches(w1.address));
+    assert.equal(passwordOf(h2), '');
+
+    const key = hostKeyOf(h2);
+    const token = await issueToken(h1, '--admin');
+    const pings = w2.ping(w1.address, { count: 300, intervalSeconds: 0.01 });
+    assert.match(await joinWith(h2, h1, token), /as an admin/);
+    const { sent, received, output } = await pings;
+    assert.equal(received, sent, output);
+    assert.deepEqual(
+      [await isAdmin(h2), passwordOf(h2), hostKeyOf(h2)],
+      [true, passwordOf(h1), key],
+    );
+  },
+);
+
+e2e('a worker with corrupt state refuses to start until it joins again', [], async (lab) => {
+  const [h1, h2] = await foundNetwork(lab);
+  await joinWith(h2, h1, await issueToken(h1));
+  await h2.weaveOk('stop');
+  writeFileSync(join(h2.folder, 'dbmembers.json'), '{');
+  for (const password of [['--password='], ['--password-file', passwordFile(h2)]]) {
+    const { code, stderr } = await h2.weave('launch', ...options(h2), ...password);
+    assert.equal(code, 1);
+    assert.match(stderr, /belongs to an encrypted network, but .* is missing or corrupt/);
+  }
+  assert.equal(passwordOf(h2), '');
+  await joinWith(h2, h1, await issueToken(h1));
+});
+
+e2e(
+  'a removed host rejoins with a new key while it runs, and keeps its workloads',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    const reusable = await issueToken(h1, '--uses=5');
+    await joinWith(h2, h1, reusable);
+    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
+    const [name, key] = [await nameOf(h2), hostKeyOf(h2)];
+    await h1.weaveOk('remove', '--yes', name);
+    await waitConnections(h1, 0);
+    assert.match((await h2.weave('join', h1.address, reusable)).stderr, /no longer valid/);
+    assert.equal(hostKeyOf(h2), key);
+
+    await joinWith(h2, h1, await issueToken(h1));
+    await waitFor('a reply', DEADLINE_MS, () => w1.reaches(w2.address));
+    assert.equal(await nameOf(h2), name);
+    assert.notEqual(hostKeyOf(h2), key);
+  },
+);
+
+e2e(
+  'a demoted admin ignores its old password, and a reload with the new one promotes it',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1, '--admin'));
+    await h1.weaveOk('password', 'rotate', '--yes');
+    const warning = /is not the current network password and is ignored/;
+    await waitStatus(h2, warning);
+    await h2.weaveOk('stop');
+    await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE, h1.address);
+    await waitConnections(h2, 1);
+    await waitStatus(h2, warning);
+    assert.equal(await isAdmin(h2), false);
+
+    writeFileSync(passwordFile(h2), passwordOf(h1));
+    const pid = (await h2.report()).WeaveNet?.Process.Pid ?? assert.fail();
+    process.kill(pid, 'SIGHUP');
+    await waitFor('the promotion', DEADLINE_MS, () => isAdmin(h2));
+    assert.equal((await h2.report()).WeaveNet?.Process.Pid, pid);
+    assert.doesNotMatch(await h2.weaveOk('status'), warning);
+  },
+);
+
+e2e(
+  'one admin token merges a network that split when two admins rotated the password',
+  [],
+  async (lab) => {
+    const [h1, h2, h3] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1, '--admin'));
+    await joinWith(h3, h1, await issueToken(h1));
+    await waitConnections(h3, 2);
+    h1.block(h2, h3);
+    for (const host of [h2, h3]) host.block(h1);
+    await Promise.all([h1, h2].map((host) => host.weave('password', 'rotate', '--yes', '--force')));
+    assert.notEqual(passwordOf(h1), passwordOf(h2));
+    for (const host of [h1, h2, h3]) host.heal();
+    await waitConnections(h1, 0);
+
+    await joinWith(h2, h1, await issueToken(h1, '--admin'));
+    assert.equal(passwordOf(h2), passwordOf(h1));
+    await waitConnections(h3, 2);
+  },
+);
+
+e2e(
+  'a reinstalled host keeps its name with a single-use token, but not with a reusable one',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1));
+    const name = await nameOf(h2);
+    // The bridge survives, so the host derives the same peer name again.
+    const reinstall = async (): Promise<void> => {
+      await h2.weaveOk('stop');
+      await waitConnections(h1, 0);
+      for (const path of listStateFiles(join(h2.folder, 'db'))) rmSync(path);
+    };
+    await reinstall();
+    await joinWith(h2, h1, await issueToken(h1));
+    assert.equal(await nameOf(h2), name);
+    await reinstall();
+    assert.match(await joinWith(h2, h1, await issueToken(h1, '--uses=2')), /takes the name/);
+    assert.notEqual(await nameOf(h2), name);
+  },
+);
+
+e2e(
+  'the clone of a worker gets a certificate with the reusable token of the original',
+  [],
+  async (lab) => {
+    const [h1, h2, h3] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1, '--uses=2'));
+    const name = await nameOf(h2);
+    cloneDisk(h2, h3);
+    await h3.weaveOk('launch', ...withPasswordFile(h3), ...RANGE, h1.address);
+    await waitConnections(h3, 2);
+    assert.notEqual(await nameOf(h3), name);
+    assert.deepEqual([await nameOf(h2), await isAdmin(h3)], [name, false]);
+  },
+);
+
+e2e(
+  'the clone of a worker without a reusable token must join, whether it is running or not',
+  [],
+  async (lab) => {
+    const [h1, h2, h3] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1));
+    const name = await nameOf(h2);
+    cloneDisk(h2, h3);
+    await h3.weaveOk('launch', ...withPasswordFile(h3), ...RANGE, h1.address);
+    await waitStatus(h3, /has no certificate.*join/s);
+    await joinWith(h3, h1, await issueToken(h1));
+    await waitConnections(h3, 2);
+
+    await h3.weaveOk('stop');
+    cloneDisk(h2, h3);
+    assert.match(await joinWith(h3, h1, await issueToken(h1, '--admin')), /takes the name/);
+    await waitConnections(h3, 2);
+    assert.deepEqual([await nameOf(h2), await isAdmin(h2), await isAdmin(h3)], [name, false, true]);
+  },
+);
+
+e2e(
+  'a removed admin that is given the new password returns with a new key and its old name',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    await joinWith(h2, h1, await issueToken(h1, '--admin'));
+    const [name, key] = [await nameOf(h2), hostKeyOf(h2)];
+    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
+    await h2.weaveOk('stop');
+    await h1.weaveOk('remove', '--yes', '--force', name);
+    writeFileSync(passwordFile(h2), passwordOf(h1));
+    await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE, h1.address);
+    await waitFor('a reply', DEADLINE_MS, () => w1.reaches(w2.address));
+    assert.equal(await nameOf(h2), name);
+    assert.notEqual(hostKeyOf(h2), key);
+  },
+);
+
+e2e('a running host refuses a token for another network without using it up', [], async (lab) => {
+  const [h1, h2] = await foundNetwork(lab);
+  writeFileSync(passwordFile(h2), 'the password of another network\n', { mode: 0o600 });
+  await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE);
+  const token = await issueToken(h1);
+  const { code, stderr } = await h2.weave('join', h1.address, token);
+  assert.equal(code, 1);
+  assert.match(stderr, /in another network; run 'weave stop' first/);
+  assert.equal(passwordOf(h2), 'the password of another network');
+  await h2.weaveOk('stop');
+  await joinWith(h2, h1, token);
+  assert.equal(await isAdmin(h2), false);
+});
