@@ -362,7 +362,9 @@ export class MembershipExchange {
   #handleRecords(peer: Neighbour, records: readonly TrustRecord[]): void {
     const { members } = this.#deps;
     peer.hasSentRecords = true;
-    if (members.receive(records, 'session').isForged) {
+    const { isForged } = members.receive(records, 'session');
+    // An honest host that follows a hostile CA can pass on forged links. `review` refuses it.
+    if (isForged && peer.hello?.caKey === members.caKey) {
       throw invalid('the peer sent a membership record with an invalid signature');
     }
     const recordId = records.at(-1)?.id;

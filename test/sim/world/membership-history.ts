@@ -412,12 +412,16 @@ function formatView(host: CheckedHost): string {
     .join();
 }
 
-/** Returns whether `ahead` accepts `behind` and has all that `behind` needs to follow it. */
+/**
+ * Returns whether `ahead` accepts `behind` and has all that `behind` needs to follow it. A host does
+ * not take a snapshot from a peer whose key it has seen revoked.
+ */
 function couldFollow(behind: CheckedHost, ahead: CheckedHost): boolean {
   const { store } = ahead.members;
   return (
     behind.caKey !== ahead.caKey &&
     ahead.accepts(behind) &&
+    !behind.seen.revokedKeys.has(ahead.keyId) &&
     !behind.members.store.retiredCaKeys.has(ahead.caKey) &&
     store.rotationRecords.some(({ isSnapshot }) => isSnapshot) &&
     store.validLinks().some(({ from, to }) => from === behind.caKey && to === ahead.caKey)
