@@ -48,7 +48,7 @@ export interface JoinReply {
 }
 
 /** The output of `weaver --print-identity`, which `weave join` needs if the router is stopped. */
-export interface LocalIdentity {
+export interface RouterIdentityOutput {
   /** The peer name that the router would use, in MAC address format. */
   readonly name: string;
   /** Whether the peer name is set by the `name` option. */

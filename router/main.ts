@@ -8,7 +8,7 @@ import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_DB_PREFIX } from '../api/defaults.js';
 import { hasStoredMembership, readPendingJoin } from '../api/io/pending-join.js';
-import type { LocalIdentity } from '../api/join-token-request.js';
+import type { RouterIdentityOutput } from '../api/join-token-request.js';
 import { systemClock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { HealthTracker } from '../core/health.js';
@@ -183,7 +183,7 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
  * Returns the peer name that a router would use with this configuration, and where it would keep
  * its state. The host is not modified.
  */
-async function findIdentity({ config }: LoadedConfig): Promise<LocalIdentity> {
+async function findIdentity({ config }: LoadedConfig): Promise<RouterIdentityOutput> {
   const { dbPrefix } = config;
   const health = new HealthTracker({ clock: systemClock, log: silentLogger });
   const { StateStore } = await import('./state/state-store.js');

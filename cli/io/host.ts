@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { createHttpTransport } from '../../api/io/http-transport.js';
 import { removeStateFiles } from '../../api/io/stored-files.js';
-import type { LocalIdentity } from '../../api/join-token-request.js';
+import type { RouterIdentityOutput } from '../../api/join-token-request.js';
 import { ApiErrorStatus } from '../../api/transport.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../core/containers.js';
 import { findContainerHostsFile } from '../../core/io/edit-container-hosts.js';
@@ -121,10 +121,10 @@ function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOpti
  * Returns the peer name and the state location that the router will use with these options.
  * @throws {CliCommandError} If an option is invalid.
  */
-function findLocalIdentity(request: LaunchRequest): LocalIdentity {
+function findLocalIdentity(request: LaunchRequest): RouterIdentityOutput {
   const { exitCode, stdout, stderr } = runWeaver(['--print-identity'], request);
   if (exitCode !== 0) throw new CliCommandError(exitCode, stderr.trimEnd());
-  return JSON.parse(stdout) as LocalIdentity;
+  return JSON.parse(stdout) as RouterIdentityOutput;
 }
 
 /**

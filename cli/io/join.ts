@@ -4,7 +4,7 @@ import { randomBytes } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../api/join-token.js';
-import type { LocalIdentity } from '../../api/join-token-request.js';
+import type { RouterIdentityOutput } from '../../api/join-token-request.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -46,7 +46,7 @@ export async function readToken(file: string | null): Promise<string> {
 export async function askToJoin(
   peer: string,
   text: string,
-  { name, isNameConfigured, dbPrefix }: LocalIdentity,
+  { name, isNameConfigured, dbPrefix }: RouterIdentityOutput,
 ): Promise<AcceptedJoin> {
   const token = parseJoinToken(text);
   if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);

@@ -19,7 +19,7 @@ const LINK_LOCAL = parseCidr('169.254.0.0/16');
  * Parses a network that is to be routed.
  * @throws {RequestError} `network-invalid` if it is malformed, too large, reserved or not IPv4.
  */
-export function parseNetwork(text: string): Cidr {
+export function parseRoutedNetwork(text: string): Cidr {
   const invalid = (why: string): RequestError =>
     new RequestError('network-invalid', `cannot route ${truncateForErrorMessage(text)}: ${why}`);
   if (!createValidatorFromParser(parseCidr)(text))

@@ -21,7 +21,7 @@ import {
   type PolicyFormat,
   type SavedPolicy,
 } from '../../mesh/members/enforced-policies.js';
-import { parseNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-network.js';
 import type { LanGatewayState } from './state.js';
 
 interface Approval {
@@ -205,9 +205,9 @@ export class RouteApprovals {
 /** Parses the text of an approval. Returns null unless it is exactly in the canonical format. */
 function parseApproval(text: string): Approval | null {
   const [, network = '', name = '', keyId = ''] = /^(\S+) (\S+) ([0-9a-f]{32})$/.exec(text) ?? [];
-  if (!createValidatorFromParser(parseNetwork)(network)) return null;
+  if (!createValidatorFromParser(parseRoutedNetwork)(network)) return null;
   if (!createValidatorFromParser(parsePeerName)(name)) return null;
-  const [cidr, gateway] = [parseNetwork(network), parsePeerName(name)];
+  const [cidr, gateway] = [parseRoutedNetwork(network), parsePeerName(name)];
   const isCanonical = formatCidr(cidr) === network && formatPeerName(gateway) === name;
   return isCanonical ? { network, cidr, gateway, keyId } : null;
 }

@@ -39,7 +39,7 @@ import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
-import { parseNetwork } from './parse-network.js';
+import { parseRoutedNetwork } from './parse-network.js';
 import { RouteApprovals } from './route-approvals.js';
 import type { LanGatewayState } from './state.js';
 
@@ -60,7 +60,7 @@ const NO_SOURCE = parseCidr('0.0.0.0/32');
 const recordSchema = z.object({
   /** The gateway's overlay addresses. */
   addresses: z.array(z.string().refine((text) => parseIpOrNull(text) !== null)).max(MAX_OFFERS),
-  offers: z.array(z.string().refine(createValidatorFromParser(parseNetwork))).max(MAX_OFFERS),
+  offers: z.array(z.string().refine(createValidatorFromParser(parseRoutedNetwork))).max(MAX_OFFERS),
   /**
    * `keeps` and `lacks` list advertised networks that this host does not route over the overlay. A
    * network is in `keeps` if this host already has its own route to it. A network is in `lacks` if
@@ -146,7 +146,7 @@ export class LanRouteService {
     gateway = '',
   }: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
     const { store, authority } = this.#deps;
-    const network = parseNetwork(text);
+    const network = parseRoutedNetwork(text);
     let isSigned: boolean;
     if (action === 'add' || action === 'remove') isSigned = this.#changeOffer(network, action);
     else if (this.#approvals === null) {
@@ -258,7 +258,7 @@ export class LanRouteService {
     const routes: RouteState[] = [];
     for (const [text, gateways] of this.#gateways()) {
       if (offers.includes(text)) continue;
-      const destination = parseNetwork(text);
+      const destination = parseRoutedNetwork(text);
       const gateway = gateways
         .flatMap((name) => this.#records.get(name)?.addresses as Ip[])
         .find(isOnLink);
@@ -270,7 +270,7 @@ export class LanRouteService {
     const reached = routes.map(({ destination }) => destination);
     const approved = this.#approvedNetworks();
     const served = offers.filter((text) => this.#approvals === null || approved.includes(text));
-    await host.setLans({ offered: served.map(parseNetwork), reached });
+    await host.setLans({ offered: served.map(parseRoutedNetwork), reached });
     this.#publish(record);
     if (!isSynced()) return this.#blockUntilSynced();
     // A host without an overlay address never uses a gateway, so it keeps its default route.
@@ -292,7 +292,7 @@ export class LanRouteService {
   #unreachableRoutes(networks: readonly string[]): RouteState[] {
     const localRoutes = this.#ownRoutes();
     return networks
-      .map(parseNetwork)
+      .map(parseRoutedNetwork)
       .filter((network) => !this.#overlapsOverlay(network) && !covers(localRoutes, network))
       .map((destination) => ({ destination, gateway: null, device: '' }));
   }
@@ -316,8 +316,8 @@ export class LanRouteService {
    */
   #offers(): string[] {
     const { store, env } = this.#deps;
-    const stored = store.state.routes.filter(createValidatorFromParser(parseNetwork));
-    const problems = stored.map((text) => this.#offerProblem(parseNetwork(text)));
+    const stored = store.state.routes.filter(createValidatorFromParser(parseRoutedNetwork));
+    const problems = stored.map((text) => this.#offerProblem(parseRoutedNetwork(text)));
     const warnings = problems.flatMap((problem, at) =>
       problem ? `not advertising a route to ${stored[at]}: ${problem}` : [],
     );
@@ -397,7 +397,7 @@ export function decodeRouteRecord(content: Uint8Array): RouteRecord {
     return {
       ...record,
       addresses,
-      offers: record.offers.map((text) => formatCidr(parseNetwork(text))),
+      offers: record.offers.map((text) => formatCidr(parseRoutedNetwork(text))),
     };
   } catch {
     throw new DecodeError('routes-invalid', 'received a malformed LAN route advertisement');
