@@ -36,7 +36,7 @@ const CONNECTION_CHECK_INTERVAL_MS = 4_000;
 const COMPLETION_DELAY = { minMs: 10_000, perNodeMs: 1_000 } as const;
 /** How long a node waits for the snapshot of an unknown password before it uses the password. */
 const SNAPSHOT_TIMEOUT_MS = 30_000;
-/** How long a worker waits for an admin to repair the Secret before it may rotate without a link. */
+/** How long a worker waits for the Secret to be repaired before it may rotate without a link. */
 const REPAIR_TIMEOUT_MS = 60_000;
 
 const HEALTH_KEY = 'password Secret';

@@ -50,8 +50,8 @@ export type MemberServiceDeps = ChangePlanDeps &
     /** Returns the neighbours that have confirmed the last change made on this host. */
     readonly confirmations: () => readonly PeerName[];
     /**
-     * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a description
-     * of the Secret. The rotation must not happen if this fails.
+     * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a
+     * description of the Secret. The rotation must not happen if this fails.
      */
     readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
   };

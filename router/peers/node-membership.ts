@@ -1,4 +1,4 @@
-/** Gives a Kubernetes node the view of the membership that it needs to follow its password Secret. */
+/** Provides the membership operations that a Kubernetes node needs to follow its Secret. */
 import { encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import { parsePeerName } from '../../core/peer-name.js';
