@@ -277,7 +277,7 @@ test('the CLI reports an unwritable file by name, without a stack trace', async 
     role: 'admin',
     newName: null,
     options: {},
-    save: () => writeFileSync('/proc/nowhere/password', ''),
+    save: () => void writeFileSync('/proc/nowhere/password', ''),
   });
   const { code, stderr } = await weave(['join', '192.0.2.1', 'weave-T']);
   assert.match(stderr, /^ENOENT: .*'\/proc\/nowhere\/password'\n$/);
