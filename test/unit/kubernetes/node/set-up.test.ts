@@ -138,7 +138,10 @@ test('node setup reports when too few nodes are running a router to reach the IP
   const report = (Paxos: IpamStatusReport['Paxos']): IpamStatusReport =>
     ({ Paxos }) as IpamStatusReport;
   const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });
-  assert.match(explainMissingQuorum(two) ?? '', /\(1 running, 3 required\)\. .*kubectl delete node/);
+  assert.match(
+    explainMissingQuorum(two) ?? '',
+    /\(1 running, 3 required\)\. .*kubectl delete node/,
+  );
   assert.equal(explainMissingQuorum(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);
   assert.equal(explainMissingQuorum(report(null)), null, 'they have agreed');
 });
