@@ -173,6 +173,7 @@ class Connections {
   readonly #extras: readonly Extra[];
   readonly #hasPassword: boolean;
   readonly #membership: MembershipState;
+  readonly #reachesLegacyPeer: boolean;
   readonly #byPeer = new Map<string, number>();
 
   constructor(report: RouterStatusReport) {
@@ -182,6 +183,7 @@ class Connections {
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
     this.#extras = weaveNet?.Connections ?? [];
     this.#membership = getMembershipState(report);
+    this.#reachesLegacyPeer = weaveNet?.Members?.LegacyPeers.some((one) => one.Reachable) ?? false;
     for (const [index, { Peer }] of this.#extras.entries()) {
       if (Peer === null || Peer === undefined) continue;
       // Prefer the established connection. A peer may also have failed attempts at other addresses.
@@ -239,6 +241,9 @@ class Connections {
       // Ignore a target that is this host itself. Administrators often give all hosts the same peer
       // list.
       if (name === null && ErrorCode === 'connected-to-self') return [];
+      // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is expected
+      // as long as an admin relays the traffic.
+      if (name === null && ErrorCode === 'legacy-needs-admin' && this.#reachesLegacyPeer) return [];
       if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
       return [{ name, nickname: NickName || Address, connection, ...this.assess(connection) }];
     });

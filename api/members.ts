@@ -116,7 +116,7 @@ export interface MembersChangeResult extends MembersChangeSummary {
   readonly password: string | null;
   /** The number of addresses reclaimed from the removed hosts. */
   readonly addresses: number;
-  /** The reasons why some addresses could not be reclaimed, one sentence each. */
+  /** The failures that did not prevent the change, such as unreleased addresses. */
   readonly faults: readonly string[];
 }
 

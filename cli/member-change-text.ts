@@ -77,6 +77,7 @@ function formatRotationPreview(
 
 export function formatChangeResult(result: MembersChangeResult): string[] {
   const { removed, unreachable, rotation, members, confirmations, addresses, faults } = result;
+  if (removed.length === 0 && rotation === null) return ['Those hosts were already removed.'];
   const isNewCa = rotation?.isNewCa === true;
   const isUnconfirmed = !isNewCa && members > 1 && confirmations === 0;
   return [

@@ -9,6 +9,7 @@ import {
   type DiagnosticFinding,
   diagnoseConnections,
   diagnoseMulticastDrops,
+  findNetworkRejection,
   formatFinding,
   isHostIsolated,
 } from '../../api/findings.js';
@@ -121,9 +122,11 @@ const CHECKS: Readonly<Record<string, Check>> = {
   },
   async router(sources, report) {
     const { NickName: nickname } = report.Router;
-    const warnings = (report.WeaveNet?.Warnings ?? []).map((text) =>
-      createWarningFinding('router', text),
-    );
+    // The 'hosts' check reports it as a fault if this host is not a member.
+    const rejection = findNetworkRejection(report);
+    const warnings = (report.WeaveNet?.Warnings ?? [])
+      .filter((text) => rejection === null || !text.startsWith(rejection.fault))
+      .map((text) => createWarningFinding('router', text));
     const notReadyReason = await sources.notReadyReason();
     if (notReadyReason === null)
       return [createOkFinding('router', `the router on ${nickname} is ready`), ...warnings];

@@ -4,11 +4,11 @@
  */
 import type { ListedEntry, ListedHost, MembersChangeSummary } from '../../api/members.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { escapeUnprintable } from '../../core/text.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
 import {
   fingerprintOf,
+  formatPolicyText,
   type MemberDirectory,
   type MemberDirectoryDeps,
   readMemberDirectory,
@@ -56,8 +56,13 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   const { members, mesh, nodeOf } = deps;
   const { remove, approved } = intent;
   const directory = readMemberDirectory(deps);
-  // A host without a certificate can only have taken part by knowing the password.
-  const keyless = [...remove].filter((name) => members.store.holderOf(name) === null);
+  // A host without a certificate or a revocation can only have taken part by knowing the password.
+  const revoked = new Set(members.revocations().map(({ name }) => name));
+  const keyless = [...remove].filter(
+    (name) =>
+      members.store.holderOf(name) === null &&
+      (!revoked.has(name) || directory.legacyPeers.includes(name)),
+  );
   const rotates =
     intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...remove]);
   const keys = directory.keys.filter(({ name }) => name !== members.name);
@@ -72,11 +77,10 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
     // An admin that has left still knows the password, so only a rotation can remove it.
     const hasLeft = isHost(entry) && mesh.hasLeftPermanently(entry.name);
     if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
+    if (isHost(entry) && keptNames.has(entry.name)) return 'shadowed';
     if (entry.firstSeenMs > intent.sinceMs) return 'too-new';
-    if (rotates && approved?.has(formatEntryId(entry)) === false) {
-      return isHost(entry) && keptNames.has(entry.name) ? 'shadowed' : 'unapproved';
-    }
-    return isHost(entry) && keptNames.has(entry.name) ? 'shadowed' : 'kept';
+    if (rotates && approved?.has(formatEntryId(entry)) === false) return 'unapproved';
+    return 'kept';
   };
   // The keys of a name are listed lowest first, so the lowest acceptable key keeps the name.
   for (const entry of [...keys, ...policies]) {
@@ -134,7 +138,7 @@ function describeEntry(entry: Entry, directory: MemberDirectory): ListedEntry {
   if (isHost(entry)) return describeKey(entry, directory);
   return {
     type: entry.type,
-    text: escapeUnprintable(entry.text),
+    text: formatPolicyText(entry, directory.labelOf),
     author: directory.labelOf(entry.author),
     firstSeen: new Date(entry.firstSeenMs).toISOString(),
   };

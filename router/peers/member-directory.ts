@@ -5,13 +5,18 @@
 import { isDeepStrictEqual } from 'node:util';
 import { createHostLabeler } from '../../api/host-labels.js';
 import { computeHostId, formatFingerprint } from '../../core/crypto/host-key.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
+import { escapeUnprintable } from '../../core/text.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.js';
+import type { PolicyEntry } from '../../mesh/members/trust-record.js';
 import type { RemovePeerDeps } from './remove-peer.js';
 import type { PeersState } from './state.js';
+
+/** Matches the text of a route approval: a network, the gateway's peer name and its key ID. */
+const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
 export interface MemberDirectoryDeps extends Pick<RemovePeerDeps, 'ipam'> {
   readonly members: NetworkMembership;
@@ -73,6 +78,19 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
     nicknameOf: (name) => nicknames.get(formatPeerName(name)) ?? '',
     labelOf: (name) => label(formatPeerName(name)),
   };
+}
+
+/**
+ * Formats a rule as `SOURCE -> DESTINATION`, and a route approval as `NETWORK via HOST`. Text in any
+ * other format is only escaped.
+ */
+export function formatPolicyText(
+  { type, text }: Pick<PolicyEntry, 'type' | 'text'>,
+  labelOf: MemberDirectory['labelOf'],
+): string {
+  const [, network, gateway] = (type === 'route' && ROUTE_TEXT.exec(text)) || [];
+  if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;
+  return escapeUnprintable(type === 'rule' ? text.replace(/^(\S+) (\S+)$/, '$1 -> $2') : text);
 }
 
 /** Caches fingerprints, because every report contains one for each member. */

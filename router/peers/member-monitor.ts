@@ -9,11 +9,11 @@ import { joinLabels } from '../../api/host-labels.js';
 import type { NetworkEvent } from '../../api/overview.js';
 import type { Env } from '../../core/env.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { escapeUnprintable } from '../../core/text.js';
 import type { NetworkMembership } from '../../mesh/members/members.js';
 import type { MemberSummary } from '../../mesh/members/membership-types.js';
 import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.js';
 import {
+  formatPolicyText,
   type MemberDirectory,
   type MemberDirectoryDeps,
   readMemberDirectory,
@@ -206,8 +206,8 @@ function findRemovals({ before, now, rotatedBy, labelOf }: Comparison): Change[]
 }
 
 function findPolicyChanges(type: PolicyEntry['type'], comparison: Comparison): Change[] {
-  const { before, now, rotatedBy } = comparison;
-  const describe = ({ text }: PolicyEntry): string => `${type} ${escapeUnprintable(text)}`;
+  const { before, now, rotatedBy, labelOf } = comparison;
+  const describe = (entry: PolicyEntry): string => `${type} ${formatPolicyText(entry, labelOf)}`;
   const changed = [...now.policies].flatMap(([key, entry]) => {
     const known = before.policies.get(key);
     // Versions restart at zero in a snapshot. Any other new version is a change, even if the entry

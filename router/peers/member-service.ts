@@ -46,7 +46,7 @@ const MAX_NAMED_ADMINS = 5;
 export type MemberServiceDeps = ChangePlanDeps &
   RemovePeerDeps & {
     readonly env: Pick<Env, 'clock' | 'random'>;
-    readonly membersStore: Pick<MembersStore, 'commitRotation' | 'flush' | 'passwordFile'>;
+    readonly membersStore: Pick<MembersStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
     /** Returns the neighbours that have confirmed the last change made on this host. */
     readonly confirmations: () => readonly PeerName[];
     /**
@@ -180,10 +180,11 @@ export class MemberService {
   async #apply(plan: ChangePlan): Promise<MembersChangeResult> {
     const { members, membersStore, mesh, storeInSecret } = this.#deps;
     const { summary, kept, removedNames, remaining } = plan;
+    const faults: string[] = [];
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
     if (summary.rotation === null) {
       members.removeWorkers(removedNames);
-      await membersStore.flush();
+      faults.push(...this.#saveRevocations());
       saved = { passwordFile: null, password: null };
     } else {
       const password = members.generatePassword();
@@ -208,8 +209,18 @@ export class MemberService {
         (sum, one) => sum + (typeof one === 'number' ? one : 0),
         0,
       ),
-      faults: released.filter((one) => typeof one === 'string'),
+      faults: [...faults, ...released.filter((one) => typeof one === 'string')],
     };
+  }
+
+  /** Returns a message if saving fails. The revocations are in effect and spread regardless. */
+  #saveRevocations(): string[] {
+    try {
+      this.#deps.membersStore.saveSync();
+      return [];
+    } catch (error) {
+      return [`the removal is in effect, but this host failed to save it: ${errorText(error)}`];
+    }
   }
 
   #rotate(kept: KeptEntries, password: string): void {

@@ -96,10 +96,10 @@ e2e(
     const uptimes = "[...document.querySelectorAll('#hosts [data-label=up]:not(.none)')]";
     await browser.waitFor('the uptimes of two hosts', `${uptimes}.length === 2`);
     assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
-    await h2.weaveOk('password', 'rotate');
+    await h2.weaveOk('password', 'rotate', '--yes');
     await browser.waitFor(
       'password',
-      `/host1 received the new network password/.test(${textOf('events')})`,
+      `/host2 changed the network password/.test(${textOf('events')})`,
     );
     assert.deepEqual(browser.errors, [], 'no error, and nothing that the policy refuses');
   },

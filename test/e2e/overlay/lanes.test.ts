@@ -128,7 +128,7 @@ e2e(
     await t.test(
       'a host that was removed from the network receives no traffic on any data plane lane',
       async () => {
-        await h1.weaveOk('remove', '--yes', '--keep-new', h3.nickname);
+        await h1.weaveOk('remove', '--yes', h3.nickname);
         const counted = countLanes(h3);
         let before = '';
         await waitFor('silence', 10_000, async () => {

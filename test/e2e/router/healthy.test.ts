@@ -83,7 +83,7 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
     const [h1, h2, stolen, empty] = hosts;
     // Start the host to be removed first, so that the others have it as a target.
     await startMesh([stolen, h1, h2], secret);
-    await h1.weaveOk('remove', '--yes', '--keep-new', stolen.nickname);
+    await h1.weaveOk('remove', '--yes', stolen.nickname);
     await stolen.stopRouter();
     // The attacker may also connect under a different peer name.
     for (const host of [stolen, empty]) {

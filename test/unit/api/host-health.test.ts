@@ -275,3 +275,19 @@ test('the health report shows a fault when a stopped host comes back with a diff
   } as RouterStatusReport);
   assert.equal(host?.problem, 'unreachable for 5 s: the peer has a different password');
 });
+
+test("a worker's failed connection to Weave Net 2 is a fault only if no admin relays the traffic", () => {
+  const failed = { nickname: 'old', state: 'failed', code: 'legacy-needs-admin' };
+  assert.equal(evaluateNeighbour({ ...failed, isRelayed: true }).level, 'ok');
+  const faultsOf = (isReachable: boolean): (string | null)[] => {
+    const report = reportOf([{ ...failed, isUnknown: true }]);
+    const Members = { Hosts: [], LegacyPeers: [{ Reachable: isReachable }] };
+    const WeaveNet = { ...report.WeaveNet, Members };
+    const hosts = assessHostHealth({ ...report, WeaveNet } as unknown as RouterStatusReport);
+    return hosts.filter(({ level }) => level !== 'ok').map(({ fix }) => fix);
+  };
+  assert.deepEqual(faultsOf(true), []);
+  assert.deepEqual(faultsOf(false), [
+    "run 'weave connect 192.0.2.1' on an admin, and keep that admin running",
+  ]);
+});

@@ -151,3 +151,16 @@ test('the dashboard keeps one hour of history per connection, storing the worst 
   look(10_000);
   assert.equal(history.hosts['7a:00:00:00:00:03']?.levels.filter(Boolean).length, 1);
 });
+
+test('the event log records one event when this host discovers a large network', () => {
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
+  assert.deepEqual(see(40), [`${nicknameOf(0)} discovered 39 hosts`]);
+});
+
+test('the event log does not record that a removed host has left', () => {
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
+  const see = watcher(events);
+  see(3);
+  const removedPeers = new Set(Object.keys(events.record.hosts).slice(-1));
+  assert.deepEqual(see(1, {}, 14, { removedPeers }), [`${one} has left`]);
+});

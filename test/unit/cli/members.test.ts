@@ -1,0 +1,173 @@
+/**
+ * Tests `weave remove` and `weave password rotate` against a real `MemberService`: host selection,
+ * confirmation prompts and output.
+ */
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import type { MembersChangeResult } from '../../../api/members.js';
+import { EXIT_CODES } from '../../../cli/exit.js';
+import { addRule, MemberRig, nameOf, peerOf, replicate } from '../router/peers/member-rig.js';
+import { fixture } from './fixture.js';
+
+/** Creates a network in which host1 and host2 are admins, and host3 and host4 share a token. */
+async function network(t: TestContext) {
+  const { control, host, weave } = await fixture(t);
+  const rig = new MemberRig();
+  const admin = rig.addAdmin(2);
+  for (const worker of [3, 4]) rig.addWorker(worker, '11'.repeat(8));
+  addRule(rig.members, 'web db');
+  control.members.handle = (request) => rig.service.change(request);
+  const run = (...words: string[]) => {
+    control.reporter.base = rig.report();
+    return weave(words);
+  };
+  return { rig, admin, host, run };
+}
+
+/** Returns the lines of some output, without fingerprints, times and column padding. */
+const linesOf = (text: string): string[] =>
+  text
+    .replace(/(\w{5}-){3}\w{5}/g, 'KEY')
+    .replace(/\d{4}-\d\d-\d\d \d\d:\d\d/g, 'TIME')
+    .replace(/ +/g, ' ')
+    .trimEnd()
+    .split('\n');
+
+test('weave remove asks for confirmation, and lists the hosts that used the same token', async (t) => {
+  const { rig, host, run } = await network(t);
+  const withoutTerminal = await run('remove', 'host3');
+  assert.equal(withoutTerminal.code, EXIT_CODES.failed);
+  assert.match(withoutTerminal.stderr, /add --yes/);
+  host.consent = false;
+  assert.match((await run('remove', 'host3')).stderr, /nothing was changed$/m);
+  assert.deepEqual(rig.acceptedHosts(), [1, 2, 3, 4]);
+  host.consent = true;
+  rig.owners.add(nameOf(3));
+  const { stdout, stderr } = await run('remove', 'host3');
+  assert.equal(host.questions.at(-1), 'Remove host3?');
+  assert.match(stderr, /joined with the same token.*\n.*\n.* host4 /);
+  assert.equal(stdout, 'Removed host3.\n256 addresses were reclaimed.\n');
+  rig.online.delete(nameOf(3));
+  assert.match((await run('remove', 'host3')).stderr, /host3 has already been removed/);
+  assert.match((await run('remove', 'host9')).stderr, /no host host9 in this network/);
+});
+
+test('removing an admin lists everything that stays, even with --yes', async (t) => {
+  const { rig, run } = await network(t);
+  rig.wallMs += 1;
+  rig.addAdmin(5);
+  const { stdout, stderr } = await run('remove', '--yes', 'host2');
+  assert.deepEqual(linesOf(stderr), [
+    'These hosts will be removed, and cannot rejoin without a new token:',
+    ' FIRST SEEN ADDED BY TYPE ENTRY',
+    ` TIME host2 admin KEY host2 (${peerOf(2)})`,
+    'host2 is an admin, so the password will change.',
+    'These stay, newest first:',
+    ' FIRST SEEN ADDED BY TYPE ENTRY',
+    ` TIME host5 admin KEY host5 (${peerOf(5)})`,
+    ' TIME host1 rule web -> db',
+    ` TIME host1 worker KEY host4 (${peerOf(4)})`,
+    ` TIME host1 worker KEY host3 (${peerOf(3)})`,
+    'host5 will become a worker.',
+  ]);
+  assert.deepEqual(linesOf(stdout), [
+    'Removed host2.',
+    'The new password is in /etc/weave/password. Save a copy in a safe place.',
+    "host5 is now a worker. To make a worker an admin again, run 'weave join-token --admin' here and the printed command there.",
+  ]);
+});
+
+test('without a password file, the new password is printed as text and as JSON', async (t) => {
+  const { rig, run } = await network(t);
+  rig.passwordFile = null;
+  const { stdout } = await run('password', 'rotate', '--yes');
+  assert.ok(stdout.includes(`save the new password now:\n    ${rig.members.password()}\n`));
+  const json = await run('--output', 'json', 'password', 'rotate', '--yes');
+  const { password, rotation } = JSON.parse(json.stdout) as MembersChangeResult;
+  assert.equal(password, rig.members.password());
+  assert.deepEqual(
+    rotation?.kept.map(({ type }) => type),
+    ['rule', 'host', 'host', 'host'],
+  );
+});
+
+test('reports what was added while the user was reading the preview', async (t) => {
+  const { rig, admin, host, run } = await network(t);
+  host.confirm = async () => {
+    addRule(admin, 'any db\u001b[2J');
+    replicate(admin, rig.members);
+    return true;
+  };
+  const { stdout } = await run('remove', 'host2');
+  assert.match(stdout, /added after the preview, and were dropped:\n.*\n.* any -> db\\u001b\[2J\n/);
+  assert.deepEqual(rig.activeRules(), ['web db']);
+});
+
+test('names unreachable hosts, and warns about unreachable admins and missing confirmations', async (t) => {
+  const { rig, run } = await network(t);
+  rig.report();
+  for (const host of [2, 3, 4]) rig.online.delete(nameOf(host));
+  const { stdout, stderr } = await run('password', 'rotate', '--yes');
+  for (const text of [stdout, stderr]) {
+    assert.match(text, /^host4, host3, host2 are unreachable, and will learn of the change/m);
+    assert.match(text, /^Warning: host2 is an unreachable admin\. .* would split the network/m);
+  }
+  assert.match(stdout, /^Warning: no other host has confirmed the change/m);
+});
+
+test('warns that a rotation drops unknown entries and disconnects Weave Net 2 hosts', async (t) => {
+  const { rig, run } = await network(t);
+  Object.defineProperty(rig.members, 'unknownEntries', { value: 2 });
+  rig.online.set(nameOf(6), 'old6');
+  const { stdout, stderr } = await run('password', 'rotate', '--yes');
+  assert.match(stderr, /Warning: 2 entries that only a later version .* will be dropped/);
+  assert.match(stderr, /Weave Net 2 hosts will be disconnected .*: old6\./);
+  assert.match(stdout, /Restart these Weave Net 2 hosts with the new password: old6\./);
+});
+
+test('a host cannot hide behind the nickname, peer name or fingerprint of another host', async (t) => {
+  const { rig, run } = await network(t);
+  rig.online.set(nameOf(4), 'host3');
+  const ambiguous = await run('remove', '--yes', 'host3');
+  assert.match(ambiguous.stderr, /several hosts are named host3; .*:03 \(.*:04 \(/);
+  const { stderr } = await run('remove', peerOf(4));
+  assert.match(stderr, /host3 \(82:00:00:00:00:04\)\n.*\n.*\n.*host3 \(82:00:00:00:00:03\)\n/);
+  const fingerprint = rig.report().WeaveNet?.Members?.Hosts[2]?.Fingerprint ?? '';
+  rig.online.set(nameOf(4), fingerprint);
+  assert.match((await run('remove', '--yes', fingerprint)).stdout, /^Removed host3\./);
+  rig.online.delete(nameOf(3));
+  rig.online.set(nameOf(4), peerOf(3));
+  assert.match((await run('remove', '--yes', peerOf(3))).stderr, /already been removed/);
+  rig.online.set(nameOf(4), 'h\u043est2", \u001b');
+  assert.match(
+    (await run('remove', '--yes', peerOf(4))).stdout,
+    /^Removed "h\\u043est2\\u0022, \\u001b" \(82:00:00:00:00:04\)\./,
+  );
+});
+
+test('--since accepts a time or a duration, and rejects anything else', async (t) => {
+  const { rig, run } = await network(t);
+  for (const since of ['yesterday', '2020-13-01', '2999-01-01']) {
+    assert.equal(
+      (await run('password', 'rotate', '--yes', '--since', since)).code,
+      EXIT_CODES.usage,
+    );
+  }
+  await run('password', 'rotate', '--yes', '--since', '2h');
+  assert.deepEqual(rig.acceptedHosts(), [1, 2, 3, 4]);
+  const { stderr } = await run('password', 'rotate', '--yes', '--since', '2020-01-01 01:30Z');
+  assert.match(stderr, /will be dropped:\n.*\n.* web -> db\n.* host4 .*\nThese stay/);
+  assert.deepEqual([rig.acceptedHosts(), rig.activeRules()], [[1, 2, 3], []]);
+});
+
+test('on a worker, the commands name the admins, and --force explains its effect', async (t) => {
+  const { rig, admin, run } = await network(t);
+  replicate(rig.members, admin);
+  rig.rotateOn(admin);
+  const refused = await run('remove', '--yes', 'host3');
+  assert.equal(refused.code, EXIT_CODES.failed);
+  assert.match(refused.stderr, /host1 is a worker\. Run this command on an admin: host2\./);
+  const { stdout, stderr } = await run('password', 'rotate', '--yes', '--force');
+  assert.match(stderr, /will become the only admin of a new password/);
+  assert.match(stdout, /For each other host, run 'weave join-token' here/);
+});
