@@ -56,7 +56,7 @@ export const reset: Command = {
       if (isCutOff) {
         context.note(
           'Warning: no other host could be notified that this host has left. ' +
-            `To free its addresses, run 'weave rmpeer ${router.name}' on another host, five minutes after this host was last seen.`,
+            `To free its addresses, run 'weave rmpeer ${router.name}' on an admin, five minutes after this host was last seen.`,
         );
       }
     } else {

@@ -25,7 +25,6 @@ import { DecodeError, errorText, RequestError, WeaveError } from '../../core/err
 import { DebouncedSaver } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFileSync, syncDirectory } from '../../core/io/replace-file.js';
-import { MAX_PEERS } from '../../core/limits.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { NetworkMembership } from '../../mesh/members/members.js';
 import type {
@@ -34,13 +33,6 @@ import type {
   StoredMembershipState,
 } from '../../mesh/members/membership-types.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
-
-/**
- * If the network has more members than this, the router warns the user to remove unused hosts. The
- * warning comes ahead of the hard limit, MAX_PEERS, at which no more hosts can join.
- */
-const MANY_MEMBERS = 9_000;
-const MEMBER_LIMIT_WARNING = `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}; remove hosts that no longer exist with: weave remove HOST...`;
 
 type MembersFileContent = StoredMembershipState & { readonly reusableToken: ReusableToken | null };
 
@@ -174,9 +166,6 @@ export class MembersStore {
     const password = members.password();
     if (password !== null && !this.#isConfiguredPasswordCurrent) this.#writePasswordFile(password);
     this.#warnAboutIgnoredPassword(members);
-    const isCrowded =
-      members.store.certificates.size > MANY_MEMBERS && members.list().length > MANY_MEMBERS;
-    this.#env.health.set('members', isCrowded ? MEMBER_LIMIT_WARNING : null);
   }
 
   /** Writes pending changes immediately. A failure is reported as a status warning. */

@@ -194,7 +194,14 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   'wrong-password': { inject: relaunch('--password=a-first-password', '--password=a-second-one') },
   'password-only-remote': { inject: relaunch('--password-file=', PASSWORD) },
   'password-only-local': { inject: relaunch(PASSWORD, '--password-file=') },
-  removed: { inject: ({ there, nickname }) => there.ok(`weave remove --yes ${nickname}`) },
+  removed: {
+    inject: async (hostPair) => {
+      // An earlier scenario may have left `there` a worker.
+      await together(hostPair);
+      await hostPair.there.ok(`weave remove --yes ${hostPair.nickname}`);
+    },
+    cleanUp: together,
+  },
   'new-password': {
     inject: async (hostPair) => {
       const { here, there, target } = hostPair;

@@ -69,7 +69,7 @@ e2e(
     const early = await h1.weave('rmpeer', h3.nickname);
     assert.match(early.stderr, /may come back/);
     const advice = await waitFor('advice', 120_000, async () =>
-      /'weave (rmpeer [\d:a-f]+)' on any host/.exec((await findings(h1)).join('\n')),
+      /'weave (rmpeer [\d:a-f]+)' on an admin/.exec((await findings(h1)).join('\n')),
     );
     // The suggested command also works on another host.
     const answer = await waitFor('take-over', 30_000, async () => {

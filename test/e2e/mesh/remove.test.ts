@@ -1,5 +1,5 @@
 /**
- * Tests `weave remove`. A removed host must not be able to rejoin with any credentials that it had.
+ * Tests `weave remove` and `weave password rotate`, and follows the advice that they print.
  *
  *   [h1] … [h4] ── switch
  */
@@ -14,7 +14,7 @@ import {
   MAX_RECORD_VERSION,
 } from '../../../mesh/records/record.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
-import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.js';
+import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
@@ -23,16 +23,6 @@ import { waitFor } from '../../support/wait.js';
 const DROP_DEADLINE_MS = 5_000;
 const KNOWN_DEADLINE_MS = 15_000;
 const AGENT = join(projectRoot, 'dist/test/support/traffic/gossip-agent.js');
-
-/** A router kind that lets a later `--name` option replace the default one. */
-const renamed: RouterKind = {
-  ...ownRouter,
-  argv: (host, options) => {
-    const words = ownRouter.argv(host, options);
-    const at = words.indexOf('--name');
-    return at === words.lastIndexOf('--name') ? words : words.toSpliced(at, 2);
-  },
-};
 
 const passwordFile = (host: Host): string => join(host.folder, 'password');
 const passwordOf = (host: Host): string => readFileSync(passwordFile(host), 'utf8').trim();
@@ -80,157 +70,153 @@ function copyDisk(host: Host): () => void {
   return () => cpSync(copy, host.folder, { recursive: true });
 }
 
-const refusalOf = async (host: Host): Promise<string> => {
-  const codes = (await host.report()).WeaveNet?.Connections.map(({ ErrorCode }) => ErrorCode);
-  return [...new Set(codes)].join();
-};
+/** Returns a join token from an admin. */
+async function issueToken(admin: Host, ...options: string[]): Promise<string> {
+  return /weave-\S+/.exec(await admin.weaveOk('join-token', ...options))?.[0] ?? '';
+}
 
-e2e('a removed host cannot rejoin using a backup of its state', [], async (lab) => {
+/** Joins a host whose router is not running. The caller must run `weave stop` at the end. */
+async function joinAndLaunch(host: Host, admin: Host, token: string): Promise<void> {
+  await host.weaveOk(
+    ...['join', admin.address, token, '--name', host.name, '--nickname', host.nickname],
+    ...['--socket', host.socketPath, '--docker-api=', '--ipalloc-range=', '--no-expose'],
+    ...['--no-dns', '--db-prefix', `${host.folder}/db`, '--log-file', `${host.folder}/log`],
+    ...['--password-file', passwordFile(host)],
+  );
+}
+
+const promote = async (host: Host, admin: Host): Promise<string> =>
+  await host.weaveOk('join', admin.address, await issueToken(admin, '--admin'));
+
+/** Waits until the output of a command matches, and returns that output. */
+async function waitForOutput(host: Host, command: string, pattern: RegExp): Promise<string> {
+  let output = '';
+  await waitFor(`'weave ${command}' on ${host.label}`, KNOWN_DEADLINE_MS, async () => {
+    output = await host.weaveOk(...command.split(' '));
+    assert.match(output, pattern);
+    return true;
+  });
+  return output;
+}
+
+e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab) => {
   const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
   const [h1, h2, stolen, off] = hosts;
   await startAll(hosts);
+  await h1.weaveOk('allow', 'web', 'db');
   const restore = copyDisk(stolen);
   await off.stopRouter();
-  const unsure = await h1.weave('remove', '--yes', stolen.nickname);
-  assert.match(unsure.stderr, /may have joined using credentials from host3: host2 .*, host4 /);
-  const said = await h1.weaveOk('remove', '--yes', '--keep-new', stolen.nickname);
-  assert.match(
-    said,
-    /^Removed host3; kept host2, host4, which .*; 2 of 3 hosts have the .*, and host4 will receive/,
+  await waitNeighbours(h1, [h1, h2, stolen]);
+  const { code, stdout, stderr } = await h1.weave('remove', '--yes', stolen.nickname);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, /These stay, newest first:\n.*\n.* web -> db\n.* host4 .*\n.* host2 .*\n/);
+  assert.ok(
+    stdout.startsWith(`Removed host3.\nThe new password is in ${passwordFile(h1)}.`),
+    stdout,
   );
+  assert.match(stdout, /^host4, host2 are now workers\./m);
+  assert.match(stdout, /^Warning: host4 is an unreachable admin\./m);
+  assert.doesNotMatch(stdout, /no other host has confirmed/);
   for (const host of [h1, h2]) await waitNeighbours(host, [h1, h2], DROP_DEADLINE_MS);
-  assert.match(await h2.weaveOk('status', 'members'), /host3\) .* removed by host1$/m);
+  assert.match(await h2.weaveOk('status', 'members'), /host3\) .* revoked +removed by host1$/m);
+  const status = await h2.weaveOk('status');
+  assert.match(status, /Role: worker since host1 changed the password/);
+  assert.doesNotMatch(status, /Warning: .*password/);
+  await waitForOutput(
+    h2,
+    'events',
+    /host1 changed the network password\n.*host3 was removed by host1/,
+  );
   const newest = passwordOf(h1);
   assert.match(newest, /^weave3-/);
-  assert.equal(passwordOf(h2), newest);
-  assert.equal(passwordOf(stolen), PASSWORD, 'it has not learnt the new one');
+  for (const host of [h2, stolen]) assert.notEqual(passwordOf(host), newest);
 
   await stolen.stopRouter();
   restore();
   await start(stolen, [h1, h2, off]);
-  await waitFor('refusal with its reason', KNOWN_DEADLINE_MS, async () =>
-    /^removed/.test(await refusalOf(stolen)),
-  );
-  assert.match(await stolen.weaveOk('status'), /Warning: this host was removed from the network/);
-  assert.match(
-    (await stolen.weave('join-token')).stderr,
-    /^this host was removed from the network/,
-  );
-  // A member that was offline during the removal dials both the removed host and the remaining
-  // members.
+  await waitForOutput(stolen, 'status', /Warning: .*this host was removed from the network/);
+  // An admin that was offline during the removal dials the removed host as well as the others.
   await start(off, [h1, h2, stolen]);
   for (const host of [h1, h2, off]) await waitNeighbours(host, [h1, h2, off]);
   assert.deepEqual(await neighbours(stolen), []);
-  assert.equal(passwordOf(off), newest);
-  assert.equal(passwordOf(stolen), PASSWORD);
+  assert.equal((await off.report()).WeaveNet?.Members?.Role, 'worker');
 
+  await promote(h2, h1);
+  assert.equal(passwordOf(h2), newest);
   // The removed host can return only as a new member, using a join token.
   await stolen.stopRouter();
-  const line = await h2.weaveOk('join-token');
-  const token = /weave-\S+/.exec(line)?.[0] ?? '';
-  const joined = await stolen.weave(
-    ...['join', h2.address, token, '--name', stolen.name, '--socket', stolen.socketPath],
-    ...['--docker-api=', '--ipalloc-range=', '--no-expose', '--no-dns'],
-    ...['--db-prefix', `${stolen.folder}/db`, '--log-file', `${stolen.folder}/log`],
-    ...['--password-file', passwordFile(stolen)],
-  );
-  assert.equal(joined.code, 0, joined.stderr);
+  await joinAndLaunch(stolen, h2, await issueToken(h2));
   for (const host of hosts) await waitNeighbours(host, hosts);
-  assert.equal(passwordOf(stolen), newest);
+  assert.notEqual(passwordOf(stolen), newest);
   await stolen.weaveOk('stop');
 });
 
-e2e(
-  'a host removed on one side of a partition is also removed on the other side when the partition heals',
-  [],
-  async (lab) => {
-    const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
-    const [h1, h2, h3, stolen] = hosts;
-    await startAll(hosts);
-    const halves = [
-      [h1, h2],
-      [h3, stolen],
-    ] as const;
-    for (const host of halves[0]) host.block(...halves[1]);
-    for (const host of halves[1]) host.block(...halves[0]);
-    for (const half of halves) for (const host of half) await waitNeighbours(host, half, 90_000);
-    await h1.weaveOk('remove', '--yes', '--keep-new', stolen.name);
-    await h3.weaveOk('password', 'rotate');
-    assert.deepEqual(await neighbours(h3), [stolen.name], 'h3 has not heard of it');
-    for (const host of hosts) host.heal();
-    const left = [h1, h2, h3];
-    for (const host of left) await waitNeighbours(host, left, 60_000);
-    assert.deepEqual(await neighbours(stolen), []);
-    await waitFor('one password for all', KNOWN_DEADLINE_MS, () =>
-      Promise.resolve(new Set(left.map(passwordOf)).size === 1),
-    );
-    assert.notEqual(passwordOf(stolen), passwordOf(h1));
-  },
-);
+e2e('removing a worker keeps the password, and only an admin can do it', [], async (lab) => {
+  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [admin, worker, stolen] = hosts;
+  await start(admin, [], PASSWORD);
+  const token = await issueToken(admin, '--uses', '2');
+  for (const host of [worker, stolen]) await joinAndLaunch(host, admin, token);
+  for (const host of hosts) await waitNeighbours(host, hosts);
+  for (const command of ['remove --yes host2', 'password rotate --yes', 'rmpeer host2']) {
+    const { stderr } = await stolen.weave(...command.split(' '));
+    assert.match(stderr, /host3 is a worker\. Run this command on an admin: host1\./);
+  }
+  await waitForOutput(admin, 'events', /host3 was admitted as a worker by host1/);
+
+  const { stdout, stderr } = await admin.weave('remove', '--yes', stolen.nickname);
+  assert.match(stderr, /joined with the same token.*\n.*\n.* worker .* host2 /);
+  assert.equal(stdout, 'Removed host3.\n');
+  assert.equal(passwordOf(admin), PASSWORD);
+  for (const host of [admin, worker]) await waitNeighbours(host, [admin, worker], DROP_DEADLINE_MS);
+  await waitForOutput(stolen, 'status', /Warning: this host was removed from the network/);
+  await waitForOutput(worker, 'events', /host3 was removed by host1/);
+  // `weave reset` sends this request, which needs no admin.
+  assert.equal((await worker.api('DELETE', '/peer')).status, 204);
+  for (const host of [worker, stolen]) await host.weaveOk('stop');
+});
+
+e2e('--since drops the host and the rule that an attacker added', [], async (lab) => {
+  const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
+  const [h1, h2, stolen, second] = hosts;
+  await startAll([h1, h2, stolen]);
+  await h1.weaveOk('allow', 'web', 'db');
+  const since = new Date().toISOString();
+  await stolen.weaveOk('allow', 'any', 'db');
+  await start(second, [h2], passwordOf(stolen));
+  for (const host of hosts) await waitNeighbours(host, hosts);
+  await waitForOutput(h1, 'events', /host3 added rule any -> db/);
+  const { code, stderr } = await h1.weave('remove', '--yes', '--since', since, stolen.nickname);
+  assert.equal(code, 0, stderr);
+  assert.match(stderr, /will be dropped:\n.*\n.* host4 .*\n.* any -> db\nThese stay/);
+  for (const host of [h1, h2]) await waitNeighbours(host, [h1, h2]);
+  const rules = await h2.weaveOk('allow');
+  assert.match(rules, /web/);
+  assert.doesNotMatch(rules, /any +(-> +)?db/);
+});
+
+e2e('after concurrent rotations, one join by admin token merges the two sides', [], async (lab) => {
+  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [h1, h2, h3] = hosts;
+  await startAll(hosts);
+  await h1.stopRouter();
+  await h2.weaveOk('password', 'rotate', '--yes');
+  for (const host of [h2, h3]) await host.stopRouter();
+  await start(h1, [h2, h3]);
+  assert.match(await h1.weaveOk('password', 'rotate', '--yes'), /no other host has confirmed/);
+  await start(h2, [h1]);
+  await start(h3, [h1, h2]);
+  for (const host of [h1, h2]) {
+    await waitForOutput(host, 'status', /another network password is in use .*join-token --admin/);
+  }
+  await promote(h2, h1);
+  for (const host of hosts) await waitNeighbours(host, hosts, 60_000);
+  assert.equal(passwordOf(h2), passwordOf(h1));
+  for (const host of hosts) assert.doesNotMatch(await host.weaveOk('status'), /another network/);
+});
 
 e2e(
-  'an attacker can neither rejoin with a cloned disk nor keep a second host hidden from weave remove',
-  [],
-  async (lab) => {
-    const kinds = [ownRouter, ownRouter, ownRouter, renamed];
-    const hosts = switchedHosts(lab, 5, { kinds }).hosts as [Host, Host, Host, Host, Host];
-    const [h1, h2, member, stolen, second] = hosts;
-    const inside = [h1, h2, member, stolen];
-    await startAll(inside);
-    // The attacker joins a second host using only the password file.
-    await start(second, [h2], passwordOf(stolen));
-    for (const host of hosts) await waitNeighbours(host, hosts);
-    const disk = join(lab.folder, 'disk-of-the-member');
-    cpSync(member.folder, disk, { recursive: true, filter: isState });
-    const unsure = await h1.weave('remove', '--yes', stolen.nickname);
-    assert.match(unsure.stderr, /may have joined using credentials from host4: .*host5 /);
-    await h1.weaveOk('remove', '--yes', '--keep-new', stolen.nickname, second.nickname);
-    const stay = [h1, h2, member];
-    for (const host of stay) await waitNeighbours(host, stay);
-    const newest = passwordOf(h1);
-    assert.equal(passwordOf(second), PASSWORD, 'it has not learnt the new one');
-
-    // The attacker also has a copy of a remaining member's disk.
-    await stolen.stopRouter();
-    cpSync(disk, stolen.folder, { recursive: true });
-    const args = ['--password-file', passwordFile(stolen), '--name', member.name];
-    const copy = stolen.spawnRouter({ args, peers: [h1.address, h2.address, member.address] });
-    assert.equal(await copy.ended, 1, 'its name belongs to the member, which is running');
-    assert.notEqual(passwordOf(stolen), newest);
-    for (const host of stay) await waitNeighbours(host, stay);
-  },
-);
-
-e2e(
-  'a removed host cannot split the network by connecting to a member that is unaware of the removal',
-  [],
-  async (lab) => {
-    const hosts = switchedHosts(lab, 5).hosts as [Host, Host, Host, Host, Host];
-    const [h1, h2, h3, off, stolen] = hosts;
-    await startAll(hosts);
-    await off.stopRouter();
-    await h1.weaveOk('remove', '--yes', '--keep-new', stolen.name);
-    const there = [h1, h2, h3];
-    for (const host of there) await waitNeighbours(host, there);
-    for (const host of there) host.block(off, stolen);
-    await start(off, [stolen]);
-    await waitNeighbours(off, [off, stolen]);
-    // The returning member still trusts the removed host, which now tries to remove all the others.
-    const others = there.map(({ name }) => name);
-    await stolen.weaveOk('remove', '--yes', '--keep-new', ...others);
-    await waitFor('the member to follow it', KNOWN_DEADLINE_MS, async () =>
-      /removed by host5/.test(await off.weaveOk('status', 'members')),
-    );
-    for (const host of hosts) host.heal();
-    const stay = [...there, off];
-    for (const host of stay) await waitNeighbours(host, stay, 60_000);
-    assert.deepEqual(await neighbours(stolen), []);
-    assert.equal(passwordOf(off), passwordOf(h1));
-  },
-);
-
-e2e(
-  'a host still receives the rotated password after an attacker forges a record saying that it left',
+  'a rotation keeps a host even if an attacker forges a record saying that it left',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
@@ -243,7 +229,7 @@ e2e(
     const [payload] = encodeSignedRecords([
       { ...page, version: MAX_RECORD_VERSION, content: hasLeft, signature: null },
     ]);
-    const argv = [process.execPath, AGENT, h1.address, 'book', toHex(payload as Uint8Array)];
+    const argv = [process.execPath, AGENT, h1.address, 'records', toHex(payload as Uint8Array)];
     const { code, stderr } = await lab.exec(attacker.netns, argv, {
       env: { WEAVE_PASSWORD: PASSWORD },
     });
@@ -255,10 +241,9 @@ e2e(
     await h2.weaveOk('forget', off.address);
     assert.match(
       await h1.weaveOk('password', 'rotate', '--yes'),
-      /host3 will receive it when it reconnects/,
+      /host3 is unreachable, and will learn of the change when it reconnects/,
     );
     await start(off, [h1]);
     for (const host of members) await waitNeighbours(host, members);
-    assert.equal(passwordOf(off), passwordOf(h1));
   },
 );

@@ -153,7 +153,7 @@ test('the host health report ignores a peer address that points to the local hos
 test('the host health report shows the nickname of an offline member that this router has never connected to', () => {
   const report = reportOf([{ nickname: '', absent: 5 }]);
   const Hosts = [{ Peer: '82:00:00:00:01:00', NickName: 'two' }];
-  const WeaveNet = { ...report.WeaveNet, Members: { Hosts } };
+  const WeaveNet = { ...report.WeaveNet, Members: { LegacyPeers: [], Hosts } };
   assert.equal(assessHostHealth({ ...report, WeaveNet } as never)[1]?.nickname, 'two');
 });
 
@@ -253,7 +253,7 @@ test('on a password mismatch, the health report advises the new host to join the
         { ...stranger, code },
       ]),
     );
-    assert.match(`${both[2]?.fix}`, /join-token' on this host; .* command on 192\.0\.2\.7\./);
+    assert.match(`${both[2]?.fix}`, /join-token' on an admin; .* command on 192\.0\.2\.7\./);
   }
 });
 

@@ -176,7 +176,7 @@ test('weave doctor reports packet loss and a path MTU below the bridge MTU', asy
 test('weave doctor reports only the root cause when the host cannot reach any peer', async () => {
   for (const [code, text] of [
     ['wrong-password', 'the peer has a different password'],
-    ['removed', 'this host was removed from the network'],
+    ['removed', 'a peer says that this host was removed from the network'],
   ] as const) {
     const problem = await problemIn({
       report: async () => withConnection(code),

@@ -150,7 +150,7 @@ test('--since accepts a time or a duration, and rejects anything else', async (t
   for (const since of ['yesterday', '2020-13-01', '2999-01-01']) {
     assert.equal(
       (await run('password', 'rotate', '--yes', '--since', since)).code,
-      EXIT_CODES.usage,
+      EXIT_CODES.failed,
     );
   }
   await run('password', 'rotate', '--yes', '--since', '2h');

@@ -289,7 +289,7 @@ test('weave prime, weave rmpeer and weave ipam check print the results from the 
     { code: null, text: 'it waits', subject: '' },
     { code: 'owner-gone', text: 'host9 is gone', subject: 'host9' },
   ];
-  const advice = "if the host is permanently gone, run 'weave rmpeer host9' on any host";
+  const advice = "if the host is permanently gone, run 'weave rmpeer host9' on an admin";
   assert.deepEqual(await weave(['ipam', 'check']), ok(`it waits\nhost9 is gone; ${advice}\n`));
   const json = await weave(['ipam', 'check', '--output', 'json']);
   assert.equal(JSON.parse(json.stdout).findings[1].fix, advice);

@@ -68,7 +68,7 @@ test('the suggested weave rmpeer command succeeds on any host once the peer has 
   assert.equal(adviceFor(rig, 1), '', 'it may only restart');
   assert.match(remove(rig, 1, 'host3') ?? '', /may come back/);
   rig.pass(10 * MINUTE);
-  const [, advised = ''] = /'weave rmpeer ([\d:]+)' on any host/.exec(adviceFor(rig, 1)) ?? [];
+  const [, advised = ''] = /'weave rmpeer ([\d:]+)' on an admin/.exec(adviceFor(rig, 1)) ?? [];
   // The peer comes back before the user runs the command.
   rig.down.clear();
   rig.introduce();

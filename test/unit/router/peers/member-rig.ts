@@ -5,7 +5,7 @@
 import { encodeUtf8 } from '../../../../core/bytes.js';
 import { formatNetworkPassword } from '../../../../core/crypto/network-password.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
-import type { IpamStatus } from '../../../../ipam/status.js';
+import type { IpamStatus } from '../../../../ipam/interfaces.js';
 import { NetworkMembership } from '../../../../mesh/members/members.js';
 import type {
   MembershipOptions,

@@ -104,7 +104,7 @@ test('the router is not ready if its peers reject its password or have removed i
     assert.equal(await isReady({ states: ['established'], error }), true);
   }
   const { text } = await readiness({ states: ['retrying'], error: 'removed' }).subject.ready();
-  assert.equal(text, 'this host was removed from the network');
+  assert.equal(text, 'a peer says that this host was removed from the network');
 });
 
 test('the router is not ready while it is starting or its data plane is hung', async () => {
