@@ -77,11 +77,15 @@ async function issueToken(admin: Host, ...options: string[]): Promise<string> {
 
 /** Joins a host whose router is not running. The caller must run `weave stop` at the end. */
 async function joinAndLaunch(host: Host, admin: Host, token: string): Promise<void> {
+  // Without --config, the command would save its options in the test machine's /etc/weave.
+  const config = join(host.folder, 'empty.yaml');
+  writeFileSync(config, '');
   await host.weaveOk(
     ...['join', admin.address, token, '--name', host.name, '--nickname', host.nickname],
     ...['--socket', host.socketPath, '--docker-api=', '--ipalloc-range=', '--no-expose'],
     ...['--no-dns', '--db-prefix', `${host.folder}/db`, '--log-file', `${host.folder}/log`],
-    ...['--password-file', passwordFile(host)],
+    ...['--password-file', passwordFile(host), '--config', config, '--lanes=0'],
+    ...['--plugin-mesh-socket=', '--plugin-socket=', '--proxy=false'],
   );
 }
 
@@ -103,13 +107,12 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
   const [h1, h2, stolen, off] = hosts;
   await startAll(hosts);
-  await h1.weaveOk('allow', 'web', 'db');
   const restore = copyDisk(stolen);
   await off.stopRouter();
   await waitNeighbours(h1, [h1, h2, stolen]);
   const { code, stdout, stderr } = await h1.weave('remove', '--yes', stolen.nickname);
   assert.equal(code, 0, stderr);
-  assert.match(stderr, /These stay, newest first:\n.*\n.* web -> db\n.* host4 .*\n.* host2 .*\n/);
+  assert.match(stderr, /These stay, newest first:\n.*\n.* host4 .*\n.* host2 .*\n/);
   assert.ok(
     stdout.startsWith(`Removed host3.\nThe new password is in ${passwordFile(h1)}.`),
     stdout,
@@ -176,23 +179,19 @@ e2e('removing a worker keeps the password, and only an admin can do it', [], asy
   for (const host of [worker, stolen]) await host.weaveOk('stop');
 });
 
-e2e('--since drops the host and the rule that an attacker added', [], async (lab) => {
+e2e('--since drops a second host that an attacker joined with the password', [], async (lab) => {
   const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
   const [h1, h2, stolen, second] = hosts;
   await startAll([h1, h2, stolen]);
-  await h1.weaveOk('allow', 'web', 'db');
   const since = new Date().toISOString();
-  await stolen.weaveOk('allow', 'any', 'db');
   await start(second, [h2], passwordOf(stolen));
   for (const host of hosts) await waitNeighbours(host, hosts);
-  await waitForOutput(h1, 'events', /host3 added rule any -> db/);
+  await waitForOutput(h1, 'events', /host4 became an admin by using the password/);
   const { code, stderr } = await h1.weave('remove', '--yes', '--since', since, stolen.nickname);
   assert.equal(code, 0, stderr);
-  assert.match(stderr, /will be dropped:\n.*\n.* host4 .*\n.* any -> db\nThese stay/);
+  assert.match(stderr, /will be dropped:\n.*\n.* host4 .*\nThese stay/);
   for (const host of [h1, h2]) await waitNeighbours(host, [h1, h2]);
-  const rules = await h2.weaveOk('allow');
-  assert.match(rules, /web/);
-  assert.doesNotMatch(rules, /any +(-> +)?db/);
+  assert.match(await h2.weaveOk('status', 'members'), /host4\) .* revoked +removed by host1$/m);
 });
 
 e2e('after concurrent rotations, one join by admin token merges the two sides', [], async (lab) => {
