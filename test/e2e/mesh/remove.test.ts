@@ -124,7 +124,8 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   assert.match(await h2.weaveOk('status', 'members'), /host3\) .* revoked +removed by host1$/m);
   const status = await h2.weaveOk('status');
   assert.match(status, /Role: worker since host1 changed the password/);
-  assert.doesNotMatch(status, /Warning: .*password/);
+  // The only warning is about the former password, which is still in the password file.
+  assert.doesNotMatch(status, /Warning: (?!the password in \S+ is not the current)/);
   await waitForOutput(
     h2,
     'events',
