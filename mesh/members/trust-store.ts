@@ -72,7 +72,7 @@ export class TrustStore {
   /** The records that the current CA key has signed, by record ID, in order of arrival. */
   readonly records = new Map<string, TrustRecord>();
   /** The certified keys of each peer name, including revoked keys, with the lowest key first. */
-  readonly certificates = new Map<PeerName, readonly CertifiedHostKey[]>();
+  readonly certificates = new Map<PeerName, CertifiedHostKey[]>();
   /** The revocations by key ID, in order of arrival. */
   readonly revocations = new Map<string, StoredKeyRevocation>();
   /** The latest entry for each rule and route, including removed ones, by `formatPolicyKey`. */
@@ -161,7 +161,9 @@ export class TrustStore {
 
   /** Returns the certificate for exactly this name and key, even if the key is revoked. */
   findCertificate(name: PeerName, publicKey: Uint8Array): CertifiedHostKey | null {
-    return this.certificates.get(name)?.find((one) => equalBytes(one.publicKey, publicKey)) ?? null;
+    const keys = this.certificates.get(name) ?? [];
+    const found = keys[findSortedPosition(keys, publicKey)];
+    return found !== undefined && equalBytes(found.publicKey, publicKey) ? found : null;
   }
 
   /** Returns the newest links that have valid signatures, for inclusion in a snapshot. */
@@ -259,17 +261,16 @@ export class TrustStore {
     // An admin also certifies itself. Keep the certificate that says who admitted the host.
     const isMoreInformative =
       known === null || (known.author === known.name && !isSelfIssued(entry));
+    const records = known?.records ?? [];
     const merged: CertifiedHostKey = {
       ...(isMoreInformative ? entry : known),
       isAdmin: entry.isAdmin || known?.isAdmin === true,
       keyId: computeHostKeyId(entry.publicKey),
-      records: [...(known?.records ?? []), ...(record.isSnapshot ? [] : [record])],
+      records: record.isSnapshot || records.at(-1) === record ? records : [...records, record],
     };
-    const others = (this.certificates.get(entry.name) ?? []).filter((one) => one !== known);
-    this.certificates.set(
-      entry.name,
-      [...others, merged].sort((a, b) => Buffer.compare(a.publicKey, b.publicKey)),
-    );
+    const keys = this.certificates.get(entry.name) ?? [];
+    keys.splice(findSortedPosition(keys, entry.publicKey), known === null ? 0 : 1, merged);
+    this.certificates.set(entry.name, keys);
   }
 
   #addRevocation(entry: StoredKeyRevocation): void {
@@ -293,6 +294,21 @@ export class TrustStore {
 /** Returns the string that identifies a rule or route in `TrustStore.policies`. */
 export const formatPolicyKey = ({ type, text }: Pick<PolicyEntry, 'type' | 'text'>): string =>
   `${type} ${text}`;
+
+/**
+ * Returns the index at which a key is, or would be inserted, in a sorted list. The search is binary
+ * because a stolen admin can certify thousands of keys for one name.
+ */
+function findSortedPosition(keys: readonly CertifiedHostKey[], publicKey: Uint8Array): number {
+  let [low, high] = [0, keys.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (Buffer.compare((keys[middle] as CertifiedHostKey).publicKey, publicKey) < 0)
+      low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
 
 const isSelfIssued = ({ author, name }: HostCertificate): boolean => author === name;
 
