@@ -241,8 +241,8 @@ class Connections {
       // Ignore a target that is this host itself. Administrators often give all hosts the same peer
       // list.
       if (name === null && ErrorCode === 'connected-to-self') return [];
-      // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is expected
-      // as long as an admin relays the traffic.
+      // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is
+      // expected as long as an admin relays the traffic.
       if (name === null && ErrorCode === 'legacy-needs-admin' && this.#reachesLegacyPeer) return [];
       if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
       return [{ name, nickname: NickName || Address, connection, ...this.assess(connection) }];

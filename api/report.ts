@@ -309,7 +309,9 @@ export interface MembershipReport {
     readonly Fingerprint: string;
     readonly Role: MemberRole;
     readonly Status: MemberKeyStatus;
-    /** Peer name of the admin that issued the certificate, or null if the host used the password. */
+    /**
+     * Peer name of the admin that issued the certificate, or null if the host used the password.
+     */
     readonly AdmittedBy: string | null;
     /** The time at which this host first saw the key, in RFC 3339 format. */
     readonly FirstSeen: string;
@@ -319,7 +321,9 @@ export interface MembershipReport {
      */
     readonly HasLeft: boolean;
   }[];
-  /** The Weave Net 2 peers. They have no certificate, and are admins because they know the password. */
+  /**
+   * The Weave Net 2 peers. They have no certificate, and are admins because they know the password.
+   */
   readonly LegacyPeers: readonly {
     readonly Peer: string;
     readonly NickName: string;

@@ -157,7 +157,9 @@ function section(heading: string, entries: readonly ListedEntry[]): string[] {
   return [heading, ...formatTable(COLUMNS, entries.map(entryCells)).map((row) => `  ${row}`)];
 }
 
-/** Returns an entry's table row. Text that another host chose comes last, after the fixed columns. */
+/**
+ * Returns an entry's table row. Text that another host chose comes last, after the fixed columns.
+ */
 function entryCells(entry: ListedEntry): string[] {
   const firstSeen = entry.firstSeen === null ? '-' : formatLocalTime(Date.parse(entry.firstSeen));
   const start = [firstSeen, entry.author ?? '-'];

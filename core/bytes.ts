@@ -44,8 +44,8 @@ export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 /**
- * The threshold for `copyIfBackedByLargeBuffer`. A view is copied if the unused bytes in its underlying buffer
- * exceed the view's length plus this value.
+ * The threshold for `copyIfBackedByLargeBuffer`. A view is copied if the unused bytes in its
+ * underlying buffer exceed the view's length plus this value.
  */
 const MAX_WASTED_BYTES = 4096;
 

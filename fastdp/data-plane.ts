@@ -109,9 +109,9 @@ export interface DataPlaneDeps extends AeadCiphers {
 }
 
 /**
- * Maximum number of additional send passes in one `flush` call. Several passes may be needed because one send
- * can trigger another. For example, an MTU probe that fails with EMSGSIZE is followed by a smaller
- * probe.
+ * Maximum number of additional send passes in one `flush` call. Several passes may be needed
+ * because one send can trigger another. For example, an MTU probe that fails with EMSGSIZE is
+ * followed by a smaller probe.
  */
 const MAX_FLUSH_ROUNDS = 8;
 const EMSGSIZE = 90;

@@ -16,7 +16,6 @@ import { truncateForErrorMessage } from '../core/text.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { NetworkMembership } from './members/members.js';
 import { MembershipExchange, type MembershipRejection } from './members/members-exchange.js';
-import { closeReasonForRejection } from './members/rejection-reasons.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
 import {
@@ -38,6 +37,7 @@ import {
   type PeerNameConflictResolver,
 } from './peer/duplicate-peer-name.js';
 import { precomputeCpaceGenerator } from './peer/key-exchange-v3.js';
+import { closeReasonForRejection } from './peer/membership-close-reasons.js';
 import { hasInitiatorLostConnection } from './peer/open-connections.js';
 import {
   type AdmittedSession,

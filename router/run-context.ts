@@ -43,7 +43,9 @@ export interface RouterInstanceContext {
   readonly config: RouterConfig;
   /** The user's options as command-line arguments, without the password and the peers. */
   readonly args: readonly string[];
-  /** Whether the network has a password, and so is encrypted. A worker doesn't know the password. */
+  /**
+   * Whether the network has a password, and so is encrypted. A worker doesn't know the password.
+   */
   readonly hasPassword: boolean;
   /** The router version. */
   readonly version: string;

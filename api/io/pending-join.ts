@@ -34,7 +34,9 @@ const pendingJoinSchema = z.object({
   hostKeySeed: hexBytes(32),
   /** The certificate and the network's keys, or null if the network is not encrypted. */
   grant: joinGrantSchema.nullable(),
-  /** The token that this host used, if other hosts can use it too. A clone of this host needs it. */
+  /**
+   * The token that this host used, if other hosts can use it too. A clone of this host needs it.
+   */
   reusableToken: reusableTokenSchema.nullable(),
 });
 
@@ -76,7 +78,8 @@ export const readPendingJoin = (dbPrefix: string): PendingJoin | null =>
 
 /**
  * Saves the result of a join, in a file that only root can read.
- * @throws {WeaveError} With code `ca-key-retired` if the issuer uses a password that this host knows
+ * @throws {WeaveError} With code `ca-key-retired` if the issuer uses a password that this host
+ *   knows
  *   to be a former one, or `state-unwritable`. Nothing has changed in either case.
  */
 export function savePendingJoin(dbPrefix: string, join: PendingJoin): void {

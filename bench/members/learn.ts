@@ -24,7 +24,9 @@ const SETTLE_MS = 2_000;
 const DEADLINE_MS = 120_000;
 const POLL_INTERVAL_MS = 250;
 
-/** Counts the host keys in the router's state file. Asking the API would cost the router CPU time. */
+/**
+ * Counts the host keys in the router's state file. Asking the API would cost the router CPU time.
+ */
 function countSavedMembers({ folder }: Host): number {
   const path = join(folder, `db${StateFileName.members}`);
   if (!existsSync(path)) return 0;

@@ -1,4 +1,6 @@
-/** `weave route` advertises, approves and lists external networks that are reachable through a host. */
+/**
+ * `weave route` advertises, approves and lists external networks that are reachable through a host.
+ */
 
 import type {
   AdvertisedRouteInfo,

@@ -456,8 +456,8 @@ export class PeerRangeClaims {
   /**
    * Decides between two peers that both appear to own an address. `silent` is the owner according
    * to the local IPAM ring, and `peer` is the challenger. Returns true if `peer` claims the address
-   * and `silent` has sent nothing within FIRST_IPAM_MESSAGE_TIMEOUT_MS. Without this rule, a fake owner
-   * that never responds would keep its ranges forever.
+   * and `silent` has sent nothing within FIRST_IPAM_MESSAGE_TIMEOUT_MS. Without this rule, a fake
+   * owner that never responds would keep its ranges forever.
    */
   outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
     const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];

@@ -362,8 +362,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /**
    * Revokes all other keys for this host's peer name, as after a reinstallation. Call this only if
-   * no running host holds the name. Returns false, without changing anything, on a worker or if this
-   * host's key is revoked.
+   * no running host holds the name. Returns false, without changing anything, on a worker or if
+   * this host's key is revoked.
    */
   takeOverName(): boolean {
     if (!this.isAdmin || this.#store.revocations.has(this.#keyId)) return false;
@@ -462,14 +462,17 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return { password, state, apply: () => rotate(this) };
   }
 
-  /** Builds a snapshot from the current records only. The denylist is local and has no part in it. */
+  /**
+   * Builds a snapshot from the current records only. The denylist is local and has no part in it.
+   */
   #buildSnapshot(nextCaKey: string, options: RotationOptions): TrustEntry[] {
     const { keepsMember = () => true, keepsPolicy = () => true } = options;
     const kept: CertifiedHostKey[] = [];
     const rejected: KeyRevocation[] = [];
     for (const name of this.#store.certificates.keys()) {
       const keys = this.#store.unrevokedKeysOf(name);
-      // A stolen admin can shadow any host with a lower key, so the holder need not be the one kept.
+      // A stolen admin can shadow any host with a lower key, so the holder need not be the one
+      // kept.
       const isLocal = name === this.name;
       const chosen = keys.find((key, rank) =>
         isLocal

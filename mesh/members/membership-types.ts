@@ -114,8 +114,8 @@ export interface MembershipChange {
 
 export interface RotationOptions {
   /**
-   * Returns whether a key may stay. Each peer name keeps its lowest such key, and the keys that were
-   * rejected before it are revoked. This host always keeps its own key.
+   * Returns whether a key may stay. Each peer name keeps its lowest such key, and the keys that
+   * were rejected before it are revoked. This host always keeps its own key.
    */
   readonly keepsMember?: (member: MemberSummary) => boolean;
   /** Returns whether an active rule or route approval stays. */

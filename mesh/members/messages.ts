@@ -2,7 +2,8 @@
  * Encodes and decodes the membership messages that neighbours exchange in control messages with tag
  * 8. Sizes are in bytes, and `records` is a list of trust records (see trust-record.ts).
  *
- *   hello        00 ‖ CA key 32 ‖ flags 1 ‖ records     flags: 01 has a snapshot, 02 has the password
+ *   hello        00 ‖ CA key 32 ‖ flags 1 ‖ records
+ *                flags: 01 has a snapshot, 02 has the password
  *   records      01 ‖ records
  *   accept       02
  *   refuse       03 ‖ reason 1

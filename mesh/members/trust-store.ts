@@ -196,8 +196,8 @@ export class TrustStore {
   }
 
   /**
-   * Searches for a chain of valid links from the current CA key to `target`. The search runs forward
-   * from the current key, so a sender that has only former keys causes little work.
+   * Searches for a chain of valid links from the current CA key to `target`. The search runs
+   * forward from the current key, so a sender that has only former keys causes little work.
    */
   #findChainTo(target: string, links: readonly CaKeyLink[]): 'found' | 'missing' | 'forged' {
     const byFormerKey = new Map<string, CaKeyLink[]>();

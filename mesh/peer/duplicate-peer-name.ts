@@ -50,9 +50,9 @@ import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
 
 /**
- * The handshake feature in which a router announces its name priority. If two hosts have the same peer
- * name, the one with the higher priority keeps it. The priority is based on the router's uptime in
- * milliseconds.
+ * The handshake feature in which a router announces its name priority. If two hosts have the same
+ * peer name, the one with the higher priority keeps it. The priority is based on the router's
+ * uptime in milliseconds.
  */
 export const NAME_PRIORITY_FEATURE_KEY = 'NamePriority';
 const NAMES_CHANNEL = 'peer-names';
@@ -202,7 +202,8 @@ export function encodePeerNameInUseMessage(address: string, answer: Uint8Array):
 }
 
 /**
- * Parses the `NamePriority` feature. Returns null if it is invalid or missing, as with legacy peers.
+ * Parses the `NamePriority` feature. Returns null if it is invalid or missing, as with legacy
+ * peers.
  */
 export const parseNamePriorityHandshakeField = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
@@ -488,7 +489,8 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * Handles a connection to a host that has the same peer name as this router. Each end compares
    * the two priorities that were announced in the handshake, so both agree on which host keeps the
    * name.
-   * @param session.ownNamePriorityMs The priority that this router announced, or null if it announced
+   * @param session.ownNamePriorityMs The priority that this router announced, or null if it
+   *   announced
    *   none because it is imitating Weave Net 2.
    */
   handleSameNamePeer(

@@ -161,7 +161,8 @@ export class V3KeyExchange implements KeyExchange {
 
   /**
    * Replies to the initiator's hello.
-   * @throws {ProtocolError} With code `wrong-password`, or `handshake-probe` if the connection was only a
+   * @throws {ProtocolError} With code `wrong-password`, or `handshake-probe` if the connection was
+   *   only a
    *   probe.
    */
   #respond(noise: NoiseHandshake, hello: Uint8Array): void {

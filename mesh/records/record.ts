@@ -7,8 +7,8 @@
  *
  *   origin 6 ‖ type 1 ‖ number 2 ‖ version 6 ‖ length 1 ‖ signature ‖ length 2 ‖ content
  *
- * The signature covers the label "weave-net 3 host record" and the record without its signature. In a
- * network without a password, hosts have no keys and the signature is empty.
+ * The signature covers the label "weave-net 3 host record" and the record without its signature. In
+ * a network without a password, hosts have no keys and the signature is empty.
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import { sha256TruncatedTo64Bits } from '../../core/crypto/digest.js';

@@ -61,8 +61,8 @@ const OVER_LIMIT_INTERVAL_MS = 2_000;
 export const FULL_MESH_LIMIT_FEATURE_KEY = 'FullMeshLimit';
 
 /**
- * Parses a peer's full mesh limit from the `FullMeshLimit` handshake feature. Returns Infinity if the value
- * is invalid or missing. Weave Net 2 peers omit it, and always want a full mesh.
+ * Parses a peer's full mesh limit from the `FullMeshLimit` handshake feature. Returns Infinity if
+ * the value is invalid or missing. Weave Net 2 peers omit it, and always want a full mesh.
  */
 export const parseFullMeshLimitHandshakeField = (feature: string | undefined): number =>
   feature !== undefined && /^\d{1,6}$/.test(feature) ? Number(feature) : Number.POSITIVE_INFINITY;

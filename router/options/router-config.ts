@@ -71,7 +71,10 @@ function buildConfig(
      */
     host: Object.freeze(values.host),
     port: values.port,
-    /** The oldest protocol version to accept, or null for the default. See peers/min-protocol-version.ts. */
+    /**
+     * The oldest protocol version to accept, or null for the default. See
+     * peers/min-protocol-version.ts.
+     */
     minProtocolVersion: values['min-protocol-version'],
     maxProtocolVersion: values['max-protocol-version'],
     /** The peer name, or null to choose one automatically. See peers/choose-peer-name.ts. */

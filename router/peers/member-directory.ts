@@ -81,8 +81,8 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
 }
 
 /**
- * Formats a rule as `SOURCE -> DESTINATION`, and a route approval as `NETWORK via HOST`. Text in any
- * other format is only escaped.
+ * Formats a rule as `SOURCE -> DESTINATION`, and a route approval as `NETWORK via HOST`. Text in
+ * any other format is only escaped.
  */
 export function formatPolicyText(
   { type, text }: Pick<PolicyEntry, 'type' | 'text'>,

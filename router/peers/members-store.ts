@@ -72,7 +72,9 @@ export interface MembersStoreOptions extends ConfiguredPassword {
 export class MembersStore {
   /** Whether the network is encrypted, and therefore has members. */
   readonly isEncrypted: boolean;
-  /** This host's membership. It is null until `open` is called, or if the network is unencrypted. */
+  /**
+   * This host's membership. It is null until `open` is called, or if the network is unencrypted.
+   */
   members: NetworkMembership | null = null;
   /** The token that this host joined with, if a clone of this host can use it too. */
   reusableToken: ReusableToken | null = null;
@@ -158,7 +160,9 @@ export class MembersStore {
     return { psk: members.psk, text: members.passwordForLegacyPeers() };
   }
 
-  /** Handles a change of the membership: schedules a save, and updates the file and the warnings. */
+  /**
+   * Handles a change of the membership: schedules a save, and updates the file and the warnings.
+   */
   update(): void {
     const { members } = this;
     if (members === null) return;

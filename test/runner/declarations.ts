@@ -1,6 +1,7 @@
 /**
- * Reads what a test file declares in its header comment: the tools that it uses (`@tools dig socat`)
- * and whether `npm test` runs it (`@suite short`) or only `npm run test:all` does (`@suite full`).
+ * Reads what a test file declares in its header comment: the tools that it uses (`@tools dig
+ * socat`) and whether `npm test` runs it (`@suite short`) or only `npm run test:all` does (`@suite
+ * full`).
  */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -50,7 +51,9 @@ export function readDeclarations(name: string): Declarations {
   return parseDeclarations(name, readFileSync(path, 'utf8'));
 }
 
-/** Reports whether a file with these tools may use `wanted`, which is a tool or one of its programs. */
+/**
+ * Reports whether a file with these tools may use `wanted`, which is a tool or one of its programs.
+ */
 export function isDeclared(tools: readonly string[], wanted: string): boolean {
   if (Object.hasOwn(NETWORK_TOOLS, wanted) || SYSTEM_PROGRAMS.includes(wanted)) return true;
   return tools.some((tool) => tool === wanted || TOOLS[tool]?.packages[wanted] !== undefined);

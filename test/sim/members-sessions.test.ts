@@ -1,4 +1,6 @@
-/** Tests how rotations, reinstallations, clones and legacy peers affect sessions between members. */
+/**
+ * Tests how rotations, reinstallations, clones and legacy peers affect sessions between members.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../core/bytes.js';

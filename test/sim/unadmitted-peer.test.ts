@@ -121,7 +121,9 @@ class Attack {
     this.connect().send(this.hello(), ...messages);
   }
 
-  /** Returns certificates and rotations that former CA keys have signed or that have been forged. */
+  /**
+   * Returns certificates and rotations that former CA keys have signed or that have been forged.
+   */
   forgeRecords(): TrustRecord[] {
     const { target, formerPasswords, world } = this.fixture;
     const { name, hostKey } = this.identity;
@@ -152,7 +154,9 @@ class Attack {
     );
   }
 
-  /** Returns the claim that another host keeps the target's name, signed with the attacker's key. */
+  /**
+   * Returns the claim that another host keeps the target's name, signed with the attacker's key.
+   */
   claimTargetName(): Uint8Array {
     const { name, uid: about } = this.fixture.target.mesh.topology.self;
     const claim = {

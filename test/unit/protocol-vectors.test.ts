@@ -206,7 +206,9 @@ function trustRecord(input: Input): object {
   return { record: record.bytes, id: record.id, part_key: key, part_digest: digest };
 }
 
-/** Gives a snapshot to a host that trusts a former CA key, and reports the key that it then trusts. */
+/**
+ * Gives a snapshot to a host that trusts a former CA key, and reports the key that it then trusts.
+ */
 function snapshot(input: Input): object {
   const record = trustRecordOf(input);
   const members = membershipOf(input.receiver);

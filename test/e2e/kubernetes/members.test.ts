@@ -81,7 +81,7 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
     ...['join', h1.address, token, '--name', h3.name, '--socket', h3.socketPath],
     ...['--docker-api=', '--no-expose', '--no-dns'],
     ...['--db-prefix', `${h3.folder}/db`, '--log-file', `${h3.folder}/log`],
-    ...['--password-file', `${h3.folder}/password`],
+    ...['--password-file', `${h3.folder}/password`, '--config', `${h3.lab.folder}/empty.yaml`],
   );
   await h3.waitEstablished(h1);
   await h3.waitEstablished(h2);

@@ -340,7 +340,9 @@ export class MembershipHistory {
     }
   }
 
-  /** Lets the operator remove all unknown keys on one host, and rejoin the hosts that are left out. */
+  /**
+   * Lets the operator remove all unknown keys on one host, and rejoin the hosts that are left out.
+   */
   #checkRecovery(): void {
     const hosts = this.#hosts;
     const admin = hosts.find((one) => one.isAdmin && one.accepts(one)) ?? (hosts[0] as CheckedHost);
@@ -413,8 +415,8 @@ function formatView(host: CheckedHost): string {
 }
 
 /**
- * Returns whether `ahead` accepts `behind` and has all that `behind` needs to follow it. A host does
- * not take a snapshot from a peer whose key it has seen revoked.
+ * Returns whether `ahead` accepts `behind` and has all that `behind` needs to follow it. A host
+ * does not take a snapshot from a peer whose key it has seen revoked.
  */
 function couldFollow(behind: CheckedHost, ahead: CheckedHost): boolean {
   const { store } = ahead.members;

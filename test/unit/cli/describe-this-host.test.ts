@@ -15,7 +15,8 @@ const named = (number: number) => ({
 type Hosts = readonly ReturnType<typeof named>[];
 
 /**
- * Runs `waitAndDescribeOverlayAddress` against a sequence of router states. The last state repeats indefinitely.
+ * Runs `waitAndDescribeOverlayAddress` against a sequence of router states. The last state repeats
+ * indefinitely.
  */
 async function describe(
   states: readonly { own: string | null; isPending?: boolean; hosts?: Hosts; peers?: number }[],

@@ -117,7 +117,7 @@ test("weave ping reports whether the relay to an unresponsive workload's host is
   assert.equal(gone.code, 1);
   assert.match(
     gone.stdout,
-    /no reply\n1 probe, 100 % loss\n[\d.]+ did not reply, and neither did host2, which relays traffic/,
+    /no reply\n1 probe, 100 % loss\n[\d.]+ did not reply, and neither did host2, which relays/,
   );
   control.peers.pings.set(`${H2} 64`, answer(0.3, H2));
   assert.match(

@@ -256,13 +256,7 @@ test('the DNS record codec round-trips A and AAAA entries and enforces size limi
   const content = encodeDnsNameEntries(names);
   assert.deepEqual(decodeDnsNameEntries(content, ALICE), names);
   const many = Array.from({ length: 17 }, () => names[0] as DnsNameEntry);
-  assert.throws(
-    () => decodeDnsNameEntries(encodeDnsNameEntries(many), ALICE),
-    /exceeds a limit/,
-  );
+  assert.throws(() => decodeDnsNameEntries(encodeDnsNameEntries(many), ALICE), /exceeds a limit/);
   const long = entry({ hostname: `${'x'.repeat(254)}.` });
-  assert.throws(
-    () => decodeDnsNameEntries(encodeDnsNameEntries([long]), ALICE),
-    /exceeds a limit/,
-  );
+  assert.throws(() => decodeDnsNameEntries(encodeDnsNameEntries([long]), ALICE), /exceeds a limit/);
 });
