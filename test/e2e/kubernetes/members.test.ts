@@ -4,7 +4,9 @@
  *   API server, [h1 node-a] ──┬── [h2 node-b]
  *                             └── [h3, a worker outside the cluster]
  */
+
 import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
 import { encodeUtf8, toHex } from '../../../core/bytes.js';
 import { SigningKey } from '../../../core/crypto/host-key.js';
@@ -77,11 +79,13 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
   assert.match(first, /^weave3-/);
   assert.equal((await h1.report()).Router.ProtocolMinVersion, 2, 'Weave Net 2 is accepted');
   const [token = ''] = /weave-\S+/.exec(await h1.weaveOk('join-token')) ?? [];
+  const config = `${h3.folder}/empty.yaml`;
+  writeFileSync(config, '');
   await h3.weaveOk(
     ...['join', h1.address, token, '--name', h3.name, '--socket', h3.socketPath],
     ...['--docker-api=', '--no-expose', '--no-dns'],
     ...['--db-prefix', `${h3.folder}/db`, '--log-file', `${h3.folder}/log`],
-    ...['--password-file', `${h3.folder}/password`, '--config', `${h3.lab.folder}/empty.yaml`],
+    ...['--password-file', `${h3.folder}/password`, '--config', config],
   );
   await h3.waitEstablished(h1);
   await h3.waitEstablished(h2);
