@@ -126,9 +126,16 @@ function findHost(query: string, { WeaveNet: extras }: RouterStatusReport): stri
   const [first] = matches;
   const shown = quoteNickname(query);
   if (first === undefined) {
-    const isRemoved = members.Removed.some((host) => isIdentified(host) || host.NickName === query);
+    const revoked = members.Removed.filter((host) => isIdentified(host) || host.NickName === query);
+    // A stolen admin can revoke its own key as replaced, and still know the password.
+    const peer = revoked[0]?.Peer;
+    const isOnlyReplaced = revoked.every(
+      (host) => host.Peer === peer && host.Reason === 'replaced',
+    );
+    const isKeyless = hosts.every(({ Peer }) => Peer !== peer);
+    if (peer !== undefined && isOnlyReplaced && isKeyless) return peer;
     throw fail(
-      isRemoved
+      revoked.length > 0
         ? `${shown} has already been removed`
         : `no host ${shown} in this network; 'weave status members' lists them`,
     );

@@ -385,9 +385,13 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       this.#sign(keys.map((key) => this.#revoke(key, 'replaced')));
   }
 
-  /** Returns whether removing these hosts requires a rotation, because one of them is an admin. */
+  /**
+   * Returns whether removing these hosts requires a rotation, because one of them has had the
+   * current password. Revoked keys count too. Otherwise a stolen admin could avoid the rotation by
+   * replacing its own key with a worker's key.
+   */
   needsRotationToRemove(names: readonly PeerName[]): boolean {
-    return names.some((name) => this.#store.unrevokedKeysOf(name).some(({ isAdmin }) => isAdmin));
+    return names.some((name) => this.#store.certificates.get(name)?.some(({ isAdmin }) => isAdmin));
   }
 
   /**
