@@ -80,9 +80,12 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
   };
 }
 
+/** Matches a rule's canonical text, such as `web [db]:5432/TCP`. */
+const RULE_TEXT = /^(\S+) \[(\S+)\](?::([\d-]+)\/(\w+))?$/;
+
 /**
- * Formats a rule as `SOURCE -> DESTINATION`, and a route approval as `NETWORK via HOST`. Text in
- * any other format is only escaped.
+ * Formats a rule as `weave allow` lists it, and a route approval as `NETWORK via HOST`. Text in any
+ * other format is only escaped.
  */
 export function formatPolicyText(
   { type, text }: Pick<PolicyEntry, 'type' | 'text'>,
@@ -90,7 +93,10 @@ export function formatPolicyText(
 ): string {
   const [, network, gateway] = (type === 'route' && ROUTE_TEXT.exec(text)) || [];
   if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;
-  return escapeUnprintable(type === 'rule' ? text.replace(/^(\S+) (\S+)$/, '$1 -> $2') : text);
+  const [, from, to, ports, protocol] = (type === 'rule' && RULE_TEXT.exec(text)) || [];
+  if (to === undefined) return escapeUnprintable(text);
+  const service = protocol === undefined ? '' : ` ${protocol.toLowerCase()}/${ports}`;
+  return escapeUnprintable(`${from} -> ${to}${service}`);
 }
 
 /** Caches fingerprints, because every report contains one for each member. */

@@ -164,7 +164,7 @@ function findAdmissions({ before, now, members, rotatedBy, labelOf }: Comparison
     const known = before.keys.get(key.keyId);
     if (known === undefined) {
       const text =
-        admittedBy === name
+        admittedBy === name && isAdmin
           ? 'became an admin by using the password'
           : `was admitted as ${isAdmin ? 'an admin' : 'a worker'} by ${labelOf(admittedBy)}`;
       return { subject: name, text, author: admittedBy };

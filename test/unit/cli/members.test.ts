@@ -15,7 +15,7 @@ async function network(t: TestContext) {
   const rig = new MemberRig();
   const admin = rig.addAdmin(2);
   for (const worker of [3, 4]) rig.addWorker(worker, '11'.repeat(8));
-  addRule(rig.members, 'web db');
+  addRule(rig.members, 'web [db]');
   control.members.handle = (request) => rig.service.change(request);
   const run = (...words: string[]) => {
     control.reporter.base = rig.report();
@@ -94,13 +94,13 @@ test('without a password file, the new password is printed as text and as JSON',
 test('reports what was added while the user was reading the preview', async (t) => {
   const { rig, admin, host, run } = await network(t);
   host.confirm = async () => {
-    addRule(admin, 'any db\u001b[2J');
+    addRule(admin, 'any [db\u001b[2J]');
     replicate(admin, rig.members);
     return true;
   };
   const { stdout } = await run('remove', 'host2');
   assert.match(stdout, /added after the preview, and were dropped:\n.*\n.* any -> db\\u001b\[2J\n/);
-  assert.deepEqual(rig.activeRules(), ['web db']);
+  assert.deepEqual(rig.activeRules(), ['web [db]']);
 });
 
 test('names unreachable hosts, and warns about unreachable admins and missing confirmations', async (t) => {

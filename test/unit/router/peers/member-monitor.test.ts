@@ -32,7 +32,7 @@ test('admissions, promotions, removals, rules and routes are events with an auth
   rig.members.admit(identityOf(4), { isAdmin: true, tokenId: null });
   rig.members.setPolicies([{ type: 'route', text: route, isActive: true }]);
   admin.removeWorkers([nameOf(3)]);
-  addRule(admin, 'web db');
+  addRule(admin, 'web [db]');
   replicate(admin, rig.members);
   assert.deepEqual(pollEvents(rig.monitor), [
     'host3 was removed by host2',
@@ -40,8 +40,8 @@ test('admissions, promotions, removals, rules and routes are events with an auth
     'host2 added rule web -> db',
     'host1 approved route 192.168.1.0/24 via host4',
   ]);
-  addRule(rig.members, 'any db');
-  addRule(rig.members, 'any db', false);
+  addRule(rig.members, 'any [db]');
+  addRule(rig.members, 'any [db]', false);
   assert.deepEqual(pollEvents(rig.monitor), ['host1 removed rule any -> db']);
   assert.deepEqual(pollEvents(rig.monitor), []);
 });
@@ -51,10 +51,10 @@ test('a rotation reports only what it changed, including entries that its author
   rig.addWorker(3);
   rig.addWorker(4);
   rig.members.removeWorkers([nameOf(4)]);
-  addRule(rig.members, 'web db');
+  addRule(rig.members, 'web [db]');
   const admin = rig.addAdmin(2);
   rig.addWorker(5);
-  addRule(rig.members, 'web mail');
+  addRule(rig.members, 'web [mail]');
   pollEvents(rig.monitor);
   rig.rotateOn(admin);
   assert.deepEqual(pollEvents(rig.monitor), [
@@ -67,9 +67,9 @@ test('a rotation reports only what it changed, including entries that its author
 test('a restart repeats no events', () => {
   const rig = new MemberRig();
   rig.addWorker(2);
-  addRule(rig.members, 'web db');
+  addRule(rig.members, 'web [db]');
   const restarted = new MembershipMonitor(rig.deps);
-  addRule(rig.members, 'web mail');
+  addRule(rig.members, 'web [mail]');
   assert.deepEqual(pollEvents(restarted), ['host1 added rule web -> mail']);
 });
 

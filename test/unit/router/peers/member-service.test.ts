@@ -57,7 +57,7 @@ test('removing an admin rotates the password and lists what stays, newest first'
   const rig = new MemberRig();
   rig.addAdmin(2);
   rig.addAdmin(3);
-  addRule(rig.members, 'web db');
+  addRule(rig.members, 'web [db]');
   rig.wallMs += 1;
   rig.addWorker(4);
   const route = `192.168.1.0/24 ${peerOf(4)} ${'0'.repeat(32)}`;
@@ -93,12 +93,12 @@ test('a rotation drops and reports what a stolen admin adds after the preview', 
   const rig = new MemberRig();
   const stolen = rig.addAdmin(2);
   rig.addWorker(3);
-  addRule(rig.members, 'web db');
+  addRule(rig.members, 'web [db]');
   const { previewId } = await preview(rig, { remove: [peerOf(2)] });
   replicate(rig.members, stolen);
-  addRule(stolen, 'web db', false);
+  addRule(stolen, 'web [db]', false);
   rig.addWorker(4, null, stolen);
-  addRule(stolen, 'any db');
+  addRule(stolen, 'any [db]');
   replicate(stolen, rig.members);
   const { rotation } = await apply(rig, { remove: [peerOf(2)], previewId });
   assert.deepEqual(names(rotation?.addedAfterPreview), ['any -> db', 'host4']);
@@ -151,14 +151,14 @@ test('a worker that becomes an admin after the preview causes a second preview',
 test('`since` rotates the password and drops the hosts and rules first seen after that time', async () => {
   const rig = new MemberRig();
   rig.addWorker(2);
-  addRule(rig.members, 'web db');
+  addRule(rig.members, 'web [db]');
   rig.addWorker(3);
   const since = new Date(rig.wallMs - 1).toISOString();
   rig.addWorker(4);
-  addRule(rig.members, 'any db');
+  addRule(rig.members, 'any [db]');
   const { rotation } = await apply(rig, { remove: [peerOf(2)], since });
   assert.deepEqual(names(rotation?.tooNew), ['any -> db', 'host4']);
-  assert.deepEqual([rig.acceptedHosts(), rig.activeRules()], [[1, 3], ['web db']]);
+  assert.deepEqual([rig.acceptedHosts(), rig.activeRules()], [[1, 3], ['web [db]']]);
 });
 
 test('a host that has left is revoked by the next removal if it is a worker, and otherwise by a rotation', async () => {
@@ -175,7 +175,7 @@ test('a host that has left is revoked by the next removal if it is a worker, and
 test('a worker refuses changes and names the admins, unless it is forced to create a new CA', async () => {
   const rig = new MemberRig();
   const admin = rig.addAdmin(2);
-  addRule(admin, 'web db');
+  addRule(admin, 'web [db]');
   rig.rotateOn(admin);
   await assert.rejects(rig.service.change({ remove: [], dryRun: true }), {
     code: 'not-admin',
@@ -184,7 +184,7 @@ test('a worker refuses changes and names the admins, unless it is forced to crea
   rig.owners.add(nameOf(2));
   const { rotation } = await apply(rig, { remove: [peerOf(2)], force: true });
   assert.deepEqual([rotation?.isNewCa, rig.members.isAdmin], [true, true]);
-  assert.deepEqual([rig.acceptedHosts(), rig.activeRules()], [[1], ['web db']]);
+  assert.deepEqual([rig.acceptedHosts(), rig.activeRules()], [[1], ['web [db]']]);
 });
 
 test('refuses to remove this host, a Kubernetes node or a malformed peer name', async () => {
