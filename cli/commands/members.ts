@@ -136,7 +136,7 @@ function findHost(query: string, { WeaveNet: extras }: RouterStatusReport): stri
     if (peer !== undefined && isOnlyReplaced && isKeyless) return peer;
     throw fail(
       revoked.length > 0
-        ? `${shown} has already been removed`
+        ? `${shown} has already been removed; if it was an admin and the password has not changed since, run 'weave password rotate', because an admin can revoke its own key and keep the password`
         : `no host ${shown} in this network; 'weave status members' lists them`,
     );
   }

@@ -261,6 +261,8 @@ export class MembershipExchange {
         : this.#checkOtherCaKey(peer, hello, nowMs);
     if (refusal !== null) this.#refuse(peer, refusal, nowMs);
     else if (peer.isCertified) this.#checkName(peer, hello, nowMs);
+    // An admitted peer must not keep its session by never answering.
+    else if (!peer.isPending) this.#limitWait(peer, nowMs);
   }
 
   /** Handles a peer that trusts another CA key. Returns null if one end may still catch up. */
@@ -278,7 +280,7 @@ export class MembershipExchange {
       if (peer.hasSentRecords) return 'other-ca';
       this.#sendEmptyReply(peer);
     }
-    this.#setDeadline(peer, Math.min(peer.deadlineMs, nowMs + FOLLOW_TIMEOUT_MS));
+    this.#limitWait(peer, nowMs);
     return null;
   }
 
@@ -440,6 +442,11 @@ export class MembershipExchange {
   #close({ connId }: Neighbour, rejection: MembershipRejection, nowMs: number): void {
     this.#neighbours.delete(connId);
     this.#deps.onDecided(connId, rejection, nowMs);
+  }
+
+  /** Gives the peer a limited time to show a certificate under the current CA key. */
+  #limitWait(peer: Neighbour, nowMs: number): void {
+    this.#setDeadline(peer, Math.min(peer.deadlineMs, nowMs + FOLLOW_TIMEOUT_MS));
   }
 
   #setDeadline(peer: Neighbour, atMs: number): void {

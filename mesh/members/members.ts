@@ -172,11 +172,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** Whether a host was removed as a worker although it has the password, which must be rotated. */
   get isPasswordExposed(): boolean {
     return [...this.#store.revocations.values()].some(
-      ({ name, keyId, reason, record }) =>
-        reason === 'removed' &&
+      (revocation) =>
+        revocation.reason === 'removed' &&
         // A host that was removed before the last rotation got the current password on purpose.
-        !record.isSnapshot &&
-        this.#store.certificates.get(name)?.some((one) => one.keyId === keyId && one.isAdmin),
+        !revocation.record.isSnapshot &&
+        this.#store.findRevokedCertificate(revocation)?.isAdmin === true,
     );
   }
 
@@ -362,11 +362,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /**
    * Revokes all other keys for this host's peer name, as after a reinstallation. Call this only if
-   * no running host holds the name. Returns false, without changing anything, on a worker or if
-   * this host's key is revoked.
+   * no running host holds the name. Returns false, without changing anything, on a worker, if this
+   * host's key is revoked, or if the store is full.
    */
   takeOverName(): boolean {
-    if (!this.isAdmin || this.#store.revocations.has(this.#keyId)) return false;
+    if (!this.#canSign || this.#store.revocations.has(this.#keyId)) return false;
     const self = { name: this.name, publicKey: this.hostKey.publicKey };
     const known = this.#store.certificates.get(this.name) ?? [];
     // Repeat earlier revocations too, because the neighbour that is waiting may not have them.
@@ -381,8 +381,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    */
   admitLegacyPeer(name: PeerName): void {
     const keys = name === this.name ? [] : this.#store.unrevokedKeysOf(name);
-    if (this.isAdmin && keys.length > 0)
-      this.#sign(keys.map((key) => this.#revoke(key, 'replaced')));
+    if (this.#canSign && keys.length > 0)
+      this.#sign(keys.slice(0, MAX_REPLACED_KEYS).map((key) => this.#revoke(key, 'replaced')));
   }
 
   /**
@@ -485,9 +485,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       );
       if (chosen !== undefined) kept.push({ ...chosen, isAdmin: false });
       const passedOver = chosen === undefined ? keys : keys.slice(0, keys.indexOf(chosen));
-      rejected.push(
-        ...passedOver.map((key) => this.#revoke(key, isLocal ? 'replaced' : 'removed')),
-      );
+      // A stolen admin can certify more keys than a function call can take as arguments.
+      for (const key of passedOver)
+        rejected.push(this.#revoke(key, isLocal ? 'replaced' : 'removed'));
     }
     // A revocation applies to a key under every name. A stolen admin can certify an honest host's
     // key under a second name, and dropping that name must not revoke the honest host.
@@ -509,6 +509,14 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     ];
   }
 
+  /**
+   * Whether `#sign` will succeed. Changes that no command has asked for check this first, because a
+   * stolen admin can fill the store, and an exception would then stop the router.
+   */
+  get #canSign(): boolean {
+    return this.isAdmin && !this.#store.isFull;
+  }
+
   get #ownCertificate(): CertifiedHostKey | null {
     return this.#store.findCertificate(this.name, this.hostKey.publicKey);
   }
@@ -516,7 +524,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** Issues this host's admin certificate if the host has the password and lacks one. */
   #certifySelf(): void {
     const isRevoked = this.#store.revocations.has(this.#keyId);
-    if (!this.isAdmin || isRevoked || this.#ownCertificate?.isAdmin === true) return;
+    if (!this.#canSign || isRevoked || this.#ownCertificate?.isAdmin === true) return;
     const self = { name: this.name, publicKey: this.hostKey.publicKey };
     this.#certify(self, { isAdmin: true, tokenId: null }, []);
   }
@@ -584,7 +592,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     for (const entry of entries) {
       if (entry.type === 'link' || entry.type === 'revocation') continue;
       const isHost = entry.type === 'certificate';
-      const key = isHost ? computeHostKeyId(entry.publicKey) : formatPolicyKey(entry);
+      const key = isHost ? formatCertificateKey(entry) : formatPolicyKey(entry);
       const isActive = isHost || this.#store.policies.get(key)?.isActive === true;
       if (isActive) this.#firstSeen.set(key, before.get(key) ?? nowMs);
       else this.#firstSeen.delete(key);
@@ -595,7 +603,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   #summarise(key: CertifiedHostKey, rank: number): MemberSummary {
     const { name, publicKey, keyId, isAdmin, author: admittedBy, tokenId } = key;
     const status = rank > 0 ? 'shadowed' : this.#store.denylist.has(keyId) ? 'denied' : 'active';
-    const firstSeenMs = this.#firstSeen.get(keyId) ?? 0;
+    const firstSeenMs = this.#firstSeen.get(formatCertificateKey(key)) ?? 0;
     return { name, publicKey, keyId, isAdmin, admittedBy, tokenId, firstSeenMs, status };
   }
 
@@ -603,6 +611,13 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return toHex(this.#deps.random.bytes(8));
   }
 }
+
+/**
+ * Identifies a certificate in `firstSeen`. The key ID is not enough, because a stolen admin could
+ * then certify an old key with another name or signing key, and `--since` would keep the result.
+ */
+const formatCertificateKey = ({ name, publicKey }: AuthenticatedHost): string =>
+  `host ${name} ${Buffer.from(publicKey).toString('base64')}`;
 
 function deriveCaCredentials({
   text,

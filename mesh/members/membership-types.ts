@@ -73,7 +73,7 @@ export interface StoredMembershipState {
   readonly records: readonly string[];
   readonly denylist: readonly string[];
   readonly retiredCaKeys: readonly string[];
-  /** Unix times in milliseconds, by host key ID or by `formatPolicyKey`. */
+  /** Unix times in milliseconds, by `formatCertificateKey` or by `formatPolicyKey`. */
   readonly firstSeen: Readonly<Record<string, number>>;
 }
 

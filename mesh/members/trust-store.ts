@@ -79,6 +79,8 @@ export class TrustStore {
   readonly policies = new Map<string, PolicyEntry>();
   /** The snapshots, and the other records that contain links. A host needs them to catch up. */
   readonly rotationRecords: TrustRecord[] = [];
+  /** The certificates by peer name and key ID. If several match, an admin's is preferred. */
+  readonly #certificatesByKeyId = new Map<string, CertifiedHostKey>();
   readonly #isSigned: SignatureVerifier;
   #caKey: string;
   #caKeyBytes: Uint8Array;
@@ -101,6 +103,12 @@ export class TrustStore {
   /** The total size of the stored records. */
   get bytes(): number {
     return this.#bytes;
+  }
+
+  /** Whether the store has reached a limit, and accepts no more records until a rotation. */
+  get isFull(): boolean {
+    const { records, bytes } = TRUST_STORE_LIMITS;
+    return this.records.size >= records || this.#bytes >= bytes;
   }
 
   /**
@@ -166,6 +174,11 @@ export class TrustStore {
     return found !== undefined && equalBytes(found.publicKey, publicKey) ? found : null;
   }
 
+  /** Returns the certificate that a revocation names, or null if the current records have none. */
+  findRevokedCertificate({ name, keyId }: KeyRevocation): CertifiedHostKey | null {
+    return this.#certificatesByKeyId.get(`${name} ${keyId}`) ?? null;
+  }
+
   /** Returns the newest links that have valid signatures, for inclusion in a snapshot. */
   validLinks(): CaKeyLink[] {
     return listCaKeyLinks(this.rotationRecords)
@@ -225,6 +238,7 @@ export class TrustStore {
     this.#bytes = 0;
     this.records.clear();
     this.certificates.clear();
+    this.#certificatesByKeyId.clear();
     this.revocations.clear();
     this.policies.clear();
     this.rotationRecords.length = 0;
@@ -236,8 +250,7 @@ export class TrustStore {
     for (const entry of record.entries) {
       if (entry.type === 'revocation') remember(this.denylist, entry.keyId);
     }
-    const { records: maxRecords, bytes: maxBytes } = TRUST_STORE_LIMITS;
-    if (this.records.size >= maxRecords || this.#bytes >= maxBytes) return false;
+    if (this.isFull) return false;
     this.records.set(record.id, record);
     this.#bytes += record.bytes.length;
     for (const entry of record.entries) {
@@ -271,6 +284,9 @@ export class TrustStore {
     const keys = this.certificates.get(entry.name) ?? [];
     keys.splice(findSortedPosition(keys, entry.publicKey), known === null ? 0 : 1, merged);
     this.certificates.set(entry.name, keys);
+    const id = `${merged.name} ${merged.keyId}`;
+    if (this.#certificatesByKeyId.get(id)?.isAdmin !== true)
+      this.#certificatesByKeyId.set(id, merged);
   }
 
   #addRevocation(entry: StoredKeyRevocation): void {

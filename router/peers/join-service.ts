@@ -323,9 +323,8 @@ export class JoinService {
     const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
     if (hasRival && token.isReusable) return JoinRejectionCode.nameHeld;
     // If the member with this key is running but the joining host's router is not, the joining host
-    // is a clone of that member.
-    const isAnotherHost =
-      standing === 'name-held' || (standing === 'member' && networkTag === null);
+    // is a clone of that member. A name without a certificate can belong to a Weave Net 2 host.
+    const isAnotherHost = standing !== 'member' || networkTag === null;
     return isAnotherHost && isReachable(name) ? JoinRejectionCode.nameHeld : null;
   }
 

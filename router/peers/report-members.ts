@@ -37,11 +37,12 @@ export function buildMembersReport(
       HasLeft: mesh.hasLeftPermanently(key.name),
     })),
     LegacyPeers: legacyPeers.map((name) => ({ ...identify(name), Reachable: mesh.canReach(name) })),
-    Removed: members.revocations().map(({ name, keyId, reason, author }) => {
-      const certificate = members.store.certificates.get(name)?.find((key) => key.keyId === keyId);
+    Removed: members.revocations().map((revocation) => {
+      const { name, reason, author } = revocation;
+      const certificate = members.store.findRevokedCertificate(revocation);
       return {
         ...identify(name),
-        Fingerprint: certificate === undefined ? null : fingerprintOf(certificate),
+        Fingerprint: certificate === null ? null : fingerprintOf(certificate),
         Reason: reason,
         RemovedBy: formatPeerName(author),
       };

@@ -48,7 +48,10 @@ test('weave remove asks for confirmation, and lists the hosts that used the same
   assert.match(stderr, /joined with the same token.*\n.*\n.* host4 /);
   assert.equal(stdout, 'Removed host3.\n256 addresses were reclaimed.\n');
   rig.online.delete(nameOf(3));
-  assert.match((await run('remove', 'host3')).stderr, /host3 has already been removed/);
+  assert.match(
+    (await run('remove', 'host3')).stderr,
+    /host3 has already been removed; .*'weave password rotate'/,
+  );
   assert.match((await run('remove', 'host9')).stderr, /no host host9 in this network/);
 });
 

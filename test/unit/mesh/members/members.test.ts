@@ -10,7 +10,10 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { NetworkMembership } from '../../../../mesh/members/members.js';
 import { TrustRecordChannel } from '../../../../mesh/members/members-channel.js';
 import { MembershipExchange } from '../../../../mesh/members/members-exchange.js';
-import type { MembershipOptions } from '../../../../mesh/members/membership-types.js';
+import type {
+  MembershipOptions,
+  StoredMembershipState,
+} from '../../../../mesh/members/membership-types.js';
 import {
   encodeMembershipMessage,
   type MembershipMessage,
@@ -221,17 +224,112 @@ test('a snapshot with the maximum of hosts, revocations and rules fits in a reco
   assert.equal(members.policies('rule').length, 2_000);
 });
 
-test('a full store still enforces a removal, and a rotation empties it', () => {
-  const admin = createHost();
-  admin.admit(peer, { isAdmin: false, tokenId: null });
+/** Returns the saved state of a host, with its store filled up to the limit. */
+function fillStore(members: NetworkMembership): StoredMembershipState {
+  const saved = members.state();
   // Saved records are not verified again, so the filler needs no valid signatures.
   const { bytes } = sign(ca, []);
-  const filler = times(TRUST_STORE_LIMITS.records - 2, (i) => {
+  const filler = times(TRUST_STORE_LIMITS.records - saved.records.length, (i) => {
     new DataView(bytes.buffer).setUint32(bytes.length - 4, i);
     return toHex(decodeTrustRecord(bytes).bytes);
   });
-  const saved = admin.state();
-  const full = createHost({ state: { ...saved, records: [...saved.records, ...filler] } });
+  return { ...saved, records: [...saved.records, ...filler] };
+}
+
+test('a full store does not make an admin throw when a peer claims its name or downgrades', () => {
+  const admin = createHost();
+  admin.receive([sign(ca, [certificate(LOCAL), certificate(PEER)])], 'gossip');
+  const full = createHost({ state: fillStore(admin) });
+  assert.equal(full.takeOverName(), false);
+  full.admitLegacyPeer(PEER);
+});
+
+test('a worker with a full store can start with the password and rotate it', () => {
+  const grant = createHost().admit(peer, { isAdmin: false, tokenId: null });
+  const identity = { name: PEER, hostKey: hostKeyOf(PEER) };
+  const state = fillStore(createHost({ ...identity, password: null, grant }));
+  const promoted = createHost({ ...identity, state });
+  promoted.prepareRotation().apply();
+  assert.equal(promoted.hasAdminCertificate(PEER), true);
+});
+
+test('a known key that is certified with another name or signing key counts as new', () => {
+  let nowMs = 1_000;
+  const members = new NetworkMembership(
+    { name: LOCAL, hostKey: hostKeyOf(LOCAL), password },
+    { random, wallMs: () => nowMs },
+  );
+  members.admit(peer, { isAdmin: true, tokenId: null });
+  nowMs = 2_000;
+  const twin = Uint8Array.from(peer.publicKey).fill(0, 0, 32);
+  members.receive([sign(ca, [certificate(3, peer.publicKey), certificate(PEER, twin)])], 'gossip');
+  members.prepareRotation({ keepsMember: ({ firstSeenMs }) => firstSeenMs < 2_000 }).apply();
+  assert.equal(members.keyOf(3 as PeerName), null);
+  assert.deepEqual(members.keyOf(PEER), peer.publicKey);
+});
+
+test('removing an admin needs a rotation even if it has replaced its key with a worker key', () => {
+  const members = createHost();
+  members.admit(peer, { isAdmin: true, tokenId: null });
+  members.admit({ name: PEER, publicKey: random.bytes(64) }, { isAdmin: false, tokenId: null });
+  assert.equal(members.hasAdminCertificate(PEER), false);
+  assert.equal(members.needsRotationToRemove([PEER]), true);
+  members.prepareRotation().apply();
+  assert.equal(members.needsRotationToRemove([PEER]), false);
+});
+
+test('an admin cannot block its removal with a flood of keys and revocations for its name', () => {
+  const members = createHost();
+  const flood = (create: (i: number) => TrustEntry, from: number): void => {
+    const entries = times(20_000, (i) => create(from + i));
+    members.receive([sign(ca, entries)], 'gossip');
+  };
+  const keyOf = (i: number): Uint8Array => {
+    const key = new Uint8Array(64);
+    new DataView(key.buffer).setUint32(32, i);
+    return key;
+  };
+  for (let from = 0; from < 140_000; from += 20_000) {
+    flood((i) => certificate(PEER, keyOf(i)), from);
+  }
+  const revocation = { type: 'revocation', name: PEER, reason: 'removed', author: PEER } as const;
+  flood((i) => ({ ...revocation, keyId: i.toString(16).padStart(32, 'f') }), 0);
+  const before = process.cpuUsage();
+  assert.equal(members.isPasswordExposed, false);
+  assert.ok(process.cpuUsage(before).user < 2_000_000, 'the check took quadratic time');
+  members.prepareRotation({ keepsMember: () => false }).apply();
+  assert.equal(members.keyOf(PEER), null);
+});
+
+test('closes the session of a neighbour that announces a new CA key which does not list it', () => {
+  const members = createHost();
+  // The admin that rotates has never seen the neighbour's certificate, so it does not revoke it.
+  const rotated = createHost();
+  rotated.prepareRotation().apply();
+  members.admit(peer, { isAdmin: false, tokenId: null });
+  const decisions: (string | null)[] = [];
+  const exchange = new MembershipExchange({
+    members,
+    send: () => {},
+    isNameFree: () => true,
+    onDecided: (_, rejection) => void decisions.push(rejection?.reason ?? null),
+  });
+  const deliver = (message: MembershipMessage): void =>
+    exchange.handleMessage(1, encodeMembershipMessage(message), 0);
+  exchange.meet(1, peer, 0);
+  deliver(hello(members.caKey));
+  deliver({ kind: 'accept' });
+  // The snapshot and the hello arrive together, so the sessions are not reviewed between them.
+  members.receive(rotated.store.rotationRecords, 'gossip');
+  deliver(hello(rotated.caKey));
+  exchange.settle(5_000);
+  assert.deepEqual(decisions, [null, 'silent']);
+});
+
+test('a full store still enforces a removal, and a rotation empties it', () => {
+  const admin = createHost();
+  admin.admit(peer, { isAdmin: false, tokenId: null });
+  const full = createHost({ state: fillStore(admin) });
   assert.throws(() => full.admit(peer, { isAdmin: true, tokenId: null }), /weave password rotate/);
   admin.removeWorkers([PEER]);
   full.receive([...admin.store.records.values()], 'gossip');

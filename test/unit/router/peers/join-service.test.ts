@@ -153,6 +153,16 @@ test('only a single-use token takes over a peer name, and only from an unreachab
   assert.deepEqual(members.keyOf(HOST), other.hostKey.publicKey);
 });
 
+test('a token does not take the name of a running host that has no certificate', (t) => {
+  const { service, members, reachable } = serve(t);
+  const [host, token] = [{ name: HOST, hostKey: newKey() }, tokenOf(service, ANY)];
+  reachable.add(HOST);
+  for (const identity of [host, { ...host, runningNetwork: members }]) {
+    assert.throws(() => joinAs(t, service, token, identity), { code: 'join-name-held' });
+  }
+  assert.equal(members.keyOf(HOST), null);
+});
+
 test("a reachable member's key is accepted only from that member's running router", (t) => {
   const { service, members, reachable } = serve(t);
   const host = { name: HOST, hostKey: newKey() };
