@@ -41,7 +41,7 @@ export interface MembershipMonitorDeps extends MemberDirectoryDeps {
 
 interface TrustState {
   readonly caKey: string;
-  /** The unrevoked keys by key ID. */
+  /** The unrevoked keys by `identify`. */
   readonly keys: ReadonlyMap<string, MemberSummary>;
   readonly revocations: ReadonlyMap<string, KeyRevocation>;
   readonly policies: ReadonlyMap<string, PolicyEntry>;
@@ -105,10 +105,10 @@ export class MembershipMonitor {
     const directory = readMemberDirectory(this.#deps);
     const before = this.#reported;
     const wallMs = env.clock.wallMs();
-    const awaitsNickname = ({ keyId, name, firstSeenMs }: MemberSummary): boolean =>
-      !before.keys.has(keyId) &&
-      directory.nicknameOf(name) === '' &&
-      Math.abs(wallMs - firstSeenMs) < NICKNAME_WAIT_MS;
+    const awaitsNickname = (key: MemberSummary): boolean =>
+      !before.keys.has(identify(key)) &&
+      directory.nicknameOf(key.name) === '' &&
+      Math.abs(wallMs - key.firstSeenMs) < NICKNAME_WAIT_MS;
     const keys = directory.keys.filter((key) => !awaitsNickname(key));
     const now = readTrustState(members, keys);
     this.#reported = now;
@@ -141,10 +141,13 @@ export class MembershipMonitor {
   }
 }
 
+/** Identifies a certificate. A stolen admin can certify one key under several peer names. */
+const identify = ({ name, keyId }: MemberSummary): string => `${name} ${keyId}`;
+
 function readTrustState(members: NetworkMembership, keys: readonly MemberSummary[]): TrustState {
   return {
     caKey: members.caKey,
-    keys: new Map(keys.map((key) => [key.keyId, key])),
+    keys: new Map(keys.map((key) => [identify(key), key])),
     revocations: new Map(members.store.revocations),
     policies: new Map(members.store.policies),
   };
@@ -161,7 +164,7 @@ interface Comparison extends Pick<MemberDirectory, 'labelOf'> {
 function findAdmissions({ before, now, members, rotatedBy, labelOf }: Comparison): Change[] {
   return [...now.keys.values()].flatMap((key) => {
     const { name, isAdmin, admittedBy } = key;
-    const known = before.keys.get(key.keyId);
+    const known = before.keys.get(identify(key));
     if (known === undefined) {
       const text =
         admittedBy === name && isAdmin
@@ -197,7 +200,7 @@ function findRemovals({ before, now, rotatedBy, labelOf }: Comparison): Change[]
       return { subject: name, text: `${action} by ${labelOf(author)}`, author };
     });
   const unlisted = [...before.keys.values()]
-    .filter(({ keyId }) => !now.keys.has(keyId) && !now.revocations.has(keyId))
+    .filter((key) => !now.keys.has(identify(key)) && !now.revocations.has(key.keyId))
     .map(({ name }) => {
       const text = `lost its certificate when ${labelOf(rotatedBy)} changed the password`;
       return { subject: name, text, author: rotatedBy };

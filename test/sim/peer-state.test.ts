@@ -173,7 +173,7 @@ function forgeDepartures(random: SeededRandom, nodes: readonly SimNode[]): [SimN
     };
   });
   const forgery: GossipData = { encode: () => encodeSignedRecords(records), merge: () => forgery };
-  attacker.input(() => attacker.mesh.registerChannel({ name: 'book' }).broadcast(forgery));
+  attacker.input(() => attacker.mesh.registerChannel({ name: 'records' }).broadcast(forgery));
   return [attacker, nodes.filter((node) => node !== attacker)];
 }
 

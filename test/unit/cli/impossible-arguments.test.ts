@@ -23,6 +23,7 @@ const ADDRESSES = [
 const INVALID_PEERS = ['2001:db8::1:6783', '224.0.0.1', '0.0.0.0', 'host1:70000', '192.0.2.300'];
 const INVALID_NAMES = ['two words', 'a..b', 'x'.repeat(64)];
 const INVALID_PORTS = ['0', '70000', '80/icmp'];
+const INVALID_TIMES = ['recently', '2026-13-45'];
 const UNKNOWN_NAMES = ['nobody'];
 
 /**
@@ -52,6 +53,8 @@ const IMPOSSIBLE: Readonly<
   'join-token --ttl': ['--ttl ?', ['0s', '5', '-1h', '4000d']],
   'join-token --uses': ['--uses ?', ['0', '-1', 'many']],
   'remove HOST': null,
+  'remove --since': ['--since ? host2', INVALID_TIMES],
+  'password --since': ['rotate --since ?', INVALID_TIMES],
   'connect PEER': ['?', INVALID_PEERS],
   'forget PEER': null,
   'rmpeer PEER': null,
@@ -92,6 +95,7 @@ const IMPOSSIBLE: Readonly<
   'allow PORT': ['web ?', ['db:0', 'db:70000', 'db:80/icmp']],
   'allow --remove': ['--remove ? db', INVALID_NAMES],
   'route NETWORK': null,
+  'route HOST': null,
   'npc FROM': ['explain ? 10.32.0.1', UNKNOWN_NAMES],
   'npc TO': ['explain 10.32.0.1 ?', UNKNOWN_NAMES],
   'npc PORT': ['explain 10.32.0.1 10.32.0.2 ?', INVALID_PORTS],

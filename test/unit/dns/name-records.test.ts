@@ -178,7 +178,7 @@ test('unsigned DNS names are accepted for a host only while its public key is un
   bob.hear(MALLORY, [unsigned(entry({ origin: ALICE, hostname: 'bank.weave.local.' }))]);
   bob.hear(
     ALICE,
-    alice.sent.filter(([channel]) => channel === 'book'),
+    alice.sent.filter(([channel]) => channel === 'records'),
   );
   assert.deepEqual(bob.of(ALICE), ['bank']);
   world.keys.set(ALICE, key);
@@ -212,11 +212,11 @@ test('DNS changes are not broadcast on the legacy channel when all peers are v3 
   alice.add('web');
   assert.deepEqual(
     alice.sent.map(([name]) => name),
-    ['book'],
+    ['records'],
   );
   assert.deepEqual(
     alice.state().map(([name]) => name),
-    ['book', 'nameserver'],
+    ['records', 'nameserver'],
     'but originals that join later hear it',
   );
 });
@@ -227,18 +227,18 @@ test('changing one DNS name republishes only the signed gossip record that conta
   for (let i = 0; i < 300; i++) alice.add(`n${i}`);
   const pages = alice
     .state()
-    .flatMap(([name, payload]) => (name === 'book' ? decodeSignedRecords(payload) : []));
+    .flatMap(([name, payload]) => (name === 'records' ? decodeSignedRecords(payload) : []));
   assert.equal(pages.length, 19);
   bob.hear(ALICE, alice.state());
   assert.equal(bob.of(ALICE).length, 300);
   const before = alice.sent.length;
   alice.add('n7');
-  assert.equal(alice.sent.slice(before).filter(([name]) => name === 'book').length, 0);
+  assert.equal(alice.sent.slice(before).filter(([name]) => name === 'records').length, 0);
   alice.names.remove({ hostname: 'n7.weave.local.' });
   alice.add('new');
   const news = alice.sent
     .slice(before)
-    .flatMap(([name, one]) => (name === 'book' ? decodeSignedRecords(one) : []));
+    .flatMap(([name, one]) => (name === 'records' ? decodeSignedRecords(one) : []));
   assert.deepEqual(
     news.map(({ number, content }) => [number, decodeDnsNameEntries(content, ALICE).length]),
     [
