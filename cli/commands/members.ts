@@ -89,7 +89,7 @@ function parseSinceMs(text: string): number {
     date === undefined ? nowMs - parseDuration(text) : Date.parse(`${date}T${time}${zone}`);
   if (Number.isNaN(sinceMs)) {
     throw new CommandUsageError(
-      "--since: expected a duration such as 2h or 3d, or a time such as '2026-12-20 14:00'",
+      `--since: expected a duration such as 2h or 3d, or a time such as '2026-12-20 14:00', got "${text}"`,
     );
   }
   if (sinceMs > nowMs) {
