@@ -39,8 +39,9 @@ const MISMATCHES: readonly (readonly [
   text: RegExp,
   fix: RegExp,
 ])[] = [
-  [{ password: PASSWORD }, { password: 'another' }, /different password/, /join-token/],
+  // This case comes first, because a host that has had a password stays encrypted until a reset.
   [{ password: PASSWORD }, {}, /has a password, but this host has none/, /join-token/],
+  [{ password: PASSWORD }, { password: 'another' }, /different password/, /join-token/],
   [
     { password: PASSWORD, args: ['--cipher', 'nacl'] },
     { password: PASSWORD, args: ['--cipher', 'aes-256-gcm'] },
