@@ -161,10 +161,13 @@ export class ThirdPartyFirewallManager {
     // them.
     if (hook === 'prerouting') return networks.some((network) => network.includes(':'));
     const { nft, netns } = this.#deps;
-    const zones = nft.readRules(netns.host, { family, table, name: `${name}_ZONES` });
-    return zones.some(
-      ({ steps }) => steps.includes(`== ${this.#bridge}`) && /_trusted$/.test(steps.at(-1) ?? ''),
-    );
+    // firewalld 1 selects the zone in the `_ZONES` chain, and firewalld 2 in the `_POLICIES` chain.
+    return ['ZONES', 'POLICIES']
+      .flatMap((suffix) => nft.readRules(netns.host, { family, table, name: `${name}_${suffix}` }))
+      .some(({ steps }) => {
+        const isFromBridge = steps[0] !== 'oifname' && steps[1] === `== ${this.#bridge}`;
+        return isFromBridge && /_trusted$/.test(steps.at(-1) ?? '');
+      });
   }
 
   #refusalText({ key, table, hook }: ThirdPartyNftChain, error: unknown): string {

@@ -496,45 +496,59 @@ test('a third-party firewall chain that cannot be modified causes one warning an
   await network.tearDown();
 });
 
-test("the warning about firewalld's locked table clears once the bridge is added to the trusted zone", async (t) => {
-  if (!ready(t)) return;
-  const { rig } = await build(t);
-  const network = rig.network({}, [], (deps) => ({
-    ...deps,
-    nft: {
-      ...deps.nft,
-      apply: (netns, script) =>
-        script.includes('rule inet firewalld')
-          ? Promise.reject(new Error('nft: Operation not permitted'))
-          : deps.nft.apply(netns, script),
-    },
-  }));
-  const nft = (script: string) => rig.inside(rig.host, 'nft', script);
-  const chains = ['FORWARD', 'INPUT'].map(
-    (hook) => `chain filter_${hook}_ZONES { };
+for (const [version, dispatch] of [
+  [1, 'ZONES'],
+  [2, 'POLICIES'],
+]) {
+  test(`the warning about firewalld ${version} clears once the bridge is added to the trusted zone`, async (t) => {
+    if (!ready(t)) return;
+    const { rig } = await build(t);
+    const network = rig.network({}, [], (deps) => ({
+      ...deps,
+      nft: {
+        ...deps.nft,
+        apply: (netns, script) =>
+          script.includes('rule inet firewalld')
+            ? Promise.reject(new Error('nft: Operation not permitted'))
+            : deps.nft.apply(netns, script),
+      },
+    }));
+    const nft = (script: string) => rig.inside(rig.host, 'nft', script);
+    const chains = ['FORWARD', 'INPUT'].map(
+      (hook) => `chain filter_${hook}_${dispatch} { };
       chain filter_${hook} {
-        type filter hook ${hook.toLowerCase()} priority 10; jump filter_${hook}_ZONES; reject; };`,
-  );
-  const rpfilter = `chain filter_PREROUTING { type filter hook prerouting priority 10;
-    meta nfproto ipv6 fib saddr . mark . iif oif missing drop; };`;
-  await nft(`table inet firewalld { chain trusted { accept; }; ${chains.join(' ')} ${rpfilter} }`);
-  await network.setUp();
-  await network.expose(EXPOSED, { masquerade: true });
-  await network.expose('fd00:5::1/64', { masquerade: false });
-  const health = () => rig.health.all.join();
-  const command = 'firewall-cmd --permanent --zone=trusted --change-interface=weave';
-  assert.equal(health().split(command).length, 2, health());
-  // Add the rules that the suggested command would add.
-  await nft('add chain inet firewalld filter_FWD_trusted { accept; }');
-  for (const hook of ['FORWARD', 'INPUT']) {
-    await nft(
-      `add rule inet firewalld filter_${hook}_ZONES iifname "weave" goto filter_FWD_trusted`,
+        type filter hook ${hook.toLowerCase()} priority 10; jump filter_${hook}_${dispatch}; reject; };`,
     );
-  }
-  await network.reconcile();
-  assert.equal(health(), '');
-  await network.tearDown();
-});
+    const rpfilter = `chain filter_PREROUTING { type filter hook prerouting priority 10;
+    meta nfproto ipv6 fib saddr . mark . iif oif missing drop; };`;
+    await nft(
+      `table inet firewalld { chain trusted { accept; }; ${chains.join(' ')} ${rpfilter} }`,
+    );
+    await network.setUp();
+    await network.expose(EXPOSED, { masquerade: true });
+    await network.expose('fd00:5::1/64', { masquerade: false });
+    const health = () => rig.health.all.join();
+    const command = 'firewall-cmd --permanent --zone=trusted --change-interface=weave';
+    // It is not enough that another interface is trusted and may send to the bridge.
+    await nft('add chain inet firewalld filter_FWD_trusted { accept; }');
+    for (const hook of ['FORWARD', 'INPUT']) {
+      await nft(
+        `add rule inet firewalld filter_${hook}_${dispatch} iifname "wg0" oifname "weave" jump filter_FWD_trusted`,
+      );
+    }
+    await network.reconcile();
+    assert.equal(health().split(command).length, 2, health());
+    // Add the rules that the suggested command would add.
+    for (const hook of ['FORWARD', 'INPUT']) {
+      await nft(
+        `add rule inet firewalld filter_${hook}_${dispatch} iifname "weave" goto filter_FWD_trusted`,
+      );
+    }
+    await network.reconcile();
+    assert.equal(health(), '');
+    await network.tearDown();
+  });
+}
 
 test('an iptables-legacy DROP policy causes a warning and is not modified', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-legacy')) return;
