@@ -6,7 +6,6 @@
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/ports.js';
 import { parseTargetHost } from '../core/target-address.js';
-import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
 import type { ConnectionStatusReport, ExtendedStatusReport, MembershipReport } from './report.js';
 
 /**
@@ -61,6 +60,12 @@ const forget = (host: string, port: number): string =>
 
 const checkRoute: FixBuilder = (host) => `check the route with 'ip route get ${host}'`;
 
+/**
+ * Returns the command that changes the MTU of the bridge and its workloads, and saves the setting
+ * for later starts.
+ */
+export const formatSetMtuCommand = (mtu: number): string => `weave launch --take-over --mtu=${mtu}`;
+
 /** All known faults. Connection faults are keyed by the connection's error code. */
 const FAULTS = {
   'no-tun': {
@@ -84,7 +89,11 @@ const FAULTS = {
   },
   'path-mtu': {
     text: 'workloads send packets that are larger than the path MTU',
-    fix: (_host, mtu) => `ip link set ${BRIDGE} mtu ${mtu}`,
+    fix: (_host, mtu) => formatSetMtuCommand(mtu),
+  },
+  'pod-path-mtu': {
+    text: 'pods send packets that are larger than the path MTU',
+    fix: (_host, mtu) => `set WEAVE_MTU=${mtu} in the weave-net DaemonSet`,
   },
   'tcp-econnrefused': {
     text: 'no router is running on that host',

@@ -9,6 +9,7 @@ import { nftTool } from './firewall/nft-tool.js';
 import { kernelPacketTracer } from './firewall/packet-tool.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { createIpTool } from './linux/ip-tool.js';
+import { readLink } from './linux/links.js';
 import { createNetnsTool } from './linux/netns-tool.js';
 import { createSysctlTool } from './linux/sysctl-tool.js';
 
@@ -40,9 +41,8 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
     hostNetnsPath === undefined ? { procPath } : { procPath, hostNetnsPath },
   );
   const sysctl = createSysctlTool(procPath, env.health);
-  const ip = createIpTool(netns.host);
   const disableIpv6 = sysctl.read(netns.host, DISABLE_IPV6_SYSCTL);
-  const mtu = options.mtu ?? ip.link(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
+  const mtu = options.mtu ?? readLink(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
   const canUseIpv6 = disableIpv6 === '0' && mtu >= IPV6_MIN_MTU;
   if (ipv6Range !== null && !canUseIpv6) {
     env.log.info(
@@ -52,7 +52,9 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
     );
   }
   return {
-    ip,
+    // Workloads must be able to hold their IPv6 addresses even if the bridge's MTU is lowered
+    // later.
+    ip: createIpTool(netns.host, canUseIpv6 && ipv6Range !== null ? IPV6_MIN_MTU : 0),
     nft: nftTool,
     packets: kernelPacketTracer,
     netns,

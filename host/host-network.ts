@@ -5,10 +5,12 @@
  * reach each other.
  * Source: docs/reference/host-network.md.
  */
+import { formatSetMtuCommand } from '../api/faults.js';
 import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
 import { parseInterfaceCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
+import { IPV6_MIN_MTU } from '../core/limits.js';
 import { formatMac, type Mac, parseMac } from '../core/mac.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
@@ -97,6 +99,7 @@ export class HostNetwork {
   repairKernelPort: () => boolean = () => false;
   readonly #fullTables = new KernelTableMonitor();
   #isUp = false;
+  #hasLostIpv6 = false;
   readonly #counters = {
     ruleRepairs: 0,
     bridgeRepairs: 0,
@@ -317,6 +320,7 @@ export class HostNetwork {
     if (this.repairKernelPort()) counters.tapRepairs += 1;
     this.#bridge.checkHairpin(links);
     const bridge = links.find(wanted) ?? this.#bridge.require().bridge;
+    this.#checkIpv6Mtu(bridge);
     if (this.#exposures.isIncomplete(bridge)) {
       counters.addressRepairs += this.#exposures.repairAddresses(
         bridge,
@@ -334,6 +338,17 @@ export class HostNetwork {
     await this.portSecurity.reconcile(linkNames(links), guarded);
     health.set('kernel table overflow', this.#fullTables.check(netns.readTableUsage(netns.host)));
     return totalRepairs(counters) > before;
+  }
+
+  /** Whether another program has disabled IPv6 on the bridge by lowering its MTU. */
+  get hasLostIpv6(): boolean {
+    return this.#hasLostIpv6;
+  }
+
+  #checkIpv6Mtu({ mtu }: LinkState): void {
+    this.#hasLostIpv6 = this.#deps.ipv6Mapping.range !== null && mtu < IPV6_MIN_MTU;
+    const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${mtu}; run '${formatSetMtuCommand(IPV6_MIN_MTU)}'`;
+    this.#deps.env.health.set('bridge MTU', this.#hasLostIpv6 ? text : null);
   }
 
   /**

@@ -25,6 +25,7 @@ import {
 } from '../../core/target-address.js';
 import { CliCommandError } from '../exit.js';
 import { buildFirewallProbes, diagnoseFirewallDrops } from './firewall-checks.js';
+import { diagnosePathMtu } from './mtu-checks.js';
 import type { DoctorDataSources } from './sources.js';
 
 /** Maximum number of denied connections to show. `weave allow` prints the full list. */
@@ -141,23 +142,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     // Ignore a failure of the firewall probe here, because the 'packet filter' check reports it.
     return diagnoseConnections(report, await refused.catch(() => []));
   },
-  async 'packet sizes'(sources, { Router: router }) {
-    const { mtu: size } = sources.bridge();
-    return (router.Connections ?? []).flatMap(({ Address, State, Attrs }) => {
-      const mtu = Number(Attrs?.['mtu'] ?? 0);
-      if (State !== 'established' || mtu === 0 || mtu >= size) return [];
-      const after = ` of ${mtu}. Newly attached workloads use the bridge MTU, which is currently ${size}`;
-      return createFindingFromFaultCode(
-        'warning',
-        `${CONNECTION_FINDING_PREFIX}${Address}`,
-        'path-mtu',
-        {
-          after,
-          number: mtu,
-        },
-      );
-    });
-  },
+  'packet sizes': async (sources, report) => diagnosePathMtu(report, sources.bridge().mtu),
   async forwarding(sources) {
     const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;
     return off === null
@@ -217,7 +202,10 @@ async function checkPeer(
   // A name such as host2.weave.local resolves to an overlay address. Skip the connection test for
   // such an address. Routers do not accept peer connections on overlay addresses, so the test would
   // fail even if the host is healthy.
-  if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
+  // A short name that does not resolve on the LAN may be the name of a member.
+  const memberName = `${address.toLowerCase()}.${report?.DNS?.Domain}`;
+  const members = report?.WeaveNet?.Hosts ?? [];
+  if (members.some((host) => host.Address === address || host.Hostname === memberName)) {
     return [createOkFinding(subject, 'the host is a member of this network')];
   }
   const number = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);

@@ -358,7 +358,9 @@ export function diagnoseFirewallDrops(
  * test/support/remedies.ts checks each command.
  */
 const ALLOW_COMMANDS = {
-  'strict-routes': () => 'sysctl -w net.ipv4.conf.all.rp_filter=2',
+  // `sysctl -w` prints the setting in the syntax of sysctl.d(5), which keeps it across reboots.
+  'strict-routes': () =>
+    'sysctl -w net.ipv4.conf.all.rp_filter=2 | tee /etc/sysctl.d/99-rp-filter.conf',
   firewalld: ({ firewalld }) => `firewall-cmd --permanent ${firewalld} && firewall-cmd --reload`,
   // Prepend the rule, because an earlier deny rule would otherwise match first.
   ufw: ({ ufw }, { rule }) =>

@@ -16,8 +16,11 @@ import { syncReplyRoutes } from './reply-routes.js';
 import { UnderlayRouteManager } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
-/** Creates an `IpTool` that creates veth pairs and deletes interfaces in the `host` namespace. */
-export function createIpTool(host: NetnsHandle): IpTool {
+/**
+ * Creates an `IpTool` that creates veth pairs and deletes interfaces in the `host` namespace.
+ * @param minVethMtu The lowest MTU that a veth pair inherits from the bridge.
+ */
+export function createIpTool(host: NetnsHandle, minVethMtu = 0): IpTool {
   const underlay = new UnderlayRouteManager();
   const removal = new BatchedLinkRemover(() => runInsideNetns(host, () => new RouteNetlink()));
   return {
@@ -35,7 +38,7 @@ export function createIpTool(host: NetnsHandle): IpTool {
         for (const change of changes) applyChange(netlink, change);
       });
     },
-    addVethPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan)),
+    addVethPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan, minVethMtu)),
     remove: (index) => removal.remove(index),
   };
 }
@@ -97,12 +100,16 @@ function setLink(netlink: RouteNetlink, name: string, settings: LinkSettings): v
   if (up) netlink.setUp(index);
 }
 
-function addPair(netlink: RouteNetlink, plan: VethPairSpec): Pick<NetlinkLink, 'index' | 'mac'> {
+function addPair(
+  netlink: RouteNetlink,
+  plan: VethPairSpec,
+  minMtu: number,
+): Pick<NetlinkLink, 'index' | 'mac'> {
   const { port, bridge, name, netns, mac, alias } = plan;
   const fd = openSync(netns.path ?? '/proc/thread-self/ns/net', constants.O_RDONLY);
   try {
     const { index: master, mtu: bridgeMtu } = netlink.link(bridge);
-    const mtu = plan.mtu ?? Math.min(bridgeMtu, MAX_BRIDGE_MTU);
+    const mtu = plan.mtu ?? Math.min(Math.max(bridgeMtu, minMtu), MAX_BRIDGE_MTU);
     netlink.addVeth({ name: port, peerName: name, peerNetnsFd: fd, peerMac: mac, mtu, master });
     const created = netlink.link(port);
     if (alias !== undefined) setAliasOrDelete(netlink, created.index, alias);

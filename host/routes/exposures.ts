@@ -22,6 +22,7 @@ import {
   isLinkLocal,
   parseCidr,
 } from '../../core/ip.js';
+import { IPV6_MIN_MTU } from '../../core/limits.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/firewall-writer.js';
@@ -329,11 +330,13 @@ export class ExposedAddressManager {
   /**
    * Checks whether the bridge has the address `exposed` and the IPv6 address derived from it.
    * Returns whichever of the two are missing. IPv6 addresses are compared without their prefix
-   * length, because Linux does not allow the same IPv6 address twice on an interface.
+   * length, because Linux does not allow the same IPv6 address twice on an interface. They are
+   * omitted if the bridge's MTU is too low for IPv6.
    */
-  #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
+  #missing({ addresses, mtu }: LinkState, exposed: Cidr): readonly Cidr[] {
     return this.#deps.ipv6Mapping
       .withDerived([exposed])
+      .filter(({ address }) => mtu >= IPV6_MIN_MTU || !isIpv6(address))
       .filter(
         (cidr) =>
           !(isIpv6(cidr.address) ? cidrListIncludesAddress : cidrListIncludesCidr)(addresses, cidr),

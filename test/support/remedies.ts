@@ -138,7 +138,8 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
     isCheap: true,
   },
   'names-silent': 'it only looks',
-  'path-mtu': 'e2e/router/doctor pastes it',
+  'path-mtu': 'it needs a reboot; boot/reboot pastes it',
+  'pod-path-mtu': 'it needs a Kubernetes cluster',
   'tcp-econnrefused': {
     inject: ({ there }) => there.ok(killRouter),
     on: 'there',

@@ -80,12 +80,11 @@ e2e('weave doctor reports a port conflict, a small path MTU and packet loss', []
   await expectFault(
     h2,
     new RegExp(`larger than the path MTU of ${mtu}.* currently 1376`),
-    new RegExp(`^ip link set weave mtu ${mtu}`),
+    /^weave launch --take-over --mtu=1280$/,
   );
-  // The suggested command fixes the problem, and the router does not revert it.
-  lab.ip(h2.netns, [`link set weave mtu ${mtu}`]);
-  const repaired = await h2.weave('doctor');
-  assert.doesNotMatch(repaired.stdout, /larger than the path MTU/);
+  // boot/reboot.test.ts pastes that command. A lower MTU would disable IPv6, so 1280 is enough.
+  lab.ip(h2.netns, ['link set weave mtu 1280']);
+  assert.doesNotMatch((await h2.weave('doctor')).stdout, /larger than the path MTU/);
   // Loss is measured only on connections that carry traffic.
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });

@@ -170,7 +170,9 @@ test('weave doctor reports packet loss and a path MTU below the bridge MTU', asy
     `${lossy.text} -> ${lossy.fix}`,
     /12 % packet loss.*weave ping 192\.0\.2\.7 --sweep/,
   );
-  assert.equal((await problemIn(withPath(1212, 0))).fix, 'ip link set weave mtu 1212');
+  assert.equal((await problemIn(withPath(1312, 0))).fix, 'weave launch --take-over --mtu=1312');
+  // A lower MTU would disable IPv6 on the bridge.
+  assert.equal((await problemIn(withPath(1192, 0))).fix, 'weave launch --take-over --mtu=1280');
 });
 
 test('weave doctor reports only the root cause when the host cannot reach any peer', async () => {

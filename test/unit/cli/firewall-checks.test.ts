@@ -126,7 +126,10 @@ test('weave doctor suggests a fix in the syntax of whichever firewall is blockin
   assert.match(fixFor(5, { ...input, isReply: true }), /-o weave -m conntrack .*ESTABLISHED/);
   const early = { ...policyOf('inet own pre'), isRouted: false };
   assert.equal(fixFor(6, early), `nft 'insert rule inet own pre iifname "weave" accept'`);
-  assert.match(fixFor(5, { ...early, chain: null }), /^sysctl -w .*rp_filter=2$/);
+  assert.match(
+    fixFor(5, { ...early, chain: null }),
+    /^sysctl -w .*rp_filter=2 \| tee \/etc\/sysctl\.d\//,
+  );
   // Weave Net's own rules, such as network policies, reject packets on purpose, so no fix is
   // suggested.
   assert.equal(fixFor(4, policyOf('ip weave peers')), '');
