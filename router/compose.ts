@@ -362,7 +362,7 @@ export class RouterInstance {
 
   /** Implements `weave stop`: asks the process to shut down. */
   #requestStop({ workloads }: AllRouterComponents): void {
-    workloads.names?.forgetHosts();
+    workloads.names?.withdrawFromHost();
     this.#deps.onEnd(null);
   }
 

@@ -40,7 +40,7 @@ import { dnsMetrics } from './names/metrics.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
 import { updateDnsWarnings } from './names/warnings.js';
-import { findEtcHostsRoot } from './names/write-etc-hosts.js';
+import { findEtcHostsRoot, isInHostNetns } from './names/write-etc-hosts.js';
 import { WorkloadConnector } from './registry/connect.js';
 import { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { WorkloadInterfaceManager } from './registry/weave-attach.js';
@@ -221,7 +221,7 @@ export async function startWorkloads(
       // Stop the workload registry first. It would otherwise conclude that the workloads have
       // exited when their interfaces are removed.
       workloads.stop();
-      names?.forgetHosts();
+      names?.withdrawFromHost();
       await names?.stop();
     },
   };
@@ -290,6 +290,7 @@ async function startNames(
 ): Promise<NameService | null> {
   if (dns === null) return null;
   const { NameService } = await import('./names/name-service.js');
+  const { systemdResolved } = await import('./names/split-dns.js');
   const service = new NameService(
     {
       config: dns,
@@ -300,6 +301,8 @@ async function startNames(
       engineSockets,
       namesHost: exposesItself,
       hostsRoot: findEtcHostsRoot(hostRoot),
+      // systemd-resolved knows only the interfaces in the host's own network namespace.
+      systemResolver: isInHostNetns() ? systemdResolved : null,
     },
     deps,
   );

@@ -45,6 +45,7 @@ import { HostDnsNameRegistrar } from './host-names.js';
 import type { AddDnsNameOptions, DnsNameOperations } from './names-control.js';
 import type { DnsConfig } from './options.js';
 import type { DnsReportInput, HostDnsNameEntry } from './report.js';
+import { SplitDns, type SystemResolver } from './split-dns.js';
 import { VmDnsNameRegistrar } from './vm-names.js';
 import {
   type PreviousContainerNames,
@@ -75,6 +76,8 @@ export interface NameServiceOptions {
    * overlay's hosts to that file. If this is null, no file is written.
    */
   readonly hostsRoot: string | null;
+  /** The resolver in which to configure split DNS, or null to leave the host's resolver alone. */
+  readonly systemResolver: SystemResolver | null;
 }
 
 export interface NameServiceDeps {
@@ -103,6 +106,8 @@ export class NameService implements DnsNameOperations {
   readonly #workloads: WorkloadDnsNameRegistrar;
   readonly #hosts: HostDnsNameRegistrar | null;
   readonly #hostsFile: HostsFile | null;
+  readonly #splitDns: SplitDns | null;
+  #stopSplitDnsTimer: () => void = () => {};
   #stopTableTimer: () => void = () => {};
   #stopHostsTimer: () => void = () => {};
   readonly #startedMs: number;
@@ -150,7 +155,9 @@ export class NameService implements DnsNameOperations {
       ipv6Mapping: deps.hostDeps.ipv6Mapping,
       log,
     });
-    const { namesHost, hostsRoot } = options;
+    const { namesHost, hostsRoot, systemResolver } = options;
+    this.#splitDns =
+      systemResolver && new SplitDns({ bridge, domain: config.domain }, systemResolver, deps.env);
     this.#startedMs = clock.nowMs();
     this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, deps.env.health);
     const others = {
@@ -182,6 +189,16 @@ export class NameService implements DnsNameOperations {
   async serve(): Promise<void> {
     await this.#server.start();
     await this.#redirectClients(this.#server.status().addresses);
+    if (this.#splitDns === null) return;
+    const { scheduler } = this.#deps.env;
+    this.#stopSplitDnsTimer = scheduler.every(500, 'split DNS', () => this.#checkSplitDns());
+  }
+
+  #checkSplitDns(): void {
+    if (this.#server.status().addresses.length === 0) return;
+    const { host, port } = this.#options.config.listen;
+    const isOnLoopback = host === null || host === '0.0.0.0' || host === '::';
+    void this.#splitDns?.check(isOnLoopback ? `127.0.0.1:${port}` : this.#withPort(host));
   }
 
   /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */
@@ -221,7 +238,7 @@ export class NameService implements DnsNameOperations {
     });
     // This host has no DNS name if `--no-expose` is set. In that case, remove any /etc/hosts
     // entries that the router added before it restarted.
-    if (this.#hosts === null) this.forgetHosts();
+    if (this.#hosts === null) this.#hostsFile?.write([]);
     else {
       this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>
         this.#checkHosts(),
@@ -239,10 +256,11 @@ export class NameService implements DnsNameOperations {
   }
 
   /**
-   * Removes the overlay host names from /etc/hosts. Call this when the router is stopping and will
-   * not restart, because those hosts then become unreachable.
+   * Removes the overlay's names from /etc/hosts and from systemd-resolved. Call this when the
+   * router is stopping and will not restart, because the overlay then becomes unreachable.
    */
-  forgetHosts(): void {
+  withdrawFromHost(): void {
+    void this.#splitDns?.withdraw();
     this.#stopHostsTimer();
     this.#hostsFile?.write([]);
   }
@@ -258,7 +276,9 @@ export class NameService implements DnsNameOperations {
     const isShared = (cidr: string): boolean =>
       range !== null && cidrContains(range, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
-    return this.#withDerivedIpv6(chosen === undefined ? [] : [chosen]).map(stripPrefixLength);
+    if (chosen === undefined) return [];
+    const all = this.#deps.host.hasLostIpv6 ? [chosen] : this.#withDerivedIpv6([chosen]);
+    return all.map(stripPrefixLength);
   }
 
   #hasPeerNames(): boolean {
@@ -287,6 +307,8 @@ export class NameService implements DnsNameOperations {
   async stop(): Promise<void> {
     this.#stopHostsTimer();
     this.#stopTableTimer();
+    this.#stopSplitDnsTimer();
+    await this.#splitDns?.settled();
     await this.#server.close();
     // Remove the redirect, so that another DNS server can use port 53.
     await this.#redirectClients([]);

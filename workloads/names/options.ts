@@ -19,6 +19,7 @@ import {
   valueOption,
 } from '../../core/option-spec.js';
 import { parseGoRegexp } from './go-regexp.js';
+import { isPublicSuffix } from './public-suffixes.js';
 
 /**
  * The upper limit for `--dns-ttl`. A TTL above one day would be too long, because workload
@@ -72,13 +73,18 @@ function parseDnsListenAddress(text: string): DnsAddress {
 }
 
 /** Matches special-use domains that resolvers handle themselves. Source: RFC 6761. */
-const RESERVED_DOMAINS = /(^|\.)(localhost|(in-addr|ip6)\.arpa)\.$/;
+const RESERVED_DOMAINS = /(^|\.)(localhost|(in-addr|ip6)\.arpa)\.$|^arpa\.$/;
 
-/** Parses and canonicalises `--dns-domain`. Throws if the domain is invalid or reserved. */
+/** Parses and canonicalises `--dns-domain`. Throws if the domain is invalid, reserved or public. */
 function parseDnsDomain(text: string): string {
   const domain = canonicalizeDomainName(parseHostName(text));
   if (RESERVED_DOMAINS.test(domain))
     throw new Error('expected a domain that is not reserved, such as weave.local');
+  if (isPublicSuffix(domain)) {
+    throw new Error(
+      `expected a private domain, such as weave.local; "${domain.slice(0, -1)}" is a public suffix, so internet names under it would stop resolving`,
+    );
+  }
   return domain;
 }
 

@@ -4,12 +4,17 @@
  * names are not affected.
  */
 import { statSync } from 'node:fs';
-import { hostname } from 'node:os';
 import { errorText } from '../../core/errors.js';
 import { HOSTS_FILE, replaceManagedHostsLines } from '../../core/etc-hosts-of-host.js';
 import type { HealthTracker } from '../../core/health.js';
 import { editFile } from '../../core/io/edit-file.js';
 import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
+
+const findOwnHostRoot = (): string | null =>
+  findHostRootForNetns(statSync('/proc/self/ns/net').ino);
+
+/** Returns whether the router runs in the network namespace of PID 1. */
+export const isInHostNetns = (): boolean => findOwnHostRoot() !== null;
 
 /**
  * Returns the root directory under which the host's /etc/hosts is located. Returns null if the
@@ -17,8 +22,7 @@ import { findHostRootForNetns, resolveHostPath } from '../../core/io/netns-resol
  * overlay addresses there.
  * @param hostRoot The value of `--host-root`.
  */
-export const findEtcHostsRoot = (hostRoot: string): string | null =>
-  hostRoot || findHostRootForNetns(statSync('/proc/self/ns/net').ino);
+export const findEtcHostsRoot = (hostRoot: string): string | null => hostRoot || findOwnHostRoot();
 
 /** Returns a string that changes whenever the file is modified. */
 function versionOf(path: string): string {
@@ -47,9 +51,9 @@ export class HostsFile {
   write(lines: readonly string[]): void {
     try {
       const path = resolveHostPath(this.#root, HOSTS_FILE);
-      const state = (): string => [versionOf(path), hostname(), ...lines].join('\n');
+      const state = (): string => [versionOf(path), ...lines].join('\n');
       if (state() !== this.#written) {
-        editFile(path, (text) => replaceManagedHostsLines(text, lines, hostname()), {
+        editFile(path, (text) => replaceManagedHostsLines(text, lines), {
           create: lines.length > 0,
           encoding: 'latin1',
         });

@@ -26,7 +26,7 @@ async function start(host: Host, peers: readonly string[] = []): Promise<void> {
 /** Waits for the name to appear in the host's /etc/hosts, and returns its address. */
 function addressOf(host: Host, name: string): Promise<string> {
   return waitFor(`${name} on ${host.label}`, DEADLINE_MS, async () => {
-    const line = new RegExp(`^(\\S+)\\t${name}\\.weave\\.local ${name} kept-by`, 'm');
+    const line = new RegExp(`^(\\S+)\\t${name}\\.weave\\.local kept-by`, 'm');
     return line.exec(readFileSync(hostsFile(host), 'utf8'))?.[1];
   });
 }
@@ -86,7 +86,7 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
 });
 
 e2e(
-  'a peer is dialled on the underlay even if its name resolves to an overlay address',
+  'a name on the LAN keeps its address when a member has the same name',
   ['dnsmasq'],
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2, { underlay: '4' });
@@ -108,14 +108,20 @@ e2e(
     await start(h1);
     await start(h2, [h1.address]);
     const inside = await addressOf(h2, 'host1');
+    const { stdout } = await lab.exec(h2.netns, ['getent', 'ahostsv4', 'host1']);
+    assert.equal(stdout.split(' ')[0], h1.address);
     await h2.weaveOk('connect', '--replace', 'host1');
     for (const peer of [inside, 'host1.weave.local']) {
       assert.match((await h2.weave('connect', peer)).stderr, /use the peer's underlay address/);
     }
     assert.match(
       (await h2.weave('doctor', 'host1')).stdout,
-      /^ok +host host1: the host is a member of this network/m,
+      /^ok +host host1: a Weave router responds/m,
     );
+    await addressOf(h2, 'host2');
+    for (const name of ['host1.weave.local', 'host2']) {
+      assert.match((await h2.weave('doctor', name)).stdout, /the host is a member of this network/);
+    }
     // A killed router leaves its entries in /etc/hosts.
     await h2.stopRouter('SIGKILL');
     await start(h2, ['host1']);
@@ -188,3 +194,28 @@ e2e('--no-expose removes an overlay address that was assigned automatically', []
   });
   assert.equal(readFileSync(hostsFile(host), 'utf8'), INITIAL_HOSTS_FILE);
 });
+
+e2e(
+  'workloads can be attached while the MTU of the bridge is too low for IPv6',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 1);
+    const [host] = hosts as [Host];
+    prepare(hosts);
+    await start(host);
+    const own = await addressOf(host, 'host1');
+    const attachAndPing = async (name: string): Promise<void> => {
+      const netns = lab.addNetns(name);
+      await host.weaveOk('attach', netns);
+      assert.equal((await lab.exec(netns, ['ping', '-c1', '-W5', '-s2000', own])).code, 0);
+    };
+    lab.ip(host.netns, ['link set weave mtu 1192']);
+    await attachAndPing('before');
+    await waitFor('the warning', DEADLINE_MS, async () => {
+      return /no IPv6 overlay address .*--mtu=1280/.test(await host.weaveOk('status'));
+    });
+    await host.stopRouter();
+    await start(host);
+    await attachAndPing('after');
+  },
+);

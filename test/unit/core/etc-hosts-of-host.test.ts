@@ -4,6 +4,7 @@ import { test } from 'node:test';
 import {
   formatHostsLine,
   listManagedHostsLines,
+  parseHostsLineNames,
   replaceManagedHostsLines,
 } from '../../../core/etc-hosts-of-host.js';
 
@@ -15,7 +16,7 @@ const LINES = [
 test('adding and removing peers in /etc/hosts preserves all other lines', () => {
   for (const before of ['127.0.0.1\tlocalhost\n', '127.0.0.1 localhost', '']) {
     const after = replaceManagedHostsLines(before, LINES);
-    assert.match(after, /^10\.40\.0\.1\tp2\.weave\.local p2 /m);
+    assert.match(after, /^10\.40\.0\.1\tp2\.weave\.local /m);
     assert.equal(replaceManagedHostsLines(after, LINES), after);
     const fewer = replaceManagedHostsLines(`${after}192.0.2.7 printer\n`, LINES.slice(1));
     assert.doesNotMatch(fewer, /p1\.weave/);
@@ -40,12 +41,10 @@ test('peer entries in /etc/hosts are recognised when reordered, reformatted or d
   );
 });
 
-test('a peer entry in /etc/hosts does not shadow an existing short hostname', () => {
-  const before = '127.0.1.1 other\n192.0.2.2 p2.example.com p2 # p1\n';
-  const after = replaceManagedHostsLines(before, LINES);
-  assert.match(after, /^10\.40\.0\.1\tp2\.weave\.local kept/m);
-  assert.match(after, /^10\.32\.0\.1\tp1\.weave\.local p1 kept/m);
-  assert.equal(replaceManagedHostsLines(after, LINES), after);
-  // The local host gets no short alias, because `hostname -f` would then print p1.weave.local.
-  assert.match(replaceManagedHostsLines(before, LINES, 'P1.example.com'), /p1\.weave\.local kept/m);
+test('peer entries in /etc/hosts have no short names, which would shadow names on the LAN', () => {
+  const before = '127.0.0.1 localhost\n10.40.0.1\tp2.weave.local p2 kept-by.weave-net\n';
+  const names = listManagedHostsLines(replaceManagedHostsLines(before, LINES))
+    .flatMap(parseHostsLineNames)
+    .filter((name) => name !== 'kept-by.weave-net');
+  assert.deepEqual(names, ['p1.weave.local', 'p2.weave.local']);
 });

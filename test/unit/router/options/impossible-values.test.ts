@@ -60,7 +60,10 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   'ipalloc-default-subnet': ['10.99.0.0/16', '224.0.0.0/8'],
   'ipalloc-init': ['consensus=-1', 'seed=host1', 'observer=3', 'dictator'],
   'ipalloc-reclaim-after': ['10s', '400d', '-5m'],
-  'dns-domain': ['weave..local', 'weave local.', 'x'.repeat(64), 'localhost', 'in-addr.arpa'],
+  'dns-domain': [
+    ...['weave..local', 'weave local.', 'x'.repeat(64), 'localhost', 'in-addr.arpa', 'arpa'],
+    ...['com', 'ORG.', 'de', 'io', 'dev', 'co.uk', 'com.au', 'xn--p1ai'],
+  ],
   'dns-listen-address': ['224.0.0.1:53', '10.0.0.1:0', '10.0.0.1:65536', '10.0.0.300:53'],
   'dns-ttl': ['-1', '86401'],
   'dns-allow': ['224.0.0.0/4', 'ff00::/8', '10.0.0.0/33'],

@@ -128,6 +128,13 @@ test('uses the default configuration when no options are given', () => {
   assert.match(warnings.join(), /^no password is set, so traffic is not encrypted/);
 });
 
+test('the DNS domain may be any private domain, including a single label', () => {
+  const labels = ['weave', 'lan', 'internal', 'local', 'corp', 'prod', 'docker', 'vm'];
+  for (const domain of [...labels, 'home.arpa', 'net.lan', 'example.com', 'weave.co.uk']) {
+    assert.equal(loaded(['--dns-domain', domain]).config.dns?.domain, `${domain}.`);
+  }
+});
+
 test('parses and validates the DNS options', () => {
   const { config } = loaded([
     ...['--dns-domain', 'Foo.Bar', '--dns-listen-address=[fd00::1]:5353', '--dns-ttl=30'],

@@ -40,6 +40,7 @@ test("registering a new workload's DNS names does not require listing all attach
       dockerBridges: [],
       namesHost: false,
       hostsRoot: null,
+      systemResolver: null,
     },
     deps,
   );

@@ -1,0 +1,70 @@
+/** Tests when the router configures systemd-resolved. boot/reboot.test.ts uses the real service. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { systemClock } from '../../../../core/clock.js';
+import { HealthTracker } from '../../../../core/health.js';
+import { silentLogger as log } from '../../../../core/log.js';
+import { SplitDns } from '../../../../workloads/names/split-dns.js';
+
+const SERVER = '127.0.0.1:6787';
+
+function createFixture(domain = 'weave.local.') {
+  const state = { instance: 'first' as string | null, nowMs: 0, isBroken: false };
+  const commands: string[] = [];
+  const clock = { ...systemClock, nowMs: () => state.nowMs };
+  const health = new HealthTracker({ clock, log });
+  const system = {
+    instance: () => state.instance,
+    hasZone: async (name: string) => name === 'example.com',
+    async resolvectl(args: readonly string[]) {
+      if (state.isBroken) throw new Error('Access denied');
+      commands.push(args.join(' '));
+    },
+  };
+  const splitDns = new SplitDns({ bridge: 'weave', domain }, system, { clock, health, log });
+  /** Runs one check, and returns the commands that have run since the previous check. */
+  const check = async (): Promise<string[]> => {
+    await splitDns.check(SERVER);
+    return commands.splice(0);
+  };
+  return { state, health, splitDns, check };
+}
+
+test('configures a routing domain once for each start of systemd-resolved', async () => {
+  const { state, check } = createFixture();
+  const first = await check();
+  assert.ok(first.includes('domain weave ~weave.local'));
+  assert.equal(first.at(-1), `dns weave ${SERVER}`);
+  assert.deepEqual(await check(), []);
+  state.instance = null;
+  assert.deepEqual(await check(), []);
+  state.instance = 'second';
+  assert.deepEqual(await check(), first);
+});
+
+test('reports a failure of resolvectl, and retries after a delay', async () => {
+  const { state, health, check } = createFixture();
+  state.isBroken = true;
+  await check();
+  assert.match(health.all.join(), /could not be configured: Access denied/);
+  state.isBroken = false;
+  assert.deepEqual(await check(), []);
+  state.nowMs += 10_000;
+  assert.notDeepEqual(await check(), []);
+  assert.deepEqual(health.all, []);
+});
+
+test('does not take over a domain that the name servers of the host already serve', async () => {
+  const taken = createFixture('example.com.');
+  assert.deepEqual(await taken.check(), ['revert weave']);
+  assert.match(taken.health.all.join(), /already serve example\.com/);
+  assert.equal((await createFixture('weave.example.com.').check()).at(-1), `dns weave ${SERVER}`);
+});
+
+test('withdrawing during a change removes the settings last, and permanently', async () => {
+  const { state, splitDns, check } = createFixture();
+  void splitDns.check(SERVER);
+  await splitDns.withdraw();
+  state.instance = 'second';
+  assert.equal((await check()).at(-1), 'revert weave');
+});

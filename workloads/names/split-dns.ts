@@ -1,0 +1,163 @@
+/**
+ * Configures systemd-resolved to send queries for the overlay's domain to the router's DNS server,
+ * so that programs on the host can resolve workloads and VMs. All other queries are unaffected.
+ *
+ * The domain is a routing domain (`~weave.local`) and not a search domain, because a search domain
+ * would let a workload take over a short name on the LAN. The settings belong to the bridge, so
+ * they disappear with it. Source: resolvectl(1), systemd-resolved.service(8).
+ */
+import { execFile } from 'node:child_process';
+import { Resolver } from 'node:dns/promises';
+import { readFileSync, readlinkSync } from 'node:fs';
+import { promisify } from 'node:util';
+import type { Env } from '../../core/env.js';
+import { errorText } from '../../core/errors.js';
+
+/**
+ * A symbolic link that exists while systemd-resolved runs, and has a new target after every start.
+ * Reading it avoids running a program on each check.
+ */
+const INVOCATION_LINK = '/run/systemd/units/invocation:systemd-resolved.service';
+const RESOLVECTL_TIMEOUT_MS = 5_000;
+const SOA_TIMEOUT_MS = 1_000;
+const RETRY_INTERVAL_MS = 10_000;
+const HEALTH_KEY = 'split DNS';
+
+/** The operations that `SplitDns` performs on the host. */
+export interface SystemResolver {
+  /**
+   * Returns a string that changes when systemd-resolved restarts or the bridge is recreated.
+   * Returns null if systemd-resolved is not running or the bridge does not exist.
+   */
+  instance(bridge: string): string | null;
+  /** Runs `resolvectl`, and throws if it fails. */
+  resolvectl(args: readonly string[]): Promise<void>;
+  /** Returns whether the host's name servers have a zone for the domain. */
+  hasZone(domain: string): Promise<boolean>;
+}
+
+export const systemdResolved: SystemResolver = {
+  instance(bridge) {
+    try {
+      return `${readlinkSync(INVOCATION_LINK)} ${readFileSync(`/sys/class/net/${bridge}/ifindex`)}`;
+    } catch {
+      return null;
+    }
+  },
+  async resolvectl(args) {
+    // Do not pass on the router's environment, which may contain the network password.
+    const env = { PATH: '/usr/bin:/bin', LC_ALL: 'C' };
+    await promisify(execFile)('resolvectl', args, { env, timeout: RESOLVECTL_TIMEOUT_MS });
+  },
+  hasZone: (domain) =>
+    new Resolver({ timeout: SOA_TIMEOUT_MS, tries: 1 }).resolveSoa(domain).then(
+      () => true,
+      () => false,
+    ),
+};
+
+export class SplitDns {
+  readonly #bridge: string;
+  readonly #domain: string;
+  readonly #system: SystemResolver;
+  readonly #env: Pick<Env, 'clock' | 'health' | 'log'>;
+  /** Identifies the instance of systemd-resolved and the DNS server that were last configured. */
+  #applied: string | null = null;
+  #retryAtMs = 0;
+  #pending: Promise<void> | null = null;
+  #withdrawn: Promise<void> | null = null;
+
+  constructor(
+    { bridge, domain }: { readonly bridge: string; readonly domain: string },
+    system: SystemResolver,
+    env: Pick<Env, 'clock' | 'health' | 'log'>,
+  ) {
+    this.#bridge = bridge;
+    this.#domain = domain.replace(/\.$/, '');
+    this.#system = system;
+    this.#env = env;
+  }
+
+  /**
+   * Configures systemd-resolved if it has started, or if the bridge or the server has changed. Call
+   * this periodically. Failures are reported as a health warning and retried.
+   * @param server The DNS server's address and port.
+   */
+  async check(server: string): Promise<void> {
+    const { clock, health } = this.#env;
+    if (this.#pending !== null || this.#withdrawn !== null) return;
+    const instance = this.#system.instance(this.#bridge);
+    if (instance === null) return health.set(HEALTH_KEY, null);
+    const wanted = `${instance} ${server}`;
+    if (wanted === this.#applied || clock.nowMs() < this.#retryAtMs) return;
+    this.#pending = this.#apply(server).then(
+      () => {
+        this.#applied = wanted;
+      },
+      (error: unknown) => {
+        this.#retryAtMs = clock.nowMs() + RETRY_INTERVAL_MS;
+        const reason = errorText(error).trim().replaceAll('\n', ': ');
+        health.set(
+          HEALTH_KEY,
+          `workload names do not resolve on this host because systemd-resolved could not be configured: ${reason}`,
+        );
+      },
+    );
+    await this.#pending;
+    this.#pending = null;
+  }
+
+  /** Removes the settings from systemd-resolved, and stops maintaining them. Never throws. */
+  withdraw(): Promise<void> {
+    this.#withdrawn ??= this.#revert();
+    return this.#withdrawn;
+  }
+
+  /** Waits for any change that is in progress. */
+  async settled(): Promise<void> {
+    await (this.#withdrawn ?? this.#pending);
+  }
+
+  async #apply(server: string): Promise<void> {
+    const { health, log } = this.#env;
+    const [bridge, domain] = [this.#bridge, this.#domain];
+    if (await this.#isServedElsewhere()) {
+      health.set(
+        HEALTH_KEY,
+        `workload names do not resolve on this host because its name servers already serve ${domain}, and workloads cannot resolve the names in that zone; set dns-domain to an unused domain, such as weave.${domain}, on all hosts`,
+      );
+      return;
+    }
+    // Set the server last, so that it never receives queries for other domains.
+    const settings = [
+      ['domain', `~${domain}`],
+      ['default-route', 'no'],
+      ['dnssec', 'no'],
+      ['dnsovertls', 'no'],
+      // Otherwise a workload could answer the host's multicast queries for short names.
+      ['llmnr', 'no'],
+      ['dns', server],
+    ] as const;
+    for (const [name, value] of settings) await this.#system.resolvectl([name, bridge, value]);
+    health.set(HEALTH_KEY, null);
+    log.info('configured split DNS in systemd-resolved', { domain, server });
+  }
+
+  /** Returns whether split DNS would hide an existing DNS zone from this host. */
+  async #isServedElsewhere(): Promise<boolean> {
+    // Unicast DNS has no zones under `local` (RFC 6762).
+    if (/(^|\.)local$/.test(this.#domain)) return false;
+    // Remove any earlier settings first, or the router's own DNS server would answer the query.
+    await this.#system.resolvectl(['revert', this.#bridge]);
+    return await this.#system.hasZone(this.#domain);
+  }
+
+  async #revert(): Promise<void> {
+    await this.#pending;
+    if (this.#system.instance(this.#bridge) === null) return;
+    await this.#system.resolvectl(['revert', this.#bridge]).catch((error: unknown) => {
+      const fields = { error: errorText(error) };
+      this.#env.log.warn('failed to remove the split DNS settings from systemd-resolved', fields);
+    });
+  }
+}
