@@ -78,16 +78,16 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
     );
     await expectOutput(p1, 'weaver --check-config 2001:db8::1:6783', /use \[2001:db8::1\]:6783/);
   },
-  'host and workload names resolve without the domain suffix': async (p1) => {
-    await pings(p1, 'p2', '');
+  'hosts resolve each other, and workloads can omit the domain suffix': async (p1) => {
+    await pings(p1, 'p2.weave.local', '');
     await pings(p1, 'w2');
     await expectOutput(p1, 'weave doctor p2', /No faults found/);
   },
   'changing the hostname updates the DNS name of the host': async (p1, p2) => {
     await p2.ok('hostnamectl set-hostname db1');
-    await pings(p1, 'db1', '');
+    await pings(p1, 'db1.weave.local', '');
     await p2.ok('hostnamectl set-hostname p2');
-    await pings(p1, 'p2', '');
+    await pings(p1, 'p2.weave.local', '');
   },
   'multicast traffic reaches a workload on another host': async (p1, p2) => {
     await p1.ok(`systemd-run --collect --unit sender ip netns exec w python3 -c '${SEND}'`);

@@ -13,7 +13,9 @@ import { type RunResult, run, runOk, runSync } from '../shell.js';
 import { projectRoot } from '../vectors.js';
 import { waitFor } from '../wait.js';
 
-const TREE = '/var/cache/weave-net/bookworm-server';
+/** The Debian release that the machines run: `trixie` (Debian 13) or `bookworm` (Debian 12). */
+const RELEASE = process.env['DEBIAN_RELEASE'] ?? 'trixie';
+const TREE = `/var/cache/weave-net/${RELEASE}-host`;
 const PACKAGES = 'systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,util-linux,procps';
 /** Download tools. Debian installs only wget by default, and some other distributions only curl. */
 const DOWNLOADS = 'ca-certificates curl wget';
@@ -21,7 +23,11 @@ const DOWNLOADS = 'ca-certificates curl wget';
  * Services that tests start. They are installed with apt, because debootstrap cannot resolve their
  * dependencies.
  */
-const SERVICES = 'ufw firewalld docker.io';
+const SERVICES = [
+  'ufw firewalld docker.io systemd-container systemd-resolved',
+  // Since Debian 13, the Docker client is a separate package.
+  ...(RELEASE === 'bookworm' ? [] : ['docker-cli']),
+].join(' ');
 /** Allows time to download about a hundred packages. */
 const TREE_TIMEOUT_MS = 15 * 60_000;
 const BOOT_DEADLINE_MS = 60_000;
@@ -47,10 +53,11 @@ mkdir -p $(dirname "$TREE"); exec 9> "$TREE.lock"; flock 9
 test -e "$TREE" && exit
 rm -rf "$TREE.new"
 unset TMPDIR # The tree lacks that folder, and scripts of packages would fail.
-debootstrap --variant=minbase --include=${PACKAGES} bookworm "$TREE.new" "$@" >&2
+debootstrap --variant=minbase --include=${PACKAGES} ${RELEASE} "$TREE.new" "$@" >&2
 export DEBIAN_FRONTEND=noninteractive
 chroot "$TREE.new" apt-get install -qy --no-install-recommends ${DOWNLOADS} ${SERVICES} >&2
-systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service docker.socket >&2
+systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service docker.socket systemd-resolved >&2
+rm -f "$TREE.new/etc/resolv.conf"; echo nameserver 192.0.2.254 > "$TREE.new/etc/resolv.conf"
 rm -rf "$TREE.new"/var/cache/apt/archives/*.deb
 mv "$TREE.new" "$TREE"`;
 
