@@ -67,6 +67,11 @@ export interface AllowRulesReport {
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
   /**
+   * One sentence for each target that is kept protected under a former name, and for each holder of
+   * a name that the name's rules do not apply to.
+   */
+  readonly NameWarnings?: readonly string[];
+  /**
    * Traffic denied on this host in the last hour, newest first. During a packet flood, not every
    * packet is counted.
    */

@@ -140,6 +140,7 @@ async function listRules(context: CommandContext): Promise<number> {
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
     ...(hasRules ? [...rules.map(withOrigin), ...enforcementGaps(report)] : [NO_RULES]),
+    ...(report.WeaveNet?.Rules?.NameWarnings ?? []).map((text) => `Warning: ${text}`),
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
     ...indented(refused.map(formatDeniedTraffic)),
   ];

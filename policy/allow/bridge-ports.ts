@@ -28,9 +28,17 @@ export interface BridgePortIdentitySources {
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
   readonly vms: readonly WorkloadAttachmentInfo[];
   readonly portOf: (mac: string) => number | null;
-  /** Returns the DNS names that are registered for the VM with the given MAC address. */
-  readonly namesOf: (mac: string) => readonly string[];
   readonly isLocal: (origin: number) => boolean;
+  /** Returns the former names that still protect the workload on a bridge port. */
+  readonly workloadLabelsOf: (port: WorkloadPort) => readonly string[];
+  /** Returns the names by which rules select the VM with the given MAC address. */
+  readonly vmLabelsOf: (mac: string) => readonly string[];
+}
+
+export interface WorkloadPort {
+  /** The workload's ID, or an empty string if it is unknown. */
+  readonly id: string;
+  readonly index: number;
 }
 
 export class BridgePortTracker {
@@ -83,8 +91,14 @@ export class BridgePortTracker {
         const isNamed =
           (alias.startsWith(CNI_ATTACHMENT_ID_PREFIX) && link.up) ||
           nowMs - (this.#seenMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
-        const addresses = addressesOf(workloadId(link, idsByPort), name);
-        return { index, kind: isNamed ? 'workload' : 'new', addresses, labels: [] };
+        const id = workloadId(link, idsByPort);
+        const labels = sources.workloadLabelsOf({ id, index });
+        return {
+          index,
+          kind: isNamed ? 'workload' : 'new',
+          addresses: addressesOf(id, name),
+          labels,
+        };
       });
     const foreign = links.filter(({ name }) => !isWeaveBridgePort(name));
     const vms = this.#machines(sources, foreign, evaluator);
@@ -101,7 +115,7 @@ export class BridgePortTracker {
     foreign: readonly LinkState[],
     evaluator: RuleEvaluator,
   ) {
-    const { vms, namesOf, isLocal } = sources;
+    const { vms, vmLabelsOf, isLocal } = sources;
     if (vms.length === 0) return [];
     const portOf = (nicMac: string): number | undefined =>
       [this.#nicPorts.get(nicMac), sources.portOf(nicMac) ?? undefined].find((at) =>
@@ -115,9 +129,9 @@ export class BridgePortTracker {
       .flatMap(({ from }) => evaluator.entriesOf(from))
       .filter((entry) => !isDnsNameChosenByVm(entry) && !isLocal(entry.origin));
     const taken = new Set(evaluator.addressesOf(remoteSources));
-    return vms.map(({ mac, target, cidrs }) => ({
+    return vms.map(({ mac, cidrs }) => ({
       port: this.#nicPorts.get(mac),
-      labels: [target, ...namesOf(mac)],
+      labels: vmLabelsOf(mac),
       addresses: cidrs.map((cidr) => parseCidr(cidr).address).filter((one) => !taken.has(one)),
     }));
   }
@@ -128,7 +142,7 @@ export class BridgePortTracker {
  * unknown. The workload registry knows only one port per container. For a container's other ports,
  * the ID is read from the interface alias.
  */
-const workloadId = (
+export const workloadId = (
   { name, alias }: LinkState,
   idsByPort: BridgePortIdentitySources['workloadIds'],
 ): string => idsByPort.get(name) ?? (isContainerId(alias) ? alias : '');

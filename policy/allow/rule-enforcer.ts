@@ -9,12 +9,12 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
-import { DnsNameTable } from '../../dns/name-table.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { type NftTableSpec, renderTableDiffScript } from '../../host/firewall/table-change.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
+import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { toDnsLabel } from '../../workloads/names/host-names.js';
 import type { NameService } from '../../workloads/names/name-service.js';
@@ -27,11 +27,11 @@ import { DroppedPacketReader } from '../drop-watch.js';
 import { ConntrackFlusher } from '../flush-conntrack.js';
 import { NFLOG_CAPTURE_BYTES } from '../parse-flow.js';
 import { BlockedFlowHistory } from './blocked-flows.js';
-import { BridgePortTracker } from './bridge-ports.js';
-import { type AllowRule, stripDnsDomain } from './rule.js';
-import { type AllowRuleIdentity, type DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
+import { BridgePortTracker, workloadId } from './bridge-ports.js';
+import type { AllowRule } from './rule.js';
+import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
+import type { RuleNames } from './rule-names.js';
 import { ALLOW_RULE_NFT_TABLE_REFS, type BridgePort, compileAllowTables } from './rule-tables.js';
-import type { TargetNameAuthority } from './target-names.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -58,7 +58,8 @@ export interface EnforcerDeps {
 
 /** The services that provide the names and addresses of this host and of its workloads and VMs. */
 export interface LocalIdentitySources {
-  readonly names: DnsNameLookup & Pick<NameService, 'table' | 'onNamed'>;
+  readonly names: DnsNameLookup &
+    Pick<NameService, 'table' | 'onNamed' | 'onRemove' | 'pinnedVmLabel'>;
   readonly workloads: WorkloadRegistryRunner['registry'];
   readonly vms: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
@@ -73,7 +74,7 @@ export class AllowRuleEnforcer {
   readonly #ports: BridgePortTracker;
   readonly #drops: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
-  readonly #targetNames: TargetNameAuthority;
+  readonly #ruleNames: RuleNames;
   #rules: readonly AllowRule[];
   /**
    * The services that provide the names and addresses of this host and its workloads. Null while
@@ -84,19 +85,20 @@ export class AllowRuleEnforcer {
   #lastPorts: readonly BridgePort[] = [];
   #lastSnapshot = '';
   #idleChecks = 0;
+  #hasLabels = true;
 
   constructor(
     options: EnforcerOptions,
     deps: EnforcerDeps,
     rules: readonly AllowRule[],
-    targetNames: TargetNameAuthority,
+    ruleNames: RuleNames,
   ) {
     const { host, hostDeps, env } = deps;
     const { clock, log } = env;
     this.#options = options;
     this.#deps = deps;
     this.#rules = rules;
-    this.#targetNames = targetNames;
+    this.#ruleNames = ruleNames;
     this.#ports = new BridgePortTracker(this.#links());
     this.#conntrackFlusher = new ConntrackFlusher(env);
     this.#netfilter = new BridgeNetfilter(options.bridge, hostDeps);
@@ -117,6 +119,7 @@ export class AllowRuleEnforcer {
         compile,
         renderAll: (tables) => renderTableDiffScript(null, tables),
         renderChange: (before, after) => renderTableDiffScript(before, after) || null,
+        adapt: (error) => this.#disableLabels(error),
       },
       observer: {
         failed: ({ error }) => log.warn('failed to apply nftables rules; retrying', { error }),
@@ -201,10 +204,49 @@ export class AllowRuleEnforcer {
   }
 
   #createEvaluator(): RuleEvaluator {
-    const names = this.#identities?.names ?? { table: new DnsNameTable(), domain: '.' };
-    return new RuleEvaluator(this.#rules, names, this.#deps.hostDeps.ipv6Mapping, (claim) =>
-      this.#targetNames.accepts(claim),
-    );
+    return this.#ruleNames.createEvaluator(this.#rules, 'enforce');
+  }
+
+  /** Falls back to the conntrack mark if the kernel lacks CONFIG_NF_CONNTRACK_LABELS. */
+  #disableLabels(error: unknown): boolean {
+    if (!this.#hasLabels || !/not supported/i.test(errorText(error))) return false;
+    this.#hasLabels = false;
+    this.#deps.env.log.warn('conntrack labels are unavailable; using the conntrack mark instead');
+    return true;
+  }
+
+  /** Saves the names that currently protect this host, its workloads and its VMs. */
+  #updateNames(identities: LocalIdentitySources, links: readonly LinkState[]): void {
+    const { workloads, vms } = identities;
+    const idsByPort = workloads.ports();
+    const toAddresses = (cidrs: readonly string[]): Ip[] =>
+      cidrs.flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
+    const { addresses, labels } = getLocalHostIdentityForRules(this.#deps, identities);
+    this.#ruleNames.update(this.#rules, {
+      host: { label: labels[0] ?? '', addresses },
+      workloads: links
+        .filter(({ name }) => isWorkloadBridgePort(name))
+        .map((link) => {
+          const { index } = link;
+          const id = workloadId(link, idsByPort);
+          const port = this.#lastPorts.find((one) => one.index === index);
+          return {
+            id,
+            index,
+            addresses: [
+              ...toAddresses(workloads.getSpec(id)?.cidrs ?? []),
+              ...(port?.addresses ?? []),
+            ],
+            isRunning: port?.kind === 'workload' && !workloads.isResting(id),
+          };
+        }),
+      isDetached: (id) => workloads.isDetached(id),
+      vms: (vms?.list() ?? []).map(({ mac, target, cidrs }) => ({
+        id: vmIdForMac(parseMac(mac)),
+        label: target === mac ? null : target,
+        addresses: toAddresses(cidrs),
+      })),
+    });
   }
 
   #links(): LinkState[] {
@@ -214,8 +256,11 @@ export class AllowRuleEnforcer {
 
   #compile(): readonly NftTableSpec[] {
     const { host, hostDeps, env } = this.#deps;
-    const [evaluator, identities] = [this.#createEvaluator(), this.#identities];
-    if (identities !== null) this.#targetNames.remember(this.#rules, identities.names);
+    const [identities, links] = [this.#identities, this.#links()];
+    if (identities !== null) this.#updateNames(identities, links);
+    const evaluator = this.#createEvaluator();
+    const self = this.self();
+    const { local } = this.#ruleNames;
     const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
     const requestedAddresses = (id: string): Ip[] =>
@@ -224,7 +269,7 @@ export class AllowRuleEnforcer {
         .flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
     const found = this.#ports.identifyPorts(
       {
-        links: this.#links(),
+        links,
         workloadIds: identities?.workloads.ports() ?? new Map(),
         addressesOf: (id, port) => [
           ...new Set([
@@ -235,10 +280,8 @@ export class AllowRuleEnforcer {
         ],
         vms: identities?.vms?.list() ?? [],
         portOf: (mac) => identities?.vms?.portOf(parseMac(mac)) ?? null,
-        namesOf: (mac) =>
-          entriesOf(vmIdForMac(parseMac(mac))).map(({ hostname }) =>
-            stripDnsDomain(hostname, identities?.names.domain ?? '.'),
-          ),
+        workloadLabelsOf: (port) => local.formerNamesOf(port),
+        vmLabelsOf: (mac) => local.vmLabelsOf(vmIdForMac(parseMac(mac))),
         isLocal: (origin) => origin === identities?.names.table.localPeer,
       },
       evaluator,
@@ -256,8 +299,10 @@ export class AllowRuleEnforcer {
     return compileAllowTables(evaluator, {
       ...this.#options,
       ...found,
-      self: this.self(),
+      self: self && { ...self, labels: local.hostLabels },
       tracksBridge,
+      hasLabels: this.#hasLabels,
+      formerTargets: this.#ruleNames.listFormerNames().map(({ address }) => address),
     });
   }
 }

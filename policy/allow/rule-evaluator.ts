@@ -9,7 +9,6 @@
  */
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
-import type { PeerName } from '../../core/peer-name.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
@@ -31,7 +30,7 @@ export interface AllowRuleIdentity {
    * it has configured for itself is not included.
    */
   readonly addresses: readonly Ip[];
-  /** The names that a VM or host has chosen for itself. */
+  /** The names that a VM or host has chosen for itself, and former names that still protect it. */
   readonly labels: readonly string[];
 }
 
@@ -40,15 +39,18 @@ export interface DnsNameLookup {
   readonly domain: string;
 }
 
-/** A host's statement, in an address record or a CNAME, that a rule's target has an address. */
-export interface TargetNameClaim {
-  readonly target: string;
-  readonly address: Ip;
-  readonly origin: PeerName;
+/** Decides which DNS records count when the names in the rules are resolved. */
+export interface RuleNamePolicy {
+  /**
+   * Returns whether a record may decide which rules guard an address. If `address` is null, the
+   * record must be valid for every address.
+   */
+  acceptsTarget(entry: DnsNameEntry, address: Ip | null): boolean;
+  /** Returns the saved records for a name. They may have disappeared from the name table. */
+  savedRecordsOf(name: string): readonly DnsNameEntry[];
+  /** Returns the address records that receive the access granted to a name. */
+  sourceRecordsOf(name: string): readonly DnsNameEntry[];
 }
-
-/** Returns whether a claim may decide which rules guard its address. */
-export type TargetNameFilter = (claim: TargetNameClaim) => boolean;
 
 /** Maximum number of CNAME records to follow for one name. */
 const MAX_ALIASES = 4;
@@ -69,15 +71,17 @@ export class RuleEvaluator {
   readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
   /** Caches the results of `targetAddresses`. */
   readonly #targetAddresses = new Map<string, ReadonlySet<Ip>>();
-  readonly #acceptsClaim: TargetNameFilter;
+  readonly #policy: RuleNamePolicy;
+  #targetsByName: ReadonlyMap<string, readonly string[]> | undefined;
+  #liveAddresses: ReadonlySet<Ip> | undefined;
 
   constructor(
     rules: readonly AllowRule[],
     names: DnsNameLookup,
     ipv6Mapping: Ipv4ToIpv6Mapping,
-    acceptsClaim: TargetNameFilter,
+    policy: RuleNamePolicy,
   ) {
-    this.#acceptsClaim = acceptsClaim;
+    this.#policy = policy;
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
     this.#names = names;
@@ -86,42 +90,79 @@ export class RuleEvaluator {
 
   /** Returns the A and AAAA records for a name, following CNAMEs. */
   entriesOf(name: string): readonly DnsNameEntry[] {
-    return this.#resolve(name, () => true).filter(isAddressRecord);
+    return this.sourceNamesOf(name)
+      .flatMap((one) => this.#lookUp(one, false))
+      .filter(isAddressRecord);
+  }
+
+  /** Returns a rule's source name, and the names that its CNAMEs lead to. */
+  sourceNamesOf(name: string): string[] {
+    return this.#followAliases(name, () => true, false, MAX_ALIASES);
+  }
+
+  /** Returns a target's name, and the names that any host's live or saved CNAMEs lead to. */
+  candidateNamesOf(target: string): string[] {
+    return this.#followAliases(target, () => true, true);
   }
 
   /**
-   * Returns the records that select a rule's target. A record counts only if the claim of its own
-   * publisher is accepted, and also the claims of the hosts whose CNAMEs lead to it.
+   * Returns the records that select a rule's target. A record counts only if it is accepted for its
+   * address, and so are the CNAMEs that lead to it.
+   * @param includesSaved Whether to include records that have disappeared from the name table.
    */
-  targetEntriesOf(target: string): readonly DnsNameEntry[] {
-    // Consider every record here, so that a flood of CNAMEs cannot hide a legitimate one.
-    const candidates = this.#resolve(target, () => true, Infinity).filter(isAddressRecord);
-    const direct = new Set(this.#names.table.lookUp(`${target}.${this.#names.domain}`));
-    return candidates.filter((entry) => {
-      const address = entry.data as Ip;
-      const accepts = ({ origin }: DnsNameEntry) => this.#acceptsClaim({ target, address, origin });
-      return (
-        accepts(entry) && (direct.has(entry) || this.#resolve(target, accepts).includes(entry))
-      );
-    });
+  targetEntriesOf(target: string, includesSaved = true): readonly DnsNameEntry[] {
+    return this.candidateNamesOf(target).flatMap((name) =>
+      this.#lookUp(name, includesSaved)
+        .filter(isAddressRecord)
+        .filter((entry) => {
+          const accepts = (one: DnsNameEntry) => this.#policy.acceptsTarget(one, entry.data as Ip);
+          if (!accepts(entry)) return false;
+          return (
+            name === target || this.#followAliases(target, accepts, includesSaved).includes(name)
+          );
+        }),
+    );
   }
 
-  /** Returns all records for a name, and follows the CNAMEs for which `follows` returns true. */
-  #resolve(
+  /** Returns the targets that select the holder of a name, either directly or through CNAMEs. */
+  targetsNamed(name: string): readonly string[] {
+    if (this.#targetsByName === undefined) {
+      const byName = new Map<string, string[]>();
+      const accepts = (alias: DnsNameEntry) => this.#policy.acceptsTarget(alias, null);
+      for (const target of this.targets.filter(isNamedEndpoint)) {
+        for (const one of this.#followAliases(target, accepts, true))
+          byName.set(one, [...(byName.get(one) ?? []), target]);
+      }
+      this.#targetsByName = byName;
+    }
+    return this.#targetsByName.get(name) ?? [];
+  }
+
+  #lookUp(name: string, includesSaved: boolean): DnsNameEntry[] {
+    const { table, domain } = this.#names;
+    const saved = includesSaved ? this.#policy.savedRecordsOf(name) : [];
+    return [...table.lookUp(`${name}.${domain}`), ...saved];
+  }
+
+  /**
+   * Returns `name` and the names that it leads to through the CNAMEs that `follows` accepts. There
+   * is no limit by default, so that a flood of CNAMEs cannot hide a legitimate one.
+   */
+  #followAliases(
     name: string,
     follows: (alias: DnsNameEntry) => boolean,
-    maxAliases = MAX_ALIASES,
-  ): DnsNameEntry[] {
-    const { table, domain } = this.#names;
-    const found = new Set(table.lookUp(`${name}.${domain}`));
-    const visited = new Set<string>();
+    includesSaved: boolean,
+    maxAliases = Infinity,
+  ): string[] {
+    const { domain } = this.#names;
+    const found = new Set([name]);
     // Iterating over a Set also visits the entries that are added during the loop.
-    for (const alias of found) {
-      const next = alias.data.toLowerCase();
-      if (alias.type !== 'CNAME' || visited.has(next) || visited.size >= maxAliases) continue;
-      if (!follows(alias)) continue;
-      visited.add(next);
-      for (const entry of table.lookUp(next)) found.add(entry);
+    for (const one of found) {
+      for (const alias of this.#lookUp(one, includesSaved)) {
+        if (alias.type !== 'CNAME' || found.size > maxAliases) continue;
+        if (alias.data.toLowerCase().endsWith(`.${domain}`) && follows(alias))
+          found.add(stripDnsDomain(alias.data, domain));
+      }
     }
     return [...found];
   }
@@ -146,18 +187,34 @@ export class RuleEvaluator {
   trustedAddresses(name: string): ReadonlySet<Ip> {
     const addresses =
       this.#trustedAddresses.get(name) ??
-      new Set(this.addressesOf(this.entriesOf(name).filter((one) => !isDnsNameChosenByVm(one))));
+      new Set(
+        this.addressesOf(
+          this.sourceNamesOf(name).flatMap((one) => this.#policy.sourceRecordsOf(one)),
+        ),
+      );
     this.#trustedAddresses.set(name, addresses);
     return addresses;
   }
 
-  /** Returns the addresses that a target name selects. Names that VMs chose are not included. */
+  /**
+   * Returns the addresses that a target name selects. Names that VMs chose are not included. A
+   * record that has disappeared selects its address only if no current name protects that address.
+   * It can therefore keep a target closed, but cannot open one.
+   */
   targetAddresses(target: string): ReadonlySet<Ip> {
-    const addresses =
-      this.#targetAddresses.get(target) ??
-      new Set(
-        this.addressesOf(this.targetEntriesOf(target).filter((one) => !isDnsNameChosenByVm(one))),
+    const cached = this.#targetAddresses.get(target);
+    if (cached !== undefined) return cached;
+    const resolve = (name: string, includesSaved: boolean): Ip[] =>
+      this.addressesOf(
+        this.targetEntriesOf(name, includesSaved).filter((one) => !isDnsNameChosenByVm(one)),
       );
+    this.#liveAddresses ??= new Set(
+      this.targets.filter(isNamedEndpoint).flatMap((one) => resolve(one, false)),
+    );
+    const addresses = new Set([
+      ...resolve(target, false),
+      ...resolve(target, true).filter((one) => !this.#liveAddresses?.has(one)),
+    ]);
     this.#targetAddresses.set(target, addresses);
     return addresses;
   }
@@ -186,8 +243,9 @@ export class RuleEvaluator {
   targetsOf({ addresses, labels }: AllowRuleIdentity): string[] {
     const selects = (to: string, address: Ip): boolean =>
       isNamedEndpoint(to) ? this.targetAddresses(to).has(address) : this.has(to, address);
+    const labelled = labels.flatMap((label) => this.targetsNamed(label));
     return this.targets.filter(
-      (to) => labels.includes(to) || addresses.some((address) => selects(to, address)),
+      (to) => labelled.includes(to) || addresses.some((address) => selects(to, address)),
     );
   }
 
@@ -249,7 +307,7 @@ export class RuleEvaluator {
   }
 }
 
-const isAddressRecord = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
+export const isAddressRecord = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
 
 /**
  * Reports whether a DNS record contains a name that a VM chose for itself. Such a name is not

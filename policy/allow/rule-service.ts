@@ -39,11 +39,12 @@ import {
   getLocalHostIdentityForRules,
   type LocalIdentitySources,
 } from './rule-enforcer.js';
-import { type AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
+import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
+import { RuleNames } from './rule-names.js';
 import { createRuleSource, listSavedRules, type RuleSource } from './rule-source.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './rule-tables.js';
 import type { AllowRulesState } from './state.js';
-import { createPublisherCheck, TargetNameAuthority } from './target-names.js';
+import { createPublisherCheck } from './target-names.js';
 import { listIncomingTcpConnections } from './tcp-connections.js';
 
 const MAX_TEXT_CHARS = 300;
@@ -86,7 +87,7 @@ export class RuleService {
    * Holds at most one entry for each host in the mesh.
    */
   readonly #remoteProblems = new Map<PeerName, string>();
-  readonly #targetNames: TargetNameAuthority;
+  readonly #ruleNames: RuleNames;
   #publishedProblem = '';
   #rules: readonly AllowRule[] = [];
   #network: Network | null = null;
@@ -100,11 +101,16 @@ export class RuleService {
   #enforcerSync: Promise<void> = Promise.resolve();
   #hasTables = false;
   #isStopped = false;
+  #endWatch: (() => Promise<void>) | null = null;
 
   constructor(options: RuleServiceOptions, deps: RuleServiceDeps) {
     this.#options = options;
     this.#deps = deps;
-    this.#targetNames = new TargetNameAuthority(deps.store, () => deps.hostDeps.ipv6Mapping);
+    this.#ruleNames = new RuleNames({
+      store: deps.store,
+      health: deps.env.health,
+      ipv6Mapping: () => deps.hostDeps.ipv6Mapping,
+    });
   }
 
   /**
@@ -117,6 +123,11 @@ export class RuleService {
     const { nft, netns } = hostDeps;
     const isRuleTable = ({ table }: { table: string }): boolean =>
       table === ALLOW_RULE_NFT_TABLE_REFS[0].name;
+    // Without rules there is no enforcer, but `nft -f` can still restore the tables of old rules.
+    // The periodic check then deletes them.
+    this.#endWatch = nft.watch(netns.host, ALLOW_RULE_NFT_TABLE_REFS, () => {
+      if (this.#enforcer === null) this.#hasTables = true;
+    });
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
     this.#rules = parseAndSortRules(listSavedRules(store.state));
@@ -141,12 +152,23 @@ export class RuleService {
         text ? this.#remoteProblems.set(host, text) : this.#remoteProblems.delete(host),
     });
     this.#network = { ...network, source };
-    this.#targetNames.connect(createPublisherCheck(network));
     this.#identities = identities;
     const update = (): void => this.#enforcer?.update(this.#rules, identities);
     if (identities !== null) {
       identities.names.table.onChange = update;
       identities.names.onNamed = (id) => this.admit(id);
+      identities.names.onRemove = (filter) => this.#ruleNames.handleRemove(filter);
+      identities.names.pinnedVmLabel = (id) => this.#ruleNames.local.pinnedVmLabel(id);
+      this.#ruleNames.connect({
+        names: identities.names,
+        publishers: createPublisherCheck(network),
+        records: recordStore,
+        nicknameOf: (peer) =>
+          authority?.nicknameOf(peer) ??
+          mesh.topology.peers.get(peer)?.nickname ??
+          formatPeerName(peer),
+        onChange: update,
+      });
     }
     source.check();
     update();
@@ -156,6 +178,7 @@ export class RuleService {
   /** Stops the service. The nftables tables stay in the kernel and keep filtering. */
   async stop(): Promise<void> {
     this.#isStopped = true;
+    await this.#endWatch?.();
     await this.#enforcerSync.catch(() => {});
     await this.#enforcer?.stop();
     this.#enforcer = null;
@@ -225,7 +248,7 @@ export class RuleService {
           this.#options,
           this.#deps,
           this.#rules,
-          this.#targetNames,
+          this.#ruleNames,
         );
         this.#enforcer.update(this.#rules, this.#identities);
         if (!this.#hasTables) this.#enforcer.enforce();
@@ -234,6 +257,7 @@ export class RuleService {
         const last = this.#enforcer;
         this.#enforcer = null;
         await last?.stop();
+        this.#ruleNames.clear();
         await host.filter.apply(renderDeleteTablesScript(ALLOW_RULE_NFT_TABLE_REFS));
         const filter = { setBridge: bridge, filtersPackets: false };
         if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
@@ -274,8 +298,8 @@ export class RuleService {
       const text = `the limit of ${MAX_RULES} rules has been reached; give several workloads the same DNS name, and write one rule for that name`;
       throw new RequestError('too-many-rules', text, 409);
     }
-    const before = this.#createEvaluator(identities);
-    const after = this.#createEvaluator(identities, action === 'add' ? [...others, rule] : others);
+    const before = this.#createEvaluator();
+    const after = this.#createEvaluator(action === 'add' ? [...others, rule] : others);
     // Returns whether this rule change restricts access to a workload or host. Adding the first
     // rule for a target restricts it, because a target without rules accepts all traffic. Removing
     // a rule also restricts the target, unless it was the target's last rule.
@@ -372,7 +396,7 @@ export class RuleService {
     // version cannot parse. That rule might allow or block the connection.
     const fault = this.#versionProblem;
     if (fault !== null) return { allowed: null, lines: [`unknown: ${fault}`] };
-    const evaluator = this.#createEvaluator(identities);
+    const evaluator = this.#createEvaluator();
     const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
     const attempt = { from: source, protocol, port: number ?? 0 };
@@ -416,15 +440,14 @@ export class RuleService {
       Rules: this.#rules.map(formatAllowRule),
       ...(authority === null ? {} : { Origins: source.describeOrigins() }),
       Unenforced: unenforced.sort(),
+      NameWarnings: this.#ruleNames.listWarnings(),
       Denied: this.#enforcer?.refusals.list(this.#deps.env.clock.nowMs()) ?? [],
     };
   }
 
   /** Creates an evaluator that predicts how each target's own host applies the rules. */
-  #createEvaluator({ names }: LocalIdentitySources, rules = this.#rules): RuleEvaluator {
-    return new RuleEvaluator(rules, names, this.#deps.hostDeps.ipv6Mapping, (claim) =>
-      this.#targetNames.isAcceptedByOwner(claim, names),
-    );
+  #createEvaluator(rules = this.#rules): RuleEvaluator {
+    return this.#ruleNames.createEvaluator(rules, 'predict');
   }
 }
 

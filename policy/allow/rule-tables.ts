@@ -3,7 +3,7 @@
  * its bridge port, so the destination address and the path that the packet took don't matter.
  *
  *   bridge  enter   accepts a protected source address only from its own port   priority = VERIFIED
- *   inet            marks connections opened from a verified source             conntrack mark
+ *   inet            marks connections opened from a verified source             conntrack label
  *                   tags their replies, and ICMP errors for any connection      priority = REPLY
  *                   filters traffic to this host or to a network behind it
  *   bridge  leave   filters traffic to a bridge port; blocks unlisted ports
@@ -58,10 +58,14 @@ export interface AllowRuleCompilerInput {
   readonly ports: readonly BridgePort[];
   /** The VMs that have an address from this host, including VMs that are shut down. */
   readonly vms: readonly AllowRuleIdentity[];
+  /** The addresses on any host that are protected under a former name. */
+  readonly formerTargets: readonly Ip[];
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   /** Whether bridged packets pass through conntrack. */
   readonly tracksBridge: boolean;
+  /** Whether the kernel supports conntrack labels. */
+  readonly hasLabels: boolean;
 }
 
 /**
@@ -73,11 +77,32 @@ export interface AllowRuleCompilerInput {
 const VERIFIED = '574e:4e60';
 const REPLY = '574e:4e70';
 /**
- * The bit in the conntrack mark that is set if a connection's source address was verified not to be
- * spoofed. This bit was chosen because kube-proxy, CNI plugins and Tailscale don't use it.
+ * The conntrack label of a connection whose source address was verified not to be spoofed. Labels
+ * are set one bit at a time, whereas other software often overwrites the whole conntrack mark, for
+ * example with `CONNMARK --save-mark`.
+ */
+const VERIFIED_LABEL = 119;
+/**
+ * A conntrack label that is set on every reply, to find out whether the connection can hold labels.
+ * The kernel reserves no space for labels in connections that predate the first rule.
+ */
+const PROBE_LABEL = 118;
+/**
+ * The conntrack mark bit that replaces VERIFIED_LABEL in connections that cannot hold labels. This
+ * bit was chosen because kube-proxy, CNI plugins and Tailscale don't use it.
  */
 const VERIFIED_MARK = '0x1000';
-const IS_REPLY = [`ct direction reply ct mark & ${VERIFIED_MARK} != 0`, 'ct state related'];
+const hasLabel = (label: number): string => `ct label & ${label} == ${label}`;
+
+/** Returns the matches for packets that bypass the rules because they are replies or ICMP errors. */
+function replyMatches(hasLabels: boolean): string[] {
+  const hasMark = `ct mark & ${VERIFIED_MARK} != 0`;
+  const verified = hasLabels
+    ? [hasLabel(VERIFIED_LABEL), `ct label & ${PROBE_LABEL} != ${PROBE_LABEL} ${hasMark}`]
+    : [hasMark];
+  return [...verified.map((match) => `ct direction reply ${match}`), 'ct state related'];
+}
+
 const LOG = `limit rate 50/second log group ${DROP_NFLOG_GROUP}`;
 
 /**
@@ -142,19 +167,21 @@ export function compileAllowTables(
     );
   const selected = (to: string): Ip[] => [
     ...evaluator.targetAddresses(to),
-    ...state.vms.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
+    ...state.vms.flatMap(({ labels, addresses }) =>
+      labels.some((label) => evaluator.targetsNamed(label).includes(to)) ? addresses : [],
+    ),
   ];
   const hostSets = {
     ...sets,
     ...targetSets(selected),
     // These sets include the targets on other hosts, regardless of which host published the name.
-    ...addressSets(
-      'all-targets',
-      namedTargets.flatMap((to) => [
+    ...addressSets('all-targets', [
+      ...state.formerTargets,
+      ...namedTargets.flatMap((to) => [
         ...selected(to),
         ...evaluator.addressesOf(evaluator.entriesOf(to)),
       ]),
-    ),
+    ]),
   };
   const portSets = {
     ...sets,
@@ -256,7 +283,9 @@ function hostTable(
   sets: Sets,
   chains: Chains,
 ) {
-  const { bridge, self, dnsPort } = state;
+  const { bridge, self, dnsPort, hasLabels } = state;
+  const isReply = replyMatches(hasLabels);
+  const probeLabels = hasLabels ? [`ct direction reply ct label set ${PROBE_LABEL}`] : [];
   const [from, to] = [`iifname "${bridge}"`, `oifname "${bridge}"`];
   const [notFrom, notTo] = [`iifname != "${bridge}"`, `oifname != "${bridge}"`];
   const targets = self === null ? [] : evaluator.targetsOf(self);
@@ -268,7 +297,7 @@ function hostTable(
       ownedAddresses.some((address) => evaluator.has(rule.from, address)),
   );
   const dnsRules = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
-  const tagReplies = IS_REPLY.map((match) => `${match} meta priority set ${REPLY}`);
+  const tagReplies = isReply.map((match) => `${match} meta priority set ${REPLY}`);
   const hook = (name: string, priority: number, rules: readonly string[]) => ({
     [name]: { hook: `type filter hook ${name} priority ${priority};`, rules },
   });
@@ -276,7 +305,7 @@ function hostTable(
     sets: { ...sets, ...addressSets('self', ownedAddresses) },
     chains: {
       ...chains,
-      'always-allow': { rules: [...IS_REPLY.map((match) => `${match} accept`), ...ALWAYS] },
+      'always-allow': { rules: [...isReply.map((match) => `${match} accept`), ...ALWAYS] },
       host: { rules: filterRules(targets) },
       'mark-verified': {
         rules: [
@@ -284,7 +313,11 @@ function hostTable(
           // client. So don't mark the connection as verified if the packet probably comes from a
           // server, meaning that it is not an initial SYN and its source port is below 32768.
           'tcp flags & (syn | ack) != syn tcp sport < 32768 return',
-          `ct direction original ct mark set ct mark | ${VERIFIED_MARK}`,
+          'ct direction reply return',
+          ...(hasLabels
+            ? [`ct label set ${VERIFIED_LABEL}`, `${hasLabel(VERIFIED_LABEL)} return`]
+            : []),
+          `ct mark set ct mark | ${VERIFIED_MARK}`,
         ],
       },
       // This chain checks traffic that is routed into the overlay from the host's other bridges and
@@ -299,6 +332,7 @@ function hostTable(
       // than the container's port. The filter covers all of the host's addresses, because a
       // workload can also reach the host through the address of a physical NIC.
       ...hook('prerouting', -160, [
+        ...probeLabels,
         `meta priority ${VERIFIED} ${from} jump mark-verified`,
         ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
@@ -315,6 +349,7 @@ function hostTable(
       ]),
       ...hook('output', -5, [
         `${notTo} accept`,
+        ...probeLabels,
         // Check packets that this host generates for spoofed source addresses too. Linux lets any
         // local user send from an arbitrary IPv6 address.
         ...perFamily((ip, f) => `${ip} saddr @protected${f} fib saddr type != local goto spoofed`),

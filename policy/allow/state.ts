@@ -1,5 +1,7 @@
 /** Defines the `weave allow` section of `state.json`. */
 import { z } from 'zod';
+import { type Ip, parseIpOrNull } from '../../core/ip.js';
+import type { PeerName } from '../../core/peer-name.js';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
 
 const ruleRecord = z.object({
@@ -11,13 +13,57 @@ const ruleRecord = z.object({
   isActive: z.boolean(),
 });
 
+const peerName = z
+  .int()
+  .min(0)
+  .transform((name) => name as PeerName);
+const ip = z.string().transform((text, context) => {
+  const address = parseIpOrNull(text);
+  if (address === null) context.addIssue('expected an IP address');
+  return address as Ip;
+});
+const name = z.string().regex(/^[\w.*-]{1,254}$/);
+
+/** An address record or a CNAME. Names are in lower case, without the DNS domain. */
+export const staticRecordSchema = z.object({ name, data: z.union([ip, name]) });
+export type StaticRecord = z.infer<typeof staticRecordSchema>;
+
+export const savedRecordSchema = staticRecordSchema.extend({
+  origin: peerName,
+  /** The address for which the publisher had authority, or null if it had authority for all. */
+  scope: ip.nullable(),
+});
+export type SavedRecord = z.infer<typeof savedRecordSchema>;
+
+export const formerNameSchema = z.object({ name, address: ip });
+export type FormerName = z.infer<typeof formerNameSchema>;
+
+/** Everything that this host remembers about the names in its rules. See rule-names.ts. */
+const ruleNamesSchema = z.object({
+  /** The `weave dns-add` records that lead to a target. */
+  records: z.array(savedRecordSchema).default([]),
+  /** The saved records that an operator deleted on this host. */
+  deletions: z.array(staticRecordSchema).default([]),
+  /** The names under which this host is protected. */
+  hostNames: z.array(z.string()).default([]),
+  /** This host's latest name, and whether it is barred from selecting rules. */
+  hostLabel: z.object({ label: z.string(), isIgnored: z.boolean() }).nullable().default(null),
+  /** The names under which each workload is protected, oldest workload first. */
+  workloads: z.array(z.tuple([z.string(), z.array(z.string())])).default([]),
+  /** The name of each protected VM, oldest VM first. */
+  vms: z.array(z.tuple([z.string(), z.string()])).default([]),
+  /** The host that first held each source name, or null if a workload held it first. */
+  sources: z.array(z.tuple([z.string(), peerName.nullable()])).default([]),
+});
+export type RuleNamesState = z.infer<typeof ruleNamesSchema>;
+export const EMPTY_RULE_NAMES: RuleNamesState = ruleNamesSchema.parse({});
+
 export const allowRulesStateSchema = z.object({
   /** The rules of a network without a password, including removed ones. See shared-rules.ts. */
   rules: z.array(ruleRecord).default([]),
   /** The rules of a network with a password. They are enforced even if `members.json` is lost. */
   signedRules: savedPoliciesSchema,
-  /** The target names that other hosts published with authority. See target-names.ts. */
-  targetNames: z.array(z.string()).default([]),
+  ruleNames: ruleNamesSchema.default(EMPTY_RULE_NAMES),
 });
 
 export type AllowRulesState = z.infer<typeof allowRulesStateSchema>;

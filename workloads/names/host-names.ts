@@ -101,7 +101,7 @@ export class HostDnsNameRegistrar {
     const { names, nickname } = this.#deps;
     const label = toDnsLabel(nickname());
     if (label === null) return null;
-    const end = formatPeerName(localPeer).replaceAll(':', '').slice(-4);
+    const end = nameSuffixOf(formatPeerName(localPeer));
     // If this host's DNS name had a uniqueness suffix before the restart, keep that name. A name
     // without a suffix must be checked again, because another host may have taken it in the
     // meantime.
@@ -117,6 +117,9 @@ export class HostDnsNameRegistrar {
     });
   }
 }
+
+/** Returns the suffix that makes a name unique, given a host's peer name or a VM's ID. */
+export const nameSuffixOf = (id: string): string => id.replaceAll(':', '').slice(-4);
 
 export interface UniqueDnsNameRequest {
   /** The desired name without the domain, for example `web` for `web.weave.local`. */

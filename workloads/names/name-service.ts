@@ -99,6 +99,10 @@ export class NameService implements DnsNameOperations {
    * until the returned promise resolves.
    */
   onNamed: (id: string) => Promise<void> = async () => {};
+  /** Called when an operator removes names, even if no registered name matches the filter. */
+  onRemove: (filter: DnsEntryFilter) => void = () => {};
+  /** Returns the name that a VM must keep because allow rules protect it, or else null. */
+  pinnedVmLabel: (id: string) => string | null = () => null;
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
   readonly #names: DnsNameRegistry;
@@ -171,7 +175,7 @@ export class NameService implements DnsNameOperations {
   }
 
   get vms(): VmDnsNameRegistrar {
-    return new VmDnsNameRegistrar(this.#names);
+    return new VmDnsNameRegistrar(this.#names, (id) => this.pinnedVmLabel(id));
   }
 
   get table(): DnsNameTable {
@@ -437,6 +441,7 @@ export class NameService implements DnsNameOperations {
   async remove(filter: DnsEntryFilter): Promise<void> {
     const { containerId } = filter;
     const id = containerId === undefined ? undefined : await this.#identify(containerId);
+    this.onRemove(id === undefined ? filter : { ...filter, containerId: id });
     this.#names.remove(filter);
     if (id !== undefined && id !== containerId) {
       this.#names.remove({ ...filter, containerId: id });

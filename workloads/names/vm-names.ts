@@ -1,32 +1,46 @@
 /** Registers each VM's self-reported hostname in the overlay's DNS domain. */
 import type { Ip } from '../../core/ip.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
-import { chooseUniqueDnsName, toDnsLabel } from './host-names.js';
+import { chooseUniqueDnsName, nameSuffixOf, toDnsLabel } from './host-names.js';
 
 export class VmDnsNameRegistrar {
   readonly #names: DnsNameRegistry;
+  readonly #pinnedLabelOf: (id: string) => string | null;
 
-  constructor(names: DnsNameRegistry) {
+  /** @param pinnedLabelOf Returns the name that a VM must keep, or null if it is free to choose. */
+  constructor(names: DnsNameRegistry, pinnedLabelOf: (id: string) => string | null = () => null) {
+    this.#pinnedLabelOf = pinnedLabelOf;
     this.#names = names;
   }
 
   /**
-   * Returns the first label of the VM's DNS name as registered by any host, or null if the VM has
-   * no name.
+   * Returns the first label of the VM's latest DNS name on any host, without the suffix that made
+   * it unique. Returns null if the VM has no name.
    */
   labelOf(id: string): string | null {
-    for (const { containerId, hostname } of this.#names.table.all()) {
-      if (containerId === id) return toDnsLabel(hostname);
-    }
-    return null;
+    const entries = [...this.#names.table.all()].filter(({ containerId }) => containerId === id);
+    const entry =
+      entries.find(isLiveNameEntry) ?? entries.sort((a, b) => b.tombstone - a.tombstone)[0];
+    return toDnsLabel(entry?.hostname.replace(`-${nameSuffixOf(id)}.`, '.') ?? '');
   }
 
-  /** Sets the VM's DNS records to the given addresses. A null `label` removes its name. */
-  set(id: string, label: string | null, addresses: readonly Ip[]): void {
+  /**
+   * Sets the VM's DNS records to the given addresses. A null `requested` name removes them. A VM with
+   * a pinned name keeps its records while it is shut down, so that no other VM can take the name.
+   */
+  set(id: string, requested: string | null, addresses: readonly Ip[]): void {
     const names = this.#names;
     const present = [...names.table.entriesOfContainer(id)];
+    const pinned = requested === null ? null : this.#pinnedLabelOf(id);
+    const hasMoved = ({ hostname }: DnsNameEntry): boolean =>
+      [...names.table.lookUp(hostname)].some(
+        ({ containerId, origin }) => containerId === id && origin !== names.localPeer,
+      );
+    if (pinned !== null && addresses.length === 0 && !present.some(hasMoved)) return;
+    const label = pinned ?? requested;
     const wanted = label === null || addresses.length === 0 ? null : this.#choose(id, label);
     for (const { hostname, data } of present) {
       if (hostname === wanted && addresses.includes(data as Ip)) continue;
@@ -48,7 +62,7 @@ export class VmDnsNameRegistrar {
     return chooseUniqueDnsName(this.#names, {
       label,
       present,
-      suffix: id.replaceAll(':', '').slice(-4),
+      suffix: nameSuffixOf(id),
       isOther: ({ containerId }) => containerId !== id,
       hasPriority: ({ containerId }) =>
         !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,

@@ -7,6 +7,8 @@
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
@@ -174,4 +176,33 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
   await holdFor(200);
   stopFlood();
   assert.deepEqual([...db.heard], ['started']);
+});
+
+e2e('allow rules coexist with other tools that change the firewall', [], async (lab, t) => {
+  const [host] = switchedHosts(lab, 1).hosts as [Host];
+  await startNamed([host]);
+  const [db, other] = [
+    await Member.attach(host, ['db'], [PORT]),
+    await Member.attach(host, ['other'], [PORT]),
+  ];
+  const nft = (script: string) => runSync(['ip', 'netns', 'exec', host.netns, 'nft', script]);
+  await changeRule(host, 'nobody db');
+  const saved = join(lab.folder, 'ruleset.nft');
+  writeFileSync(saved, nft('list ruleset'));
+
+  await t.test('a target receives replies although the conntrack mark is overwritten', async () => {
+    // This is what `iptables -t mangle -A POSTROUTING -j CONNMARK --save-mark` does.
+    nft(
+      'add table inet marks; add chain inet marks save { type filter hook postrouting priority mangle; }; add rule inet marks save ct mark set meta mark',
+    );
+    assert.ok(await db.reaches(other.ipv4, PORT, 5000));
+    assert.equal(await other.reaches(db.ipv4, PORT), false);
+  });
+
+  await t.test('a removed rule that `nft -f` restores is deleted again', async () => {
+    await changeRule(host, 'nobody db', 'remove');
+    runSync(['ip', 'netns', 'exec', host.netns, 'nft', '-f', saved]);
+    await waitFor('the tables to go', 5000, () => !nft('list tables').includes('weave-rules'));
+    assert.ok(await other.reaches(db.ipv4, PORT, 5000));
+  });
 });

@@ -1,0 +1,266 @@
+/**
+ * Keeps this host, its workloads and its VMs protected when their names change or disappear.
+ *
+ * - A host follows its hostname, which DHCP or cloud-init can change. The rules for its former
+ *   names continue to apply.
+ * - A workload can lose a name, for example when its container restarts. Its former names apply
+ *   until it has another name with rules.
+ * - A VM chooses its own name, so a protected VM is not allowed to change it.
+ *
+ * A protected host or VM never gains access rules by renaming itself. Otherwise, it could open
+ * itself by taking the name of a public server.
+ */
+import { isContainerId } from '../../core/containers.js';
+import type { Ip } from '../../core/ip.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import type { DnsNameTable } from '../../dns/name-table.js';
+import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
+import { nameSuffixOf } from '../../workloads/names/host-names.js';
+import type { WorkloadPort } from './bridge-ports.js';
+import { isNamedEndpoint, stripDnsDomain } from './rule.js';
+import { isAddressRecord, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
+import type { FormerName, RuleNamesState } from './state.js';
+import { formatRemoveCommand, type PublisherCheck } from './target-names.js';
+
+/** Maximum number of stopped containers, and of deleted VMs, whose names are remembered. */
+const MAX_ABSENT = 500;
+
+export interface LocalSubjects {
+  readonly host: { readonly label: string; readonly addresses: readonly Ip[] };
+  readonly workloads: readonly (WorkloadPort & {
+    readonly addresses: readonly Ip[];
+    /** False while the workload is starting or exiting, when it is normal to have no names. */
+    readonly isRunning: boolean;
+  })[];
+  /** Returns whether an operator has detached a container. */
+  readonly isDetached: (id: string) => boolean;
+  readonly vms: readonly {
+    readonly id: string;
+    /** The name that the VM asks for, or null if it has not sent one. */
+    readonly label: string | null;
+    readonly addresses: readonly Ip[];
+  }[];
+}
+
+export interface LocalNamesContext {
+  readonly evaluator: RuleEvaluator;
+  readonly table: Pick<DnsNameTable, 'entriesOfContainer'>;
+  readonly domain: string;
+  readonly publishers: PublisherCheck;
+}
+
+/** Returns whether an operator's `weave dns-remove` applies to a name and its holder. */
+export type RemovalMatcher = (name: string, id: string, addresses: readonly Ip[]) => boolean;
+
+type LocalNamesState = Pick<RuleNamesState, 'hostNames' | 'hostLabel' | 'workloads' | 'vms'>;
+
+/** A container keeps its ID across restarts. Any other workload is new on every attach. */
+const keyOf = ({ id, index }: WorkloadPort): string => (isContainerId(id) ? id : `${id}@${index}`);
+
+/** Returns a name in both of the forms in which DNS may register it. */
+const withSuffix = (label: string, id: string): string[] => [label, `${label}-${nameSuffixOf(id)}`];
+
+export class LocalNames {
+  /** The names by which rules select this host. */
+  hostLabels: readonly string[] = [];
+  /** The former names that currently protect this host and its workloads. */
+  formerNames: FormerName[] = [];
+  warnings: string[] = [];
+  #hostNames: readonly string[];
+  #hostLabel: LocalNamesState['hostLabel'];
+  readonly #workloads: Map<string, string[]>;
+  readonly #vms: Map<string, string>;
+  #formerWorkloadNames = new Map<string, readonly string[]>();
+  #subjects: LocalSubjects | null = null;
+
+  constructor({ hostNames, hostLabel, workloads, vms }: LocalNamesState) {
+    this.#hostNames = hostNames;
+    this.#hostLabel = hostLabel;
+    this.#workloads = new Map(workloads);
+    this.#vms = new Map(vms);
+  }
+
+  get state(): LocalNamesState {
+    return {
+      hostNames: [...this.#hostNames],
+      hostLabel: this.#hostLabel,
+      workloads: [...this.#workloads],
+      vms: [...this.#vms],
+    };
+  }
+
+  /** Whether this host's current name is barred from selecting rules. */
+  get isHostLabelIgnored(): boolean {
+    return this.#hostLabel?.isIgnored === true;
+  }
+
+  formerNamesOf(port: WorkloadPort): readonly string[] {
+    return this.#formerWorkloadNames.get(keyOf(port)) ?? [];
+  }
+
+  pinnedVmLabel(id: string): string | null {
+    return this.#vms.get(id) ?? null;
+  }
+
+  vmLabelsOf(id: string): readonly string[] {
+    const label = this.#vms.get(id);
+    return label === undefined ? [] : withSuffix(label, id);
+  }
+
+  update(subjects: LocalSubjects, context: LocalNamesContext): void {
+    this.#subjects = subjects;
+    this.formerNames = [];
+    this.warnings = [];
+    this.#updateHost(subjects.host, context);
+    this.#updateWorkloads(subjects, context);
+    this.#updateVms(subjects.vms, context);
+  }
+
+  /** Forgets the names that an operator has removed. */
+  release(matches: RemovalMatcher): void {
+    if (this.#subjects === null) return;
+    const { host, workloads, vms } = this.#subjects;
+    this.#hostNames = this.#hostNames.filter(
+      (name) => !matches(name, EXPOSED_HOST_OWNER_ID, host.addresses),
+    );
+    for (const workload of workloads) {
+      const names = this.#workloads.get(keyOf(workload));
+      const left = names?.filter((name) => !matches(name, workload.id, workload.addresses));
+      if (left !== undefined) this.#workloads.set(keyOf(workload), left);
+    }
+    for (const { id, addresses } of vms) {
+      if (this.vmLabelsOf(id).some((name) => matches(name, id, addresses))) this.#vms.delete(id);
+    }
+  }
+
+  #updateHost({ label, addresses }: LocalSubjects['host'], context: LocalNamesContext): void {
+    const { evaluator, domain, publishers } = context;
+    const hasRules = (name: string): boolean => evaluator.targetsNamed(name).length > 0;
+    const chosen = withSuffix(label, formatPeerName(publishers.self));
+    const given = namesOf(EXPOSED_HOST_OWNER_ID, context);
+    const saved = this.#hostNames.filter(hasRules);
+    // The evaluator ignores this host's own DNS record, so `otherTargets` excludes the hostname.
+    const otherTargets = evaluator.targetsOf({ addresses, labels: saved });
+    const addsRules = chosen.some((name) =>
+      evaluator.targetsNamed(name).some((target) => !otherTargets.includes(target)),
+    );
+    const isNew = this.#hostLabel !== null && this.#hostLabel.label !== label;
+    const isIgnored = (isNew || this.isHostLabelIgnored) && addsRules && otherTargets.length > 0;
+    this.#hostLabel = { label, isIgnored };
+    const current = [...(isIgnored ? [] : chosen), ...given];
+    this.#hostNames = [...new Set([...saved, ...current.filter(hasRules)])];
+    this.hostLabels = this.#hostNames;
+    for (const name of this.#hostNames.filter((one) => !current.includes(one)))
+      this.#reportFormerName(`the host ${label}`, name, addresses, domain);
+    if (isIgnored) this.warnings.push(describeIgnored(label, addresses, domain));
+  }
+
+  #updateWorkloads({ workloads, isDetached }: LocalSubjects, context: LocalNamesContext): void {
+    const hasRules = (name: string): boolean => context.evaluator.targetsNamed(name).length > 0;
+    const present = new Set(workloads.map(keyOf));
+    for (const [key, names] of this.#workloads) {
+      const mayReturn = present.has(key) || (isContainerId(key) && !isDetached(key));
+      if (mayReturn && names.some(hasRules)) this.#workloads.set(key, names.filter(hasRules));
+      else this.#workloads.delete(key);
+    }
+    this.#formerWorkloadNames = new Map();
+    for (const workload of workloads.filter(({ id }) => id !== '')) {
+      const { id, addresses, isRunning } = workload;
+      const current = namesOf(id, context).filter(hasRules);
+      if (current.length > 0) {
+        this.#workloads.set(keyOf(workload), current);
+        continue;
+      }
+      const former = this.#workloads.get(keyOf(workload)) ?? [];
+      this.#formerWorkloadNames.set(keyOf(workload), former);
+      const holder = `the workload ${isContainerId(id) ? id.slice(0, 12) : id}`;
+      for (const name of isRunning ? former : [])
+        this.#reportFormerName(holder, name, addresses, context.domain);
+    }
+    evictAbsent(this.#workloads, present);
+  }
+
+  #updateVms(vms: LocalSubjects['vms'], context: LocalNamesContext): void {
+    const { evaluator, domain } = context;
+    const targetsOf = (label: string | null, id: string): string[] =>
+      label === null ? [] : withSuffix(label, id).flatMap((one) => evaluator.targetsNamed(one));
+    const present = new Set(vms.map(({ id }) => id));
+    for (const [id, label] of this.#vms) {
+      if (!present.has(id) && targetsOf(label, id).length === 0) this.#vms.delete(id);
+    }
+    const remote = vms.length === 0 ? new Map<string, never>() : findRemoteVms(context);
+    for (const { id, label: requested, addresses } of vms) {
+      const hasRules = (label: string | null): boolean => targetsOf(label, id).length > 0;
+      // A VM that arrives from another host keeps its protected name. Any host can claim to have had
+      // the VM, so a worker's claim counts only if the VM would otherwise be unprotected.
+      const arrived = remote.get(id);
+      const isTrusted = arrived !== undefined && context.publishers.hasRole(arrived.origin, null);
+      const inherited = isTrusted || !hasRules(requested) ? arrived?.label : undefined;
+      const previous = this.#vms.get(id) ?? inherited ?? null;
+      const otherTargets = evaluator.targetsOf({ addresses, labels: [] });
+      const addsRules = targetsOf(requested, id).some((target) => !otherTargets.includes(target));
+      const mustKeep = hasRules(previous) || (otherTargets.length > 0 && addsRules);
+      const label = (mustKeep ? previous : null) ?? requested;
+      if (label !== null && (hasRules(label) || otherTargets.length > 0)) this.#vms.set(id, label);
+      else this.#vms.delete(id);
+      if (label === null || requested === null || label === requested) continue;
+      const [address] = addresses;
+      const fix =
+        address === undefined
+          ? ''
+          : `; to accept the new name, run '${formatRemoveCommand({ name: label, data: address }, domain)}' on the VM's host`;
+      this.warnings.push(
+        `the VM ${id.slice(VM_OWNER_ID_PREFIX.length)} asked to be named ${requested}, but keeps the name ${label} because rules protect it${fix}`,
+      );
+    }
+    evictAbsent(this.#vms, present);
+  }
+
+  #reportFormerName(holder: string, name: string, addresses: readonly Ip[], domain: string): void {
+    const [address] = addresses;
+    if (address !== undefined) this.formerNames.push({ name, address });
+    const command =
+      address === undefined
+        ? ''
+        : `, or run '${formatRemoveCommand({ name, data: address }, domain)}' on its host`;
+    this.warnings.push(
+      `${holder} is still protected under its former name ${name}; to end this, remove the rules for ${name}${command}`,
+    );
+  }
+}
+
+/** Returns the names of the address records that this host has registered for a workload. */
+const namesOf = (id: string, { table, domain }: LocalNamesContext): string[] => [
+  ...new Set(
+    [...table.entriesOfContainer(id)]
+      .filter(isAddressRecord)
+      .map(({ hostname }) => stripDnsDomain(hostname, domain)),
+  ),
+];
+
+/** Returns the VMs that other hosts have registered under a target's name, keyed by VM ID. */
+function findRemoteVms({ evaluator, domain, publishers }: LocalNamesContext) {
+  const entries = evaluator.targets
+    .filter(isNamedEndpoint)
+    .flatMap((target) => evaluator.entriesOf(target))
+    .filter((entry) => isDnsNameChosenByVm(entry) && entry.origin !== publishers.self);
+  return new Map<string, { readonly label: string; readonly origin: PeerName }>(
+    entries.map(({ containerId, hostname, origin }) => [
+      containerId,
+      { label: stripDnsDomain(hostname, domain), origin },
+    ]),
+  );
+}
+
+function describeIgnored(label: string, [address]: readonly Ip[], domain: string): string {
+  const fix =
+    address === undefined
+      ? ''
+      : `; to apply them, run 'weave dns-add ${address} -h ${label}.${domain.slice(0, -1)}' on that host`;
+  return `a protected host was renamed to ${label}, but the existing rules for ${label} do not apply to it${fix}`;
+}
+
+function evictAbsent(saved: Map<string, unknown>, present: ReadonlySet<string>): void {
+  const absent = [...saved.keys()].filter((key) => !present.has(key));
+  for (const key of absent.slice(0, -MAX_ABSENT)) saved.delete(key);
+}

@@ -1,0 +1,415 @@
+/**
+ * Remembers what the names in the rules stand for, so that a target stays protected until an
+ * operator removes its rules or runs `weave dns-remove`. The state is saved in `state.json`.
+ *
+ *   target-names.ts   names from `weave dns-add`, which can outlive their publisher
+ *   local-names.ts    the names of this host, its workloads and its VMs
+ *   source-names.ts   the holders of the names that rules grant access to
+ *
+ * Each host also publishes the parts that other hosts need, as `Notice`s in the record store.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import { z } from 'zod';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
+import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
+import { DecodeError } from '../../core/errors.js';
+import type { HealthTracker } from '../../core/health.js';
+import { type Ip, parseIpOrNull } from '../../core/ip.js';
+import type { Ipv4ToIpv6Mapping } from '../../core/ipv6-mapping.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { StoredState } from '../../core/stored-state.js';
+import { escapeUnprintable, truncateText } from '../../core/text.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
+import { DnsNameTable } from '../../dns/name-table.js';
+import type { DnsEntryFilter } from '../../dns/names.js';
+import { toReverseLookupName } from '../../dns/record-data.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
+import { LocalNames, type LocalSubjects } from './local-names.js';
+import { type AllowRule, isNamedEndpoint, stripDnsDomain } from './rule.js';
+import { RuleEvaluator, type RuleNamePolicy } from './rule-evaluator.js';
+import { SourceNames } from './source-names.js';
+import {
+  type AllowRulesState,
+  EMPTY_RULE_NAMES,
+  type FormerName,
+  formerNameSchema,
+  type RuleNamesState,
+  type SavedRecord,
+  type StaticRecord,
+  savedRecordSchema,
+  staticRecordSchema,
+} from './state.js';
+import {
+  EXTERNAL_ADDRESS_ID,
+  formatRemoveCommand,
+  isSameRecord,
+  isStaticEntry,
+  type PublisherCheck,
+  SavedRecords,
+  toNameEntry,
+  toStaticRecord,
+} from './target-names.js';
+
+/** Maximum number of saved records, and of saved deletions. */
+const MAX_SAVED_RECORDS = 20_000;
+const MAX_NOTICES = 2000;
+const NOTICES_PER_RECORD = 16;
+const MAX_WARNINGS = 20;
+const MAX_WARNING_CHARS = 400;
+
+const noticeSchema = z.object({
+  /** A saved record whose publisher no longer provides it with authority. */
+  saved: savedRecordSchema.optional(),
+  /** A record that an operator deleted on the sending host. */
+  deleted: staticRecordSchema.optional(),
+  /** A former name that still protects the sending host or one of its workloads. */
+  former: formerNameSchema.optional(),
+  warning: z.string().optional(),
+});
+type Notice = z.infer<typeof noticeSchema>;
+
+export interface RuleNamesDeps {
+  readonly store: Pick<StoredState<Pick<AllowRulesState, 'ruleNames'>>, 'state' | 'update'>;
+  readonly health: Pick<HealthTracker, 'set'>;
+  readonly ipv6Mapping: () => Ipv4ToIpv6Mapping;
+}
+
+export interface RuleNamesNetwork {
+  readonly names: { readonly table: DnsNameTable; readonly domain: string };
+  readonly publishers: PublisherCheck;
+  readonly records: Pick<RecordPubSub, 'publish' | 'subscribe'>;
+  readonly nicknameOf: (peer: PeerName) => string;
+  /** Called when `update` needs to run again. */
+  readonly onChange: () => void;
+}
+
+export class RuleNames {
+  readonly #deps: RuleNamesDeps;
+  /** Null while the router is starting. Only the saved records apply during that time. */
+  #network: RuleNamesNetwork | null = null;
+  #loaded: ReturnType<typeof load> | null = null;
+  /** The notices of each other host that is currently in the mesh. */
+  readonly #notices = new Map<PeerName, readonly Notice[]>();
+  #publishedRecords: readonly string[] = [];
+  #warnings: readonly string[] = [];
+
+  constructor(deps: RuleNamesDeps) {
+    this.#deps = deps;
+  }
+
+  /** The state is loaded on first use, because `state.json` is read after this object is created. */
+  get #state(): ReturnType<typeof load> {
+    this.#loaded ??= load(this.#deps.store.state.ruleNames);
+    return this.#loaded;
+  }
+
+  get local(): LocalNames {
+    return this.#state.local;
+  }
+
+  /** Subscribes to the notices of other hosts. Call this before the mesh starts. */
+  connect(network: RuleNamesNetwork): void {
+    this.#network = network;
+    network.records.subscribe(HOST_RECORD_TYPE.ruleNames, {
+      decode: decodeNotices,
+      onRecords: (host, lists) => {
+        if (host === network.publishers.self) return;
+        if (lists.length === 0) this.#notices.delete(host);
+        else this.#notices.set(host, lists.flat().slice(0, MAX_NOTICES));
+        network.onChange();
+      },
+    });
+  }
+
+  /**
+   * Creates an evaluator for the current names.
+   * @param purpose `enforce` evaluates the traffic that this host filters. `predict` estimates how
+   *   each target's own host applies the rules. A worker can falsify that, so it is only for display.
+   */
+  createEvaluator(rules: readonly AllowRule[], purpose: 'enforce' | 'predict'): RuleEvaluator {
+    const policy = this.#createPolicy();
+    return this.#evaluate(rules, purpose === 'enforce' ? policy : this.#toPrediction(policy));
+  }
+
+  /** Brings the saved state, the warnings and the published notices up to date. */
+  update(rules: readonly AllowRule[], subjects: LocalSubjects): void {
+    if (this.#network === null) return;
+    const { names, publishers, nicknameOf } = this.#network;
+    const { local, sources } = this.#state;
+    this.#updateRecords(rules, this.#network);
+    const evaluator = this.createEvaluator(rules, 'enforce');
+    local.update(subjects, { table: names.table, domain: names.domain, evaluator, publishers });
+    sources.update(evaluator, names);
+    const records = this.#state.records.list();
+    const missing = records.filter((record) => this.#findLive(record).length === 0);
+    this.#setWarnings([
+      ...local.warnings,
+      ...sources.warnings,
+      ...missing.map(
+        (record) =>
+          `${record.data} is still protected as ${record.name}, although ${nicknameOf(record.origin)} no longer publishes that name; to end this, run '${formatRemoveCommand(record, names.domain)}' on an admin`,
+      ),
+    ]);
+    const orphans = records.filter(
+      (record) => publishers.hasRole(publishers.self, record.scope) && !this.#isVouchedFor(record),
+    );
+    this.#publish([
+      ...local.warnings
+        .slice(0, MAX_WARNINGS)
+        .map((text) => ({ warning: truncateText(text, MAX_WARNING_CHARS) })),
+      ...orphans.map((saved) => ({ saved })),
+      ...[...this.#state.deletions].reverse().map((deleted) => ({ deleted })),
+      ...local.formerNames.map((former) => ({ former })),
+    ]);
+    this.#save();
+  }
+
+  /** Forgets everything. Call this when the last rule has been removed. */
+  clear(): void {
+    this.#loaded = load(EMPTY_RULE_NAMES);
+    this.#setWarnings([]);
+    this.#publish([]);
+    this.#save();
+  }
+
+  /** Releases the saved names that match an operator's `weave dns-remove`. */
+  handleRemove({ hostname, containerId, record }: DnsEntryFilter): void {
+    if (this.#network === null) return;
+    const { domain } = this.#network.names;
+    const state = this.#state;
+    const data = record?.type === 'CNAME' ? stripDnsDomain(record.data, domain) : record?.data;
+    const isAnyHolder = containerId === undefined || containerId === EXTERNAL_ADDRESS_ID;
+    const matches = (name: string, id: string, values: readonly string[]): boolean =>
+      (hostname === undefined || stripDnsDomain(hostname, domain) === name) &&
+      (id === containerId || (isAnyHolder && (data === undefined || values.includes(data))));
+    state.local.release(matches);
+    const deleted = state.records.list().filter((one) => {
+      // Saved records have no container ID, so the live record supplies it.
+      const ids = this.#findLive(one).map((entry) => entry.containerId);
+      const isHolder = isAnyHolder || ids.includes(containerId);
+      return (
+        isHolder &&
+        (data ?? one.data) === one.data &&
+        matches(one.name, containerId ?? '', [one.data])
+      );
+    });
+    const deletions = deleted.map((one) => ({ name: one.name, data: one.data }));
+    state.deletions = [...state.deletions, ...deletions].slice(-MAX_SAVED_RECORDS);
+    this.#save();
+    this.#network.onChange();
+  }
+
+  /** Returns the warnings of this host, and those of other hosts about their own targets. */
+  listWarnings(): string[] {
+    const remote = [...this.#notices].flatMap(([host, notices]) =>
+      notices
+        .flatMap(({ warning }) => warning ?? [])
+        .slice(0, MAX_WARNINGS)
+        .map(
+          (text) =>
+            `on ${this.#network?.nicknameOf(host)}, ${truncateText(text, MAX_WARNING_CHARS)}`,
+        ),
+    );
+    return [...this.#warnings, ...remote.map((text) => escapeUnprintable(text))];
+  }
+
+  /** Returns the former names that still protect a target on any host. */
+  listFormerNames(): (FormerName & { readonly origin: PeerName })[] {
+    if (this.#network === null) return [];
+    const { self } = this.#network.publishers;
+    return [
+      ...this.local.formerNames.map((former) => ({ ...former, origin: self })),
+      ...[...this.#notices].flatMap(([origin, notices]) =>
+        notices.flatMap(({ former }) => (former === undefined ? [] : { ...former, origin })),
+      ),
+    ];
+  }
+
+  get #names(): RuleNamesNetwork['names'] {
+    return this.#network?.names ?? NO_NAMES;
+  }
+
+  #evaluate(rules: readonly AllowRule[], policy: RuleNamePolicy): RuleEvaluator {
+    return new RuleEvaluator(rules, this.#names, this.#deps.ipv6Mapping(), policy);
+  }
+
+  #createPolicy(): RuleNamePolicy {
+    const names = this.#names;
+    return {
+      acceptsTarget: (entry, address) =>
+        entry.origin === this.#network?.publishers.self
+          ? // This host's own name reaches the rules through local-names.ts.
+            entry.containerId !== HOST_DNS_PSEUDO_CONTAINER_ID
+          : this.#isAuthorised(entry, address),
+      savedRecordsOf: (name) =>
+        this.#state.records.named(name).map((one) => toNameEntry(one, names.domain)),
+      sourceRecordsOf: (name) => this.#state.sources.recordsOf(name, names),
+    };
+  }
+
+  #toPrediction(policy: RuleNamePolicy): RuleNamePolicy {
+    const { table, domain } = this.#names;
+    const former = this.listFormerNames().map(({ name, address, origin }) => ({
+      name,
+      entry: toNameEntry({ name, data: address, origin }, domain),
+    }));
+    return {
+      ...policy,
+      savedRecordsOf: (name) => [
+        ...policy.savedRecordsOf(name),
+        ...former.filter((one) => one.name === name).map(({ entry }) => entry),
+      ],
+      acceptsTarget: (entry, address) => {
+        if (this.#isAuthorised(entry, address) || former.some((one) => one.entry === entry))
+          return true;
+        if (address === null) return entry.origin === table.localPeer;
+        // Otherwise, only the host that has the address accepts its own names.
+        const type = address.includes(':') ? 'AAAA' : 'A';
+        const owners = [...table.lookUpReverse(toReverseLookupName({ type, data: address }))]
+          .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
+          .map(({ origin }) => origin);
+        const isLocal = owners.length === 0 || owners.some((one) => one === table.localPeer);
+        return isLocal ? entry.origin === table.localPeer : owners.includes(entry.origin);
+      },
+    };
+  }
+
+  #isAuthorised(entry: DnsNameEntry, address: Ip | null): boolean {
+    if (this.#network?.publishers.hasRole(entry.origin, address)) return true;
+    const record = toStaticRecord(entry, this.#names.domain);
+    return isStaticEntry(entry) && this.#state.records.covers(record, entry.origin, address);
+  }
+
+  /** Returns the entries in the name table that are equal to a record, from any publisher. */
+  #findLive(record: StaticRecord): DnsNameEntry[] {
+    const { table, domain } = this.#names;
+    return [...table.lookUp(`${record.name}.${domain}`)].filter(
+      (entry) => isStaticEntry(entry) && isSameRecord(toStaticRecord(entry, domain), record),
+    );
+  }
+
+  /** Returns whether a host that currently has authority publishes a record. */
+  #isVouchedFor(record: StaticRecord & Pick<SavedRecord, 'scope'>): boolean {
+    const hasRole = (origin: PeerName) => this.#network?.publishers.hasRole(origin, record.scope);
+    return this.#findLive(record).some(({ origin }) => hasRole(origin));
+  }
+
+  #updateRecords(rules: readonly AllowRule[], { names, publishers }: RuleNamesNetwork): void {
+    const state = this.#state;
+    const { self, hasRole } = publishers;
+    const notices = [...this.#notices].flatMap(([host, list]) =>
+      list.map((notice) => ({ host, ...notice })),
+    );
+    // A deletion ends when the record is added again.
+    state.deletions = state.deletions.filter(
+      (one) =>
+        !this.#findLive(one).some(
+          ({ origin }) => origin === self || hasRole(origin, parseIpOrNull(one.data)),
+        ),
+    );
+    const deletersByRecord = new Map<string, PeerName[]>();
+    const keyOf = ({ name, data }: StaticRecord): string => `${name} ${data}`;
+    for (const { host, deleted } of [
+      ...notices,
+      ...state.deletions.map((one) => ({ host: self, deleted: one })),
+    ]) {
+      if (deleted === undefined) continue;
+      deletersByRecord.set(keyOf(deleted), [...(deletersByRecord.get(keyOf(deleted)) ?? []), host]);
+    }
+    const isDeleted = (record: SavedRecord): boolean =>
+      (deletersByRecord.get(keyOf(record)) ?? []).some(
+        (host) => host === self || hasRole(host, record.scope),
+      );
+    const relayed = notices.flatMap(({ host, saved }) =>
+      saved !== undefined && hasRole(host, saved.scope) && isWithinScope(saved) ? saved : [],
+    );
+    state.records = new SavedRecords(
+      [...state.records.list(), ...relayed].filter((one) => !isDeleted(one)),
+    );
+
+    // Resolve every target, and collect the records that are accepted along the way.
+    const policy = this.#createPolicy();
+    const accepted: SavedRecord[] = [];
+    const evaluator = this.#evaluate(rules, {
+      ...policy,
+      acceptsTarget: (entry, address) => {
+        const isAccepted = policy.acceptsTarget(entry, address);
+        if (!isAccepted || !isStaticEntry(entry)) return isAccepted;
+        const scope = entry.type === 'CNAME' && policy.acceptsTarget(entry, null) ? null : address;
+        accepted.push({ ...toStaticRecord(entry, names.domain), origin: entry.origin, scope });
+        return true;
+      },
+    });
+    const targets = evaluator.targets.filter(isNamedEndpoint);
+    for (const target of targets) {
+      evaluator.targetEntriesOf(target);
+      evaluator.targetsNamed(target);
+    }
+    const used = new Set(targets.flatMap((target) => evaluator.candidateNamesOf(target)));
+    for (const record of accepted) {
+      const isKnown = state.records.covers(record, record.origin, record.scope);
+      if (!isKnown && savedRecordSchema.safeParse(record).success) state.records.add(record);
+    }
+    const isUsed = ({ name }: StaticRecord): boolean => used.has(name);
+    state.records = new SavedRecords(
+      state.records.list().filter(isUsed).slice(0, MAX_SAVED_RECORDS),
+    );
+    // A deletion is kept while its name has rules, for the hosts that are offline.
+    state.deletions = state.deletions.filter(isUsed);
+  }
+
+  #setWarnings(warnings: readonly string[]): void {
+    this.#warnings = [...new Set(warnings)].slice(0, MAX_WARNINGS);
+    this.#deps.health.set('rule names', this.#warnings);
+  }
+
+  #publish(all: readonly Notice[]): void {
+    const notices = all.slice(0, MAX_NOTICES);
+    const texts = Array.from({ length: Math.ceil(notices.length / NOTICES_PER_RECORD) }, (_, at) =>
+      JSON.stringify(notices.slice(at * NOTICES_PER_RECORD, (at + 1) * NOTICES_PER_RECORD)),
+    );
+    const before = this.#publishedRecords;
+    this.#publishedRecords = texts;
+    for (let number = 0; number < Math.max(texts.length, before.length); number++) {
+      if (texts[number] === before[number]) continue;
+      const content = encodeUtf8(texts[number] ?? '');
+      this.#network?.records.publish(HOST_RECORD_TYPE.ruleNames, number, content);
+    }
+  }
+
+  #save(): void {
+    const { store } = this.#deps;
+    const { records, deletions, local, sources } = this.#state;
+    const ruleNames = {
+      records: records.list(),
+      deletions,
+      ...local.state,
+      sources: sources.state,
+    };
+    if (!isDeepStrictEqual(ruleNames, store.state.ruleNames)) store.update({ ruleNames });
+  }
+}
+
+const NO_NAMES = { table: new DnsNameTable(), domain: 'invalid.' };
+
+const load = (saved: RuleNamesState) => ({
+  records: new SavedRecords(saved.records),
+  deletions: saved.deletions,
+  local: new LocalNames(saved),
+  sources: new SourceNames(saved.sources),
+});
+
+/** Returns whether an address record is for the address that its sender has authority for. */
+const isWithinScope = ({ data, scope }: SavedRecord): boolean =>
+  parseIpOrNull(data) === null || data === scope;
+
+function decodeNotices(content: Uint8Array): Notice[] {
+  try {
+    return z
+      .array(noticeSchema)
+      .max(NOTICES_PER_RECORD)
+      .parse(JSON.parse(decodeUtf8(content)));
+  } catch {
+    throw new DecodeError('record-invalid', 'a peer sent a malformed record of rule names');
+  }
+}

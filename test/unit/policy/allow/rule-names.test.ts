@@ -1,0 +1,277 @@
+/** Tests what the names in the rules stand for as names change, disappear and change hands. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { Ip } from '../../../../core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import type { DnsNameEntry } from '../../../../dns/name-entry.js';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
+import type { LocalSubjects } from '../../../../policy/allow/local-names.js';
+import { parseRule } from '../../../../policy/allow/rule.js';
+import { RuleNames } from '../../../../policy/allow/rule-names.js';
+import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../policy/allow/state.js';
+import { MemoryState } from '../../../support/policy-authority.js';
+
+const [SELF, ADMIN, WORKER] = [1, 2, 3] as [PeerName, PeerName, PeerName];
+const [DB, OTHER] = ['10.32.0.5', '10.32.0.6'] as [Ip, Ip];
+const [EXTERN, HOST, CONTAINER] = ['weave:extern', 'weave:host', 'c'.repeat(64)];
+const VM = 'vm:52:54:00:00:00:01';
+const domain = 'weave.local.';
+
+/** A router that starts with an empty name table. */
+class Router {
+  rules = [parseRule('web', 'db'), parseRule('any', 'public')];
+  subjects: LocalSubjects = {
+    host: { label: 'host1', addresses: [] },
+    workloads: [],
+    vms: [],
+    isDetached: () => false,
+  };
+  readonly admins = new Set([ADMIN]);
+  readonly self: PeerName;
+  readonly table: DnsNameTable;
+  readonly names: RuleNames;
+  readonly store: MemoryState<{ ruleNames: typeof EMPTY_RULE_NAMES }>;
+  readonly #published = new Map<number, Uint8Array>();
+  #subscriber: RecordSubscriber<unknown> | undefined;
+
+  constructor(self = SELF, ruleNames = EMPTY_RULE_NAMES) {
+    this.self = self;
+    this.table = new DnsNameTable(self);
+    this.store = new MemoryState({ ruleNames });
+    this.names = new RuleNames({
+      store: this.store,
+      health: { set: () => {} },
+      ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
+    });
+    this.names.connect({
+      names: { table: this.table, domain },
+      publishers: { self, hasRole: (origin) => this.admins.has(origin) },
+      records: {
+        publish: (_type, number, content) => this.#published.set(number, content),
+        subscribe: (_type, subscriber) => {
+          this.#subscriber = subscriber as RecordSubscriber<unknown>;
+        },
+      },
+      nicknameOf: (peer) => `host${peer}`,
+      onChange: () => {},
+    });
+  }
+
+  restart(): Router {
+    const saved = allowRulesStateSchema.parse(JSON.parse(JSON.stringify(this.store.state)));
+    return new Router(this.self, saved.ruleNames);
+  }
+
+  publish(origin: PeerName, name: string, data: string, containerId = EXTERN, tombstone = 0): void {
+    const record = /^\d/.test(data)
+      ? { type: 'A', data }
+      : { type: 'CNAME', data: `${data}.${domain}` };
+    const entry = { ...record, hostname: `${name}.${domain}`, origin, containerId, tombstone };
+    this.table.merge([{ ...entry, version: 0 } as DnsNameEntry], true);
+  }
+
+  /** Runs `weave dns-remove ADDRESS -h NAME`. */
+  remove(name: string, data: Ip): void {
+    const record = { type: 'A', data } as const;
+    this.names.handleRemove({ hostname: `${name}.${domain}`, containerId: EXTERN, record });
+    this.publish(this.self, name, data, EXTERN, 1);
+  }
+
+  receiveFrom(other: Router): void {
+    other.evaluator();
+    const records = [...other.#published.values()]
+      .filter(({ length }) => length > 0)
+      .map((content) => this.#subscriber?.decode(content, {} as SignedRecord));
+    this.#subscriber?.onRecords(other.self, records);
+  }
+
+  evaluator() {
+    this.names.update(this.rules, this.subjects);
+    return this.names.createEvaluator(this.rules, 'enforce');
+  }
+
+  targetsAt(address: Ip): string[] {
+    return this.evaluator().targetsOf({ addresses: [address], labels: [] });
+  }
+
+  targetsOfHost(label: string): string[] {
+    this.subjects = { ...this.subjects, host: { label, addresses: [DB] } };
+    return this.evaluator().targetsOf({ addresses: [DB], labels: this.names.local.hostLabels });
+  }
+
+  targetsOfVm(label: string): string[] {
+    this.subjects = { ...this.subjects, vms: [{ id: VM, label, addresses: [DB] }] };
+    return this.evaluator().targetsOf({ addresses: [DB], labels: this.names.local.vmLabelsOf(VM) });
+  }
+
+  sources(): Ip[] {
+    return [...this.evaluator().trustedAddresses('web')];
+  }
+}
+
+test("ignores a worker's address records and CNAMEs for another host's workload", () => {
+  const router = new Router();
+  router.publish(SELF, 'db', DB, CONTAINER);
+  router.publish(WORKER, 'public', DB);
+  router.publish(WORKER, 'public', 'db');
+  router.publish(WORKER, 'db', OTHER);
+  assert.deepEqual([router.targetsAt(DB), router.targetsAt(OTHER)], [['db'], []]);
+  router.publish(ADMIN, 'public', 'db');
+  assert.deepEqual([router.targetsAt(DB), router.targetsAt(OTHER)], [['db', 'public'], []]);
+});
+
+test("follows an admin's CNAME despite a worker's decoys, and after the admin has gone", () => {
+  const router = new Router();
+  for (let count = 0; count < 20; count++) router.publish(WORKER, 'db', `decoy${count}`);
+  router.publish(ADMIN, 'db', 'postgres');
+  router.publish(SELF, 'postgres', DB, CONTAINER);
+  assert.deepEqual(router.targetsAt(DB), ['db']);
+  router.table.dropPeer(ADMIN);
+  router.publish(SELF, 'postgres', DB, CONTAINER, 1);
+  router.publish(SELF, 'postgres', OTHER, CONTAINER);
+  assert.deepEqual([router.targetsAt(DB), router.targetsAt(OTHER)], [[], ['db']]);
+});
+
+test('keeps the names of a demoted admin across a restart, but ignores its new names', () => {
+  const before = new Router();
+  before.publish(ADMIN, 'db', DB);
+  assert.deepEqual(before.targetsAt(DB), ['db']);
+
+  const router = before.restart();
+  router.admins.clear();
+  assert.deepEqual(router.targetsAt(DB), ['db']);
+  assert.match(router.names.listWarnings().join(), /dns-remove 10.32.0.5 -h db.weave.local'/);
+  router.publish(ADMIN, 'public', DB);
+  router.publish(ADMIN, 'db', OTHER);
+  router.publish(ADMIN, 'db', DB);
+  assert.deepEqual([router.targetsAt(DB), router.targetsAt(OTHER)], [['db'], []]);
+  assert.deepEqual(router.names.listWarnings(), []);
+});
+
+test('a name that has disappeared cannot open a target that has a current name', () => {
+  const router = new Router();
+  router.publish(SELF, 'db', DB, CONTAINER);
+  router.publish(ADMIN, 'public', DB);
+  assert.deepEqual(router.targetsAt(DB), ['db', 'public']);
+  router.table.dropPeer(ADMIN);
+  assert.deepEqual(router.targetsAt(DB), ['db']);
+});
+
+test('only admins can pass on a saved name or delete it for other hosts', () => {
+  const [admin, worker, router] = [new Router(ADMIN), new Router(WORKER), new Router()];
+  const gone = 4 as PeerName;
+  worker.admins.add(WORKER);
+  for (const one of [admin, worker]) {
+    one.admins.add(gone);
+    one.publish(gone, 'db', DB);
+    one.evaluator();
+    one.table.dropPeer(gone);
+  }
+  router.receiveFrom(worker);
+  assert.deepEqual(router.targetsAt(DB), []);
+  router.receiveFrom(admin);
+  assert.deepEqual(router.targetsAt(DB), ['db']);
+  worker.remove('db', DB);
+  router.receiveFrom(worker);
+  assert.deepEqual(router.targetsAt(DB), ['db']);
+  admin.remove('db', DB);
+  router.receiveFrom(admin);
+  assert.deepEqual(router.targetsAt(DB), []);
+});
+
+test('a demoted admin cannot bring back a name that it deleted as an admin', () => {
+  const [admin, router] = [new Router(ADMIN), new Router()];
+  for (const one of [admin, router]) {
+    one.publish(ADMIN, 'public', DB);
+    assert.deepEqual(one.targetsAt(DB), ['public']);
+  }
+  admin.remove('public', DB);
+  router.publish(ADMIN, 'public', DB, EXTERN, 1);
+  router.receiveFrom(admin);
+  assert.deepEqual(router.targetsAt(DB), []);
+  router.admins.clear();
+  router.publish(ADMIN, 'public', DB);
+  assert.deepEqual(router.targetsAt(DB), []);
+});
+
+test('a renamed host keeps its rules, and gains only rules that are added afterwards', () => {
+  let router = new Router();
+  assert.deepEqual(router.targetsOfHost('db'), ['db']);
+  assert.deepEqual(router.targetsOfHost('public'), ['db']);
+  router = router.restart();
+  assert.deepEqual(router.targetsOfHost('public'), ['db']);
+  assert.deepEqual(router.targetsOfHost('nas'), ['db']);
+  router.rules.push(parseRule('web', 'nas'));
+  assert.deepEqual(router.targetsOfHost('nas'), ['db', 'nas']);
+  router.remove('db', DB);
+  assert.deepEqual(router.targetsOfHost('nas'), ['nas']);
+});
+
+test('a container that restarts without its name stays protected until it is detached', () => {
+  let router = new Router();
+  const formerNames = (index: number): readonly string[] => {
+    const workload = { id: CONTAINER, index, addresses: [DB], isRunning: true };
+    router.subjects = { ...router.subjects, workloads: [workload] };
+    router.evaluator();
+    return router.names.local.formerNamesOf(workload);
+  };
+  router.publish(SELF, 'db', DB, CONTAINER);
+  assert.deepEqual(formerNames(7), []);
+  router = router.restart();
+  router.evaluator();
+  assert.deepEqual(formerNames(8), ['db']);
+  router.subjects = { ...router.subjects, workloads: [], isDetached: () => true };
+  router.evaluator();
+  assert.deepEqual(formerNames(9), []);
+});
+
+test('a protected VM keeps its name until an operator accepts the new one', () => {
+  let router = new Router();
+  assert.deepEqual(router.targetsOfVm('x'), []);
+  assert.deepEqual(router.targetsOfVm('db'), ['db']);
+  router = router.restart();
+  router.evaluator();
+  assert.deepEqual([router.targetsOfVm('x'), router.targetsOfVm('public')], [['db'], ['db']]);
+  router.remove('db', DB);
+  assert.deepEqual(router.targetsOfVm('public'), ['public']);
+});
+
+test('a VM that is protected by its address cannot take a name that has rules', () => {
+  const router = new Router();
+  router.publish(ADMIN, 'db', DB);
+  for (const label of ['x', 'y', 'public']) assert.deepEqual(router.targetsOfVm(label), ['db']);
+  assert.equal(router.names.local.pinnedVmLabel(VM), 'y');
+});
+
+test('a VM that arrives from another host under a new name stays protected', () => {
+  const router = new Router();
+  router.publish(WORKER, 'db', DB, VM);
+  assert.deepEqual(router.targetsOfVm('x'), ['db']);
+});
+
+test("a host that takes a workload's name does not get its access", () => {
+  const router = new Router();
+  router.publish(ADMIN, 'web', DB, CONTAINER);
+  assert.deepEqual(router.sources(), [DB]);
+  router.table.dropPeer(ADMIN);
+  router.publish(WORKER, 'web', OTHER, HOST);
+  assert.deepEqual(router.sources(), []);
+  assert.match(router.names.listWarnings().join(), /weave dns-add 10.32.0.6 -h web.weave.local/);
+  router.publish(WORKER, 'web', OTHER);
+  assert.deepEqual([router.sources(), router.names.listWarnings()], [[OTHER], []]);
+});
+
+for (const [taker, id] of Object.entries({ host: HOST, container: CONTAINER })) {
+  test(`a ${taker} that takes another host's name does not get its access`, () => {
+    const before = new Router();
+    before.publish(ADMIN, 'web', DB, HOST);
+    assert.deepEqual(before.sources(), [DB]);
+    const router = before.restart();
+    router.publish(WORKER, 'web', OTHER, id);
+    assert.deepEqual(router.sources(), []);
+    router.publish(ADMIN, 'web-0002', DB, HOST);
+    assert.deepEqual(router.sources(), [DB]);
+  });
+}
