@@ -191,8 +191,8 @@ export class LocalNames {
     const remote = vms.length === 0 ? new Map<string, never>() : findRemoteVms(context);
     for (const { id, label: requested, addresses } of vms) {
       const hasRules = (label: string | null): boolean => targetsOf(label, id).length > 0;
-      // A VM that arrives from another host keeps its protected name. Any host can claim to have had
-      // the VM, so a worker's claim counts only if the VM would otherwise be unprotected.
+      // A VM that arrives from another host keeps its protected name. Any host can claim to have
+      // had the VM, so a worker's claim counts only if the VM would otherwise be unprotected.
       const arrived = remote.get(id);
       const isTrusted = arrived !== undefined && context.publishers.hasRole(arrived.origin, null);
       const inherited = isTrusted || !hasRules(requested) ? arrived?.label : undefined;

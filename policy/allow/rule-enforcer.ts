@@ -7,7 +7,7 @@
 
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import { type Ip, parseCidr } from '../../core/ip.js';
+import { cidrContains, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
@@ -295,6 +295,7 @@ export class AllowRuleEnforcer {
     );
     if (removedAddresses.length > 0) this.#conntrackFlusher.flush(new Set(removedAddresses));
     this.#lastPorts = found.ports;
+    const overlay = host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
     const tracksBridge = this.#netfilter.problem === null;
     return compileAllowTables(evaluator, {
       ...this.#options,
@@ -302,6 +303,7 @@ export class AllowRuleEnforcer {
       self: self && { ...self, labels: local.hostLabels },
       tracksBridge,
       hasLabels: this.#hasLabels,
+      isOverlayAddress: (address) => overlay.some((network) => cidrContains(network, address)),
       formerTargets: this.#ruleNames.listFormerNames().map(({ address }) => address),
     });
   }

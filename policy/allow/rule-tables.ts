@@ -60,6 +60,7 @@ export interface AllowRuleCompilerInput {
   readonly vms: readonly AllowRuleIdentity[];
   /** The addresses on any host that are protected under a former name. */
   readonly formerTargets: readonly Ip[];
+  readonly isOverlayAddress: (address: Ip) => boolean;
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   /** Whether bridged packets pass through conntrack. */
@@ -94,7 +95,7 @@ const PROBE_LABEL = 118;
 const VERIFIED_MARK = '0x1000';
 const hasLabel = (label: number): string => `ct label & ${label} == ${label}`;
 
-/** Returns the matches for packets that bypass the rules because they are replies or ICMP errors. */
+/** Returns the matches for replies and ICMP errors, which bypass the rules. */
 function replyMatches(hasLabels: boolean): string[] {
   const hasMark = `ct mark & ${VERIFIED_MARK} != 0`;
   const verified = hasLabels
@@ -186,6 +187,13 @@ export function compileAllowTables(
   const portSets = {
     ...sets,
     ...targetSets((to) => [...selected(to), ...remoteVmAddresses(to, evaluator, state)]),
+    ...addressSets('vms', [
+      ...state.vms.flatMap(({ addresses }) => addresses),
+      ...namedTargets.flatMap((to) => remoteVmAddresses(to, evaluator, state)),
+      // An operator can name a VM's address too. LAN addresses are left out, because the host's
+      // other bridges may carry them.
+      ...namedTargets.flatMap(selected).filter(state.isOverlayAddress),
+    ]),
   };
   const chains = sharedChains(evaluator);
   return [
@@ -407,10 +415,6 @@ function portTable(
     sets: {
       ...sets,
       ...Object.fromEntries(ownedAddresses),
-      ...addressSets(
-        'vms',
-        state.vms.flatMap(({ addresses }) => addresses),
-      ),
       known: { type: 'iface_index', elements: known.map(({ index }) => `${index}`) },
       ports: { type: 'iface_index : verdict', elements: verdicts },
     },
@@ -472,9 +476,9 @@ function portTable(
           'oif vmap @ports',
           `oifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           `oifname "${WEAVE_INTERFACE_NAME_PREFIX}*" goto closed`,
-          // Any other port belongs to another bridge, or to a VM that started while the router was
-          // down. Filter packets whose destination is a known VM address, and leave all other
-          // traffic unfiltered.
+          // Any other port belongs to another bridge, or to a VM that has just arrived or that
+          // started while the router was down. Filter packets to any address that such a VM may
+          // have, and leave all other traffic unfiltered.
           'ip daddr @vms4 goto by-address',
         ],
       },

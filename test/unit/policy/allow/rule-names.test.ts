@@ -16,7 +16,7 @@ import { MemoryState } from '../../../support/policy-authority.js';
 const [SELF, ADMIN, WORKER] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 const [DB, OTHER] = ['10.32.0.5', '10.32.0.6'] as [Ip, Ip];
 const [EXTERN, HOST, CONTAINER] = ['weave:extern', 'weave:host', 'c'.repeat(64)];
-const VM = 'vm:52:54:00:00:00:01';
+const VM = 'mac:52:54:00:00:00:01';
 const domain = 'weave.local.';
 
 /** A router that starts with an empty name table. */
