@@ -131,6 +131,15 @@ const FAULTS = {
     text: 'frames were dropped while being flooded to hosts that receive all multicast groups',
     fix: () => "run 'weave status multicast' to see which hosts receive all groups, and why",
   },
+  'rule-unmatched': {
+    text: 'protects nothing',
+    fix: (rule) => `if the target is wrong, run 'weave allow --remove ${rule}'`,
+  },
+  'rule-not-enforced': {
+    text: 'although no rule allows it; the cause is unknown',
+    fix: () =>
+      "look for errors in 'weave status', and for tables of other programs in 'nft list ruleset'",
+  },
   'other-program': {
     text: 'another program is using the Weave port on that host',
     fix: (_host, port) =>

@@ -7,6 +7,7 @@
  */
 import type { Route } from '../core/io/route-helpers.js';
 import type { MetricFamily } from '../core/metrics.js';
+import type { NetworkEvent } from './overview.js';
 import type { ExtendedStatusReport, RouterStatusReport } from './report.js';
 
 export interface RouterFeature {
@@ -19,6 +20,8 @@ export interface RouterFeature {
    * values from it.
    */
   readonly metrics?: readonly MetricFamily<RouterStatusReport>[];
+  /** Returns the feature's new entries for `weave events`, oldest first. It is polled every second. */
+  takeEvents?(): readonly NetworkEvent[];
   /**
    * Stops the feature. Features stop in the reverse order of their creation. This is also called
    * after a failed start, so it must cope with a feature that has not started completely.

@@ -202,3 +202,35 @@ export function listReportProblems(report: RouterStatusReport): string[] {
   // If this host is not a member, a finding and a warning have the same text.
   return [...new Set([...lines, ...(report.WeaveNet?.Warnings ?? [])])];
 }
+
+/** Maximum number of findings about rules that match nothing. `weave allow` lists all of them. */
+const MAX_UNMATCHED_RULES = 5;
+
+/**
+ * Reports the access rules that match nothing. A missing target is a warning, because the intended
+ * workload may be open. A missing source opens nothing, and is normal while a client is stopped.
+ */
+export function diagnoseUnmatchedRules(report: RouterStatusReport): DiagnosticFinding[] {
+  const unmatched = report.WeaveNet?.Rules?.Unmatched ?? [];
+  const findings = [
+    ...unmatched
+      .filter(({ Side }) => Side === 'target')
+      .map(({ Rule, Arguments, Reason }) =>
+        createFindingFromFaultCode('warning', 'rules', 'rule-unmatched', {
+          before: `the rule ${Rule} `,
+          after: `, because ${Reason}`,
+          host: Arguments,
+        }),
+      ),
+    ...unmatched
+      .filter(({ Side }) => Side === 'source')
+      .map(({ Rule, Reason }) =>
+        createOkFinding('rules', `the rule ${Rule} allows nothing, because ${Reason}`),
+      ),
+  ];
+  if (findings.length <= MAX_UNMATCHED_RULES) return findings;
+  const { state } = findings[MAX_UNMATCHED_RULES] as DiagnosticFinding;
+  const text = `${findings.length} rules in total match nothing`;
+  const summary = { subject: 'rules', state, text, fix: 'weave allow' };
+  return [...findings.slice(0, MAX_UNMATCHED_RULES), summary];
+}

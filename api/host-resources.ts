@@ -11,7 +11,7 @@ export const WEAVE_INTERFACE_NAME_PREFIX = 'vethwe';
  * in the ip family in each workload's namespace.
  */
 export const NFT_TABLE = 'weave';
-/** Temporary nftables table (family ip) that exists while the firewall is being probed. */
+/** Temporary nftables table that exists while the firewall or the rule targets are being probed. */
 export const FIREWALL_PROBE_NFT_TABLE = 'weave-probe';
 /** The nftables table for Kubernetes network policies (families inet and bridge). */
 export const NPC_NFT_TABLE = 'weave-npc';

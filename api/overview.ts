@@ -38,6 +38,8 @@ export interface NetworkOverview {
   /** Recent events, newest first. */
   readonly events: readonly NetworkEvent[];
   readonly workloads: readonly WorkloadSummary[];
+  readonly rules: readonly AccessRuleSummary[];
+  readonly routes: readonly LanRouteSummary[];
   /** Multicast groups in use. */
   readonly groups: readonly MulticastGroupSummary[];
   readonly drops: readonly FrameDropSummary[];
@@ -112,6 +114,23 @@ export interface WorkloadSummary {
   readonly name: string;
   readonly address: string;
   readonly host: number | null;
+}
+
+export interface AccessRuleSummary {
+  /** The rule, formatted like `web -> db tcp/5432`. */
+  readonly rule: string;
+  /** Where the rule comes from, such as `added by host1`, or empty if that is unknown. */
+  readonly origin: string;
+  /** The reason why the rule matches nothing, or null if it has an effect. */
+  readonly unmatchedReason: string | null;
+}
+
+export interface LanRouteSummary {
+  readonly network: string;
+  /** Nicknames of the usable gateways, starting with the active one. */
+  readonly gateways: readonly string[];
+  /** Offers that await approval, and hosts that do not use the route. */
+  readonly notes: readonly string[];
 }
 
 export interface NetworkEvent {

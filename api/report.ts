@@ -3,7 +3,7 @@
  * everything added in version 3 is under `WeaveNet`.
  * Source: docs/reference/http-api.md 8.
  */
-import type { AllowRulesReport } from './rules.js';
+import type { AdvertisedRouteInfo, AllowRulesReport } from './rules.js';
 
 /** A list that is `null` when empty, as in Weave Net 2. Clients must accept both forms. */
 export type NullableList<T> = readonly T[] | null;
@@ -454,6 +454,8 @@ export interface ExtendedStatusReport {
   readonly Dhcp?: string | null;
   /** The `weave allow` rules. Absent if there are none. */
   readonly Rules?: AllowRulesReport;
+  /** The networks that `weave route` lists. Absent if there are none. */
+  readonly Routes?: readonly AdvertisedRouteInfo[];
   readonly Multicast?: MulticastStatusReport | undefined;
   /** Counts of rejected API requests, keyed by reason. */
   readonly ApiRejections: Readonly<Record<string, number>>;

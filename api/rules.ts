@@ -4,6 +4,14 @@ import type { PolicyExplanationReply } from './policies.js';
 
 export const AllowRuleEndpoints = {
   change: definePostEndpoint<AllowRuleChangeRequest, AllowRuleChangeReply>('/rules'),
+  /** Makes the rules equal to a rule file, or compares them with it. */
+  applyFile: definePostEndpoint<RuleFileRequest, RuleFileReply>('/rules/file'),
+  /** Returns the current rules as a rule file. */
+  exportFile: defineGetEndpoint<{ readonly text: string }>('/rules/file'),
+  /** Sends each local target a packet that no rule allows, and reports what the kernel does. */
+  probe: definePostEndpoint<object, { readonly results: readonly RuleTargetProbeResult[] }>(
+    '/rules/probe',
+  ),
   /** Counts the neighbours that have confirmed the last rule or approval signed on this host. */
   confirmations: defineGetEndpoint<{ readonly count: number }>('/rules/confirmations'),
   /**
@@ -33,9 +41,7 @@ export interface AllowRuleChangeRequest {
   readonly isDryRun?: boolean | undefined;
 }
 
-export interface AllowRuleChangeReply {
-  /** Whether the change is signed with the CA key, in which case other hosts confirm it. */
-  readonly isSigned: boolean;
+export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
   readonly target: string;
   /**
    * All rules that apply to the destination after the change, each formatted like `web -> db
@@ -44,6 +50,57 @@ export interface AllowRuleChangeReply {
   readonly rules: readonly string[];
   /** Names in the rule that do not currently resolve to an address. */
   readonly unknown: readonly string[];
+  /** Whether the target is a network that lies outside the overlay and all offered routes. */
+  readonly isExternal: boolean;
+}
+
+/** Body of `POST /rules/file`. */
+export interface RuleFileRequest {
+  /** The content of the file. See policy/allow/rule-file.ts. */
+  readonly text: string;
+  /**
+   * `check` and `preview` both report the difference without applying it. Only `check` is allowed
+   * on a worker.
+   */
+  readonly mode: 'check' | 'preview' | 'apply';
+}
+
+export interface RuleFileReply extends AllowRuleChangeEffect {
+  /** The rules that only the file has, formatted as lines of the file. */
+  readonly added: readonly string[];
+  /** The rules that the file lacks, in the same format. */
+  readonly removed: readonly string[];
+  /** The targets that lose their last rule. */
+  readonly opened: readonly string[];
+  /** The number of distinct rules in the file. */
+  readonly count: number;
+  /** The rules in the file that currently match nothing. */
+  readonly unmatched: readonly UnmatchedRule[];
+}
+
+export interface UnmatchedRule {
+  /** The rule, formatted like `web -> db tcp/5432`. */
+  readonly Rule: string;
+  /** The rule as the arguments of `weave allow`, without quotes. */
+  readonly Arguments: string;
+  /** An unmatched target means that nothing is protected, and a source that nothing is allowed. */
+  readonly Side: 'source' | 'target';
+  readonly Reason: string;
+}
+
+/** The result of sending a local target a TCP SYN that no rule allows. */
+export interface RuleTargetProbeResult {
+  readonly target: string;
+  readonly from: string;
+  readonly to: string;
+  readonly port: number;
+  /** `unknown` means that the probe was not sent, or vanished without a firewall verdict. */
+  readonly outcome: 'dropped' | 'accepted' | 'unknown';
+}
+
+export interface AllowRuleChangeEffect {
+  /** Whether the change is signed with the CA key, in which case other hosts confirm it. */
+  readonly isSigned: boolean;
   /**
    * The clients that have open TCP connections to the destination and would be blocked by the
    * change. Only connections that this host knows about are considered.
@@ -64,6 +121,8 @@ export interface AllowRulesReport {
    * has no password.
    */
   readonly Origins?: Readonly<Record<string, string>>;
+  /** The rules that currently match nothing. It is empty until the names have been synchronised. */
+  readonly Unmatched: readonly UnmatchedRule[];
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
   /**

@@ -114,6 +114,8 @@ export interface HostActions {
    * @throws {CliCommandError} If the file cannot be read.
    */
   readToken(file: string | null): Promise<string>;
+  /** Reads a text file, or all of stdin if `file` is null. */
+  readText(file: string | null): Promise<string>;
   /**
    * Presents a join token to a remote router, and returns its reply. This host is not changed.
    * @param peer The remote router, as `HOST[:PORT]`.

@@ -27,6 +27,7 @@ import { OVERLAY_INTERFACE_NAME_PREFIX } from '../host/linux/interface-names.js'
 import { buildMulticastStatusRows } from '../multicast/index.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';
 import { findNetworkProblems, summarizeHealth } from './find-problems.js';
+import { findRuleAndRouteProblems, summarizeRoutes, summarizeRules } from './rules-and-routes.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
@@ -48,15 +49,18 @@ export function buildDashboardOverview(
   const workloads = workloadsOf(report, attachments, indexOf);
   const names = new Map(workloads.map(({ name, address }) => [address, name]));
   const warnings = warningsOf(report);
+  const policyProblems = findRuleAndRouteProblems(report);
   return {
     version: report.Version,
-    summary: summarizeHealth(classified, links, notReadyReason, warnings.length),
-    problems: findNetworkProblems(classified, links, warnings),
+    summary: summarizeHealth(classified, links, notReadyReason, warnings.length, policyProblems),
+    problems: findNetworkProblems(classified, links, warnings, notReadyReason, policyProblems),
     hosts: hostsOf(report, classified, counts, attachments),
     links,
     removed: removedHosts(report),
     events,
     workloads,
+    rules: summarizeRules(report),
+    routes: summarizeRoutes(report),
     groups: buildMulticastStatusRows(extras?.Multicast),
     drops: dropsOf(report),
     flows:

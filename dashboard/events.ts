@@ -2,7 +2,7 @@
  * Maintains the event log shown by `weave events` and the dashboard. It records when hosts join,
  * leave, fail, recover or change address, and when this host raises a warning. Host states come
  * from the same code as in the dashboard, so the two always agree. Changes of members, rules and
- * routes come from router/peers/member-monitor.ts.
+ * routes come from the features that manage them (see `RouterFeature.takeEvents`).
  *
  * The log is short and may be read days later, so a flapping host must not fill it. A state change
  * is logged only after two consecutive polls have seen it.

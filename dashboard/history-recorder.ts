@@ -17,7 +17,7 @@ import type { RttMeasurementExchange } from './round-trips.js';
 import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
-const MEMBERSHIP_INTERVAL_MS = 1_000;
+const EVENT_INTERVAL_MS = 1_000;
 
 export interface HistoryRecorderDeps {
   readonly store: StoredState<DashboardState>;
@@ -26,7 +26,7 @@ export interface HistoryRecorderDeps {
   readonly roundTrips: RttMeasurementExchange;
   readonly report: () => Promise<RouterStatusReport>;
   /** Returns the changes of members, rules and routes since the last call, oldest first. */
-  readonly takeMembershipEvents: () => readonly NetworkEvent[];
+  readonly takeEvents: () => readonly NetworkEvent[];
 }
 
 export class HistoryRecorder {
@@ -52,10 +52,10 @@ export class HistoryRecorder {
   }
 
   start(): void {
-    const { roundTrips, report, takeMembershipEvents } = this.#deps;
+    const { roundTrips, report, takeEvents } = this.#deps;
     const { scheduler, clock } = this.#deps.env;
-    scheduler.every(MEMBERSHIP_INTERVAL_MS, 'membership events', () => {
-      const events = takeMembershipEvents();
+    scheduler.every(EVENT_INTERVAL_MS, 'feature events', () => {
+      const events = takeEvents();
       if (events.length === 0) return;
       this.#events.append(events);
       this.#logAndSave(events);

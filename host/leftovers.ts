@@ -83,6 +83,8 @@ const TABLES: readonly NftTableName[] = [
   // The firewall probe tables are left behind if the router is killed during `weave trace`.
   { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },
+  { family: 'inet', name: FIREWALL_PROBE_NFT_TABLE },
+  { family: 'bridge', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'inet', name: NPC_NFT_TABLE },
   { family: 'bridge', name: NPC_NFT_TABLE },
   { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE },

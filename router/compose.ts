@@ -224,8 +224,9 @@ export class RouterInstance {
       vms,
       nickname,
     };
-    const { isGatewayFor } = lans;
-    rules.connect({ mesh, authority, isGatewayFor, hasRemoteNames: isSynced }, residents);
+    const { isGatewayFor, listOffers } = lans;
+    const networks = { isGatewayFor, listOffers, range: config.ipam?.universe ?? null };
+    rules.connect({ mesh, authority, ...networks, hasRemoteNames: isSynced }, residents);
     return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
   }
 
@@ -286,7 +287,10 @@ export class RouterInstance {
       report: reporter.report,
       readiness: () => reporter.health.ready(),
       attachments: () => attachments.list(),
-      takeMembershipEvents: () => parts.membership?.monitor.takeEvents() ?? [],
+      takeEvents: () => [
+        ...(parts.membership?.monitor.takeEvents() ?? []),
+        ...features.flatMap((feature) => feature.takeEvents?.() ?? []),
+      ],
     });
     this.#use('dashboard', dashboard);
 

@@ -1,12 +1,15 @@
-/** `weave allow` adds, removes and lists access rules. */
+/** `weave allow` adds, removes and lists access rules, and synchronises them with a file. */
 
 import { assessHostHealth } from '../../api/host-health.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import {
-  type AllowRuleChangeReply,
+  type AllowRuleChangeEffect,
   AllowRuleEndpoints,
   formatDeniedTraffic,
+  type RuleFileReply,
+  type UnmatchedRule,
 } from '../../api/rules.js';
+import { errorText } from '../../core/errors.js';
 import { type Command, type CommandContext, joinLines, printResult } from '../command-interface.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
@@ -17,6 +20,8 @@ import { parseCommandArgs } from '../parse-args.js';
  */
 const PROPAGATION_DELAY_MS = 1200;
 const NO_RULES = 'There are no rules, so all traffic is allowed.';
+const NO_EGRESS_RULES =
+  'Rules restrict incoming traffic only. Do not rely on them to limit where a workload connects to.';
 const indented = (lines: readonly string[]): string[] => lines.map((line) => `  ${line}`);
 const listed = (title: string, items: readonly string[]): string[] =>
   items.length === 0 ? [] : [`${title}: ${items.join(', ')}`];
@@ -24,7 +29,14 @@ const listed = (title: string, items: readonly string[]): string[] =>
 export const allow: Command = {
   name: 'allow',
   summary: 'restrict access to a workload or host, or list the rules',
-  usage: ['allow', 'allow [--yes] FROM TO[:PORT]', 'allow [--yes] --remove FROM TO[:PORT]'],
+  usage: [
+    'allow',
+    'allow [--yes] FROM TO[:PORT]',
+    'allow [--yes] --remove FROM TO[:PORT]',
+    'allow [--yes] --file FILE',
+    'allow --check --file FILE',
+    'allow --export',
+  ],
   options: [
     ['FROM', "allowed source: a workload or host name, an address, a network, 'any' or 'nobody'"],
     ['TO', 'destination name, address or network; a destination without rules accepts all traffic'],
@@ -33,11 +45,36 @@ export const allow: Command = {
       'a port or range, such as 5432, 53/udp or 8000-8010 (default: all ports and protocols)',
     ],
     ['--remove', 'remove the rule'],
+    [
+      '--file FILE',
+      "make the rules equal to a file with one 'FROM TO[:PORT]' per line; - is stdin",
+    ],
+    ['--check', 'only print how the file differs from the rules, and exit with 1 if it does'],
+    ['--export', 'print the current rules in the format of --file'],
     ['--yes', 'do not ask for confirmation before restricting access to a host'],
   ],
   async run(args, context) {
-    const { positionals, switches } = await parseCommandArgs(args, { switches: ['remove', 'yes'] });
+    const { positionals, switches, values } = await parseCommandArgs(args, {
+      switches: ['remove', 'yes', 'check', 'export'],
+      values: ['file'],
+    });
     if (args.length === 0) return await listRules(context);
+    if (switches.has('export')) {
+      if (args.length > 1) throw new CommandUsageError('--export takes no other arguments');
+      const reply = await context.router.call(AllowRuleEndpoints.exportFile, {});
+      printResult(context, reply.text, reply);
+      return EXIT_CODES.ok;
+    }
+    const [file, ...otherFiles] = values.get('file') ?? [];
+    if (file !== undefined) {
+      if (positionals.length + otherFiles.length > 0 || switches.has('remove')) {
+        throw new CommandUsageError('--file takes one file, and cannot be combined with a rule');
+      }
+      const text = await readRuleFile(file, context);
+      if (switches.has('check')) return await checkRuleFile(text, context);
+      return await applyRuleFile(text, switches.has('yes'), context);
+    }
+    if (switches.has('check')) throw new CommandUsageError('--check requires --file');
     const [from, to, ...others] = positionals;
     if (from === undefined || to === undefined || others.length > 0) {
       throw new CommandUsageError('expected FROM TO[:PORT]');
@@ -55,9 +92,13 @@ export const allow: Command = {
     const { target, rules, unknown, deniedConnections } = reply;
     const report = await waitForGossipAndFetchReport(context);
     if (reply.isSigned) await warnIfUnconfirmed(report, context);
+    const heading = reply.isExternal
+      ? `${target} is outside the overlay and its routes, so these rules do not protect it:`
+      : `${target} now accepts only:`;
     const lines = [
-      rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only:`,
+      rules.length === 0 ? `${target} has no rules now.` : heading,
       ...indented(rules),
+      ...(reply.isExternal && rules.length > 0 ? [NO_EGRESS_RULES] : []),
       ...listed('Names that do not match any workload or host yet', isNew ? unknown : []),
       ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
@@ -67,6 +108,72 @@ export const allow: Command = {
     return EXIT_CODES.ok;
   },
 };
+
+async function readRuleFile(file: string, { host }: CommandContext): Promise<string> {
+  const text = await host.readText(file === '-' ? null : file).catch((error: unknown) => {
+    throw new CliCommandError(EXIT_CODES.badInput, `cannot read ${file}: ${errorText(error)}`);
+  });
+  // A command that fails at the start of a pipeline leaves stdin empty, which must not remove all
+  // rules.
+  if (file !== '-' || text !== '') return text;
+  const message = 'stdin is empty; to remove all rules, pass a file that contains only a comment';
+  throw new CliCommandError(EXIT_CODES.badInput, message);
+}
+
+const countRules = (count: number): string => `${count} ${count === 1 ? 'rule' : 'rules'}`;
+
+const formatDifference = ({ added, removed, opened }: RuleFileReply): string[] => [
+  ...removed.map((line) => `- ${line}`),
+  ...added.map((line) => `+ ${line}`),
+  ...listed('Targets that lose their last rule', opened),
+];
+
+const formatUnmatched = (unmatched: readonly UnmatchedRule[]): string[] => [
+  ...(unmatched.length === 0 ? [] : ['Rules that currently match nothing:']),
+  ...indented(unmatched.map(({ Rule, Reason }) => `${Rule} (${Reason})`)),
+];
+
+async function checkRuleFile(text: string, context: CommandContext): Promise<number> {
+  const reply = await context.router.call(AllowRuleEndpoints.applyFile, { text, mode: 'check' });
+  const difference = formatDifference(reply);
+  const isEqual = difference.length === 0;
+  const lines = isEqual ? [`The rules match the file (${countRules(reply.count)}).`] : difference;
+  printResult(context, joinLines(lines), reply);
+  const gaps = enforcementGaps(await context.router.report());
+  for (const line of [...formatUnmatched(reply.unmatched), ...gaps]) context.note(line);
+  return isEqual ? EXIT_CODES.ok : EXIT_CODES.failed;
+}
+
+async function applyRuleFile(
+  text: string,
+  isConfirmed: boolean,
+  context: CommandContext,
+): Promise<number> {
+  const { router } = context;
+  if (!isConfirmed) {
+    const preview = await router.call(AllowRuleEndpoints.applyFile, { text, mode: 'preview' });
+    if (preview.count === 0 && preview.removed.length > 0) {
+      context.note('The file contains no rules, so all traffic will be allowed.');
+      await requireConsent(`Remove ${countRules(preview.removed.length)}?`, context);
+    }
+    await confirmRestriction(preview, context);
+  }
+  const reply = await router.call(AllowRuleEndpoints.applyFile, { text, mode: 'apply' });
+  const difference = formatDifference(reply);
+  const isChanged = difference.length > 0;
+  const report = await (isChanged ? waitForGossipAndFetchReport(context) : router.report());
+  if (isChanged && reply.isSigned) await warnIfUnconfirmed(report, context);
+  const lines = [
+    ...difference,
+    `The rules ${isChanged ? 'now' : 'already'} match the file (${countRules(reply.count)}).`,
+    ...formatUnmatched(reply.unmatched),
+    ...listed('Existing connections that are now denied', reply.deniedConnections),
+    ...enforcementGaps(report),
+  ];
+  const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
+  printResult(context, joinLines(lines), { ...reply, unenforced });
+  return EXIT_CODES.ok;
+}
 
 export async function waitForGossipAndFetchReport({
   router,
@@ -109,7 +216,7 @@ function enforcementGaps(report: RouterStatusReport): string[] {
  * administrator who is logged in to that host over the overlay network.
  */
 async function confirmRestriction(
-  { restrictedHosts, deniedConnections }: AllowRuleChangeReply,
+  { restrictedHosts, deniedConnections }: AllowRuleChangeEffect,
   context: CommandContext,
 ): Promise<void> {
   const risky = restrictedHosts.filter(
@@ -121,7 +228,11 @@ async function confirmRestriction(
     `This will block all overlay traffic to ${names} that is not allowed by a rule, including existing connections.`,
   );
   for (const line of listed('Currently connected', deniedConnections)) context.note(line);
-  const answer = await context.host.confirm(`Restrict access to ${names}?`);
+  await requireConsent(`Restrict access to ${names}?`, context);
+}
+
+async function requireConsent(question: string, { host }: CommandContext): Promise<void> {
+  const answer = await host.confirm(question);
   if (answer === true) return;
   const hint = answer === null ? ': add --yes to confirm without a terminal' : '';
   throw new CliCommandError(EXIT_CODES.failed, `nothing was changed${hint}`);
@@ -132,6 +243,7 @@ async function listRules(context: CommandContext): Promise<number> {
   const {
     Rules: rules = [],
     Origins: origins,
+    Unmatched: unmatched = [],
     Denied: refused = [],
   } = report.WeaveNet?.Rules ?? {};
   const withOrigin = (rule: string): string =>
@@ -141,9 +253,10 @@ async function listRules(context: CommandContext): Promise<number> {
   const lines = [
     ...(hasRules ? [...rules.map(withOrigin), ...enforcementGaps(report)] : [NO_RULES]),
     ...(report.WeaveNet?.Rules?.NameWarnings ?? []).map((text) => `Warning: ${text}`),
+    ...formatUnmatched(unmatched),
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
     ...indented(refused.map(formatDeniedTraffic)),
   ];
-  printResult(context, joinLines(lines), { rules, origins, unenforced, refused });
+  printResult(context, joinLines(lines), { rules, origins, unmatched, unenforced, refused });
   return EXIT_CODES.ok;
 }

@@ -14,7 +14,6 @@ import {
   isHostIsolated,
 } from '../../api/findings.js';
 import type { RouterStatusReport } from '../../api/report.js';
-import { formatDeniedTraffic } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../core/ports.js';
 import {
@@ -26,10 +25,8 @@ import {
 import { CliCommandError } from '../exit.js';
 import { buildFirewallProbes, diagnoseFirewallDrops } from './firewall-checks.js';
 import { diagnosePathMtu } from './mtu-checks.js';
+import { checkRuleTargets, diagnoseRules } from './rule-checks.js';
 import type { DoctorDataSources } from './sources.js';
-
-/** Maximum number of denied connections to show. `weave allow` prints the full list. */
-const MAX_DENIED_SHOWN = 5;
 
 /**
  * A `weave doctor` check that can only be performed while a router is running.
@@ -68,19 +65,6 @@ function checkLeftovers(sources: DoctorDataSources): DiagnosticFinding[] {
       ];
 }
 
-async function checkRules(
-  _sources: DoctorDataSources,
-  { WeaveNet: extras }: RouterStatusReport,
-): Promise<DiagnosticFinding[]> {
-  const { Unenforced: gaps = [], Denied: refused = [] } = extras?.Rules ?? {};
-  return [
-    ...gaps.map((host) => createWarningFinding('rules', `not enforced on ${host}`)),
-    ...refused
-      .slice(0, MAX_DENIED_SHOWN)
-      .map((one) => createOkFinding('rules', `denied ${formatDeniedTraffic(one)}`)),
-  ];
-}
-
 async function checkIpam(
   sources: DoctorDataSources,
   report: RouterStatusReport,
@@ -100,7 +84,7 @@ export async function diagnoseRulesAndIpam(
   sources: DoctorDataSources,
   report: RouterStatusReport,
 ): Promise<DiagnosticFinding[]> {
-  return [...(await checkRules(sources, report)), ...(await checkIpam(sources, report))];
+  return [...diagnoseRules(report), ...(await checkIpam(sources, report))];
 }
 
 /**
@@ -152,7 +136,8 @@ const CHECKS: Readonly<Record<string, Check>> = {
   async multicast(_sources, report) {
     return diagnoseMulticastDrops(report);
   },
-  rules: checkRules,
+  rules: async (_sources, report) => diagnoseRules(report),
+  'rule targets': checkRuleTargets,
   addresses: checkIpam,
   async names(sources, { DNS: dns }) {
     if (dns == null) return [];

@@ -5,6 +5,7 @@
  */
 
 import { PacketFilterEndpoints, type ProbePacket } from '../../api/packet-filter.js';
+import { AllowRuleEndpoints } from '../../api/rules.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import type { CommandContext } from '../command-interface.js';
 
@@ -27,6 +28,7 @@ export function createDoctorDataSources({ host, router }: CommandContext) {
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     probeFirewall: async (packets: readonly ProbePacket[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
+    probeRuleTargets: async () => (await router.call(AllowRuleEndpoints.probe, {})).results,
     /** Queries the router's DNS server, and throws a `CliCommandError` if it does not respond. */
     askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
     /** Resolves a hostname to an IPv4 address, or null if it has none. */

@@ -2,9 +2,10 @@
 
 import { spawnSync } from 'node:child_process';
 import { lookup, Resolver } from 'node:dns/promises';
-import { existsSync, readFileSync, statSync } from 'node:fs';
+import { createReadStream, existsSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline/promises';
+import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { createHttpTransport } from '../../api/io/http-transport.js';
@@ -73,6 +74,7 @@ export function createHostActions(): HostActions {
     addressOn,
     ownAddress: detectUnderlayAddress,
     readToken,
+    readText: (file) => readStream(file === null ? process.stdin : createReadStream(file)),
     askToJoin: (peer, token, given) => {
       const options = makePathOptionsAbsolute(given.options, process.cwd());
       return askToJoin(peer, token, findLocalIdentity({ ...given, options }));

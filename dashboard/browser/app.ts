@@ -39,6 +39,8 @@ import {
   renderHostRow,
   renderMulticastGroupRow,
   renderProblemItem,
+  renderRouteRow,
+  renderRuleRow,
   renderTableRows,
   renderWorkloadRow,
 } from './tables.js';
@@ -78,7 +80,7 @@ const idOf = ({ name, nickname }: HostStatusSummary): string => name ?? nickname
 
 function render(): void {
   if (overview === null) return;
-  const { hosts, workloads, drops, flows, groups, removed, events } = overview;
+  const { hosts, workloads, rules, routes, drops, flows, groups, removed, events } = overview;
   const wanted = search.value.trim().toLowerCase();
   const matches = (...texts: readonly (string | null)[]): boolean =>
     texts.some((text) => text?.toLowerCase().includes(wanted));
@@ -128,6 +130,12 @@ function render(): void {
       ? 'No workloads are attached to this host or registered in DNS'
       : 'No matching workloads';
   renderTableRows('workloads', shown, (one) => renderWorkloadRow(one, hosts), none);
+  requireElementById('rules-section').hidden = rules.length === 0;
+  const matchingRules = rules.filter(({ rule }) => matches(rule));
+  renderTableRows('rules', matchingRules, renderRuleRow, 'No matching rules');
+  requireElementById('routes-section').hidden = routes.length === 0;
+  const matchingRoutes = routes.filter(({ network, gateways }) => matches(network, ...gateways));
+  renderTableRows('routes', matchingRoutes, renderRouteRow, 'No matching routes');
   requireElementById('flows-section').hidden = flows === null;
   const busy = (flows ?? []).filter(({ from, to, service }) => matches(from, to, service));
   renderTableRows('flows', busy, renderFlowRow, 'No active flows');

@@ -1,11 +1,13 @@
 /**
- * Renders the dashboard's tables of hosts, workloads, flows, multicast groups, drops and events.
+ * Renders the dashboard's tables, such as those of hosts, workloads, rules, routes and events.
  */
 import type { HealthLevel } from '../../api/host-health.js';
 import type {
+  AccessRuleSummary,
   FrameDropSummary,
   HostConnectionHistory,
   HostStatusSummary,
+  LanRouteSummary,
   MulticastGroupSummary,
   NetworkEvent,
   NetworkProblemSummary,
@@ -179,6 +181,22 @@ export const renderWorkloadRow = (
     cell(name),
     cell(createCopyButton(address), 'address'),
     cell(createHostButton(hosts[host ?? -1], host ?? -1, `on-${address}`)),
+  );
+
+export const renderRuleRow = ({ rule, origin, unmatchedReason }: AccessRuleSummary): HTMLElement =>
+  row(
+    cell(rule),
+    unmatchedReason === null
+      ? cell('active')
+      : cell(`matches nothing: ${unmatchedReason}`, 'warning'),
+    cell(origin, 'note'),
+  );
+
+export const renderRouteRow = ({ network, gateways, notes }: LanRouteSummary): HTMLElement =>
+  row(
+    cell(network),
+    gateways.length === 0 ? cell('none', 'warning') : cell(gateways.join(', ')),
+    cell(notes.join('; '), 'note'),
   );
 
 export function renderEventRow(event: NetworkEvent): HTMLElement {

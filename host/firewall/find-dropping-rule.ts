@@ -16,17 +16,18 @@ import {
   parseCidr,
   parseIp,
 } from '../../core/ip.js';
-import { parseMac } from '../../core/mac.js';
 import type { NftTraceEvent } from '../../core/nftables.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
 import {
   buildFirewallProbePacket,
+  buildProbeFrame,
   corruptTcpChecksum,
   deriveReplyFlow,
   FIREWALL_PROBE_FINAL_CHAINS,
   type FirewallProbeFlow,
   PROBE_PACKET_IP_IDS,
+  PROBE_PLACEHOLDER_MAC,
   readPacketSourceAddress,
   renderFirewallProbeCleanupScript,
   renderFirewallProbeRules,
@@ -43,9 +44,6 @@ interface InjectionPoint {
   readonly isSwitched?: boolean;
 }
 
-const HEADER_BYTES = 14;
-/** A locally administered MAC address, used when the real address is unknown. */
-const PLACEHOLDER_MAC = '02:57:4e:00:00:01';
 const BRIDGE_FILTERS: Readonly<Record<Family, string>> = {
   4: 'net/bridge/bridge-nf-call-iptables',
   6: 'net/bridge/bridge-nf-call-ip6tables',
@@ -191,8 +189,8 @@ class Host {
     const device = sender?.portName ?? uplink?.name;
     if (device === undefined) return 'unfiltered';
     const ends = {
-      source: sender?.mac ?? PLACEHOLDER_MAC,
-      destination: receiver?.mac ?? PLACEHOLDER_MAC,
+      source: sender?.mac ?? PROBE_PLACEHOLDER_MAC,
+      destination: receiver?.mac ?? PROBE_PLACEHOLDER_MAC,
     };
     return { device, ...ends, isSwitched: true };
   }
@@ -210,7 +208,7 @@ interface TraceResult {
 }
 
 async function follow(
-  { device, destination, source = PLACEHOLDER_MAC }: InjectionPoint,
+  { device, destination, source = PROBE_PLACEHOLDER_MAC }: InjectionPoint,
   packet: Uint8Array,
   { packets, netns }: HostDeps,
 ): Promise<TraceResult> {
@@ -233,21 +231,12 @@ async function follow(
     const first = untilThen.findLast(({ packet }) => packet.length > 0);
     return { end: last?.packet ?? null, refusedBy, isRouted: first?.isRouted === true };
   };
-  const bytes = device === null ? packet : frameFor(destination, source, packet);
+  const bytes = device === null ? packet : buildProbeFrame(destination, source, packet);
   const steps = await packets.trace(netns.host, { bytes, device }, (soFar) => {
     const { end, refusedBy } = endOf(soFar);
     return end !== null || refusedBy !== null;
   });
   return endOf(steps);
-}
-
-function frameFor(destination: string, source: string, packet: Uint8Array): Uint8Array {
-  const frame = Buffer.alloc(HEADER_BYTES + packet.length);
-  frame.writeUIntBE(parseMac(destination), 0, 6);
-  frame.writeUIntBE(parseMac(source), 6, 6);
-  frame.writeUInt16BE((packet[0] as number) >> 4 === 6 ? 0x86dd : 0x0800, 12);
-  frame.set(packet, HEADER_BYTES);
-  return frame;
 }
 
 async function toVerdict(

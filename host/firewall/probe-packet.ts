@@ -7,24 +7,35 @@
  */
 import { FIREWALL_PROBE_NFT_TABLE } from '../../api/host-resources.js';
 import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
+import { parseMac } from '../../core/mac.js';
 import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
 
 /**
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
  * the IPv6 flow label. A probe with the value `stops` is dropped after the last firewall chain. A
- * probe with the value `leaves` is allowed to leave the host.
+ * probe with the value `leaves` is allowed to leave the host. `ruleTarget` marks the probes of
+ * policy/allow/target-probe.ts.
  */
-export const PROBE_PACKET_IP_IDS = { stops: 0xbeef, leaves: 0xbef0 } as const;
+export const PROBE_PACKET_IP_IDS = { stops: 0xbeef, leaves: 0xbef0, ruleTarget: 0xbef1 } as const;
 /**
  * The TTL of firewall probe packets. A TTL of 2 lets this host forward the probe once. Normal
  * traffic rarely has such a low TTL, so the value also helps to identify probes.
  */
 const TTL = 2;
-/** Returns whether an IPv4 packet is a probe generated on this host. */
-export const isFirewallProbePacket = (packet: Buffer): boolean =>
-  packet[8] === TTL && Object.values<number>(PROBE_PACKET_IP_IDS).includes(packet.readUInt16BE(4));
+/** A locally administered MAC address, used when the real address is unknown. */
+export const PROBE_PLACEHOLDER_MAC = '02:57:4e:00:00:01';
 /** The nftables hook priorities that place the probe's chains before and after all other chains. */
-const [FIRST, LAST] = [-2_000_000_000, 2_000_000_000];
+export const PROBE_CHAIN_PRIORITIES = { first: -2_000_000_000, last: 2_000_000_000 } as const;
+const { first: FIRST, last: LAST } = PROBE_CHAIN_PRIORITIES;
+const ETHERNET_HEADER_BYTES = 14;
+
+/** Returns whether an IP packet is a probe generated on this host, possibly after forwarding. */
+export function isFirewallProbePacket(packet: Buffer): boolean {
+  const isIpv6 = (packet[0] as number) >> 4 === 6;
+  const ttl = packet[isIpv6 ? 7 : 8] as number;
+  const id = isIpv6 ? packet.readUInt32BE(0) & 0xfffff : packet.readUInt16BE(4);
+  return ttl <= TTL && Object.values<number>(PROBE_PACKET_IP_IDS).includes(id);
+}
 
 const TABLES: Readonly<Record<Family, { family: string; ttl: string; id: string }>> = {
   4: { family: 'ip', ttl: 'ip ttl', id: 'ip id' },
@@ -128,6 +139,16 @@ export function buildFirewallProbePacket(
   view.setUint16(at + checksumAt, foldChecksum(pseudo + PROTOCOLS[protocol] + transportBytes));
   completeChecksum(view, at, transportBytes, checksumAt);
   return bytes;
+}
+
+/** Wraps an IP packet in an Ethernet frame with the given MAC addresses. */
+export function buildProbeFrame(destination: string, source: string, packet: Uint8Array): Buffer {
+  const frame = Buffer.alloc(ETHERNET_HEADER_BYTES + packet.length);
+  frame.writeUIntBE(parseMac(destination), 0, 6);
+  frame.writeUIntBE(parseMac(source), 6, 6);
+  frame.writeUInt16BE((packet[0] as number) >> 4 === 6 ? 0x86dd : 0x0800, 12);
+  frame.set(packet, ETHERNET_HEADER_BYTES);
+  return frame;
 }
 
 const headerLayout = (packet: Uint8Array) => HEADERS[(packet[0] as number) >> 4 === 6 ? 6 : 4];

@@ -4,6 +4,7 @@
  */
 import type { RouterFeature } from '../../api/feature.js';
 import type { Cidr } from '../../core/ip.js';
+import { OfferEventTracker } from './offer-events.js';
 import { LanRouteService, type LanRouteServiceDeps } from './route-service.js';
 import { createLanGatewayApiRoutes } from './routes.js';
 
@@ -17,7 +18,9 @@ export interface LanGatewayConfig {
  * The LAN gateway feature. It needs no `stop` method, because its periodic check ends with the
  * scheduler and its kernel routes stay in place.
  */
-export interface LanGateway extends RouterFeature, Pick<LanRouteService, 'isGatewayFor'> {
+export interface LanGateway
+  extends RouterFeature,
+    Pick<LanRouteService, 'isGatewayFor' | 'listOffers'> {
   /**
    * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
    * can remove the routes.
@@ -35,8 +38,22 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
     { bridge, dockerBridges, range: ipam?.universe ?? null },
     deps,
   );
+  const { mesh, env, isSynced } = deps;
+  const events = new OfferEventTracker({
+    listOffers: () => (isSynced() ? service.listOffers() : null),
+    nicknameOf: (name) =>
+      (mesh.canReach(name) ? mesh.topology.peers.get(name)?.nickname : null) ?? null,
+    hasLeft: (name) => mesh.hasLeftPermanently(name),
+    wallMs: () => env.clock.wallMs(),
+  });
   return {
     routes: createLanGatewayApiRoutes(service),
+    report: () => {
+      const routes = service.list();
+      return routes.length === 0 ? {} : { extras: { Routes: routes } };
+    },
+    takeEvents: () => events.poll(),
+    listOffers: () => service.listOffers(),
     isGatewayFor: (gateway, address) => service.isGatewayFor(gateway, address),
     stopChecks: () => service.stop(),
   };

@@ -180,6 +180,12 @@ export class LanRouteService {
     return this.#approvals?.coversAddress(gateway, address) ?? false;
   }
 
+  /** Returns the networks that each gateway offers, whether or not they are approved. */
+  listOffers(): ReadonlyMap<PeerName, readonly string[]> {
+    const gateways = [...this.#records].filter(([, { offers }]) => offers.length > 0);
+    return new Map(gateways.map(([name, { offers }]) => [name, offers]));
+  }
+
   list(): readonly AdvertisedRouteInfo[] {
     const { records: recordStore, topology } = this.#deps.mesh;
     this.#approvals?.update();

@@ -171,10 +171,15 @@ export class EnforcedPolicies {
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
   sign(texts: readonly string[], isActive: boolean): void {
+    this.signChanges(texts.map((text) => ({ text, isActive })));
+  }
+
+  /** Like `sign`, but combines additions and removals into one atomic change. */
+  signChanges(changes: readonly Pick<PolicyEntry, 'text' | 'isActive'>[]): void {
     const { type } = this.#format;
-    this.#deps.members.setPolicies(texts.map((text) => ({ type, text, isActive })));
+    this.#deps.members.setPolicies(changes.map((change) => ({ ...change, type })));
     this.update();
-    if (!isActive) this.discard(texts);
+    this.discard(changes.flatMap(({ text, isActive }) => (isActive ? [] : text)));
   }
 
   /** Forgets entries that the current CA key has not signed. This affects only this host. */

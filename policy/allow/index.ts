@@ -42,6 +42,7 @@ export function createAllowRulesFeature(
       const rules = service.report();
       return rules === null ? {} : { extras: { Rules: rules } };
     },
+    takeEvents: () => service.takeEvents(),
     start: () => service.start(),
     connect: (...args) => service.connect(...args),
     admit: (id) => service.admit(id),

@@ -11,11 +11,26 @@ const ruleRequest = z.strictObject({
   action: z.enum(['add', 'remove']),
   isDryRun: z.boolean().optional(),
 });
+const fileRequest = z.strictObject({
+  text: z.string(),
+  mode: z.enum(['check', 'preview', 'apply']),
+});
 
 export const createAllowRuleRoutes = (
-  rules: Pick<RuleService, 'change' | 'countConfirmations' | 'explain'>,
+  rules: Pick<
+    RuleService,
+    'change' | 'applyFile' | 'exportFile' | 'probeTargets' | 'countConfirmations' | 'explain'
+  >,
 ): Route[] => [
   createPostRoute(AllowRuleEndpoints.change, ruleRequest, (request) => rules.change(request)),
+  createPostRoute(AllowRuleEndpoints.applyFile, fileRequest, (request) => rules.applyFile(request)),
+  createGetRoute(AllowRuleEndpoints.exportFile, () => ({ text: rules.exportFile() })),
+  createPostRoute(
+    AllowRuleEndpoints.probe,
+    z.strictObject({}),
+    async () => ({ results: await rules.probeTargets() }),
+    { mayBlock: true },
+  ),
   createGetRoute(AllowRuleEndpoints.confirmations, () => ({ count: rules.countConfirmations() })),
   createGetRoute(AllowRuleEndpoints.explain, ({ from = '', to = '', port = '' }) =>
     rules.explain(from, to, port),

@@ -203,6 +203,11 @@ export class AllowRuleEnforcer {
     return this.#identities && getLocalHostIdentityForRules(this.#deps, this.#identities);
   }
 
+  /** Returns the bridge ports of local workloads and VMs, and the evaluator for their rules. */
+  describePorts(): { ports: readonly BridgePort[]; evaluator: RuleEvaluator } {
+    return { ports: this.#lastPorts, evaluator: this.#createEvaluator() };
+  }
+
   #createEvaluator(): RuleEvaluator {
     return this.#ruleNames.createEvaluator(this.#rules, 'enforce');
   }

@@ -4,18 +4,30 @@
  * store.
  */
 
+import type { NetworkEvent } from '../../api/overview.js';
 import type { PolicyExplanationReply } from '../../api/policies.js';
 import { parsePort } from '../../api/policies.js';
 import type {
+  AllowRuleChangeEffect,
   AllowRuleChangeReply,
   AllowRuleChangeRequest,
   AllowRulesReport,
+  RuleFileReply,
+  RuleFileRequest,
+  RuleTargetProbeResult,
 } from '../../api/rules.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { RequestError } from '../../core/errors.js';
-import { type Ip, parseCidr, parseIpOrNull } from '../../core/ip.js';
+import {
+  type Cidr,
+  getAddressBitLength,
+  type Ip,
+  parseCidr,
+  parseIpOrNull,
+} from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { escapeUnprintable, truncateText } from '../../core/text.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
@@ -23,6 +35,7 @@ import { renderDeleteTablesScript } from '../../host/firewall/table-change.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { toDnsLabel } from '../../workloads/names/host-names.js';
 import {
   type AllowRule,
   formatAllowRule,
@@ -40,12 +53,30 @@ import {
   type LocalIdentitySources,
 } from './rule-enforcer.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
+import { formatRuleFile, formatRuleFileLine, parseRuleFile } from './rule-file.js';
 import { RuleNames } from './rule-names.js';
-import { createRuleSource, listSavedRules, type RuleSource } from './rule-source.js';
+import {
+  createRuleSource,
+  listSavedRules,
+  type RuleChange,
+  type RuleSource,
+} from './rule-source.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './rule-tables.js';
 import type { AllowRulesState } from './state.js';
 import { createPublisherCheck } from './target-names.js';
+import {
+  chooseProbeSources,
+  listLanTargets,
+  planTargetProbes,
+  runTargetProbes,
+} from './target-probe.js';
 import { listIncomingTcpConnections } from './tcp-connections.js';
+import {
+  assertTargetInOverlay,
+  findUnmatchedRules,
+  isTargetMatched,
+  type KnownTargets,
+} from './unmatched-rules.js';
 
 const MAX_TEXT_CHARS = 300;
 const UNPARSABLE_RULES = 'some rules require a newer version; upgrade Weave Net on this host';
@@ -68,6 +99,10 @@ export interface RuleNetworkDeps {
   readonly authority: PolicyAuthority | null;
   /** Returns whether a host is an approved gateway for the LAN that contains an address. */
   readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
+  /** Returns the LANs that each gateway offers, in CIDR notation. */
+  readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
+  /** The IPAM range, or null if IPAM is disabled. */
+  readonly range: Cidr | null;
   /**
    * Reports whether the DNS name table is complete enough to evaluate rules. That is the case once
    * the DNS records of other hosts have arrived, or if there are no such records to wait for.
@@ -99,6 +134,7 @@ export class RuleService {
   #enforcer: AllowRuleEnforcer | null = null;
   /** Serialises the starting and stopping of the enforcer. */
   #enforcerSync: Promise<void> = Promise.resolve();
+  readonly #probeQueue = new SerialQueue();
   #hasTables = false;
   #isStopped = false;
   #endWatch: (() => Promise<void>) | null = null;
@@ -279,60 +315,178 @@ export class RuleService {
     action,
     isDryRun = false,
   }: AllowRuleChangeRequest): Promise<AllowRuleChangeReply> {
-    const { store } = this.#deps;
-    const identities = this.#identities;
-    if (identities === null) {
-      throw new RequestError(
-        'names-off',
-        'allow rules require DNS, which is disabled on this host',
-        409,
-      );
-    }
-    const rule = parseRule(from, to, identities.names.domain);
-    const { source, authority } = this.#network as Network;
-    const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
+    const identities = this.#requireIdentities();
+    const { source } = this.#network as Network;
     source.check();
+    const rule =
+      action === 'add'
+        ? this.#createRuleParser(identities)(from, to)
+        : parseRule(from, to, identities.names.domain);
+    const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
     source.assertAllowed(change);
     const others = this.#rules.filter((one) => formatAllowRule(one) !== formatAllowRule(rule));
     if (change.isActive && others.length >= MAX_RULES) {
       const text = `the limit of ${MAX_RULES} rules has been reached; give several workloads the same DNS name, and write one rule for that name`;
       throw new RequestError('too-many-rules', text, 409);
     }
-    const before = this.#createEvaluator();
-    const after = this.#createEvaluator(action === 'add' ? [...others, rule] : others);
-    // Returns whether this rule change restricts access to a workload or host. Adding the first
-    // rule for a target restricts it, because a target without rules accepts all traffic. Removing
-    // a rule also restricts the target, unless it was the target's last rule.
-    const isNarrowed = (identity: AllowRuleIdentity): boolean =>
-      after.targetsOf(identity).length > 0 &&
-      (action === 'add'
-        ? before.targetsOf(identity).length === 0
-        : before.targetsOf(identity).includes(rule.to));
-    const effect = await this.#effect(isNarrowed, after, identities);
-    if (!isDryRun) {
-      source.set(change);
-      await Promise.all([this.#enforcerSync, store.flush(), authority?.flush()]);
-      await this.#enforcer?.settle();
-      await this.#check();
-      if (store.saveError !== null) {
-        const text = `the rule change is in effect, but could not be saved (${store.saveError}); it may be lost when this router restarts`;
-        throw new RequestError('rules-unsaved', text, 503);
-      }
-    }
-    const isLocalHost = getLocalHostIdentityForRules(this.#deps, identities).labels.includes(
-      rule.to,
-    );
+    const effect = await this.#effect(change.isActive ? [...others, rule] : others, identities);
+    if (!isDryRun) await this.#commit([change]);
+    const evaluator = this.#createEvaluator();
+    const isMatched = isTargetMatched(rule.to, evaluator, this.#knownTargets(identities));
     const unknown = [
-      ...(before.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
-      ...(isLocalHost || before.targetEntriesOf(rule.to).length > 0 ? [] : [rule.to]),
+      ...(evaluator.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
+      ...(isMatched ? [] : [rule.to]),
     ];
     return {
       ...effect,
-      isSigned: authority?.members.isAdmin === true,
       target: rule.to,
       rules: this.#rules.filter((one) => one.to === rule.to).map(formatAllowRule),
       unknown: [...new Set(unknown)].filter(isNamedEndpoint),
+      isExternal: !isMatched && !isNamedEndpoint(rule.to),
     };
+  }
+
+  /**
+   * Compares the rules with a rule file. In `apply` mode, makes them equal to it in one change.
+   * @throws {RequestError} If the file is invalid, or for the same reasons as `change`.
+   */
+  async applyFile({ text, mode }: RuleFileRequest): Promise<RuleFileReply> {
+    const identities = this.#requireIdentities();
+    const { source, authority } = this.#network as Network;
+    source.check();
+    this.#assertAllRulesParsed();
+    const rules = parseRuleFile(text, this.#createRuleParser(identities));
+    if (mode !== 'check') authority?.assertAdmin();
+    const effect = await this.#effect(rules, identities);
+    const changes = source.diff(new Set(rules.map(formatCanonicalRule)));
+    const targets = new Set(rules.map(({ to }) => to));
+    const opened = new Set(this.#rules.flatMap(({ to }) => (targets.has(to) ? [] : to)));
+    if (mode === 'apply' && changes.length > 0) await this.#commit(changes);
+    const linesOf = (isActive: boolean): string[] =>
+      parseAndSortRules(changes.flatMap((one) => (one.isActive === isActive ? one.text : []))).map(
+        (rule) => formatRuleFileLine(rule, identities.names.domain),
+      );
+    return {
+      ...effect,
+      added: linesOf(true),
+      removed: linesOf(false),
+      opened: [...opened],
+      count: rules.length,
+      unmatched: this.#findUnmatched(rules),
+    };
+  }
+
+  /**
+   * Returns the rules as a rule file.
+   * @throws {RequestError} If DNS is disabled, or the file would be incomplete.
+   */
+  exportFile(): string {
+    this.#assertAllRulesParsed();
+    return formatRuleFile(this.#rules, this.#requireIdentities().names.domain);
+  }
+
+  #assertAllRulesParsed(): void {
+    const problem = this.#versionProblem;
+    if (problem !== null) throw new RequestError('rules-too-new', problem, 409);
+  }
+
+  #requireIdentities(): LocalIdentitySources {
+    if (this.#identities !== null) return this.#identities;
+    const text = 'allow rules require DNS, which is disabled on this host';
+    throw new RequestError('names-off', text, 409);
+  }
+
+  /** Returns a function that parses the rules to be added, and refuses external targets. */
+  #createRuleParser(identities: LocalIdentitySources): (from: string, to: string) => AllowRule {
+    const { domain } = identities.names;
+    const [evaluator, known] = [this.#createEvaluator(), this.#knownTargets(identities)];
+    const isKnown = (to: string): boolean =>
+      evaluator.targets.includes(to) || isTargetMatched(to, evaluator, known);
+    return (from, to) => {
+      const rule = parseRule(from, to, domain);
+      assertTargetInOverlay(rule, to, domain, isKnown);
+      return rule;
+    };
+  }
+
+  /** Applies changes, and waits until they are saved and in the kernel. */
+  async #commit(changes: readonly RuleChange[]): Promise<void> {
+    const { store } = this.#deps;
+    const { source, authority } = this.#network as Network;
+    source.set(changes);
+    await Promise.all([this.#enforcerSync, store.flush(), authority?.flush()]);
+    await this.#enforcer?.settle();
+    await this.#check();
+    if (store.saveError === null) return;
+    const text = `the rule change is in effect, but could not be saved (${store.saveError}); it may be lost when this router restarts`;
+    throw new RequestError('rules-unsaved', text, 503);
+  }
+
+  #findUnmatched(rules: readonly AllowRule[]): AllowRulesReport['Unmatched'] {
+    if (rules.length === 0) return [];
+    const identities = this.#requireIdentities();
+    const evaluator = this.#createEvaluator(rules);
+    return findUnmatchedRules(evaluator, this.#knownTargets(identities));
+  }
+
+  #knownTargets(identities: LocalIdentitySources): KnownTargets {
+    const { mesh, range, listOffers } = this.#network as Network;
+    const { host, hostDeps } = this.#deps;
+    const hosts = [...mesh.topology.peers.values()].map(({ nickname }) => toDnsLabel(nickname));
+    const local = this.#enforcer?.describePorts();
+    const self = getLocalHostIdentityForRules(this.#deps, identities);
+    const selected = [self, ...(local?.ports ?? [])].flatMap(
+      (one) => local?.evaluator.targetsOf(one) ?? [],
+    );
+    const named = [...identities.names.table.all()]
+      .filter(isLiveNameEntry)
+      .flatMap(({ data }) => parseIpOrNull(data) ?? [])
+      .map((address) => ({ address, prefixLength: getAddressBitLength(address) }));
+    const subnets = [
+      ...host.exposures().map(({ cidr }) => cidr),
+      ...[...listOffers().values()].flat(),
+    ];
+    const networks = [range ?? [], subnets.map(parseCidr)].flat();
+    return {
+      names: new Set([...hosts.filter((name) => name !== null), ...selected]),
+      networks: [...networks.flatMap((one) => hostDeps.ipv6Mapping.withDerived([one])), ...named],
+    };
+  }
+
+  /**
+   * Tests in the kernel that each local target drops a packet that no rule allows.
+   * @throws {RequestError} If the kernel cannot trace packets.
+   */
+  probeTargets(): Promise<RuleTargetProbeResult[]> {
+    return this.#probeQueue.run('', async () => {
+      const [enforcer, identities] = [this.#enforcer, this.#identities];
+      if (enforcer === null || identities === null) return [];
+      const { mesh, listOffers } = this.#network as Network;
+      const { host, hostDeps, env } = this.#deps;
+      const { bridge, dnsPort } = this.#options;
+      const { ports, evaluator } = enforcer.describePorts();
+      // A port without carrier, such as that of a stopped VM, receives no frames at all.
+      const links = hostDeps.ip.links(hostDeps.netns.host);
+      const running = new Set(links.flatMap(({ index, carrier }) => (carrier ? index : [])));
+      const self = getLocalHostIdentityForRules(this.#deps, identities);
+      const lans = (listOffers().get(mesh.topology.self.name) ?? []).map(parseCidr);
+      const targets = [
+        { ...self, portIndex: null },
+        ...listLanTargets(lans, evaluator),
+        ...ports.flatMap((port) =>
+          running.has(port.index) ? { ...port, portIndex: port.index } : [],
+        ),
+      ];
+      const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
+      const sources = chooseProbeSources(exposed, hostDeps.ipv6Mapping);
+      const probes = planTargetProbes(targets, evaluator, sources, [dnsPort]);
+      return await runTargetProbes(probes, bridge, hostDeps, () => env.clock.nowMs());
+    });
+  }
+
+  /** Returns the rule changes since the last call, if the network has no password. */
+  takeEvents(): readonly NetworkEvent[] {
+    return this.#network?.source.takeEvents() ?? [];
   }
 
   /** Returns the number of neighbours that have confirmed the last change signed on this host. */
@@ -346,11 +500,22 @@ export class RuleService {
    * `restrictedHosts` lists the hosts that would accept less traffic than before.
    */
   async #effect(
-    isNarrowed: (identity: AllowRuleIdentity) => boolean,
-    after: RuleEvaluator,
+    rules: readonly AllowRule[],
     identities: LocalIdentitySources,
-  ) {
+  ): Promise<AllowRuleChangeEffect> {
     const { host, hostDeps } = this.#deps;
+    const before = this.#createEvaluator();
+    const after = this.#createEvaluator(rules);
+    const kept = new Set(rules.map(formatCanonicalRule));
+    const removed = before.rules.filter((rule) => !kept.has(formatCanonicalRule(rule)));
+    // Returns whether the change restricts access to a workload or host. Adding the first rule for
+    // a target restricts it, because a target without rules accepts all traffic. Removing a rule
+    // also restricts the target, unless no rule remains.
+    const isNarrowed = (identity: AllowRuleIdentity): boolean => {
+      const targets = before.targetsOf(identity);
+      const isStricter = targets.length === 0 || removed.some(({ to }) => targets.includes(to));
+      return isStricter && after.targetsOf(identity).length > 0;
+    };
     const { table } = identities.names;
     const self = getLocalHostIdentityForRules(this.#deps, identities);
     const blockedConnections = (path: string | null, identity: AllowRuleIdentity): string[] =>
@@ -376,6 +541,7 @@ export class RuleService {
       .map(({ data }) => ({ name: after.displayName(data as Ip), isThisHost: false }));
     const localResult = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
     return {
+      isSigned: this.#network?.authority?.members.isAdmin === true,
       deniedConnections: [
         ...new Set([...blockedConnections(null, self), ...blockedWorkloadConnections]),
       ],
@@ -430,6 +596,7 @@ export class RuleService {
     if (this.#network === null || !this.#hasRules) return null;
     const { mesh, source, authority } = this.#network;
     const { records: recordStore, topology } = mesh;
+    const isComplete = this.#identities !== null && this.#network.hasRemoteNames();
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
       const published =
         name === topology.self.name ? this.#publishedProblem : this.#remoteProblems.get(name);
@@ -439,6 +606,7 @@ export class RuleService {
     return {
       Rules: this.#rules.map(formatAllowRule),
       ...(authority === null ? {} : { Origins: source.describeOrigins() }),
+      Unmatched: isComplete ? this.#findUnmatched(this.#rules) : [],
       Unenforced: unenforced.sort(),
       NameWarnings: this.#ruleNames.listWarnings(),
       Denied: this.#enforcer?.refusals.list(this.#deps.env.clock.nowMs()) ?? [],

@@ -3,6 +3,7 @@
  * admin signs with the CA key. Without one, they are unsigned records that any host may change.
  * When a host gains or loses its password, its rules are converted, so that no target opens.
  */
+import type { NetworkEvent } from '../../api/overview.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -21,6 +22,7 @@ import {
   formatRuleArguments,
   parseCanonicalRule,
 } from './rule.js';
+import { RuleEventTracker } from './rule-events.js';
 import { AllowRuleReplicator } from './shared-rules.js';
 import type { AllowRulesState } from './state.js';
 
@@ -37,8 +39,12 @@ export interface RuleSource {
   check(): void;
   /** @throws {RequestError} With code `rule-unknown` or `not-admin`. */
   assertAllowed(change: RuleChange): void;
-  /** Applies a change that has passed `assertAllowed`. */
-  set(change: RuleChange): void;
+  /** Applies changes in one step. Each of them must be permitted by `assertAllowed`. */
+  set(changes: readonly RuleChange[]): void;
+  /** Returns the changes that make the network's rules equal to these canonical texts. */
+  diff(wanted: ReadonlySet<string>): RuleChange[];
+  /** Returns the events since the last call. Events for signed rules are created elsewhere. */
+  takeEvents(): readonly NetworkEvent[];
   /** Describes where each rule comes from. The keys are the results of `formatAllowRule`. */
   describeOrigins(): Record<string, string>;
 }
@@ -84,6 +90,11 @@ function createUnsignedSource({ mesh, store, env, onChange }: RuleSourceDeps): R
       onChange();
     },
   });
+  const events = new RuleEventTracker(store.state.rules, {
+    self,
+    nicknameOf: (name) => topology.peers.get(name)?.nickname ?? '',
+    wallMs: () => env.clock.wallMs(),
+  });
   return {
     get hasUnparsableRules() {
       return replicator.hasUnparsableRules;
@@ -92,7 +103,9 @@ function createUnsignedSource({ mesh, store, env, onChange }: RuleSourceDeps): R
     assertAllowed: ({ text, isActive }) => {
       if (!isActive && !listSavedRules(store.state).has(text)) throw unknownRuleError();
     },
-    set: ({ text, isActive }) => replicator.set(text, isActive),
+    set: (changes) => replicator.set(changes),
+    diff: (wanted) => diffRules(wanted, listSavedRules(store.state), listSavedRules(store.state)),
+    takeEvents: () => events.update(store.state.rules),
     describeOrigins: () => ({}),
   };
 }
@@ -131,10 +144,20 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
       if (isActive || status === undefined || status === 'signed') authority.assertAdmin();
       if (!isActive && status === undefined) throw unknownRuleError();
     },
-    set: ({ text, isActive }) => {
-      if (isActive || members.isAdmin) policies.sign([text], isActive);
-      else policies.discard([text]);
+    set: (changes) => {
+      if (members.isAdmin || changes.some(({ isActive }) => isActive))
+        policies.signChanges(changes);
+      else policies.discard(changes.map(({ text }) => text));
     },
+    diff: (wanted) => {
+      const signed = policies.entries.filter(({ status }) => status === 'signed');
+      return diffRules(
+        wanted,
+        new Set(signed.map(({ text }) => text)),
+        listSavedRules(store.state),
+      );
+    },
+    takeEvents: () => [],
     describeOrigins: () =>
       Object.fromEntries(
         policies.entries
@@ -148,6 +171,19 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
       ),
   };
 }
+
+/**
+ * @param shared The rules that all hosts know. A wanted rule that only this host keeps is added.
+ * @param enforced The rules that this host enforces.
+ */
+const diffRules = (
+  wanted: ReadonlySet<string>,
+  shared: ReadonlySet<string>,
+  enforced: ReadonlySet<string>,
+): RuleChange[] => [
+  ...[...wanted].flatMap((text) => (shared.has(text) ? [] : { text, isActive: true })),
+  ...[...enforced].flatMap((text) => (wanted.has(text) ? [] : { text, isActive: false })),
+];
 
 const RULE_FORMAT: PolicyFormat = {
   type: 'rule',

@@ -9,6 +9,7 @@
  *
  *    version  6 bytes, big-endian
  *    state    1 byte: 1 if the rule is active, 0 if it was removed
+ *    author   6 bytes: the peer name of the host that made the change, or 0 if it is unknown
  *    length   1 byte: the size of the text in bytes
  *    text     the rule's canonical text
  *
@@ -31,6 +32,8 @@ export interface RuleRecord {
    */
   readonly version: number;
   readonly isActive: boolean;
+  /** The host that made the change. It is not authenticated, and is only shown to the user. */
+  readonly author?: PeerName | undefined;
 }
 
 /**
@@ -116,13 +119,29 @@ export class AllowRuleReplicator {
     return this.#newerHosts.size > 0;
   }
 
-  /** Adds or removes the rule with this canonical text, and publishes the change. */
-  set(text: string, isActive: boolean): void {
-    const known = this.#records.get(text);
-    const version = Math.max(Math.floor(this.#deps.wallMs()), (known?.version ?? 0) + 1);
-    this.#merge([{ text, version, isActive }]);
-    this.#deps.onChange([...this.#records.values()]);
-    this.#published.add(text);
+  /**
+   * Adds and removes rules, and publishes the changes. Other hosts apply up to RULES_PER_BATCH
+   * changes atomically. Beyond that, the additions are published first, so that a target whose
+   * rules are replaced stays closed.
+   */
+  set(changes: readonly Pick<RuleRecord, 'text' | 'isActive'>[]): void {
+    const { self: author, wallMs, onChange } = this.#deps;
+    const nowMs = Math.floor(wallMs());
+    const records = changes
+      .toSorted((a, b) => Number(b.isActive) - Number(a.isActive))
+      .map(({ text, isActive }) => {
+        const version = Math.max(nowMs, (this.#records.get(text)?.version ?? 0) + 1);
+        return { text, version, isActive, author };
+      });
+    this.#merge(records);
+    onChange([...this.#records.values()]);
+    // Several changes move to the first batch. A single change stays in place, so that only one
+    // batch has to be published again.
+    const texts = records.map(({ text }) => text);
+    const published = [...this.#published];
+    this.#published = new Set(
+      texts.length > 1 ? [...texts, ...published] : [...published, ...texts],
+    );
     this.#write();
   }
 
@@ -219,8 +238,9 @@ const byRetentionPriority = (a: RuleRecord, b: RuleRecord): number =>
 
 export function encodeRuleRecords(records: readonly RuleRecord[]): Uint8Array {
   const writer = new ByteWriter();
-  for (const { text, version, isActive } of records) {
-    writer.u48be(version).u8(Number(isActive)).u8(text.length).bytes(encodeUtf8(text));
+  for (const { text, version, isActive, author = 0 } of records) {
+    writer.u48be(version).u8(Number(isActive)).u48be(author);
+    writer.u8(text.length).bytes(encodeUtf8(text));
   }
   return writer.finish();
 }
@@ -242,8 +262,9 @@ export function decodeRuleRecords(content: Uint8Array): RuleRecord[] {
     if (count > RULES_PER_BATCH)
       throw new DecodeError('rules-invalid', 'too many rules in one record');
     const [version, isActive] = [reader.u48be(), reader.u8() === 1];
+    const author = reader.u48be() as PeerName;
     const text = decodeUtf8(reader.bytes(reader.u8()));
-    records.push({ text, version, isActive });
+    records.push({ text, version, isActive, ...(author !== 0 && { author }) });
   }
   return records;
 }

@@ -4,6 +4,11 @@ import { type Ip, parseIpOrNull } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
 
+const peerName = z
+  .int()
+  .min(0)
+  .transform((name) => name as PeerName);
+
 const ruleRecord = z.object({
   text: z.string(),
   version: z
@@ -11,12 +16,9 @@ const ruleRecord = z.object({
     .min(0)
     .max(2 ** 48 - 2),
   isActive: z.boolean(),
+  author: peerName.optional(),
 });
 
-const peerName = z
-  .int()
-  .min(0)
-  .transform((name) => name as PeerName);
 const ip = z.string().transform((text, context) => {
   const address = parseIpOrNull(text);
   if (address === null) context.addIssue('expected an IP address');

@@ -12,6 +12,7 @@ import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import { RecordStore } from '../../mesh/records/record-store.js';
 import { formatAllowRule, parseAndSortRules } from '../../policy/allow/rule.js';
 import { RuleService } from '../../policy/allow/rule-service.js';
+import type { RuleChange } from '../../policy/allow/rule-source.js';
 import {
   AllowRuleReplicator,
   encodeRuleRecords,
@@ -33,6 +34,8 @@ const shown = (records: readonly RuleRecord[] = []): string =>
 class Hosts {
   readonly network: SimNetwork;
   readonly disks = new Map<PeerName, readonly RuleRecord[]>();
+  /** Every rule set that any host has stored. */
+  readonly history: string[] = [];
   readonly #rules = new Map<SimNode, AllowRuleReplicator>();
 
   constructor(random: SeededRandom) {
@@ -52,7 +55,10 @@ class Hosts {
       recordStore,
       wallMs: () => this.network.nowMs,
       rank: () => [...topology.peers.keys()].filter((one) => one < self).length,
-      onChange: (records) => void this.disks.set(self, records),
+      onChange: (records) => {
+        this.disks.set(self, records);
+        this.history.push(shown(records));
+      },
     });
     this.#rules.set(node, rules);
     node.connect(peers);
@@ -60,7 +66,11 @@ class Hosts {
   }
 
   set(node: SimNode, to: string, isActive: boolean): void {
-    node.input(() => this.#rules.get(node)?.set(`web [${to}]`, isActive));
+    node.input(() => this.#rules.get(node)?.set([{ text: `web [${to}]`, isActive }]));
+  }
+
+  change(node: SimNode, changes: readonly RuleChange[]): void {
+    node.input(() => this.#rules.get(node)?.set(changes));
   }
 
   hasUnparsableRules(node: SimNode): boolean | undefined {
@@ -114,6 +124,29 @@ test('access rules stay consistent across a partition, even if the hosts that cr
     );
     const bytes = pages.reduce((sum, { content }) => sum + content.length, 0);
     assert.equal(bytes, encodeRuleRecords(hosts.disks.get(second.name) ?? []).length, 'each once');
+  });
+});
+
+test('no host sees a partial change when several unsigned rules are replaced together', () => {
+  forSeeds(5350, 1, (random) => {
+    const hosts = new Hosts(random);
+    const [author] = [hosts.start(1), hosts.start(2), hosts.start(3)];
+    hosts.run(10);
+    const texts = Array.from({ length: 250 }, (_, at) => `web [db${at}]`);
+    hosts.change(
+      author,
+      texts.map((text) => ({ text, isActive: true })),
+    );
+    hosts.run(10);
+    hosts.history.length = 0;
+    hosts.change(author, [
+      { text: 'web [db0]', isActive: false },
+      { text: 'app [db0]', isActive: true },
+    ]);
+    hosts.run(10);
+    assert.deepEqual([hosts.history.length, new Set(hosts.history).size], [3, 1]);
+    const added = hosts.disks.get(3 as PeerName)?.find(({ text }) => text === 'app [db0]');
+    assert.equal(added?.author, author.name);
   });
 });
 
@@ -179,7 +212,13 @@ test('a host that cannot parse any access rule reports that it does not know whe
     };
     const store = { state: allowRulesStateSchema.parse({}) };
     const service = new RuleService({} as never, { env, store } as never);
-    const deps = { mesh: older.mesh, authority: null, isGatewayFor: () => false };
+    const deps = {
+      mesh: older.mesh,
+      authority: null,
+      isGatewayFor: () => false,
+      listOffers: () => new Map(),
+      range: null,
+    };
     service.connect({ ...deps, hasRemoteNames: () => true }, { names: { table: {} } } as never);
     const explain = () => service.explain('10.32.0.1', '10.32.0.2', '80');
     newer.connect([older]);
@@ -248,7 +287,7 @@ test('when the host that created an access rule leaves a 1,000-host network, onl
         }
       }
     };
-    hosts.at(-1)?.rules.set('web [db]', true);
+    hosts.at(-1)?.rules.set([{ text: 'web [db]', isActive: true }]);
     run(3);
     assert.deepEqual(
       [new Set(hosts.map(({ disk }) => disk.text)), written],

@@ -171,6 +171,8 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   slow: 'it only measures',
   'multicast-limit': 'it is for the authors of the program that sends',
   'multicast-copies': 'it only looks',
+  'rule-unmatched': 'only the author of the rule knows which target was intended',
+  'rule-not-enforced': 'the cause is unknown, so the commands only help to find it',
   'other-program': {
     ...otherProgram,
     needsTarget: true,

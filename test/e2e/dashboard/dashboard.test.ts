@@ -73,16 +73,22 @@ e2e(
     lab.start(w1?.netns ?? '', ping, { label: 'ping' });
     await browser.waitFor('throughput', TRAFFIC);
     await browser.waitFor('flows', `/${w2?.address}icmp[\\d.]+ [kM]bit/.test(${textOf('flows')})`);
+    await h2.weaveOk('allow', 'web', 'db:5432');
+    await browser.waitFor(
+      'the rule',
+      `/^web -> db tcp.5432matches nothing.*added by host2$/.test(${textOf('rules')})`,
+    );
+    await h2.weaveOk('allow', '--remove', 'web', 'db:5432');
     await h3.stopRouter('SIGKILL');
     // The host disappears from the topology, but the dashboard and other diagnostics still report
     // it.
-    await browser.waitFor('verdict', `/^1 of 3 hosts can't be reached/.test(${summary})`);
+    await browser.waitFor('verdict', `/^host3 can't be reached/.test(${summary})`);
     await browser.waitFor(
       'reason',
       `/^host3: .*no router is running on that host/.test(${textOf('problems')})`,
     );
     await browser.waitFor('event', `/host3: .*no router/.test(${textOf('events')})`);
-    assert.match(await h1.weaveOk('events'), /host3 has joined\n.*\n?.* host3: .*no router/);
+    assert.match(await h1.weaveOk('events'), /host3 has joined\n(.*\n)*.* host3: .*no router/);
     assert.match(
       await h1.weaveOk('top', '--interval', '0.2'),
       /can't be reached\n.*\nhost3 .*no router/s,
@@ -220,7 +226,7 @@ test('the dashboard lists failing hosts first among 300, and supports search and
   const { browser } = await openSyntheticNetwork(t, program, 300, faults);
   await browser.view(WIDE);
   await browser.waitFor('summary', `/^1 of 300 hosts/.test(${summary})`);
-  assert.equal(await browser.evaluate(summary), "1 of 300 hosts can't be reached");
+  assert.match(await browser.evaluate(summary), /^\w+-node-\d+ can't be reached$/);
   const problems = await browser.evaluate<string>(textOf('problems'));
   const [stopped, lossy, from, to] = [42, 6, 7, 123].map(nicknameOf);
   assert.match(

@@ -138,6 +138,7 @@ async function launch(
   await machine.weave("launch --no-discovery --password='' --ipalloc-range 10.32.0.0/12");
   await machine.weave('setup');
   await machine.weave(attach);
+  await machine.weave('allow nobody blue');
   return await waitFor('all leftovers', REPAIR_MS, async () => {
     const leftovers = await machine.leftovers();
     const missing = kinds.filter((kind) => !leftovers.some((one) => one.startsWith(kind)));

@@ -13,6 +13,7 @@ import { hostsBehindNat, type NatType } from '../../support/lab/homes.js';
 import type { Host } from '../../support/lab/host.js';
 import { KubeNode } from '../../support/lab/kube-node.js';
 import type { Lab } from '../../support/lab/lab.js';
+import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
@@ -76,6 +77,22 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
   'without a password': async (lab) => {
     const { hosts } = switchedHosts(lab, 2);
     await startMesh(hosts);
+    return hosts;
+  },
+  'with rules and a route': async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startNamed(hosts, secret);
+    await Member.attach(h2, ['db']);
+    const printer = lab.addNetns('printer');
+    lab.addVethPair({ netns: printer, device: 'lan' }, { netns: h2.netns, device: 'lan' }, 1500);
+    lab.ip(printer, ['addr add 192.168.1.9/24 dev lan']);
+    lab.ip(h2.netns, ['addr add 192.168.1.2/24 dev lan']);
+    for (const host of hosts) lab.sysctl(host.netns, 'net/ipv4/ip_forward', '1');
+    await h2.weaveOk('route', 'add', '192.168.1.0/24');
+    for (const rule of ['stopped-client db:5432', 'host1 host2:22', 'db 192.168.1.9:631']) {
+      await changeRule(h1, rule);
+    }
     return hosts;
   },
   'an attacker dials in with the password of a removed host': async (lab) => {

@@ -6,6 +6,7 @@ import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
 import { createLanGatewayApiRoutes } from '../../../host/lan-gateway/routes.js';
 import { createAllowRuleRoutes } from '../../../policy/allow/routes.js';
 import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
+import { formatRuleFileLine, parseRuleFile } from '../../../policy/allow/rule-file.js';
 import {
   createPolicyRoutes,
   type NetworkPolicyOperations,
@@ -71,11 +72,20 @@ export class FakeRouter {
             target: to,
             rules: [],
             unknown: [],
+            isExternal: false,
             deniedConnections: [],
             restrictedHosts: [],
             isSigned: false,
           };
         },
+        applyFile: async ({ text, mode }) => {
+          const added = parseRuleFile(text, parseRule).map((rule) => formatRuleFileLine(rule, '.'));
+          calls.push(`${mode} ${added.join(', ')}`);
+          const effect = { deniedConnections: [], restrictedHosts: [], isSigned: false };
+          return { ...effect, added, removed: [], opened: [], count: added.length, unmatched: [] };
+        },
+        exportFile: () => '',
+        probeTargets: async () => [],
         explain: () => null,
       }),
       ...createCniApiRoutes({

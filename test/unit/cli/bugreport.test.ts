@@ -146,7 +146,7 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
   const { code, stdout } = await weave(['top', '--count', '1']);
   assert.equal(code, 0);
   const lines = stdout.split('\n');
-  assert.match(lines[0] ?? '', /host1: 1 of 21 hosts can't be reached$/);
+  assert.match(lines[0] ?? '', /host1: 192\.0\.2\.9:6783 can't be reached$/);
   assert.match(lines[3] ?? '', /^192\.0\.2\.9:6783 +- +connection refused$/);
   // 21 MB in two seconds is 84 Mbit/s.
   assert.match(lines[4] ?? '', /^192\.0\.2\.21:6783 +- +connected +0\.50 ms +0 % +84\.0 Mbit\/s /);

@@ -28,11 +28,17 @@ const HEALTHY: DoctorDataSources = {
   allocator: async () => [],
   attachments: async () => [],
   probeFirewall: async () => [],
+  probeRuleTargets: async () => [],
   askName: async () => [],
   resolve: async () => null,
   probePeer: async () => null,
   leftovers: () => [],
 };
+
+const WITH_RULES = {
+  ...emptyReport(),
+  WeaveNet: { Warnings: [], Connections: [], Rules: { Rules: ['web -> db'] } },
+} as unknown as RouterStatusReport;
 
 /** Returns a report with a single connection in the given state. */
 function withConnection(
@@ -97,6 +103,7 @@ test('weave doctor marks a check as unknown when its data source fails', async (
   const scenarios: readonly Partial<DoctorDataSources>[] = [
     {},
     { report: async () => null },
+    { report: async () => WITH_RULES },
     {
       attachments: async () => [
         { target: 'weave:expose', container: null, mac: '', cidrs: ['10.2.1.1/24'] },
@@ -125,6 +132,16 @@ test('weave doctor marks a check as unknown when its data source fails', async (
     const unknownFindings = found.flat().filter(({ state }) => state === 'unknown');
     assert.match(unknownFindings[0]?.text ?? name, /^not checked: \w+ is not permitted$/);
   }
+});
+
+test('weave doctor does not call a rule target closed if its probe cannot be traced', async () => {
+  const probe = { target: 'db', from: '10.32.0.9', to: '10.32.0.2', port: 9 };
+  const { state, text } = await problemIn({
+    report: async () => WITH_RULES,
+    probeRuleTargets: async () => [{ ...probe, outcome: 'unknown' }],
+  });
+  assert.equal(state, 'unknown');
+  assert.match(text, /probes to db could not be traced/);
 });
 
 test('weave doctor reports local faults such as a missing TUN device or a stopped router', async () => {
@@ -241,7 +258,7 @@ test('every command that weave doctor suggests is valid shell syntax', async () 
     }),
   );
   const programs = new Set(commands.map((command) => command.split(' ')[0]));
-  assert.deepEqual([...programs].sort(), ['ip', 'ss', 'ufw', 'weave']);
+  assert.deepEqual([...programs].sort(), ['ip', 'nft', 'ss', 'ufw', 'weave']);
   await runOk(['sh', '-n', '-c', commands.join('\n')]);
 });
 

@@ -142,6 +142,15 @@ export class FakeHost implements HostActions {
     return this.tokens[file ?? 'stdin'] ?? '';
   }
 
+  /** Text files by name. The key `stdin` stands for standard input. */
+  files: Record<string, string> = {};
+
+  async readText(file: string | null) {
+    const text = this.files[file ?? 'stdin'];
+    if (text === undefined) throw new Error('no such file');
+    return text;
+  }
+
   async askToJoin(peer: string, token: string): Promise<AcceptedJoin> {
     this.asked.push(`${peer} ${token}`);
     if (this.joinReply instanceof Error) throw this.joinReply;

@@ -94,6 +94,7 @@ const IMPOSSIBLE: Readonly<
   'allow TO': ['web ?', [...INVALID_NAMES, 'any', '10.0.0.300']],
   'allow PORT': ['web ?', ['db:0', 'db:70000', 'db:80/icmp']],
   'allow --remove': ['--remove ? db', INVALID_NAMES],
+  'allow --file': ['--file ?', ['no-such-file']],
   'route NETWORK': null,
   'route HOST': null,
   'npc FROM': ['explain ? 10.32.0.1', UNKNOWN_NAMES],

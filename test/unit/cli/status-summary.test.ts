@@ -91,7 +91,10 @@ test('weave status shows the same headline and severity as the dashboard', async
 test('weave status reports an unhealthy router as a fault, and exits with 1 while the router is starting', async (t) => {
   const { control, weave } = await onTerminal(t, emptyReport());
   control.reporter.healthy = { ok: false, text: 'the data plane does not respond' };
-  assert.match((await weave(['status'])).stdout, /^FAULT: .*the data plane does not respond\n/);
+  assert.match(
+    (await weave(['status'])).stdout,
+    /^FAULT: \S+ isn't ready\n.*: the data plane does not respond\n/s,
+  );
   control.reporter.isReady = false;
   const { code, stdout } = await weave(['status']);
   assert.deepEqual([code, stdout], [1, '']);

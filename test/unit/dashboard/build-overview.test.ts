@@ -34,11 +34,12 @@ test('the dashboard headline shows only the most severe problem', () => {
     ['self good', 'Both hosts are connected', 'ok'],
     ['self good good', 'All 3 hosts are connected', 'ok'],
     ['self good off', '2 of 3 hosts are running and connected', 'ok'],
-    ['self good new', 'Connecting to another host', 'warning'],
-    ['self good poor new', '2 of 4 hosts have a degraded connection', 'warning'],
-    ['self good poor dead', "1 of 4 hosts can't be reached", 'fault'],
-    ['self dead', "This host can't reach the other host", 'fault'],
-    ['self dead dead', "This host can't reach any of the 2 other hosts", 'fault'],
+    ['self good new', 'Connecting to host2', 'warning'],
+    ['self good poor new', 'host2 and host3 have a degraded connection', 'warning'],
+    ['self good poor dead', "host3 can't be reached", 'fault'],
+    ['self good dead dead dead', "host2, host3 and 1 more can't be reached", 'fault'],
+    ['self dead', "host0 can't reach host1", 'fault'],
+    ['self dead dead', "host0 can't reach any of the 2 other hosts", 'fault'],
   ];
   for (const [hosts, text, level] of cases) {
     assert.deepEqual(summarizeHealth(hostsOf(hosts), [], null, 0), { text, level });
@@ -46,7 +47,7 @@ test('the dashboard headline shows only the most severe problem', () => {
   const notReadyReason = summarizeHealth(hostsOf('self good'), [], 'the router is starting', 1);
   assert.deepEqual(notReadyReason, {
     level: 'fault',
-    text: "This host isn't ready: the router is starting",
+    text: "host0 isn't ready",
   });
   const betweenOthers = (state: number) =>
     summarizeHealth(hostsOf('self good good'), [1, 2, state], null, 0).level;
@@ -54,8 +55,37 @@ test('the dashboard headline shows only the most severe problem', () => {
   assert.equal(betweenOthers(OverviewLinkState.pending), 'ok', 'this host relays');
   assert.deepEqual(summarizeHealth(hostsOf('self good'), [], null, 2), {
     level: 'warning',
-    text: 'Both hosts are connected; 2 warnings',
+    text: 'Both hosts are connected; host0 has 2 warnings',
   });
+});
+
+test('the dashboard lists rules and routes, and its headline names their most urgent problem', () => {
+  const base = syntheticReport(2);
+  const overviewWith = (extras: object) =>
+    buildDashboardOverview(
+      { ...base, WeaveNet: { ...base.WeaveNet, ...extras } } as typeof base,
+      [],
+      null,
+    );
+  const Reason = 'no workload or host is called bd';
+  const Unmatched = [{ Rule: 'web -> bd', Side: 'target', Reason }];
+  const Rules = { Rules: ['web -> bd'], Unmatched, Unenforced: [], Denied: [] };
+  const { summary, problems, rules } = overviewWith({ Rules });
+  assert.deepEqual(summary, { level: 'warning', text: '1 rule protects nothing' });
+  assert.equal(problems[0]?.text, `the rule web -> bd protects nothing, because ${Reason}`);
+  assert.deepEqual(rules, [{ rule: 'web -> bd', origin: '', unmatchedReason: Reason }]);
+
+  const approvals = [
+    { gateway: 'gw1', isOffered: false, approvedBy: 'host1' },
+    { gateway: 'gw2', isOffered: true, approvedBy: null },
+  ];
+  const route = { network: '192.168.1.0/24', gateways: [] };
+  const Routes = [{ ...route, approvals, exceptions: [] }];
+  const blocked = overviewWith({ Rules, Routes });
+  assert.equal(blocked.summary.text, "192.168.1.0/24 can't be reached through gw1");
+  assert.deepEqual(blocked.routes, [{ ...route, notes: ['gw2 is waiting for approval'] }]);
+  const unenforced = overviewWith({ Rules: { ...Rules, Unenforced: ['old (Weave Net 2)'] } });
+  assert.equal(unenforced.summary.text, "Rules aren't fully enforced on old");
 });
 
 test('the dashboard groups hosts that have the same fault and lists the most severe problems first', () => {

@@ -1,0 +1,74 @@
+/**
+ * Finds the rules that currently have no effect. A target that matches nothing is often a typing
+ * mistake, which leaves the intended workload open, or an attempt to write an egress rule.
+ */
+import type { UnmatchedRule } from '../../api/rules.js';
+import { RequestError } from '../../core/errors.js';
+import { type Cidr, cidrsOverlap } from '../../core/ip.js';
+import { type AllowRule, formatAllowRule, formatRuleArguments, isNamedEndpoint } from './rule.js';
+import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
+import { isDottedName } from './rule-file.js';
+
+/** What a rule's target can match, apart from the DNS names that the evaluator resolves. */
+export interface KnownTargets {
+  /** The names of the hosts, and the targets that select a local workload or VM. */
+  readonly names: ReadonlySet<string>;
+  /** The overlay's subnets, the offered LANs and the addresses that have a DNS name. */
+  readonly networks: readonly Cidr[];
+}
+
+export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: KnownTargets) {
+  if (known.names.has(to)) return true;
+  if (isNamedEndpoint(to)) return evaluator.targetEntriesOf(to).length > 0;
+  return evaluator
+    .networksOf(to)
+    .some((target) => known.networks.some((network) => cidrsOverlap(network, target)));
+}
+
+export function findUnmatchedRules(evaluator: RuleEvaluator, known: KnownTargets): UnmatchedRule[] {
+  const unmatched = new Set(
+    evaluator.targets.filter((to) => !isTargetMatched(to, evaluator, known)),
+  );
+  return evaluator.rules.flatMap((rule): UnmatchedRule[] => {
+    const { from, to } = rule;
+    const Arguments = formatRuleArguments(rule).replaceAll("'", '');
+    const names = { Rule: formatAllowRule(rule), Arguments };
+    if (unmatched.has(to)) {
+      const Reason = isNamedEndpoint(to)
+        ? `no workload or host is called ${to}`
+        : `${to} is outside the overlay and its routes`;
+      return [{ ...names, Side: 'target', Reason }];
+    }
+    if (!isNamedEndpoint(from) || evaluator.trustedAddresses(from).size > 0) return [];
+    const Reason = explainUnmatchedSource(from, evaluator);
+    return [{ ...names, Side: 'source', Reason }];
+  });
+}
+
+function explainUnmatchedSource(name: string, evaluator: RuleEvaluator): string {
+  const entries = evaluator.entriesOf(name);
+  if (entries.length === 0) return `no workload or host is called ${name}`;
+  return entries.every(isDnsNameChosenByVm)
+    ? `${name} is a name that a VM chose, so it cannot be a source`
+    : `the name ${name} has a new holder that has not been confirmed`;
+}
+
+/**
+ * Refuses a target such as `api.example.com`, which looks like the destination of an egress rule.
+ * @param typedTarget The target as the user wrote it. A name in the network's domain is accepted.
+ * @param isKnown Returns whether a target already has a rule or matches something.
+ * @throws {RequestError} With code `rule-invalid`.
+ */
+export function assertTargetInOverlay(
+  { to }: AllowRule,
+  typedTarget: string,
+  domain: string,
+  isKnown: (to: string) => boolean,
+): void {
+  const qualified = `${to}.${domain.slice(0, -1)}`;
+  if (!isDottedName(to) || typedTarget.toLowerCase().includes(qualified) || isKnown(to)) return;
+  throw new RequestError(
+    'rule-invalid',
+    `${to} is not a workload or host in this network. Rules restrict incoming traffic only, so they cannot limit where a workload connects to. To protect a workload that will get this name later, write ${qualified}`,
+  );
+}

@@ -1,0 +1,129 @@
+/**
+ * Tests `weave allow --file`, and how rules and routes appear in `weave allow`, `weave doctor`,
+ * `weave events` and the dashboard.
+ *
+ *   web ── [h1] ── [h2] ── db, evil
+ *                    └── LAN 192.168.1.0/24
+ */
+import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
+import type { NetworkOverview } from '../../../api/overview.js';
+import { e2e, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { waitFor } from '../../support/wait.js';
+
+const PORT = 5432;
+
+/** Runs `weave allow --file` for a file with the given content. */
+function runWithFile(host: Host, text: string, ...options: string[]) {
+  const path = `${host.folder}/rules.txt`;
+  writeFileSync(path, text);
+  return host.weave('allow', ...options, '--file', path);
+}
+
+const waitForEvent = (host: Host, text: string): Promise<boolean> =>
+  waitFor(text, 10_000, async () => (await host.weaveOk('events')).includes(text));
+
+e2e('a rule file replaces the rules atomically, and a worker can check it', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2);
+  const [h1, h2] = hosts as [Host, Host];
+  await startNamed(hosts, { password: PASSWORD });
+  await demoteOtherAdmins(h1, [h2]);
+  const [web, db] = [await Member.attach(h1, ['web']), await Member.attach(h2, ['db'], [PORT])];
+  const evil = await Member.attach(h2, ['evil']);
+
+  const first = '# The database\nnobody db\n';
+  const check = await runWithFile(h2, first, '--check');
+  assert.deepEqual([check.code, check.stdout], [1, '+ nobody db\n']);
+  assert.match((await runWithFile(h2, first)).stderr, /host2 is a worker/);
+  assert.equal((await runWithFile(h1, first)).code, 0);
+  await waitFor(
+    'the rule',
+    10_000,
+    async () => (await runWithFile(h2, first, '--check')).code === 0,
+  );
+  await waitFor('a refusal', 10_000, async () => !(await evil.reaches(db.ipv4, PORT)));
+
+  const timer = setInterval(() => evil.send(db.ipv4, PORT, 'intrusion'), 2).unref();
+  const invalid = await runWithFile(h1, 'any db\nweb api.example.com:443\n');
+  assert.equal(invalid.code, 2);
+  assert.match(invalid.stderr, /\n {2}line 2: api\.example\.com is not a workload/);
+  assert.match((await runWithFile(h1, 'any db\nweb host2:22\n')).stderr, /to host2 .*add --yes/s);
+  assert.match((await runWithFile(h1, '')).stderr, /contains no rules.*add --yes/s);
+  const second = await runWithFile(h1, `web db:${PORT}\n`);
+  assert.equal(
+    second.stdout,
+    '- nobody db\n+ web db:5432\nThe rules now match the file (1 rule).\n',
+  );
+  await waitFor('the allowed source', 10_000, () => web.reaches(db.ipv4, PORT));
+  clearInterval(timer);
+  assert.ok(![...db.heard].includes('intrusion'));
+
+  const exported = await h2.weaveOk('allow', '--export');
+  assert.match((await runWithFile(h1, exported)).stdout, /^The rules already match/);
+  await waitForEvent(h2, 'host1 added rule web -> db tcp/5432\n');
+});
+
+e2e(
+  'ineffective rules are reported, and changes are logged without a password',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2);
+    const [h1, h2] = hosts as [Host, Host];
+    await startNamed(hosts);
+    await Member.attach(h1, ['web']);
+    const db = await Member.attach(h2, ['db']);
+    const printer = lab.addNetns('printer');
+    lab.addVethPair({ netns: printer, device: 'lan' }, { netns: h2.netns, device: 'lan' }, 1500);
+    lab.ip(h2.netns, ['addr add 192.168.1.2/24 dev lan']);
+    lab.sysctl(h2.netns, 'net/ipv4/ip_forward', '1');
+    await h2.weaveOk('route', 'add', '192.168.1.0/24');
+
+    const egress = await h1.weave('allow', 'web', 'api.example.com:443');
+    assert.deepEqual([egress.code, egress.stdout], [2, '']);
+    assert.match(egress.stderr, /Rules restrict incoming traffic only/);
+    assert.match(
+      await h1.weaveOk('allow', 'web', '198.51.100.7:443'),
+      /^\S+ is outside the overlay/,
+    );
+    const rules = `web db:${PORT}\nweb bd\nbackup db\nweb host2:22\nweb 192.168.1.9:631\n`;
+    assert.equal((await runWithFile(h1, rules, '--yes')).code, 0);
+    await waitForEvent(h2, 'host1 added rule web -> db tcp/5432\n');
+    await waitForEvent(h2, 'host1 removed rule web -> 198.51.100.7/32 tcp/443\n');
+    await waitForEvent(h1, 'host2 started offering a route to 192.168.1.0/24\n');
+
+    const doctor = (await h2.weave('doctor')).stdout;
+    assert.match(doctor, /^warning +rules: the rule web -> bd protects nothing/m);
+    assert.match(
+      doctor,
+      /^ok +rules: the kernel drops probes .* to 192\.168\.1\.9\/32, db, host2$/m,
+    );
+    // The list must also show that the probes are not counted as denied traffic.
+    assert.match(
+      await h2.weaveOk('allow'),
+      /\nRules that currently match nothing:\n {2}web -> bd \(.*\)\n {2}backup -> db \(.*\)\n$/,
+    );
+    assert.match(doctor, /run 'weave allow --remove web bd'$/m);
+    const overview = JSON.parse((await h1.api('GET', '/overview')).body) as NetworkOverview;
+    assert.equal(overview.summary.text, '1 rule protects nothing');
+    assert.deepEqual(overview.routes[0]?.gateways, ['host2']);
+
+    // Another program's table gives every frame the priority that marks replies, which bypass rules.
+    lab.nft(
+      h2.netns,
+      `table bridge other {
+      chain out { type filter hook postrouting priority -300; meta priority set 574e:4e70 accept; }
+    }`,
+    );
+    const bypassed = await h2.weave('doctor');
+    assert.equal(bypassed.code, 1);
+    for (const address of [db.ipv4, db.ipv6]) {
+      assert.ok(
+        bypassed.stdout.includes(`FAULT    rules: db (${address}) accepts tcp/5432 from`),
+        bypassed.stdout,
+      );
+    }
+  },
+);
