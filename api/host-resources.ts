@@ -17,6 +17,8 @@ export const FIREWALL_PROBE_NFT_TABLE = 'weave-probe';
 export const NPC_NFT_TABLE = 'weave-npc';
 /** The nftables table that restricts what each bridge port may send (family bridge). */
 export const BRIDGE_PORT_NFT_TABLE = 'weave-ports';
+/** The NFLOG group through which the bridge port table passes DHCP requests to the router. */
+export const DHCP_NFLOG_GROUP = 22350;
 /**
  * The nftables table for `weave allow` (families inet and bridge). It exists only while there are
  * rules.

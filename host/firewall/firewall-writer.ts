@@ -12,6 +12,7 @@ import {
   NftRuleEnforcer,
   type NftRuleObserver,
 } from './enforcer.js';
+import { NftScriptApplier } from './optional-statements.js';
 
 export interface ManagedNftTablesSpec<State> {
   readonly tables: readonly NftTableName[];
@@ -69,6 +70,7 @@ export class ManagedNftTables<State> {
   readonly #deps: FilterDeps;
   readonly #clock: Clock;
   readonly #enforcer: NftRuleEnforcer<State>;
+  readonly #scripts: NftScriptApplier;
   #timer: NodeJS.Timeout | undefined;
   #waiters: Waiter[] = [];
   #endWatch: (() => Promise<void>) | null = null;
@@ -84,6 +86,8 @@ export class ManagedNftTables<State> {
     this.#deps = deps;
     this.#clock = deps.env.clock;
     this.#enforcer = new NftRuleEnforcer(rules, observer, gatherMs);
+    const apply = (script: string): Promise<void> => deps.nft.apply(deps.netns.host, script);
+    this.#scripts = new NftScriptApplier(apply, deps.env.log);
   }
 
   get phase(): 'starting' | 'waiting' | 'enforcing' {
@@ -217,7 +221,7 @@ export class ManagedNftTables<State> {
     }
     const { change } = action;
     if (typeof change === 'string') {
-      this.#pendingScript = nft.apply(netns.host, change).then(
+      this.#pendingScript = this.#scripts.apply(change).then(
         () => this.#enforcer.handleApplied(this.#clock.nowMs()),
         (error: unknown) => this.#enforcer.handleApplyFailed(error, this.#clock.nowMs()),
       );

@@ -17,7 +17,7 @@ import type { NftTool } from '../../../../host/linux/host-deps.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { Lab } from '../../../support/lab/lab.js';
-import { requireNetns, requireRealRoot } from '../../../support/requirements.js';
+import { requireNetns } from '../../../support/requirements.js';
 
 const pod = (number: number) => ({
   name: `vethwepl${number}`,
@@ -73,12 +73,8 @@ class Fixture {
   }
 }
 
-/**
- * Returns null if the test is skipped. Recent kernels refuse rules that rewrite Ethernet headers
- * inside a user namespace.
- */
-const createFixture = (t: TestContext): Fixture | null =>
-  requireNetns(t) && requireRealRoot(t) ? new Fixture(t) : null;
+/** Returns null if the test is skipped. */
+const createFixture = (t: TestContext): Fixture | null => (requireNetns(t) ? new Fixture(t) : null);
 
 test('a new pod stays isolated until its bridge port is unblocked, even across a router restart', async (t) => {
   const fixture = createFixture(t);
