@@ -95,6 +95,19 @@ const FAULTS = {
     text: 'pods send packets that are larger than the path MTU',
     fix: (_host, mtu) => `set WEAVE_MTU=${mtu} in the weave-net DaemonSet`,
   },
+  'vm-port-down': { text: 'the port is down', fix: (port) => `ip link set dev ${port} up` },
+  'vm-port-isolated': {
+    text: 'the port is isolated, so the VM cannot reach other isolated ports on this host',
+    fix: (port) => `ip link set dev ${port} type bridge_slave isolated off`,
+  },
+  'vm-port-mtu': {
+    text: "the port's MTU is smaller than the bridge's, so large packets to the VM are dropped",
+    fix: (port, mtu) => `ip link set dev ${port} mtu ${mtu}`,
+  },
+  'dhcp-no-address': {
+    text: 'VMs get no addresses by DHCP, because this host has no overlay address',
+    fix: () => 'weave expose',
+  },
   'tcp-econnrefused': {
     text: 'no router is running on that host',
     // The advice covers two cases that look the same from here: the remote router is stopped, or

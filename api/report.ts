@@ -452,6 +452,8 @@ export interface ExtendedStatusReport {
   readonly PodNetwork?: PodNetworkReport | null;
   /** Status of the DHCP server for VMs, or null if no VM has requested an address. */
   readonly Dhcp?: string | null;
+  /** The bridge ports that Weave Net did not create. Absent if there are none. */
+  readonly ExternalPorts?: readonly string[];
   /** The `weave allow` rules. Absent if there are none. */
   readonly Rules?: AllowRulesReport;
   /** The networks that `weave route` lists. Absent if there are none. */

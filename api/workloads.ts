@@ -17,6 +17,11 @@ export const WorkloadEndpoints = {
   expose: definePostEndpoint<ExposeRequest, AddressesReply>('/expose', { timeoutMs: null }),
   hide: definePostEndpoint<UnexposeRequest, AddressesReply>('/hide'),
   exposures: defineGetEndpoint<{ readonly exposures: readonly ExposedAddressInfo[] }>('/exposures'),
+  /** Probes the bridge ports of VMs. It sends packets, so only root may call it. */
+  vmCheck: definePostEndpoint<
+    Record<string, never>,
+    { readonly findings: readonly DiagnosticFinding[] }
+  >('/vms/check'),
   /** Lists pending IPAM requests and problems. */
   ipamCheck: defineGetEndpoint<{ readonly findings: readonly DiagnosticFinding[] }>('/ipam/check', {
     disabledMessage: IPAM_DISABLED_MESSAGE,

@@ -222,7 +222,7 @@ export class AttachService implements AttachOperations {
       mac,
       cidrs: bridge.cidrs,
     };
-    const machines = this.#deps.vms?.list() ?? [];
+    const machines = this.#deps.vms?.listByDnsName() ?? [];
     // A container that another tool attached to the bridge is detected both as a workload and as a
     // VM. List it only once.
     const known = new Set(machines.map((machine) => machine.mac));

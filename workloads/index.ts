@@ -47,10 +47,11 @@ import { WorkloadInterfaceManager } from './registry/weave-attach.js';
 import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
 import { targetNetnsExists } from './registry/workload-target.js';
 import { buildWorkloadsReport, describeHostAddress } from './report.js';
-import { createWorkloadApiRoutes } from './routes.js';
+import { createVmCheckRoute, createWorkloadApiRoutes } from './routes.js';
 import type { StoredIpamRangeState } from './state.js';
 import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
+import { checkVmPorts } from './vms/vm-port-check.js';
 import { VmService } from './vms/vm-service.js';
 
 // The router needs these exports to set up the host, before this feature starts.
@@ -178,7 +179,7 @@ export async function startWorkloads(
 ): Promise<WorkloadsFeature> {
   const { env, host, shutdown } = deps;
   const parts = await startParts(config, deps);
-  const { workloads, attachments, ipam, names } = parts;
+  const { workloads, attachments, ipam, names, vms, probes } = parts;
   const hostAddress = createHostAddress(config, deps, parts);
   let dhcp: DhcpService | null = null;
   /** Updates the IPAM and DNS warnings, and returns the current IPAM and DNS status. */
@@ -190,12 +191,18 @@ export async function startWorkloads(
   };
   return {
     ...parts,
-    routes: createWorkloadApiRoutes(parts),
+    routes: [
+      ...createWorkloadApiRoutes(parts),
+      createVmCheckRoute(async () =>
+        vms === null ? [] : checkVmPorts(config.bridge, { ...deps, vms, dhcp, probes }),
+      ),
+    ],
     metrics: [...ipamMetrics, ...dnsMetrics],
     report: () =>
       buildWorkloadsReport({
         ...refreshStatus(),
         dhcp: dhcp?.state ?? null,
+        externalPorts: host.portSecurity.bridge.externalPorts,
         hosts: names?.hosts ?? [],
         ownAddress: describeHostAddress(host.exposures(), hostAddress),
       }),

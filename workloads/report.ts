@@ -26,13 +26,15 @@ export interface WorkloadsStatus {
   /** The status of the name service, or null if it is disabled. */
   readonly dns: DnsReportInput | null;
   readonly dhcp: string | null;
+  /** The names of the bridge ports that Weave Net did not create. */
+  readonly externalPorts?: readonly string[];
   /** The hosts that have a name on the overlay. */
   readonly hosts: readonly HostDnsNameEntry[];
   readonly ownAddress: OwnAddress;
 }
 
 export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
-  const { ipam, dns, hosts } = status;
+  const { ipam, dns, hosts, externalPorts = [] } = status;
   return {
     legacy: {
       IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
@@ -40,6 +42,7 @@ export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
     },
     extras: {
       Dhcp: status.dhcp,
+      ...(externalPorts.length > 0 && { ExternalPorts: externalPorts }),
       Dns: dns && buildExtendedDnsReport(dns),
       Ipam: ipam && buildExtendedIpamReport(ipam),
       Hosts: hosts.map(({ peer, hostname, address }) => ({

@@ -3,6 +3,7 @@
  * their requests. The messages in the schemas are shown to users.
  */
 import { z } from 'zod';
+import type { DiagnosticFinding } from '../api/findings.js';
 import { ApiPath } from '../api/http-paths.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
@@ -105,6 +106,12 @@ export function createWorkloadApiRoutes({
     ...attachRoutes(attachments),
   ];
 }
+
+/** Returns the route through which `weave doctor` checks the bridge ports of VMs. */
+export const createVmCheckRoute = (check: () => Promise<readonly DiagnosticFinding[]>): Route =>
+  createPostRoute(WorkloadEndpoints.vmCheck, z.strictObject({}), async () => ({
+    findings: await check(),
+  }));
 
 function attachRoutes(attachments: AttachOperations): Route[] {
   return [

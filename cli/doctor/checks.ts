@@ -139,6 +139,9 @@ const CHECKS: Readonly<Record<string, Check>> = {
   rules: async (_sources, report) => diagnoseRules(report),
   'rule targets': checkRuleTargets,
   addresses: checkIpam,
+  async 'VM ports'(sources, { WeaveNet: extras }) {
+    return extras?.ExternalPorts === undefined ? [] : await sources.vmPorts();
+  },
   async names(sources, { DNS: dns }) {
     if (dns == null) return [];
     try {

@@ -25,6 +25,7 @@ export function createDoctorDataSources({ host, router }: CommandContext) {
     /** Returns the reason why the router is not ready, or null if it is ready. */
     notReadyReason: once(() => router.notReadyReason()),
     allocator: async () => (await router.call(WorkloadEndpoints.ipamCheck, {})).findings,
+    vmPorts: async () => (await router.call(WorkloadEndpoints.vmCheck, {})).findings,
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     probeFirewall: async (packets: readonly ProbePacket[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,

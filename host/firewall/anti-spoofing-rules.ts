@@ -22,7 +22,11 @@
  * every packet, so they are only attached to netfilter hooks while at least one port is closed.
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
-import { BRIDGE_PORT_NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../api/host-resources.js';
+import {
+  BRIDGE_PORT_NFT_TABLE,
+  DHCP_NFLOG_GROUP,
+  WEAVE_INTERFACE_NAME_PREFIX,
+} from '../../api/host-resources.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
 import type { NftBaseChainSpec, NftSetElement } from '../../core/nftables.js';
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
@@ -154,6 +158,8 @@ const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
 const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
 
 const WITHIN_NIC_RATE = `update @nic-rates { iifname limit rate ${NIC_UPDATE_RATE} }`;
+/** Limits each port's DHCP requests, so that one VM cannot crowd out the requests of other VMs. */
+const WITHIN_DHCP_RATE = 'update @dhcp-rates { iifname limit rate 50/second burst 100 packets }';
 
 /** Returns a rule that clamps the TCP MSS. A smaller MSS is left unchanged. */
 const clampMssRule = (etherType: string, bytes: number): string =>
@@ -234,11 +240,11 @@ const buildChains = (
     'goto unknown',
   ],
   others: [
-    // Record the addresses of any NIC that sends an ARP packet or a DHCP request. Do this even if
-    // the port is not in the `others` set yet. A new VM may send its only request before the router
-    // has added the VM's port to that set.
+    // Record the addresses of any NIC that sends an ARP packet, and pass DHCP requests to the
+    // router together with their ingress port. Do both even if the port is not in the `others` set
+    // yet. A new VM may send its only request before the router has added its port to that set.
     `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . arp saddr ip }`,
-    `udp sport 68 udp dport 67 ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . ip saddr }`,
+    `ether type ip udp sport 68 udp dport 67 ${WITHIN_DHCP_RATE} log group ${DHCP_NFLOG_GROUP} queue-threshold 1`,
     'iifname != @others accept',
     `ether saddr ${mac} update @looped { iifname } drop`,
     `ether daddr ${BRIDGE_LOOP_PROBE.to} drop`,
@@ -341,6 +347,7 @@ const SETS: Readonly<Record<string, string>> = {
   // The MAC and IPv4 addresses recently seen on bridge ports that Weave Net did not create.
   nics: `type ifname . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
   'nic-rates': dynamicPortSet(SOURCE_LIFETIME),
+  'dhcp-rates': dynamicPortSet(SOURCE_LIFETIME),
   looped: dynamicPortSet(LOOPED_LIFETIME),
   'loop-frames': dynamicPortSet(SOURCE_LIFETIME),
   broadcasts: dynamicPortSet(SOURCE_LIFETIME),

@@ -24,7 +24,7 @@ const MODE_COPY_PACKET = 2;
  * hundredths of a second.
  */
 const TIMEOUT_HUNDREDTHS = 10;
-const PACKET = { payload: 9, prefix: 10 } as const;
+const PACKET = { inputDevice: 4, inputPort: 6, payload: 9, prefix: 10, linkHeader: 16 } as const;
 const GENERIC_BYTES = 4;
 
 export interface LoggedPacket {
@@ -32,6 +32,11 @@ export interface LoggedPacket {
   readonly prefix: string;
   /** The packet from its network header onwards, truncated to the requested length. */
   readonly payload: Buffer;
+  /**
+   * The packet's link-layer header, and the index of the interface on which the packet arrived. For
+   * a bridged packet, the interface is the bridge port. Absent for locally generated packets.
+   */
+  readonly ingress?: { readonly interfaceIndex: number; readonly linkHeader: Buffer };
 }
 
 export class NflogReader {
@@ -99,6 +104,10 @@ export function parseLoggedPackets(datagram: Buffer): LoggedPacket[] {
     if (type !== MESSAGE_PACKET) return [];
     const attributes = parseNetlinkAttributes(body.subarray(GENERIC_BYTES));
     const payload = attributes.get(PACKET.payload) ?? Buffer.alloc(0);
-    return [{ prefix: parseStringAttribute(attributes.get(PACKET.prefix)), payload }];
+    const prefix = parseStringAttribute(attributes.get(PACKET.prefix));
+    const device = attributes.get(PACKET.inputPort) ?? attributes.get(PACKET.inputDevice);
+    const linkHeader = attributes.get(PACKET.linkHeader);
+    if (device?.length !== 4 || linkHeader === undefined) return [{ prefix, payload }];
+    return [{ prefix, payload, ingress: { interfaceIndex: device.readUInt32BE(), linkHeader } }];
   });
 }

@@ -97,7 +97,7 @@ class Fixture {
   }
 
   #owner(action: DhcpAction): Machine | undefined {
-    const clientMac = action.type === 'declined' ? action.clientMac : action.message.clientMac;
+    const clientMac = 'clientMac' in action ? action.clientMac : action.message.clientMac;
     return this.machines.find((one) => one.clientMac === clientMac);
   }
 

@@ -140,6 +140,10 @@ const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   'names-silent': 'it only looks',
   'path-mtu': 'it needs a reboot; boot/reboot pastes it',
   'pod-path-mtu': 'it needs a Kubernetes cluster',
+  'vm-port-down': 'e2e/machines/protection runs this fix',
+  'vm-port-isolated': 'e2e/machines/protection runs this fix',
+  'vm-port-mtu': 'e2e/machines/protection runs this fix',
+  'dhcp-no-address': 'e2e/machines/protection runs this fix',
   'tcp-econnrefused': {
     inject: ({ there }) => there.ok(killRouter),
     on: 'there',

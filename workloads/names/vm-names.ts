@@ -1,10 +1,18 @@
 /** Registers each VM's self-reported hostname in the overlay's DNS domain. */
+import { canonicalizeDomainName } from '../../core/domain-name.js';
 import type { Ip } from '../../core/ip.js';
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/names.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 import { chooseUniqueDnsName, nameSuffixOf, toDnsLabel } from './host-names.js';
+
+/** The longest label that leaves room for a hyphen and a MAC address within 63 characters. */
+const MAX_PREFIX_CHARS = 50;
+
+/** Returns the VM's whole MAC address as a name suffix, for use if the short suffix is taken. */
+const longSuffixOf = (id: string): string =>
+  id.slice(VM_OWNER_ID_PREFIX.length).replaceAll(':', '');
 
 export class VmDnsNameRegistrar {
   readonly #names: DnsNameRegistry;
@@ -24,14 +32,28 @@ export class VmDnsNameRegistrar {
     const entries = [...this.#names.table.all()].filter(({ containerId }) => containerId === id);
     const entry =
       entries.find(isLiveNameEntry) ?? entries.sort((a, b) => b.tombstone - a.tombstone)[0];
-    return toDnsLabel(entry?.hostname.replace(`-${nameSuffixOf(id)}.`, '.') ?? '');
+    const label = entry?.hostname.split('.')[0] ?? '';
+    const suffix = [nameSuffixOf(id), longSuffixOf(id)].find((one) => label.endsWith(`-${one}`));
+    return toDnsLabel(suffix === undefined ? label : label.slice(0, -suffix.length));
+  }
+
+  /** Returns whether allow rules protect the VM, so that it must keep its name. */
+  isPinned(id: string): boolean {
+    return this.#pinnedLabelOf(id) !== null;
   }
 
   /**
-   * Sets the VM's DNS records to the given addresses. A null `requested` name removes them. A VM with
-   * a pinned name keeps its records while it is shut down, so that no other VM can take the name.
+   * Sets the VM's DNS records to the given addresses. A null `requested` name removes them. A VM
+   * with a pinned name keeps its records while it is shut down, so that no other VM can take the
+   * name. Returns the registered label, which has a suffix if the name was in use, or else null.
+   * @param previous The result of the previous call, which may predate a router restart.
    */
-  set(id: string, requested: string | null, addresses: readonly Ip[]): void {
+  set(
+    id: string,
+    requested: string | null,
+    addresses: readonly Ip[],
+    previous: string | null = null,
+  ): string | null {
     const names = this.#names;
     const present = [...names.table.entriesOfContainer(id)];
     const pinned = requested === null ? null : this.#pinnedLabelOf(id);
@@ -39,33 +61,66 @@ export class VmDnsNameRegistrar {
       [...names.table.lookUp(hostname)].some(
         ({ containerId, origin }) => containerId === id && origin !== names.localPeer,
       );
-    if (pinned !== null && addresses.length === 0 && !present.some(hasMoved)) return;
+    if (pinned !== null && addresses.length === 0 && !present.some(hasMoved)) return previous;
     const label = pinned ?? requested;
-    const wanted = label === null || addresses.length === 0 ? null : this.#choose(id, label);
+    const wanted =
+      label === null || addresses.length === 0
+        ? null
+        : this.#choose(id, label, addresses, previous);
     for (const { hostname, data } of present) {
       if (hostname === wanted && addresses.includes(data as Ip)) continue;
       names.remove({ hostname, containerId: id, record: parseAddressRecord(data) });
     }
-    if (wanted === null) return;
+    if (wanted === null) return null;
     const isKnown = (address: Ip): boolean =>
       present.some(({ hostname, data }) => hostname === wanted && data === address);
     for (const address of addresses.filter((one) => !isKnown(one))) {
       names.register(wanted, id, parseAddressRecord(address));
     }
+    return wanted.slice(0, wanted.indexOf('.'));
+  }
+
+  /** Returns whether any host currently has a DNS record for the VM. */
+  isRegistered(id: string): boolean {
+    return [...this.#names.table.all()].some(
+      (one) => one.containerId === id && isLiveNameEntry(one),
+    );
   }
 
   /**
-   * Chooses a unique name for a VM. VMs cloned from the same image often report the same hostname.
+   * Chooses a name that no other host, workload or VM has, or returns null if there is none. VMs
+   * cloned from the same image often report the same hostname.
    */
-  #choose(id: string, label: string): string {
-    const present = [...this.#names.table.entriesOfContainer(id)][0]?.hostname ?? null;
-    return chooseUniqueDnsName(this.#names, {
-      label,
-      present,
-      suffix: nameSuffixOf(id),
-      isOther: ({ containerId }) => containerId !== id,
-      hasPriority: ({ containerId }) =>
-        !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,
-    });
+  #choose(id: string, label: string, addresses: readonly Ip[], previous: string | null) {
+    const { table, domain } = this.#names;
+    const present = [...table.entriesOfContainer(id)][0]?.hostname ?? null;
+    const entriesOf = (name: string) => [...table.lookUp(canonicalizeDomainName(name))];
+    // Another host's entry for the same MAC address is normally left over from a migration. If the
+    // addresses differ too, the entry belongs to a different VM that has the same MAC address.
+    const isOwn = ({ containerId, hostname }: DnsNameEntry): boolean =>
+      containerId === id &&
+      (hostname === present ||
+        entriesOf(hostname).some(
+          (one) => one.containerId === id && addresses.includes(one.data as Ip),
+        ));
+    const longName = `${label.slice(0, MAX_PREFIX_CHARS)}-${longSuffixOf(id)}.${domain}`;
+    // A VM that had a suffix before a restart keeps it, so that it cannot take the plain name
+    // before the name's owner has registered it again.
+    const former =
+      present ?? (previous === label || previous === null ? null : `${previous}.${domain}`);
+    const name =
+      former === longName
+        ? longName
+        : chooseUniqueDnsName(this.#names, {
+            label,
+            present: former,
+            suffix: nameSuffixOf(id),
+            isOther: (entry) => !isOwn(entry),
+            hasPriority: ({ containerId }) =>
+              !containerId.startsWith(VM_OWNER_ID_PREFIX) || containerId < id,
+          });
+    // A VM chooses both its label and its MAC address, so a name with a suffix may be in use too.
+    const isFree = (one: string): boolean => one === present || entriesOf(one).every(isOwn);
+    return [name, longName].find(isFree) ?? null;
   }
 }

@@ -33,7 +33,14 @@ const workload = z.object({
   routes: z.array(z.object({ destination: z.string(), gateway: z.string().nullable() })).readonly(),
 });
 /** The schema of `StoredVm`. */
-const machine = z.object({ id: z.string(), label: z.string().nullable(), seenMs: z.number() });
+const machine = z.object({
+  id: z.string(),
+  label: z.string().nullable(),
+  dnsLabel: z.string().nullable().default(null),
+  seenMs: z.number(),
+  portKey: z.string().nullable().default(null),
+  usesDhcp: z.boolean().default(false),
+});
 const name = z.object({
   hostname: z.string(),
   containerId: z.string(),

@@ -1,7 +1,7 @@
 /**
  * Parses and builds DHCPv4 messages. They are handled as raw Ethernet frames, because DHCP clients
  * do not have an IP address yet.
- * Source: RFC 791, 951, 2131, 2132.
+ * Source: RFC 791, 951, 2131, 2132, 4702.
  */
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
@@ -37,6 +37,7 @@ const Option = {
   rebinding: 59,
   vendor: 60,
   client: 61,
+  fqdn: 81,
   end: 255,
 } as const;
 
@@ -53,6 +54,8 @@ const UNUSED_BYTES = 64 + 128;
 /** The minimum BOOTP message size. Older clients reject shorter messages. */
 const MIN_BOOTP_BYTES = 300;
 const BROADCAST_FLAG = 0x8000;
+/** The flag in option 81 that marks a name in DNS wire format rather than in ASCII. */
+const FQDN_WIRE_FORMAT = 0x04;
 const ANY = '0.0.0.0' as Ip;
 const BROADCAST_IP = '255.255.255.255' as Ip;
 /** The lease time. It is long so that VMs keep their addresses while the router is stopped. */
@@ -64,6 +67,8 @@ const RENEWAL_S = 600;
  * one address for all routers means that another server reserves only one lease for the probes.
  */
 export const DHCP_PROBE_MAC = 0x02_57_4e_44_00_00 as Mac;
+/** The source MAC address of the requests that `weave doctor` injects into a VM's bridge port. */
+const PORT_PROBE_MAC = 0x02_57_4e_44_00_01 as Mac;
 /**
  * The vendor class identifier (option 60) in probes for other DHCP servers. It lets an
  * administrator recognise the probes in that server's log.
@@ -83,7 +88,7 @@ export interface DhcpMessage {
   readonly wanted: Ip | null;
   /** The server identifier (option 54), or null if the message is for all servers. */
   readonly server: Ip | null;
-  /** The client's hostname (option 12), or an empty string. */
+  /** The client's hostname (option 81, or else option 12), or an empty string. */
   readonly hostName: string;
   /** The client identifier (option 61), which replies must echo (RFC 6842). Empty if absent. */
   readonly client: Uint8Array;
@@ -133,9 +138,34 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
     type: options.get(Option.type)?.[0] ?? 0,
     wanted: address(Option.wanted),
     server: address(Option.server),
-    hostName: decodeUtf8(options.get(Option.hostName) ?? new Uint8Array()),
+    hostName:
+      readFqdn(options.get(Option.fqdn)) ||
+      decodeUtf8(options.get(Option.hostName) ?? new Uint8Array()),
     client: options.get(Option.client) ?? new Uint8Array(),
   };
+}
+
+/** Returns the source and destination MAC addresses of an Ethernet frame. */
+export function readFrameMacs(frame: Uint8Array): { readonly from: Mac; readonly to: Mac } {
+  const reader = new ByteReader(frame);
+  return { to: reader.u48be() as Mac, from: reader.u48be() as Mac };
+}
+
+/**
+ * Returns the name in a client FQDN option, or an empty string if there is none. The option has a
+ * flags byte and two obsolete bytes before the name.
+ */
+function readFqdn(option: Uint8Array = new Uint8Array()): string {
+  const [flags = 0] = option;
+  const name = option.subarray(3);
+  if ((flags & FQDN_WIRE_FORMAT) === 0) return decodeUtf8(name);
+  const labels: string[] = [];
+  for (let at = 0, length = name[0] ?? 0; length > 0; length = name[at] ?? 0) {
+    if (at + 1 + length > name.length) return '';
+    labels.push(decodeUtf8(name.subarray(at + 1, at + 1 + length)));
+    at += 1 + length;
+  }
+  return labels.join('.');
 }
 
 const unlessZero = (bytes: Uint8Array): Ip | null => {
@@ -156,7 +186,8 @@ function readOptions(reader: ByteReader): Map<number, Uint8Array> {
 /**
  * Builds an Ethernet frame with a DHCPOFFER or DHCPACK for `address`, or with a DHCPNAK if
  * `address` is null. The frame is addressed directly to the client's MAC address, because the
- * client may not answer ARP requests yet.
+ * client may not answer ARP requests yet. The reply to a DHCPINFORM has only the settings, and no
+ * address or lease time (RFC 2131 section 4.3.5).
  */
 export function buildDhcpReply(
   { type, transaction, clientMac, current, client }: DhcpMessage,
@@ -172,11 +203,14 @@ export function buildDhcpReply(
     [Option.server, ipBytes(from.address)],
     [Option.client, client.length > 0 ? client : null],
   ];
+  const isInform = type === DhcpMessageType.inform;
   const lease: Options = [
     [Option.leaseTime, seconds(LEASE_S)],
     // Use short renewal and rebinding times, so that a migrated VM soon contacts its new host.
     [Option.renewal, seconds(RENEWAL_S)],
     [Option.rebinding, seconds(2 * RENEWAL_S)],
+  ];
+  const network: Options = [
     [Option.mask, ipBytes(mask)],
     [Option.gateway, gateway && ipBytes(gateway)],
     [Option.nameServer, nameServer && ipBytes(nameServer)],
@@ -187,16 +221,27 @@ export function buildDhcpReply(
     isReply: true,
     transaction,
     clientMac,
-    given: address,
+    given: isInform ? null : address,
     current: address && current,
   };
-  const message = bootp(head, address === null ? options : [...options, ...lease]);
+  const granting = isInform ? network : [...lease, ...network];
+  const message = bootp(head, address === null ? options : [...options, ...granting]);
   const to = (address && current) ?? BROADCAST_IP;
   return toFrame(message, { from, to, mac: clientMac, ports: [SERVER_PORT, CLIENT_PORT] });
 }
 
 /** Builds a DHCPDISCOVER that probes for other DHCP servers and requests a broadcast reply. */
-export function buildDhcpServerProbe(mac: Mac, transaction: number): Uint8Array {
+export const buildDhcpServerProbe = (mac: Mac, transaction: number): Uint8Array =>
+  buildProbe(mac, BROADCAST_MAC, transaction);
+
+/**
+ * Builds a DHCPDISCOVER that tests whether requests on a bridge port reach this router. It is
+ * addressed to the bridge, so that it is not forwarded to other ports.
+ */
+export const buildDhcpPortProbe = (bridgeMac: Mac, transaction: number): Uint8Array =>
+  buildProbe(PORT_PROBE_MAC, bridgeMac, transaction);
+
+function buildProbe(mac: Mac, toMac: Mac, transaction: number): Uint8Array {
   const head = {
     isReply: false,
     transaction,
@@ -210,7 +255,7 @@ export function buildDhcpServerProbe(mac: Mac, transaction: number): Uint8Array 
   ]);
   const from = { mac, address: ANY };
   const ports = [CLIENT_PORT, SERVER_PORT] as const;
-  return toFrame(message, { from, to: BROADCAST_IP, mac: BROADCAST_MAC, ports });
+  return toFrame(message, { from, to: BROADCAST_IP, mac: toMac, ports });
 }
 
 const seconds = (value: number): Uint8Array => new ByteWriter(4).u32be(value).finish();
@@ -227,7 +272,7 @@ function bootp(head: Head, options: Options): Uint8Array {
   const writer = new ByteWriter(512)
     .bytes(Uint8Array.of(isReply ? 2 : 1, 1, 6, 0))
     .u32be(transaction)
-    .u32be(given === null ? BROADCAST_FLAG : 0)
+    .u32be(given === null && current === null ? BROADCAST_FLAG : 0)
     .bytes(ipBytes(current ?? ANY))
     .bytes(ipBytes(given ?? ANY))
     .u64be(0n)

@@ -7,6 +7,9 @@
  * Otherwise, if the VM runs on this host, the server waits 500 ms and then allocates an address.
  * The delay lets the previous host of a migrated VM reply first.
  *
+ * Only the host that a VM runs on can verify who sent a message. A message from anywhere else may
+ * be forged, so it can get a reply with the VM's existing address, but never changes any state.
+ *
  * This is a sans-IO state machine (docs/state-machines.md), driven by dhcp-service.ts.
  * Source: RFC 2131 section 4.3.
  */
@@ -37,7 +40,9 @@ export type DhcpAction =
    */
   | { readonly type: 'obtain'; readonly message: DhcpMessage; readonly wanted: Ip | null }
   /** The client sent DHCPDECLINE, because another device is using the address. */
-  | { readonly type: 'declined'; readonly clientMac: Mac; readonly address: Ip };
+  | { readonly type: 'declined'; readonly clientMac: Mac; readonly address: Ip }
+  /** The client sent DHCPRELEASE, because it has stopped using the address. */
+  | { readonly type: 'released'; readonly clientMac: Mac; readonly address: Ip };
 
 const REPLY_DELAY_MS = 500;
 const MAX_WAITING = 1000;
@@ -56,34 +61,49 @@ export class DhcpServer {
 
   /**
    * Handles a DHCP message from a client.
-   * @param isLocal Whether the client is attached to this host.
+   * @param isLocal Whether the message arrived on the local bridge port that its client MAC address
+   *   belongs to.
    */
   handleMessage(message: DhcpMessage, isLocal: boolean, nowMs: number): void {
-    const { type, clientMac, server, current, wanted } = message;
+    const { type, clientMac, server, current } = message;
     const serverAddress = this.#view.ownAddress();
     if (serverAddress === null) return;
-    if (server !== null && server !== serverAddress) {
-      this.#waiting.delete(clientMac);
+    const isForOtherServer = server !== null && server !== serverAddress;
+    if (!isLocal) {
+      const address = isForOtherServer ? undefined : this.#findLease(message);
+      if (address !== undefined) this.#actions.push({ type: 'answer', message, address });
       return;
     }
+    // Ignore the server identifier, because a migrated VM still names its previous host in it.
+    if (type === DhcpMessageType.release) {
+      if (current === null || !this.#view.held(clientMac).includes(current)) return;
+      this.#actions.push({ type: 'released', clientMac, address: current });
+    } else if (isForOtherServer) this.#waiting.delete(clientMac);
+    else this.#handleLocal(message, nowMs);
+  }
+
+  #handleLocal(message: DhcpMessage, nowMs: number): void {
+    const { type, clientMac, server, current, wanted } = message;
     const requested = wanted ?? current;
     const held = this.#view.held(clientMac);
-    if (type === DhcpMessageType.decline && requested !== null && held.includes(requested)) {
+    const lease = this.#findLease(message);
+    if (lease !== undefined) this.#reply(message, lease);
+    else if (type === DhcpMessageType.discover) this.#wait(message, nowMs);
+    else if (type === DhcpMessageType.inform && current !== null) this.#reply(message, current);
+    else if (type === DhcpMessageType.decline && requested !== null && held.includes(requested)) {
       this.#actions.push({ type: 'declined', clientMac, address: requested });
-    } else if (type === DhcpMessageType.discover) {
-      const good = held.filter((address) => !this.#view.isLost(address));
-      const address = good.find((one) => one === requested) ?? good[0];
-      if (address !== undefined) this.#reply(message, address);
-      else if (isLocal) this.#wait(message, nowMs);
     } else if (type === DhcpMessageType.request && requested !== null) {
-      if (held.includes(requested))
-        this.#reply(message, this.#view.isLost(requested) ? null : requested);
-      // This host has not allocated the requested address to the VM. Stay silent if the VM runs on
-      // another host, because only that host can decide whether to send a NAK.
-      else if (!isLocal) return;
-      else if (held.length > 0 || server !== null) this.#reply(message, null);
+      if (held.length > 0 || server !== null) this.#reply(message, null);
       else this.#wait(message, nowMs);
     }
+  }
+
+  /** Returns the already allocated address that satisfies a DHCPDISCOVER or DHCPREQUEST, if any. */
+  #findLease({ type, clientMac, wanted, current }: DhcpMessage): Ip | undefined {
+    const usable = this.#view.held(clientMac).filter((address) => !this.#view.isLost(address));
+    const requested = usable.find((address) => address === (wanted ?? current));
+    if (type === DhcpMessageType.discover) return requested ?? usable[0];
+    return type === DhcpMessageType.request ? requested : undefined;
   }
 
   handleTimeout(nowMs: number): void {

@@ -2,29 +2,39 @@
  * Runs the DHCP server for VMs on the bridge. The protocol logic is in dhcp-server.ts. This file
  * performs the I/O, calls the allocator and probes for other DHCP servers. If another server is
  * found, this server does not answer clients.
+ *
+ * Messages arrive in two ways. `DhcpRequestReader` delivers the requests of local VMs with their
+ * ingress port, and only those requests can change a VM's name or addresses. A packet socket on the
+ * bridge delivers the replies of other DHCP servers, and the requests of VMs that have moved to
+ * another host.
  */
+import { setTimeout as delay } from 'node:timers/promises';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
-import { type Mac, parseMac } from '../../core/mac.js';
+import { BROADCAST_MAC, type Mac, parseMac } from '../../core/mac.js';
 import { randomIntBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
+import { injectIngressFrame } from '../../sys/ethernet/inject-packet.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 import { toDnsLabel } from '../names/host-names.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-config.js';
 import {
+  buildDhcpPortProbe,
   buildDhcpReply,
   buildDhcpServerProbe,
   DHCP_PROBE_MAC,
   type DhcpMessage,
   DhcpMessageType,
   parseDhcp,
+  readFrameMacs,
 } from './dhcp-message.js';
+import { DhcpRequestReader } from './dhcp-request-reader.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
 import { vmIdForMac } from './vm-registry.js';
 import type { VmService } from './vm-service.js';
@@ -37,10 +47,7 @@ export interface DhcpServiceOptions {
 
 export interface DhcpServiceDeps {
   readonly env: Env;
-  readonly vms: Pick<
-    VmService,
-    'localVmPorts' | 'admit' | 'isNeeded' | 'note' | 'externalPortNames'
-  >;
+  readonly vms: VmService;
   /** Applies a VM's access rules. This is called before the VM receives its address. */
   readonly protect: (id: string) => Promise<void>;
   readonly runner: IpamRunner;
@@ -69,6 +76,16 @@ const PROBE_TIMEOUT_MS = 4_000;
  */
 const MAX_UNANSWERED = 5;
 const OBTAIN_MS = 10_000;
+/** How many read intervals to wait for a request that was injected into a bridge port. */
+const PORT_PROBE_READS = 5;
+/** Maximum number of entries in each of the maps that clients can add to. */
+const MAX_REMEMBERED = 1000;
+/** The message types with which a client introduces itself. */
+const INTRODUCTIONS: readonly number[] = [
+  DhcpMessageType.discover,
+  DhcpMessageType.request,
+  DhcpMessageType.inform,
+];
 
 export class DhcpService {
   readonly #options: DhcpServiceOptions;
@@ -95,11 +112,13 @@ export class DhcpService {
    */
   #readyMs = Number.POSITIVE_INFINITY;
   #settledMs = Number.POSITIVE_INFINITY;
-  /**
-   * The bridge port index of each local VM, keyed by MAC address. It is refreshed whenever DHCP
-   * frames arrive.
-   */
-  #localVms: ReadonlyMap<Mac, number> = new Map();
+  readonly #requests = new DhcpRequestReader();
+  /** The transaction ID of each client's last DHCPREQUEST for an address that was unavailable. */
+  readonly #failedRequests = new Map<Mac, number>();
+  /** The last MAC address that each bridge port was not allowed to use, keyed by port index. */
+  readonly #rejectedMacs = new Map<number, Mac>();
+  /** The transaction IDs of the port probes that have not arrived yet. */
+  readonly #portProbes = new Set<number>();
   #isUsed = false;
   #malformed = 0;
 
@@ -117,9 +136,12 @@ export class DhcpService {
   /** The DHCP server's state as shown by `weave status`, or null if no local VM needs DHCP. */
   get state(): string | null {
     const isServed = this.#other !== null && this.#deps.vms.isNeeded;
-    if (!this.#isUsed && !isServed) return null;
+    const isBroken = this.#requests.error !== null && this.#deps.vms.isNeeded;
+    if (!this.#isUsed && !isServed && !isBroken) return null;
     if (this.#other !== null)
       return `off: another DHCP server is running at ${this.#other.address}`;
+    if (this.#requests.error !== null)
+      return `off: cannot receive requests: ${this.#requests.error}`;
     return this.#ownAddress() === null ? "off: this host has no address; run 'weave expose'" : 'on';
   }
 
@@ -127,7 +149,45 @@ export class DhcpService {
     return { 'dhcp-malformed': this.#malformed };
   }
 
+  /** The address of another DHCP server on the overlay, or null if none was detected. */
+  get otherServer(): Ip | null {
+    return this.#other?.address ?? null;
+  }
+
+  get hasAddress(): boolean {
+    return this.#ownAddress() !== null;
+  }
+
+  /** The reason why requests cannot be received, or null. */
+  get receiveError(): string | null {
+    return this.#requests.error;
+  }
+
+  /** Returns the MAC address of another VM that a bridge port last tried to use, or null. */
+  rejectedMacOn(port: number): Mac | null {
+    return this.#rejectedMacs.get(port) ?? null;
+  }
+
+  /**
+   * Injects a DHCP request into a bridge port, and returns whether this server received it.
+   * @throws {SysError} If the kernel does not allow the injection, as in an unprivileged container.
+   */
+  async probePort(name: string): Promise<boolean> {
+    const transaction = 1 + randomIntBelow(this.#deps.env.random, 0xffff_fffe);
+    injectIngressFrame(name, buildDhcpPortProbe(parseMac(this.#bridge().mac), transaction));
+    this.#portProbes.add(transaction);
+    for (let reads = 0; reads < PORT_PROBE_READS && this.#portProbes.has(transaction); reads++) {
+      await delay(READ_MS);
+    }
+    return !this.#portProbes.delete(transaction);
+  }
+
   close(): void {
+    this.#requests.close();
+    this.#closeSocket();
+  }
+
+  #closeSocket(): void {
     this.#socket?.close();
     this.#socket = null;
   }
@@ -136,15 +196,7 @@ export class DhcpService {
     const { vms } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.nowMs();
-    const frames = this.#receive();
-    if (frames.length > 0) this.#localVms = vms.localVmPorts();
-    for (const frame of frames) {
-      try {
-        this.#handle(parseDhcp(frame), nowMs);
-      } catch {
-        this.#malformed += 1;
-      }
-    }
+    this.#readMessages(nowMs);
     if (this.#server.nextTimeout() !== null && this.#isCertain(nowMs)) {
       this.#server.handleTimeout(nowMs);
     }
@@ -192,18 +244,70 @@ export class DhcpService {
     return { reach, isPending: states.includes('pending') };
   }
 
-  #handle(message: DhcpMessage, nowMs: number): void {
+  #readMessages(nowMs: number): void {
+    // A local VM's request arrives through both sockets. Read the bridge first and handle its
+    // frames last, so that the VM is known to be running here when the second copy is handled.
+    const bridgeFrames = this.#receive();
+    const portFrames = this.#requests.receive();
+    if (bridgeFrames.length + portFrames.length === 0) return;
+    const ports = [...this.#deps.vms.refreshPorts().values()];
+    const vmPorts = new Set(ports.flatMap(({ index, isVm }) => (isVm ? index : [])));
+    const vmFrames = portFrames.filter(({ port }) => vmPorts.has(port));
+    const bridgeMac = vmFrames.length === 0 ? null : parseMac(this.#bridge().mac);
+    for (const { frame, port } of vmFrames) {
+      const message = this.#parse(frame);
+      if (message === null || message.isReply) continue;
+      const { from, to } = readFrameMacs(frame);
+      // Leave unicast renewals to the server that they are addressed to.
+      const isForThisHost =
+        to === BROADCAST_MAC || to === bridgeMac || message.type === DhcpMessageType.release;
+      if (message.clientMac === DHCP_PROBE_MAC) this.#portProbes.delete(message.transaction);
+      else if (from === message.clientMac && isForThisHost) this.#handleLocal(message, port, nowMs);
+    }
+    for (const frame of bridgeFrames) {
+      const message = this.#parse(frame);
+      if (message !== null) this.#handleUnverified(message, readFrameMacs(frame).from, nowMs);
+    }
+  }
+
+  #parse(frame: Uint8Array): DhcpMessage | null {
+    try {
+      return parseDhcp(frame);
+    } catch {
+      this.#malformed += 1;
+      return null;
+    }
+  }
+
+  #isServing(nowMs: number): boolean {
+    return this.#other === null && nowMs >= this.#readyMs;
+  }
+
+  /** Handles a request that arrived on the VM port with the interface index `port`. */
+  #handleLocal(message: DhcpMessage, port: number, nowMs: number): void {
+    const { vms } = this.#deps;
+    const { clientMac, type, hostName } = message;
+    this.#isUsed = true;
+    if (!vms.mayUsePort(clientMac, port)) {
+      setBounded(this.#rejectedMacs, port, clientMac);
+      return;
+    }
+    if (!this.#isServing(nowMs)) return;
+    if (INTRODUCTIONS.includes(type) && !vms.admit(clientMac, port, toDnsLabel(hostName))) return;
+    if (vms.portOf(clientMac) === port) this.#server.handleMessage(message, true, nowMs);
+  }
+
+  /** Handles a message whose ingress port is unknown, so that any workload may have sent it. */
+  #handleUnverified(message: DhcpMessage, sourceMac: Mac, nowMs: number): void {
     const { isReply, server, clientMac } = message;
     // Any reply to a probe proves that another DHCP server exists, even if the reply is late or
     // answers another router's probe.
     if (clientMac === DHCP_PROBE_MAC && isReply && server !== null) {
       this.#other = { address: server, search: this.#search.number };
     }
-    if (clientMac === DHCP_PROBE_MAC || isReply) return;
-    const isLocal = this.#localVms.has(clientMac);
-    this.#isUsed ||= isLocal;
-    if (this.#other !== null || nowMs < this.#readyMs) return;
-    this.#server.handleMessage(message, isLocal, nowMs);
+    if (clientMac === DHCP_PROBE_MAC || isReply || sourceMac !== clientMac) return;
+    if (this.#deps.vms.isRunning(clientMac) || !this.#isServing(nowMs)) return;
+    this.#server.handleMessage(message, false, nowMs);
   }
 
   /**
@@ -215,7 +319,7 @@ export class DhcpService {
       this.#socket ??= new DhcpSocket(this.#options.bridge);
       return this.#socket.receive();
     } catch (error) {
-      this.close();
+      this.#closeSocket();
       throw error;
     }
   }
@@ -236,30 +340,58 @@ export class DhcpService {
       await runner.free(vmIdForMac(action.clientMac), action.address);
       return;
     }
+    if (action.type === 'released') {
+      await vms.handleReleased(action.clientMac, action.address);
+      return;
+    }
     const { message } = action;
+    const { clientMac, type } = message;
     const address = action.type === 'answer' ? action.address : await this.#obtain(action);
-    if (address === null && action.type === 'obtain') return;
-    vms.note(message.clientMac, toDnsLabel(message.hostName));
-    await this.#deps.protect(vmIdForMac(message.clientMac));
+    if (address === 'no reply') return;
+    if (address !== null && vms.isRunning(clientMac)) {
+      if (type !== DhcpMessageType.inform) vms.handleLeased(clientMac);
+      await this.#deps.protect(vmIdForMac(clientMac));
+    }
     await this.#reply(message, address);
   }
 
-  /**
-   * Allocates an address for a client. Returns null if the request cannot be granted, in which case
-   * no reply is sent.
-   */
-  async #obtain({ message, wanted }: DhcpAction & { type: 'obtain' }): Promise<Ip | null> {
+  /** Allocates an address for a client. Returns null if the client must get a DHCPNAK. */
+  async #obtain({
+    message,
+    wanted,
+  }: DhcpAction & { type: 'obtain' }): Promise<Ip | null | 'no reply'> {
     const { runner, vms } = this.#deps;
     const { clientMac, type } = message;
     const ident = vmIdForMac(clientMac);
-    const port = this.#localVms.get(clientMac);
-    if (this.#other !== null || port === undefined || !vms.admit(clientMac, port)) return null;
-    for (const { address } of this.#held(ident)) await runner.free(ident, address);
+    if (this.#other !== null || !vms.isRunning(clientMac)) return 'no reply';
+    for (const { address } of this.#held(ident)) {
+      // The VM may have started to use an address from its previous host during the delay.
+      if (address === wanted && !this.#isLost(address)) return address;
+      await runner.free(ident, address);
+    }
     const signal = AbortSignal.timeout(OBTAIN_MS);
-    if (wanted !== null && (await this.#claim(ident, wanted, signal))) return wanted;
-    if (type === DhcpMessageType.request) return null;
+    const preferred = wanted ?? vms.releasedAddressOf(clientMac);
+    if (preferred !== null && (await this.#claim(ident, preferred, signal))) return preferred;
+    if (type === DhcpMessageType.request) {
+      return wanted !== null && !signal.aborted && this.#shouldNak(message, wanted)
+        ? null
+        : 'no reply';
+    }
     const request = { ident, subnet: null, watched: false };
     return (await runner.allocate(request, { signal })).cidr.address;
+  }
+
+  /**
+   * Decides whether to send a DHCPNAK for an address that this host could not claim. If the address
+   * may belong to another host, that host may just have acknowledged the request of a migrated VM.
+   * In that case, the NAK is only sent if the client repeats its request.
+   */
+  #shouldNak({ clientMac, transaction }: DhcpMessage, address: Ip): boolean {
+    if (!cidrContains(this.#options.range, address)) return true;
+    if (this.#deps.runner.findOwner(address) !== null) return true;
+    const isRepeated = this.#failedRequests.get(clientMac) === transaction;
+    setBounded(this.#failedRequests, clientMac, transaction);
+    return isRepeated;
   }
 
   /**
@@ -280,7 +412,12 @@ export class DhcpService {
   async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
     const { configurationOf } = this.#deps;
     const hostAddress = this.#ownAddress();
-    const cidr = this.#held(vmIdForMac(message.clientMac)).find((one) => one.address === address);
+    const { range } = this.#options;
+    const held = this.#held(vmIdForMac(message.clientMac)).find((one) => one.address === address);
+    // A client that sends DHCPINFORM has a static address, which may not have been reserved yet.
+    const isStatic =
+      message.type === DhcpMessageType.inform && address !== null && cidrContains(range, address);
+    const cidr = held ?? (isStatic ? { address, prefixLength: range.prefixLength } : undefined);
     if (hostAddress === null || (address !== null && cidr === undefined)) return;
     const { routes, resolver } = cidr ? await configurationOf(cidr) : EMPTY_CONFIGURATION;
     const { mac, mtu } = this.#bridge();
@@ -317,6 +454,14 @@ export class DhcpService {
     if (bridge === undefined) throw new Error(`the bridge ${this.#options.bridge} does not exist`);
     return bridge;
   }
+}
+
+/** Sets a map entry, and drops the oldest entry if the map has more than MAX_REMEMBERED. */
+function setBounded<Key, Value>(map: Map<Key, Value>, key: Key, value: Value): void {
+  map.delete(key);
+  map.set(key, value);
+  const [oldest = key] = map.keys();
+  if (map.size > MAX_REMEMBERED) map.delete(oldest);
 }
 
 const EMPTY_CONFIGURATION: WorkloadNetworkConfig = { routes: [], resolver: null };

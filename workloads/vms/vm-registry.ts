@@ -3,9 +3,12 @@
  * addresses that each VM sends from. The allocator then reserves those addresses, and keeps them
  * reserved while the VM is shut down.
  *
- * A stopped VM's addresses are released in any of three cases: the VM has been stopped for 30 days,
- * the VM appears on another host, or the user runs `weave detach`. The addresses themselves are
- * stored only in the allocator. `VmService` drives this class.
+ * A MAC address belongs to the bridge port on which it first appeared, for as long as that port is
+ * up. A VM on another port cannot take over the entry by spoofing the MAC address.
+ *
+ * A stopped VM's addresses are released if the VM has been stopped for 30 days, if it appears on
+ * another host, if the user runs `weave detach`, or if a new VM needs its place in the registry.
+ * The addresses themselves are stored only in the allocator. `VmService` drives this class.
  */
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
@@ -21,13 +24,22 @@ export interface StoredVm {
    * if the hostname is unknown.
    */
   readonly label: string | null;
+  /**
+   * The label that is registered in DNS, or null if there is none. It differs from `label` if that
+   * name was already in use.
+   */
+  readonly dnsLabel: string | null;
   /** The wall-clock time at which the VM was last seen running. */
   readonly seenMs: number;
+  /** The `key` of the VM's bridge port, or null if the VM is not running. */
+  readonly portKey: string | null;
+  /** Whether the VM gets its address by DHCP, and can therefore cope with a different one. */
+  readonly usesDhcp: boolean;
 }
 
-interface Entry {
-  label: string | null;
-  seenMs: number;
+type Mutable<T> = { -readonly [Key in keyof T]: T[Key] };
+
+interface Entry extends Mutable<Omit<StoredVm, 'id'>> {
   /**
    * The interface index of the bridge port on which the VM was last seen, or null if the VM has not
    * been seen since the router started.
@@ -35,11 +47,17 @@ interface Entry {
   port: number | null;
   /** Whether the VM is running on this host. */
   isOn: boolean;
+  /** The wall-clock time at which the VM first appeared on `port`. */
+  boundMs: number;
+  /** The address that the VM gave up with DHCPRELEASE, or null if it has had a lease since. */
+  released: { readonly address: Ip; readonly atMs: number } | null;
 }
 
 /** A bridge port that Weave Net did not create, such as a VM's tap device or a physical NIC. */
 export interface ExternalBridgePort {
   readonly index: number;
+  /** Identifies the port across router restarts. Unlike an index, a key is never reused. */
+  readonly key: string;
   /** Whether the port has carrier. */
   readonly isOn: boolean;
   /**
@@ -70,6 +88,13 @@ export type VmAction =
  * month.
  */
 const RETENTION_MS = 30 * 24 * 3600 * 1000;
+/**
+ * How long to ignore sightings of an address after a DHCPRELEASE. nftables keeps reporting an
+ * address for 10 s after its last use.
+ */
+const RELEASE_SETTLE_MS = 11_000;
+const UNBOUND = { port: null, isOn: false, boundMs: Number.NEGATIVE_INFINITY, released: null };
+const UNKNOWN_VM = { label: null, dnsLabel: null, portKey: null, usesDhcp: false };
 /** The maximum number of VMs that one host tracks and reserves addresses for. */
 export const MAX_VMS = 1000;
 /**
@@ -110,13 +135,27 @@ export class VmRegistry {
     this.#allocations = allocations;
     const known = new Map(stored.map((vm) => [vm.id, vm]));
     for (const id of held.filter(isVmId)) {
-      const { label = null, seenMs = wallMs } = known.get(id) ?? {};
-      this.#entries.set(id, { label, seenMs, port: null, isOn: false });
+      this.#entries.set(id, { ...UNKNOWN_VM, seenMs: wallMs, ...known.get(id), ...UNBOUND });
     }
   }
 
   list(): readonly StoredVm[] {
-    return [...this.#entries].map(([id, { label, seenMs }]) => ({ id, label, seenMs }));
+    return [...this.#entries].map(([id, { label, dnsLabel, seenMs, portKey, usesDhcp }]) => ({
+      id,
+      label,
+      dnsLabel,
+      seenMs,
+      portKey,
+      usesDhcp,
+    }));
+  }
+
+  has(id: string): boolean {
+    return this.#entries.has(id);
+  }
+
+  labelOf(id: string): string | null {
+    return this.#entries.get(id)?.label ?? null;
   }
 
   isOn(id: string): boolean {
@@ -131,22 +170,70 @@ export class VmRegistry {
     return this.#entries.get(id)?.port ?? null;
   }
 
-  /**
-   * Registers a VM that is about to get a new address over DHCP. Returns false if a limit has been
-   * reached.
-   */
-  admit(id: string, port: number, wallMs: number): boolean {
-    const isReplaced = this.#entries.get(id)?.port === port;
-    if (!isReplaced && !this.#hasRoom(id, this.#usage().get(port))) return false;
-    this.#place(id, port, wallMs);
-    return true;
+  /** Returns the IDs of the VMs that are running behind a bridge port. */
+  runningOn(port: number): string[] {
+    return [...this.#entries].flatMap(([id, one]) => (one.isOn && one.port === port ? id : []));
   }
 
-  #hasRoom(id: string, used = 0): boolean {
-    // Apply the address limit to the VM's MAC address as well as to its bridge port. VMs on several
-    // ports could otherwise pile up addresses under one spoofed MAC address.
-    if (Math.max(used, this.#allocations.countOf(id)) >= MAX_ADDRESSES_PER_PORT) return false;
-    return this.#entries.has(id) || this.#entries.size < MAX_VMS;
+  /** Returns the address that the VM gave up with DHCPRELEASE, or null. */
+  releasedAddressOf(id: string): Ip | null {
+    return this.#entries.get(id)?.released?.address ?? null;
+  }
+
+  /**
+   * Returns whether frames on a bridge port may act for the VM. A VM usually gets a new port each
+   * time it starts. A port cannot be the VM's new port if the VM is still running elsewhere, or if
+   * the port already had another NIC when the VM was last running.
+   */
+  mayUsePort(id: string, port: number): boolean {
+    const entry = this.#entries.get(id);
+    if (entry === undefined || entry.port === port) return true;
+    const isOlderNic = (other: Entry): boolean =>
+      other.isOn && other.port === port && other.boundMs < entry.seenMs;
+    return !entry.isOn && ![...this.#entries.values()].some(isOlderNic);
+  }
+
+  /**
+   * Registers a VM that sent a DHCP request on a port that `mayUsePort` allows. Returns the actions
+   * that the caller must perform, which end with `refuse` if a limit has been reached.
+   */
+  admit(id: string, port: number, wallMs: number): VmAction[] {
+    const actions: VmAction[] = [];
+    const hasRoom = this.#entries.has(id) || this.#makeRoom(id, port, this.#usage(), actions);
+    if (hasRoom) this.#place(id, port, wallMs);
+    else actions.push({ type: 'refuse', port });
+    return actions;
+  }
+
+  /**
+   * Returns whether the VM may get another address, evicting other VMs if necessary. Evictions are
+   * subtracted from `usage` and appended to `actions`.
+   */
+  #makeRoom(id: string, port: number, usage: Map<number | null, number>, actions: VmAction[]) {
+    // Apply the address limit to the VM's MAC address as well as to its bridge port, because the
+    // VM keeps its addresses when it moves to a new port.
+    if (this.#allocations.countOf(id) >= MAX_ADDRESSES_PER_PORT) return false;
+    const evict = (isCandidate: (entry: Entry, id: string) => boolean): boolean => {
+      const [victim] = [...this.#entries]
+        .filter(([other, entry]) => other !== id && isCandidate(entry, other))
+        .sort(([, a], [, b]) => evictionRank(a) - evictionRank(b) || a.seenMs - b.seenMs);
+      if (victim === undefined) return false;
+      const [victimId, { port: victimPort }] = victim;
+      usage.set(victimPort, (usage.get(victimPort) ?? 0) - this.#addressCount(victimId));
+      actions.push(this.release(victimId));
+      return true;
+    };
+    // Some hypervisors reuse one TAP device for many short-lived VMs.
+    const hasLeftPort = (entry: Entry, other: string): boolean =>
+      entry.port === port &&
+      entry.usesDhcp &&
+      (!entry.isOn || (entry.released !== null && this.#allocations.countOf(other) === 0));
+    while ((usage.get(port) ?? 0) >= MAX_ADDRESSES_PER_PORT) if (!evict(hasLeftPort)) return false;
+    return this.#entries.has(id) || this.#entries.size < MAX_VMS || evict(({ isOn }) => !isOn);
+  }
+
+  #addressCount(id: string): number {
+    return Math.max(1, this.#allocations.countOf(id));
   }
 
   /**
@@ -156,29 +243,42 @@ export class VmRegistry {
   #usage(): Map<number | null, number> {
     const usage = new Map<number | null, number>();
     for (const [id, { port }] of this.#entries) {
-      usage.set(port, (usage.get(port) ?? 0) + Math.max(1, this.#allocations.countOf(id)));
+      usage.set(port, (usage.get(port) ?? 0) + this.#addressCount(id));
     }
     return usage;
   }
 
   #place(id: string, port: number, wallMs: number): void {
-    const label = this.#entries.get(id)?.label ?? null;
-    this.#entries.set(id, { label, seenMs: wallMs, port, isOn: true });
+    const entry = { ...UNKNOWN_VM, ...UNBOUND, ...this.#entries.get(id) };
+    const boundMs = entry.isOn && entry.port === port ? entry.boundMs : wallMs;
+    this.#entries.set(id, { ...entry, seenMs: wallMs, port, isOn: true, boundMs });
+  }
+
+  /** Changes the given fields of a VM. Does nothing if the VM is unknown. */
+  amend(
+    id: string,
+    fields: Partial<Pick<Entry, 'label' | 'dnsLabel' | 'usesDhcp' | 'released'>>,
+  ): void {
+    const entry = this.#entries.get(id);
+    if (entry !== undefined) Object.assign(entry, fields);
   }
 
   /**
-   * Records that a VM was seen at `wallMs`. If `label` is not null, it becomes the VM's DNS name
-   * (without the domain).
+   * Marks the VMs whose bridge ports are down as stopped. After a router restart, it also returns
+   * the running VMs to their ports, before another port can claim their MAC addresses.
    */
-  note(id: string, label: string | null, wallMs: number): void {
-    const entry = this.#entries.get(id);
-    this.#entries.set(id, {
-      port: null,
-      isOn: false,
-      ...entry,
-      label: label ?? entry?.label ?? null,
-      seenMs: wallMs,
-    });
+  updatePorts(ports: ReadonlyMap<string, ExternalBridgePort>, wallMs: number): void {
+    const up = [...ports.values()].filter(({ isOn }) => isOn);
+    const keys = new Map<number | null, string>(up.map(({ index, key }) => [index, key]));
+    for (const entry of this.#entries.values()) {
+      if (entry.port === null && entry.portKey !== null) {
+        entry.port = up.find(({ key }) => key === entry.portKey)?.index ?? null;
+        entry.isOn = entry.port !== null;
+      }
+      entry.portKey = entry.isOn ? (keys.get(entry.port) ?? null) : null;
+      entry.isOn = entry.portKey !== null;
+      if (entry.isOn) entry.seenMs = wallMs;
+    }
   }
 
   /**
@@ -193,11 +293,12 @@ export class VmRegistry {
     wallMs: number,
   ): VmAction[] {
     const actions: VmAction[] = [];
+    this.updatePorts(ports, wallMs);
     // Record the ports of known VMs first, so that their existing addresses count towards the
     // per-port limit.
     for (const { port, mac } of nics) {
       const [id, portInfo] = [vmIdForMac(mac), ports.get(port)];
-      if (portInfo?.isVm && portInfo.isOn && this.#entries.has(id)) {
+      if (portInfo?.isVm && portInfo.isOn && this.has(id) && this.mayUsePort(id, portInfo.index)) {
         this.#place(id, portInfo.index, wallMs);
       }
     }
@@ -208,21 +309,21 @@ export class VmRegistry {
       const id = vmIdForMac(mac);
       const owner = this.#allocations.findOwner(address);
       if (owner !== null && owner !== id) actions.push({ type: 'contest', address, mac });
-      if (owner !== null || !portInfo.isVm) continue;
-      const used = usage.get(portInfo.index) ?? 0;
-      if (!this.#hasRoom(id, used)) {
+      if (owner !== null || !portInfo.isVm || !this.mayUsePort(id, portInfo.index)) continue;
+      const released = this.#entries.get(id)?.released;
+      if (released?.address === address && wallMs - released.atMs < RELEASE_SETTLE_MS) continue;
+      if (!this.#makeRoom(id, portInfo.index, usage, actions)) {
         actions.push({ type: 'refuse', port: portInfo.index });
         continue;
       }
-      usage.set(portInfo.index, used + 1);
+      usage.set(portInfo.index, (usage.get(portInfo.index) ?? 0) + 1);
+      this.amend(id, { released: null });
       this.#place(id, portInfo.index, wallMs);
       actions.push({ type: 'hold', id, address });
     }
-    const on = new Set([...ports.values()].flatMap((port) => (port.isOn ? port.index : [])));
-    for (const [id, entry] of this.#entries) {
-      entry.isOn &&= entry.port !== null && on.has(entry.port);
-      if (entry.isOn) entry.seenMs = wallMs;
-      else if (wallMs - entry.seenMs > RETENTION_MS) actions.push(this.release(id));
+    this.updatePorts(ports, wallMs);
+    for (const [id, { seenMs }] of this.#entries) {
+      if (wallMs - seenMs > RETENTION_MS) actions.push(this.release(id));
     }
     return actions;
   }
@@ -231,4 +332,13 @@ export class VmRegistry {
     this.#entries.delete(id);
     return { type: 'release', id };
   }
+}
+
+/**
+ * Orders VMs for eviction, lowest first. A VM that released its lease has nothing to lose. A VM
+ * with a static address comes last, because it would use the address again after its next start.
+ */
+function evictionRank({ released, usesDhcp }: Entry): number {
+  if (released !== null) return 0;
+  return usesDhcp ? 1 : 2;
 }

@@ -8,6 +8,7 @@
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
+import { readKernelBootId } from '../../core/io/boot-id.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
@@ -68,6 +69,9 @@ export class VmService {
   readonly #options: VmServiceOptions;
   readonly #deps: VmServiceDeps;
   readonly #registry: VmRegistry;
+  readonly #bootId = readKernelBootId();
+  /** The stored fields of the VMs, apart from `seenMs`, as of the last poll. */
+  #storedState = '[]';
   #isFirst = true;
   /** The MAC addresses that were also active on another host at the last check. */
   #duplicateMacs: readonly Mac[] = [];
@@ -92,19 +96,34 @@ export class VmService {
       { findOwner: (address) => runner.findOwner(address), countOf: (id) => this.#held(id).length },
       clock.wallMs(),
     );
+    this.refreshPorts();
     workloadStore.keep('machines', () => [...this.#registry.list()]);
     scheduler.every(1000, 'VM poll', () => this.#poll());
     scheduler.every(REVIEW_MS, 'VM address conflict check', () => this.#review());
   }
 
-  /** Returns all VMs that hold addresses on this host, including those that are shut down. */
+  /**
+   * Returns all VMs on this host, including those that are shut down. Each VM is listed under the
+   * hostname that it asked for, so that the rules for that name protect it even if another VM has
+   * the DNS name.
+   */
   list(): readonly WorkloadAttachmentInfo[] {
-    return this.#registry.list().map(({ id, label }) => {
-      const mac = formatMac(macFromVmId(id));
-      const isOff = !this.#registry.isOn(id);
-      const cidrs = this.#held(id).map(formatCidr);
-      return { target: label ?? mac, container: null, mac, cidrs, ...(isOff && { isOff }) };
-    });
+    return this.#registry.list().map(({ id, label }) => this.#describe(id, label));
+  }
+
+  /** Returns the VMs for `weave ps`, which shows each VM under the name that it has in DNS. */
+  listByDnsName(): readonly WorkloadAttachmentInfo[] {
+    return this.#registry
+      .list()
+      .map(({ id, label, dnsLabel }) => this.#describe(id, dnsLabel ?? label))
+      .filter(({ cidrs }) => cidrs.length > 0);
+  }
+
+  #describe(id: string, label: string | null): WorkloadAttachmentInfo {
+    const mac = formatMac(macFromVmId(id));
+    const isOff = !this.#registry.isOn(id);
+    const cidrs = this.#held(id).map(formatCidr);
+    return { target: label ?? mac, container: null, mac, cidrs, ...(isOff && { isOff }) };
   }
 
   /**
@@ -114,7 +133,7 @@ export class VmService {
    * @throws {RequestError} `machine-on` if the VM is still running.
    */
   async release(target: string): Promise<readonly string[] | null> {
-    const found = this.list().find((one) => one.target === target || one.mac === target);
+    const found = this.listByDnsName().find((one) => one.target === target || one.mac === target);
     if (found === undefined) return null;
     if (found.isOff !== true) {
       const text = `VM ${target} is still using its address; shut it down or detach its NIC from the bridge first`;
@@ -126,24 +145,74 @@ export class VmService {
     return found.cidrs;
   }
 
-  /** Records that a VM was seen in a DHCP exchange, along with its hostname if it sent one. */
-  note(nicMac: Mac, label: string | null): void {
-    this.#registry.note(vmIdForMac(nicMac), label, this.#deps.env.clock.wallMs());
-    this.#deps.workloadStore.touch();
+  /** Reads the bridge ports that Weave Net did not create, and updates which VMs are running. */
+  refreshPorts(): ReadonlyMap<string, ExternalBridgePort> {
+    const ports = this.#ports();
+    this.#registry.updatePorts(ports, this.#deps.env.clock.wallMs());
+    return ports;
+  }
+
+  isRunning(nicMac: Mac): boolean {
+    return this.#registry.isOn(vmIdForMac(nicMac));
+  }
+
+  /** Returns the MAC addresses of the VMs that are running behind a bridge port. */
+  runningOn(port: number): readonly Mac[] {
+    return this.#registry.runningOn(port).map(macFromVmId);
   }
 
   /**
-   * Returns whether the per-port and per-host limits allow the VM to get a DHCP address.
-   * @param port The interface index of the VM's port.
+   * Returns whether a DHCP message on a bridge port may act for the NIC with this MAC address.
+   * @param port The interface index of the message's ingress port.
    */
-  admit(nicMac: Mac, port: number): boolean {
-    const isAdmitted = this.#registry.admit(
-      vmIdForMac(nicMac),
-      port,
-      this.#deps.env.clock.wallMs(),
-    );
-    if (!isAdmitted) this.#refused.add(port);
-    return isAdmitted;
+  mayUsePort(nicMac: Mac, port: number): boolean {
+    const id = vmIdForMac(nicMac);
+    if (this.#registry.has(id)) return this.#registry.mayUsePort(id, port);
+    // A VM that migrates to this host gets a port of its own. If a port that is already in use
+    // presents the MAC address of a VM on another host, the address is spoofed.
+    const isPortInUse = this.#registry.runningOn(port).length > 0;
+    return !isPortInUse || this.#deps.names?.isRegistered(id) !== true;
+  }
+
+  /**
+   * Registers a VM that sent a DHCP request on a port that `mayUsePort` allows. Returns false if
+   * the per-port or per-host limit has been reached.
+   * @param label The hostname in the request, or null if there is none.
+   */
+  admit(nicMac: Mac, port: number, label: string | null): boolean {
+    const id = vmIdForMac(nicMac);
+    const actions = this.#registry.admit(id, port, this.#deps.env.clock.wallMs());
+    for (const action of actions) this.#perform(action);
+    if (label !== null) this.#registry.amend(id, { label });
+    return this.#registry.has(id);
+  }
+
+  /** Records that a VM has been given an address by DHCP. */
+  handleLeased(nicMac: Mac): void {
+    this.#registry.amend(vmIdForMac(nicMac), { usesDhcp: true, released: null });
+  }
+
+  /**
+   * Frees an address after a DHCPRELEASE. The VM stays in the registry, so that it can get the same
+   * address again if that is still free.
+   */
+  async handleReleased(nicMac: Mac, address: Ip): Promise<void> {
+    const id = vmIdForMac(nicMac);
+    // A protected VM's name stays in DNS, and must not resolve to another workload's address.
+    if (this.#deps.names?.isPinned(id)) return;
+    const released = { address, atMs: this.#deps.env.clock.wallMs() };
+    this.#registry.amend(id, { usesDhcp: true, released });
+    await this.#deps.runner.free(id, address);
+  }
+
+  /** Returns the address that a VM gave up with DHCPRELEASE, or null. */
+  releasedAddressOf(nicMac: Mac): Ip | null {
+    return this.#registry.releasedAddressOf(vmIdForMac(nicMac));
+  }
+
+  /** Returns the IPv4 addresses that are allocated to a VM. */
+  addressesOf(nicMac: Mac): readonly Ip[] {
+    return this.#held(vmIdForMac(nicMac)).map(({ address }) => address);
   }
 
   /** Whether this host has any known VMs, or any bridge ports that Weave Net did not create. */
@@ -163,7 +232,7 @@ export class VmService {
    * Returns the local VMs that have sent traffic in the last few seconds, as a map from MAC address
    * to the interface index of the VM's bridge port.
    */
-  localVmPorts(): ReadonlyMap<Mac, number> {
+  #localVmPorts(): ReadonlyMap<Mac, number> {
     const ports = this.#ports();
     const nics = ports.size === 0 ? [] : this.#deps.host.portSecurity.observedNics();
     return new Map(
@@ -177,23 +246,25 @@ export class VmService {
   async #poll(): Promise<void> {
     const { host, names } = this.#deps;
     const { clock } = this.#deps.env;
-    const ports = this.#ports();
-    const present = [...ports.keys()].join(' ');
+    const present = [...this.#ports().keys()].join(' ');
     // If a VM's bridge port was added or removed, update the firewall immediately. The rate limits
     // only apply to ports that are listed in the nftables rules.
     if (present !== this.externalPortNames) await host.reconcile();
     this.externalPortNames = present;
+    // Read the ports again, because DHCP may have registered a VM on a new port in the meantime.
+    const ports = this.#ports();
     const nics = present === '' ? [] : host.portSecurity.observedNics();
     const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
-    const isStored = ({ type }: VmAction): boolean => type === 'hold' || type === 'release';
-    if (actions.some(isStored)) this.#deps.workloadStore.touch();
     this.#reportRefused(ports);
-    for (const { id, label, seenMs } of names === null ? [] : this.#registry.list()) {
+    for (const { id, label, dnsLabel, seenMs } of names === null ? [] : this.#registry.list()) {
       const isThere = this.#registry.isOn(id) || clock.wallMs() - seenMs < NAME_GRACE_MS;
       const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
-      names?.set(id, label, addresses);
+      this.#registry.amend(id, { dnsLabel: names?.set(id, label, addresses, dnsLabel) ?? null });
     }
+    const state = JSON.stringify(this.#registry.list().map((vm) => ({ ...vm, seenMs: 0 })));
+    if (state !== this.#storedState) this.#deps.workloadStore.touch();
+    this.#storedState = state;
     await this.#detectMigrations();
   }
 
@@ -219,15 +290,15 @@ export class VmService {
       links
         .filter(({ name }) => !isWeaveBridgePort(name))
         .map((link) => {
-          const { name, index, carrier } = link;
-          return [name, { index, isOn: carrier, isVm: isVmBridgePort(link) }];
+          const { name, index, carrier, mac } = link;
+          const key = `${this.#bootId}/${index}/${mac}`;
+          return [name, { index, key, isOn: carrier, isVm: isVmBridgePort(link) }];
         }),
     );
   }
 
   #perform(action: VmAction): void {
     const { runner, names } = this.#deps;
-    const { clock } = this.#deps.env;
     const { subnet, range } = this.#options;
     switch (action.type) {
       case 'hold': {
@@ -235,7 +306,9 @@ export class VmService {
         const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
         runner.adopt(id, { address, prefixLength });
         // Reuse the VM's existing name, in case it has migrated from another host.
-        if (names !== null) this.#registry.note(id, names.labelOf(id), clock.wallMs());
+        if (this.#registry.labelOf(id) === null) {
+          this.#registry.amend(id, { label: names?.labelOf(id) ?? null });
+        }
         return;
       }
       case 'contest':
@@ -260,16 +333,19 @@ export class VmService {
     const { clock } = this.#deps.env;
     const nowMs = clock.wallMs();
     const isWanted = ({ id, seenMs }: StoredVm): boolean =>
-      !this.#registry.isOn(id) && (this.#isFirst || nowMs - seenMs < MIGRATION_WINDOW_MS);
+      !this.#registry.isOn(id) &&
+      this.#registry.releasedAddressOf(id) === null &&
+      (this.#isFirst || nowMs - seenMs < MIGRATION_WINDOW_MS);
     const gone = this.#registry.list().filter(isWanted);
     this.#isFirst = false;
     const follow = async ({ id }: StoredVm): Promise<void> => {
       const [first] = this.#held(id);
       const users = first === undefined ? [] : await probes.findAllOwners(first.address);
       const isElsewhere =
-        users.includes(macFromVmId(id)) && !this.localVmPorts().has(macFromVmId(id));
+        users.includes(macFromVmId(id)) && !this.#localVmPorts().has(macFromVmId(id));
       const isLeft = first === undefined || (isElsewhere && isShared(runner, first.address));
-      if (isLeft) this.#perform(this.#registry.release(id));
+      // The VM may have started again while the probe was in progress.
+      if (isLeft && !this.#registry.isOn(id)) this.#perform(this.#registry.release(id));
     };
     await Promise.all(gone.map(follow));
   }

@@ -26,6 +26,7 @@ const HEALTHY: DoctorDataSources = {
   report: async () => ({ ...emptyReport(), ...ROUTER }) as unknown as RouterStatusReport,
   notReadyReason: async () => null,
   allocator: async () => [],
+  vmPorts: async () => [],
   attachments: async () => [],
   probeFirewall: async () => [],
   probeRuleTargets: async () => [],
@@ -104,6 +105,13 @@ test('weave doctor marks a check as unknown when its data source fails', async (
     {},
     { report: async () => null },
     { report: async () => WITH_RULES },
+    {
+      report: async () =>
+        ({
+          ...emptyReport(),
+          WeaveNet: { Warnings: [], Connections: [], ExternalPorts: ['tap1'] },
+        }) as unknown as RouterStatusReport,
+    },
     {
       attachments: async () => [
         { target: 'weave:expose', container: null, mac: '', cidrs: ['10.2.1.1/24'] },

@@ -11,6 +11,7 @@ import {
   DhcpMessageType,
   parseDhcp,
 } from '../../../../workloads/vms/dhcp-message.js';
+import { dhcpRequest } from '../../../support/traffic/dhcp.js';
 
 const MAC = parseMac('52:54:00:00:00:01');
 const HEAD = 'ffffffffffff5254000000010800';
@@ -67,4 +68,17 @@ test('a truncated DHCP message is rejected', () => {
   for (const bytes of [0, 42, 100, options - 1, options + 2, DISCOVER.length - 2]) {
     assert.throws(() => parseDhcp(DISCOVER.subarray(0, bytes)), { code: 'truncated' });
   }
+});
+
+test('the client FQDN option is read in both encodings, and overrides the hostname option', () => {
+  const request = { type: DhcpMessageType.discover, mac: '52:54:00:00:00:01', hostName: 'plain' };
+  const nameIn = (...value: number[]): string =>
+    parseDhcp(dhcpRequest({ ...request, options: Uint8Array.of(81, value.length, ...value) }))
+      .hostName;
+  const name = 'web21.example.com';
+  assert.equal(parseDhcp(dhcpRequest({ ...request, fqdn: name })).hostName, name);
+  assert.equal(nameIn(0x01, 0, 0, ...Buffer.from(name)), name);
+  assert.equal(nameIn(0x05, 0, 0, 2, ...Buffer.from('db')), 'db', 'a partial name');
+  assert.equal(nameIn(0x05, 0, 0, 9, 97), 'plain', 'a truncated name');
+  assert.equal(nameIn(), 'plain');
 });

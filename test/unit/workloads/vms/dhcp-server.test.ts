@@ -89,3 +89,13 @@ test('a DHCP lease is not renewed if its address was given up because of a confl
 test('a host without an overlay address does not answer DHCP requests', () => {
   assert.deepEqual(ask({}, { held: [A], own: null }), []);
 });
+
+test("only a message from the VM's own port can free its address", () => {
+  const release = { type: DhcpMessageType.release, current: A };
+  const decline = { type: DhcpMessageType.decline, wanted: A };
+  assert.deepEqual(ask(release, { held: [A] }), [`at once: released ${A}`]);
+  assert.deepEqual(ask(release, { held: [B] }), []);
+  for (const forged of [release, decline]) {
+    assert.deepEqual(ask(forged, { held: [A], isBeside: false }), []);
+  }
+});

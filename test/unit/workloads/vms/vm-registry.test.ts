@@ -7,6 +7,7 @@ import {
   type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,
   MAX_VMS,
+  type VmAction,
   VmRegistry,
   vmIdForMac,
 } from '../../../../workloads/vms/vm-registry.js';
@@ -20,8 +21,8 @@ const ID = 'mac:52:54:00:00:00:01';
 class Fixture {
   readonly held = new Map<string, string>();
   readonly ports = new Map<string, ExternalBridgePort>([
-    ['tap1', { index: 5, isOn: true, isVm: true }],
-    ['eth1', { index: 6, isOn: true, isVm: false }],
+    ['tap1', { index: 5, key: 'port 5', isOn: true, isVm: true }],
+    ['eth1', { index: 6, key: 'port 6', isOn: true, isVm: false }],
   ]);
   machines = this.restart();
 
@@ -36,7 +37,18 @@ class Fixture {
 
   look(wallMs: number, ...cards: (readonly [port: string, address: string, mac?: typeof VM])[]) {
     const seen = cards.map(([port, address, mac = VM]) => ({ port, mac, address: address as Ip }));
-    const actions = this.machines.update(this.ports, seen, wallMs);
+    return this.#perform(this.machines.update(this.ports, seen, wallMs));
+  }
+
+  /** Gives a VM an address by DHCP, and returns whether the limits allowed that. */
+  lease(id: string, port: number, address: string, wallMs: number): boolean {
+    if (this.#perform(this.machines.admit(id, port, wallMs)).includes('refuse')) return false;
+    this.machines.amend(id, { usesDhcp: true });
+    this.held.set(address, id);
+    return true;
+  }
+
+  #perform(actions: readonly VmAction[]) {
     for (const action of actions) {
       if (action.type === 'hold') this.held.set(action.address, action.id);
       if (action.type !== 'release') continue;
@@ -83,7 +95,7 @@ test('a VM cannot exhaust the range by spoofing MAC or IP addresses', () => {
     },
     'a cable that comes and goes': (fixture, index) => {
       for (const isOn of [false, true]) {
-        fixture.ports.set('tap1', { index: 5, isOn, isVm: true });
+        fixture.ports.set('tap1', { index: 5, key: 'port 5', isOn, isVm: true });
         fixture.look(index);
       }
       fixture.look(index, ['tap1', addressOf(index), macAt(index)]);
@@ -92,13 +104,13 @@ test('a VM cannot exhaust the range by spoofing MAC or IP addresses', () => {
       fixture.look(index, ['tap1', addressOf(index)], ['tap2', addressOf(0)]),
     DHCP: (fixture, index) => {
       const id = vmIdForMac(macAt(index));
-      if (fixture.machines.admit(id, 5, index)) fixture.held.set(addressOf(index), id);
+      fixture.lease(id, 5, addressOf(index), index);
     },
   };
   for (const [name, attack] of Object.entries(attacks)) {
     const fixture = new Fixture();
-    fixture.ports.set('tap2', { index: 7, isOn: true, isVm: true });
-    fixture.ports.set('tap3', { index: 8, isOn: true, isVm: true });
+    fixture.ports.set('tap2', { index: 7, key: 'port 7', isOn: true, isVm: true });
+    fixture.ports.set('tap3', { index: 8, key: 'port 8', isOn: true, isVm: true });
     for (let index = 0; index < 99; index++) attack(fixture, index);
     assert.equal(fixture.held.size, MAX_ADDRESSES_PER_PORT, name);
     assert.deepEqual(fixture.look(99, ['tap1', '10.32.0.7']), ['refuse'], name);
@@ -113,9 +125,50 @@ test('a VM cannot exhaust the range by spoofing MAC or IP addresses', () => {
 test('the number of VM NICs tracked per host is limited', () => {
   const fixture = new Fixture();
   const cards = Array.from({ length: MAX_VMS + 9 }, (_, index) => {
-    fixture.ports.set(`tap${index}`, { index, isOn: true, isVm: true });
+    fixture.ports.set(`tap${index}`, { index, key: `port ${index}`, isOn: true, isVm: true });
     return [`tap${index}`, addressOf(index), macAt(index)] as const;
   });
   fixture.look(0, ...cards);
   assert.equal(fixture.held.size, MAX_VMS);
+});
+
+const vmPort = (index: number, isOn = true) => ({ index, key: `port ${index}`, isOn, isVm: true });
+
+test('short-lived VMs evict the oldest stopped DHCP clients, but not running or static VMs', () => {
+  for (const isPortReused of [false, true]) {
+    const fixture = new Fixture();
+    fixture.ports.set('static', vmPort(7));
+    fixture.look(0, ['static', '10.32.0.8', LAN]);
+    fixture.ports.delete('static');
+    fixture.lease(ID, 5, '10.32.0.7', 0);
+    const last = MAX_VMS + 100;
+    for (let index = 1; index <= last; index++) {
+      const port = isPortReused ? 8 : 8 + index;
+      fixture.ports.set('ci', vmPort(port));
+      assert.ok(fixture.lease(vmIdForMac(macAt(index)), port, addressOf(index), index), `${index}`);
+      fixture.ports.set('ci', vmPort(port, false));
+      fixture.machines.updatePorts(fixture.ports, index);
+    }
+    assert.equal(fixture.held.size, isPortReused ? MAX_ADDRESSES_PER_PORT + 2 : MAX_VMS);
+    const kept = ['10.32.0.7', '10.32.0.8', addressOf(last - 1), addressOf(1)];
+    assert.deepEqual(
+      kept.map((address) => fixture.held.has(address)),
+      [true, true, true, false],
+    );
+  }
+});
+
+test("a port cannot take over another VM's MAC address, even after a router restart", () => {
+  const fixture = new Fixture();
+  fixture.ports.set('tap2', vmPort(7));
+  fixture.look(0, ['tap1', '10.32.0.7'], ['tap2', '10.32.0.8', LAN]);
+  fixture.restart();
+  assert.deepEqual(fixture.look(1000, ['tap2', '10.32.0.7'], ['tap2', '10.32.0.9']), []);
+  assert.equal(fixture.machines.portOf(ID), 5);
+  fixture.ports.delete('tap1');
+  fixture.look(2000, ['tap2', '10.32.0.7']);
+  assert.equal(fixture.machines.isOn(ID), false, 'a stopped VM cannot be impersonated either');
+  fixture.ports.set('tap1', vmPort(9));
+  fixture.look(3000, ['tap1', '10.32.0.7']);
+  assert.equal(fixture.machines.portOf(ID), 9, 'the VM can start again on a new port');
 });

@@ -1,0 +1,188 @@
+/**
+ * Tests that forged DHCP messages change nothing for another VM, that less common DHCP messages are
+ * answered, and that `weave doctor` finds broken VM ports.
+ *
+ *   db, vm, container ── [h1] ── [h2] ── vm, container
+ */
+import assert from 'node:assert/strict';
+import type { DiagnosticFinding } from '../../../api/findings.js';
+import { DhcpSocket } from '../../../sys/ethernet/dhcp-socket.js';
+import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../sys/netns.js';
+import { parseDhcp, DhcpMessageType as Type } from '../../../workloads/vms/dhcp-message.js';
+import { e2e, startMesh } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { VirtualMachine } from '../../support/lab/virtual-machine.js';
+import { Workload } from '../../support/lab/workload.js';
+import { type DhcpRequestFields, dhcpRequest } from '../../support/traffic/dhcp.js';
+import { holdFor, waitFor } from '../../support/wait.js';
+
+const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
+let lastTransaction = 0;
+
+function send(netns: string, device: string, fields: DhcpRequestFields): void {
+  withNetns(`/run/netns/${netns}`, () => sendFrame(device, dhcpRequest(fields)));
+}
+
+/** Sends a DHCP request from a VM once a second until a reply arrives, and returns the reply. */
+async function ask(vm: VirtualMachine, fields: Omit<DhcpRequestFields, 'mac'>) {
+  const transaction = ++lastTransaction;
+  const socket = withNetns(`/run/netns/${vm.netns}`, () => new DhcpSocket('eth0'));
+  let polls = 0;
+  const poll = async () => {
+    if (polls++ % 10 === 0) send(vm.netns, 'eth0', { ...fields, mac: vm.mac, transaction });
+    return socket
+      .receive()
+      .map((frame) => ({ ...parseDhcp(frame), given: frame.subarray(58, 62).join('.') }))
+      .find((reply) => reply.isReply && reply.transaction === transaction);
+  };
+  return await waitFor('a DHCP reply', 20_000, poll, 100).finally(() => socket.close());
+}
+
+/** Gets a lease, configures the address in the VM, and returns the address. */
+async function lease(vm: VirtualMachine, name: Pick<DhcpRequestFields, 'hostName' | 'fqdn'>) {
+  const { given } = await ask(vm, { type: Type.discover, ...name });
+  assert.equal((await ask(vm, { type: Type.request, wanted: given, ...name })).type, Type.ack);
+  vm.host.lab.ip(vm.netns, [`address replace ${given}/24 dev eth0`]);
+  return given;
+}
+
+async function resolve(host: Host, name: string): Promise<string> {
+  const entries = (await host.report()).DNS?.Entries ?? [];
+  const live = entries.filter((one) => one.Hostname === `${name}.weave.local.` && !one.Tombstone);
+  return live.map((one) => one.Address).join(' ');
+}
+
+const waitForName = (host: Host, name: string, address: string) =>
+  waitFor(`the name ${name}`, 15_000, async () => (await resolve(host, name)) === address);
+
+e2e("DHCP takes a client's identity from its bridge port", [], async (lab, t) => {
+  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+  const [h1, h2] = hosts;
+  const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
+  await startMesh(hosts, { args });
+  const db = new VirtualMachine(h1, 'db', 50);
+  const [near, far] = [new VirtualMachine(h1, 'near', 1), new VirtualMachine(h2, 'far', 2)];
+  const [address, nearAddress, farAddress] = await Promise.all([
+    lease(db, { hostName: 'db' }),
+    lease(near, { fqdn: 'web21.example.com' }),
+    lease(far, { hostName: 'far' }),
+  ]);
+  await waitForName(h2, 'db', address);
+  const containers = await Promise.all(hosts.map((host) => Workload.join(host, `c-${host.label}`)));
+  const attackers = [
+    ...containers.map(({ netns }) => ({ netns, device: 'ethwe', mac: '02:00:00:00:00:09' })),
+    ...[near, far].map(({ netns, mac }) => ({ netns, device: 'eth0', mac })),
+  ];
+
+  await t.test('a VM gets its name from the client FQDN option', async () => {
+    await waitForName(h2, 'web21', nearAddress);
+  });
+
+  await t.test('a request for a lease from another network gets a NAK', async () => {
+    const vm = new VirtualMachine(h1, 'roaming', 3);
+    for (const wanted of ['192.168.122.7', address, farAddress]) {
+      assert.equal((await ask(vm, { type: Type.request, wanted })).type, Type.nak, wanted);
+    }
+  });
+
+  await t.test('DHCPINFORM gets an ACK without an address', async () => {
+    const reply = await ask(near, { type: Type.inform, current: nearAddress });
+    assert.deepEqual([reply.type, reply.given], [Type.ack, '0.0.0.0']);
+  });
+
+  await t.test('a released address is freed, and offered to the same VM again', async () => {
+    const vm = new VirtualMachine(h1, 'short-lived', 4);
+    const current = await lease(vm, { hostName: 'ci' });
+    await vm.exec('ping', '-c', '1', nearAddress);
+    lab.ip(vm.netns, ['address flush dev eth0']);
+    send(vm.netns, 'eth0', { type: Type.release, mac: vm.mac, current });
+    const isFree = async (): Promise<boolean> => !(await h1.weaveOk('ps')).includes(`${current}/`);
+    await waitFor('the release', 5_000, isFree);
+    await holdFor(1_500);
+    assert.ok(await isFree(), 'the earlier traffic does not reserve the address again');
+    assert.equal(await lease(vm, {}), current);
+  });
+
+  await t.test('a VM that asks for a name in use gets a different name', async () => {
+    await lease(near, { hostName: 'db' });
+    await waitForName(h2, 'db-0001', nearAddress);
+    assert.equal(await resolve(h2, 'db'), address);
+    assert.match(await h1.weaveOk('ps'), new RegExp(`^db-0001 ${near.mac}`, 'm'));
+  });
+
+  const attack = async (): Promise<void> => {
+    for (const type of [Type.discover, Type.request, Type.inform, Type.decline, Type.release]) {
+      for (const { netns, device, mac } of attackers) {
+        const forged = { type, mac: db.mac, hostName: 'x', wanted: address, current: address };
+        for (const sourceMac of [mac, db.mac]) send(netns, device, { ...forged, sourceMac });
+      }
+    }
+    await holdFor(2_500);
+    assert.match(await h1.weaveOk('ps'), new RegExp(`^db ${db.mac} ${address}/24$`, 'm'));
+    assert.ok(!(await h2.weaveOk('ps')).includes(db.mac));
+    for (const host of hosts) {
+      assert.deepEqual([await resolve(host, 'db'), await resolve(host, 'x')], [address, '']);
+    }
+  };
+  await t.test('forged messages change nothing for another VM', attack);
+
+  await t.test('a silent VM keeps its port and name across a router restart', async () => {
+    await h1.stopRouter();
+    await h1.startRouter({ args, peers: [h2.address] });
+    await h1.waitEstablished(h2);
+    await ask(near, { type: Type.discover });
+    await waitForName(h2, 'db', address);
+    await attack();
+  });
+
+  await t.test('a protected VM keeps its address and name after releasing its lease', async () => {
+    await h1.weaveOk('allow', 'far', 'db');
+    await ask(db, { type: Type.request, wanted: address });
+    send(db.netns, 'eth0', { type: Type.release, mac: db.mac, current: address });
+    await attack();
+  });
+});
+
+e2e('weave doctor finds broken VM ports, and its fixes work', [], async (lab) => {
+  const hosts = switchedHosts(lab, 1).hosts as [Host];
+  const [h1] = hosts;
+  await startMesh(hosts, { args: ARGS });
+  const vm = new VirtualMachine(h1, 'vm', 1);
+  const address = await lease(vm, { hostName: 'vm' });
+  const shell = async (command: string): Promise<void> => {
+    const [program, ...args] = command.split(' ');
+    if (program === 'weave') await h1.weaveOk(...args);
+    else assert.equal((await lab.exec(h1.netns, ['sh', '-c', command])).code, 0, command);
+  };
+  const diagnose = async (): Promise<DiagnosticFinding[]> => {
+    const { stdout } = await h1.weave('doctor', '--output=json');
+    const { findings } = JSON.parse(stdout) as { findings: DiagnosticFinding[] };
+    return findings.filter(({ subject }) => /^(VM port|DHCP)/.test(subject));
+  };
+  const drop = (hook: string, match: string): string =>
+    `nft 'table bridge other { chain c { type filter hook ${hook} priority -300; ${match} drop; }; }'`;
+  const faults: readonly (readonly [command: string, finding: RegExp])[] = [
+    ['ip link set tap1 mtu 1300', /MTU is smaller/],
+    ['ip link set tap1 type bridge_slave isolated on', /is isolated/],
+    [drop('postrouting', 'oifname tap1'), /does not answer ARP .* the cause is unknown/],
+    // In a user namespace, the router cannot inject the test request.
+    [drop('prerouting', 'udp dport 67'), /did not reach the router|DHCP was not checked/],
+    ['weave hide', /this host has no overlay address/],
+    ['ip link set tap1 down', /the port is down/],
+  ];
+  assert.match((await diagnose())[0]?.text ?? '', new RegExp(`the VM answers at ${address};`));
+  for (const [command, expected] of faults) {
+    await shell(command);
+    const findings = await diagnose();
+    const found = findings.find(({ text }) => expected.test(text));
+    assert.ok(found && found.state !== 'ok', `${command}: ${JSON.stringify(findings)}`);
+    await shell(found.fix ?? 'nft delete table bridge other');
+  }
+  await vm.exec('ping', '-c', '1', '-W', '1', '10.36.0.99');
+  await waitFor('a working port', 10_000, async () => {
+    const findings = await diagnose();
+    return findings.length === 1 && findings[0]?.text.startsWith('the VM answers');
+  });
+});

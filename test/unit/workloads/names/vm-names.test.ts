@@ -1,0 +1,45 @@
+/** Tests that a VM cannot take a DNS name that is in use. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { Ip } from '../../../../core/ip.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { DnsNameRegistry } from '../../../../dns/names.js';
+import { VmDnsNameRegistrar } from '../../../../workloads/names/vm-names.js';
+
+const [DB, OTHER] = ['mac:52:54:00:00:00:50', 'mac:52:54:00:00:00:01'];
+const [DB_ADDRESS, OTHER_ADDRESS] = [['10.32.0.7' as Ip], ['10.32.0.8' as Ip]];
+
+/** Returns the registrar of a second host, after the VM `DB` has registered `label` on the first. */
+function secondHost(label: string): VmDnsNameRegistrar {
+  const [first, second] = [1, 2].map(
+    (peer) =>
+      new DnsNameRegistry(
+        { localPeer: peer as PeerName, domain: 'weave.local.' },
+        { clock: { nowMs: () => 0, wallMs: () => 1.7e12 }, isKnownPeer: () => true, warn() {} },
+      ),
+  ) as [DnsNameRegistry, DnsNameRegistry];
+  new VmDnsNameRegistrar(first).set(DB, label, DB_ADDRESS);
+  second.table.merge([...first.table.all()]);
+  return new VmDnsNameRegistrar(second);
+}
+
+test('a VM gets a suffix if its name is in use, even if it copies the MAC address', () => {
+  assert.equal(secondHost('db').set(OTHER, 'db', OTHER_ADDRESS), 'db-0001');
+  assert.equal(secondHost('db').set(DB, 'db', OTHER_ADDRESS), 'db-0050');
+});
+
+test('a migrated VM keeps its name', () => {
+  assert.equal(secondHost('db').set(DB, 'db', DB_ADDRESS), 'db');
+});
+
+test('a VM cannot take a name that is in use by way of its suffix', () => {
+  const names = secondHost('db-0001');
+  names.set('mac:52:54:00:00:00:77', 'db', ['10.32.0.9' as Ip]);
+  for (let poll = 0; poll < 2; poll++) {
+    assert.equal(names.set(OTHER, 'db', OTHER_ADDRESS), 'db-525400000001');
+  }
+});
+
+test('a VM keeps its suffix after a router restart, even if the plain name is not in use yet', () => {
+  assert.equal(secondHost('web').set(OTHER, 'db', OTHER_ADDRESS, 'db-0001'), 'db-0001');
+});

@@ -1,0 +1,56 @@
+/**
+ * Receives DHCP requests together with the bridge port on which they arrived. A sender can forge
+ * every byte of a frame, but not its port. A packet socket on the bridge does not report the port,
+ * so an nftables rule in anti-spoofing-rules.ts passes the requests to the router through NFLOG.
+ */
+import { DHCP_NFLOG_GROUP } from '../../api/host-resources.js';
+import { errorText } from '../../core/errors.js';
+import { NflogReader } from '../../sys/netlink/packet-log.js';
+
+export interface PortFrame {
+  /** The interface index of the ingress port, which may belong to any bridge on this host. */
+  readonly port: number;
+  readonly frame: Uint8Array;
+}
+
+const MAX_PACKET_BYTES = 1500;
+/** Maximum number of reads per `receive` call, so that a flood cannot block the caller. */
+const MAX_READS = 256;
+/** The first byte of an IPv4 header without options. */
+const PLAIN_IPV4 = 0x45;
+
+export class DhcpRequestReader {
+  #reader: NflogReader | null = null;
+  /** The reason why requests cannot be received, or null if the last `receive` call succeeded. */
+  error: string | null = null;
+
+  /**
+   * Returns the requests received since the last call. After an error, the next call reopens the
+   * socket. During an upgrade, for example, the previous router may still hold the NFLOG group.
+   */
+  receive(): PortFrame[] {
+    const frames: PortFrame[] = [];
+    try {
+      this.#reader ??= new NflogReader(DHCP_NFLOG_GROUP, MAX_PACKET_BYTES);
+      for (let reads = 0; reads < MAX_READS; reads++) {
+        const packets = this.#reader.take();
+        if (packets === null) break;
+        for (const { ingress, payload } of packets === 'lost' ? [] : packets) {
+          if (ingress === undefined || payload[0] !== PLAIN_IPV4) continue;
+          const frame = Buffer.concat([ingress.linkHeader, payload]);
+          frames.push({ port: ingress.interfaceIndex, frame });
+        }
+      }
+      this.error = null;
+    } catch (error) {
+      this.close();
+      this.error = errorText(error);
+    }
+    return frames;
+  }
+
+  close(): void {
+    this.#reader?.close();
+    this.#reader = null;
+  }
+}
