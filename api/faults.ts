@@ -81,7 +81,8 @@ const FAULTS = {
   'not-root': { text: 'not checked', fix: () => 'sudo weave doctor' },
   'forwarding-off': {
     text: 'IP forwarding is disabled, so workloads cannot reach other networks through this host. To enable it:',
-    fix: (key) => `sysctl -w ${key}=1`,
+    // The output of `sysctl -w` has the format of sysctl.d(5), so the setting survives a reboot.
+    fix: (key) => `sysctl -w ${key}=1 | tee -a /etc/sysctl.d/90-forwarding.conf`,
   },
   'names-silent': {
     text: 'workload names cannot be resolved',

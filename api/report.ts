@@ -458,6 +458,8 @@ export interface ExtendedStatusReport {
   readonly Rules?: AllowRulesReport;
   /** The networks that `weave route` lists. Absent if there are none. */
   readonly Routes?: readonly AdvertisedRouteInfo[];
+  /** What this host does with the traffic for each advertised network. Absent if there are none. */
+  readonly LanRoutes?: readonly string[];
   readonly Multicast?: MulticastStatusReport | undefined;
   /** Counts of rejected API requests, keyed by reason. */
   readonly ApiRejections: Readonly<Record<string, number>>;

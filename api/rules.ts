@@ -137,11 +137,20 @@ export interface AllowRulesReport {
   readonly Denied: readonly { readonly Text: string; readonly Packets: number }[];
 }
 
+/** The argument of `weave route add` that makes a host an exit to the Internet. */
+export const EXIT_ROUTE = 'default';
+
 /** Body of `POST /routes`. */
 export interface LanRouteChangeRequest {
+  /** A network in CIDR notation. `add` and `remove` also take `EXIT_ROUTE`. */
   readonly network: string;
-  /** `add` and `remove` change this host's offer. `approve` and `revoke` change an approval. */
-  readonly action: 'add' | 'remove' | 'approve' | 'revoke';
+  /**
+   * `add` and `remove` change this host's offer. `approve` and `revoke` change an approval.
+   * `accept` and `decline` choose whether this host uses the route.
+   */
+  readonly action: 'add' | 'remove' | 'approve' | 'revoke' | 'accept' | 'decline';
+  /** For `add`, a label that gateways share if they lead to the same machines. */
+  readonly site?: string | undefined;
   /** The gateway's nickname or peer name, for `approve` and `revoke`. */
   readonly gateway?: string | undefined;
 }
@@ -165,9 +174,15 @@ export interface AdvertisedRouteInfo {
   readonly network: string;
   /** Nicknames of the usable gateways. The first is the active gateway. */
   readonly gateways: readonly string[];
+  /** The peer name of the active gateway, or null if there is none. */
+  readonly activeGateway: string | null;
+  /** Nicknames of the gateways that would be used, but are unreachable or have lost their LAN. */
+  readonly unavailable: readonly string[];
+  /** Nicknames of the gateways that are not used, because they may lead to a different LAN. */
+  readonly otherSites: readonly string[];
   /** The offers and approvals for this network. It is empty if the network has no password. */
   readonly approvals: readonly RouteGatewayInfo[];
-  /** One message for each host that has not installed the route to this network, explaining why. */
+  /** One message for each host that cannot fully use the route, explaining why. */
   readonly exceptions: readonly string[];
 }
 

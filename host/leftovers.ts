@@ -44,6 +44,7 @@ import { AttachedWorkloadScanner } from './bridge/list-workloads.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/foreign-chain-scripts.js';
 import { removeAcceptChain } from './firewall/foreign-chains.js';
+import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
 import type { HostDeps, NftTableName } from './linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from './linux/interface-names.js';
 import { describeLanRoutes } from './linux/lan-routes.js';
@@ -71,6 +72,7 @@ export function listRemovableHostResources(
 ): readonly RemovableHostResource[] {
   const root = findHostRootForNetns(deps.netns.host.inode);
   return [
+    forwardingLeftover(bridge, deps),
     ...firewallLeftovers(bridge, deps),
     ...kernelLeftovers(bridge, deps),
     ...(root === null ? [] : fileLeftovers(root)),
@@ -80,6 +82,7 @@ export function listRemovableHostResources(
 const TABLES: readonly NftTableName[] = [
   { family: 'ip', name: NFT_TABLE },
   { family: 'ip6', name: NFT_TABLE },
+  ...TRANSIT_TABLES,
   // The firewall probe tables are left behind if the router is killed during `weave trace`.
   { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },
@@ -91,6 +94,26 @@ const TABLES: readonly NftTableName[] = [
   { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
   { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
 ];
+
+/**
+ * Returns the IP forwarding setting if `weave route` enabled it. Forwarding stays enabled if the
+ * host has another bridge with an address, because Docker, Podman or libvirt may now depend on it.
+ */
+function forwardingLeftover(bridge: string, deps: HostDeps): RemovableHostResource {
+  const { ip, nft, netns, sysctl } = deps;
+  const key = 'net/ipv4/ip_forward';
+  const isRoutedBridge = ({ name, kind, addresses }: LinkState): boolean =>
+    kind === 'bridge' && name !== bridge && addresses.length > 0;
+  const isLeft = (): boolean =>
+    sysctl.read(netns.host, key) === '1' &&
+    nft.listChains(netns.host).some(({ name }) => name === ENABLED_FORWARDING_CHAIN) &&
+    !ip.links(netns.host).some(isRoutedBridge);
+  return {
+    description: 'IP forwarding',
+    find: () => (isLeft() ? [key] : []),
+    remove: () => sysctl.writeAll(netns.host, [[key, '0']]),
+  };
+}
 
 function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHostResource[] {
   const { nft, netns } = deps;

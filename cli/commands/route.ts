@@ -2,13 +2,15 @@
  * `weave route` advertises, approves and lists external networks that are reachable through a host.
  */
 
+import { formatFinding } from '../../api/findings.js';
 import type {
   AdvertisedRouteInfo,
   LanRouteChangeRequest,
   RouteGatewayInfo,
 } from '../../api/rules.js';
-import { LanRouteEndpoints } from '../../api/rules.js';
+import { EXIT_ROUTE, LanRouteEndpoints } from '../../api/rules.js';
 import { type Command, joinLines, printResult } from '../command-interface.js';
+import { checkRoutes } from '../doctor/route-checks.js';
 import { CommandUsageError, EXIT_CODES } from '../exit.js';
 import { parseCommandArgs } from '../parse-args.js';
 import { waitForGossipAndFetchReport, warnIfUnconfirmed } from './allow.js';
@@ -18,38 +20,64 @@ export const route: Command = {
   summary: 'advertise an external network through this host, or list advertised routes',
   usage: [
     'route',
-    'route add NETWORK',
+    'route add NETWORK [--site NAME]',
     'route remove NETWORK',
+    'route accept NETWORK',
+    'route decline NETWORK',
     'route approve NETWORK HOST',
     'route revoke NETWORK HOST',
   ],
   options: [
     ['NETWORK', 'an IPv4 network that the gateway has a route to, such as 192.168.1.0/24'],
+    [EXIT_ROUTE, 'in place of NETWORK, lets other hosts reach the Internet through this host'],
+    ['--site NAME', 'lets gateways with the same site name take over from each other'],
     ['HOST', 'the nickname or peer name of the gateway that an admin approves or no longer allows'],
   ],
   async run(args, context) {
-    const { positionals } = await parseCommandArgs(args);
+    const { positionals, values } = await parseCommandArgs(args, { values: ['site'] });
     const { router } = context;
-    if (positionals.length > 0) {
-      const { isSigned } = await router.call(LanRouteEndpoints.change, parseChange(positionals));
+    const change = args.length === 0 ? null : parseChange(positionals, values.get('site')?.at(-1));
+    if (change !== null) {
+      const { isSigned } = await router.call(LanRouteEndpoints.change, change);
       const report = await waitForGossipAndFetchReport(context);
       if (isSigned) await warnIfUnconfirmed(report, context);
     }
     const routes = await router.call(LanRouteEndpoints.list, {});
+    if (change?.network === EXIT_ROUTE) {
+      printResult(context, joinLines([change.action === 'add' ? EXIT_ADDED : EXIT_REMOVED]), {
+        routes,
+      });
+      return EXIT_CODES.ok;
+    }
+    // Right after a change, the other hosts may not have applied it yet, so probes would mislead.
+    const isChecked = change === null && routes.length > 0;
+    const findings = isChecked ? await checkRoutes(router, await router.report()) : [];
     const lines = routes.length === 0 ? ['No routes are advertised.'] : routes.flatMap(routeLines);
-    printResult(context, joinLines(lines), { routes });
+    const results = findings.map(
+      (one) => `  ${one.state === 'fault' ? 'FAULT: ' : ''}${formatFinding(one)}`,
+    );
+    const checked = results.length === 0 ? [] : ['On this host:', ...results];
+    printResult(context, joinLines([...lines, ...checked]), { routes, findings });
     return EXIT_CODES.ok;
   },
 };
 
-function parseChange(args: readonly string[]): LanRouteChangeRequest {
+const EXIT_ADDED =
+  "This host now forwards other hosts' traffic to public addresses. To use it, run 'ip route replace default via ADDRESS dev weave' on another host, where ADDRESS is this host's overlay address.";
+const EXIT_REMOVED = "This host no longer forwards other hosts' traffic to public addresses.";
+
+function parseChange(args: readonly string[], site: string | undefined): LanRouteChangeRequest {
   const [action, network = '', gateway] = args;
-  if ((action === 'add' || action === 'remove') && args.length === 2) return { action, network };
+  if (action === 'add' && args.length === 2) return { action, network, ...(site && { site }) };
+  if (site !== undefined) throw new CommandUsageError("--site only applies to 'add NETWORK'");
+  if ((action === 'remove' || action === 'accept' || action === 'decline') && args.length === 2) {
+    return { action, network };
+  }
   if ((action === 'approve' || action === 'revoke') && args.length === 3) {
     return { action, network, gateway };
   }
   throw new CommandUsageError(
-    "expected 'add NETWORK', 'remove NETWORK', 'approve NETWORK HOST' or 'revoke NETWORK HOST'",
+    "expected 'add NETWORK', 'remove NETWORK', 'accept NETWORK', 'decline NETWORK', 'approve NETWORK HOST' or 'revoke NETWORK HOST'",
   );
 }
 
@@ -62,9 +90,13 @@ function describeApproval(network: string, info: RouteGatewayInfo): string {
   return `${gateway} was approved by ${approvedBy}, but is unreachable or does not offer it. To withdraw the approval, run this on an admin: weave route revoke ${network} ${gateway}`;
 }
 
-function describeRoute({ network, gateways, approvals }: AdvertisedRouteInfo): string {
+function describeRoute(info: AdvertisedRouteInfo): string {
+  const { network, gateways, approvals, unavailable } = info;
   if (gateways.length > 0) {
-    return `All hosts and their workloads reach ${network} through ${gateways.join(', falling back to ')}.`;
+    return `${network} is routed through ${gateways.join(', falling back to ')}.`;
+  }
+  if (approvals.length === 0 && unavailable.length > 0) {
+    return `Traffic to ${network} is blocked, because no gateway is available (${unavailable.join(', ')}). If a gateway is permanently gone, run 'weave rmpeer' for it.`;
   }
   return approvals.some(({ approvedBy }) => approvedBy !== null)
     ? `Traffic to ${network} is blocked, because no approved gateway is available.`
@@ -74,5 +106,9 @@ function describeRoute({ network, gateways, approvals }: AdvertisedRouteInfo): s
 const routeLines = (info: AdvertisedRouteInfo): string[] => [
   describeRoute(info),
   ...info.approvals.map((one) => `  ${describeApproval(info.network, one)}`),
-  ...info.exceptions.map((text) => `${text}.`),
+  ...info.otherSites.map(
+    (host) =>
+      `  ${host} is not used, because it may lead to a different LAN with the same addresses. If it leads to the same machines, run this on each gateway: weave route add ${info.network} --site NAME`,
+  ),
+  ...info.exceptions.map((text) => `  ${text}.`),
 ];

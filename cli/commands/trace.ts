@@ -11,10 +11,11 @@ import { PING_ENDPOINT } from '../../api/ping.js';
 import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/policies.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { isFeatureDisabledError } from '../../api/router-client.js';
-import { AllowRuleEndpoints } from '../../api/rules.js';
+import { AllowRuleEndpoints, LanRouteEndpoints } from '../../api/rules.js';
 import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import type { WorkloadAttachmentInfo } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
+import { cidrContains, parseCidr, parseIp } from '../../core/ip.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import {
   buildTraceProbe,
@@ -49,7 +50,7 @@ export const trace: Command = {
       router.call(WorkloadEndpoints.attachments, {}),
     ]);
     const source = await locate(from, context);
-    const destination = await locate(to, context);
+    const destination = await locate(to, context, report.WeaveNet?.LanRoutes !== undefined);
     const hops =
       source.peer === null || destination.peer === null
         ? null
@@ -85,7 +86,9 @@ export const trace: Command = {
       ...(fault === null ? [] : [`FAULT: ${fault}\n`]),
       `Policies: ${policies.lines.join('\n  ')}\n`,
       ...refusals.map(({ subject, state, text: sentence, fix }) =>
-        state === 'unknown' ? `${subject}: ${sentence}\n` : `FAULT: ${sentence}\n  -> ${fix}\n`,
+        state === 'unknown'
+          ? `${subject}: ${sentence}\n`
+          : `FAULT: ${sentence}\n${fix === null ? '' : `  -> ${fix}\n`}`,
       ),
     ];
     const result = { source, destination, hops, legs, relays, fault, policies, refusals };
@@ -99,13 +102,22 @@ export const trace: Command = {
 /**
  * Resolves a name or address, and finds out which host it is on. If the router does not know the
  * host, the address is pinged and the reply identifies the host.
+ * @param hasRoutes Whether to treat an address in an advertised network as being on its gateway.
  */
 async function locate(
   nameOrAddress: string,
   { router }: CommandContext,
+  hasRoutes = false,
 ): Promise<ResolvedEndpoint> {
   const found = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: nameOrAddress });
-  if (found.peer !== null || found.address === null) return found;
+  if (found.address === null) return found;
+  const address = parseIp(found.address);
+  const [route] = (hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [])
+    .map(({ network, activeGateway }) => ({ cidr: parseCidr(network), activeGateway }))
+    .filter(({ cidr, activeGateway }) => activeGateway !== null && cidrContains(cidr, address))
+    .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
+  if (route !== undefined) return { ...found, peer: route.activeGateway };
+  if (found.peer !== null) return found;
   const { peer } = await router.call(PING_ENDPOINT, { address: found.address });
   return { ...found, peer };
 }

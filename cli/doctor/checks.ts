@@ -133,6 +133,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
       ? []
       : [createFindingFromFaultCode('ok', 'forwarding', 'forwarding-off', { host: off })];
   },
+  routes: (sources, report) => sources.routes(report),
   async multicast(_sources, report) {
     return diagnoseMulticastDrops(report);
   },

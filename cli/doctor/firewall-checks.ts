@@ -4,7 +4,7 @@
  * host/firewall/find-dropping-rule.ts.
  */
 
-import { isFastdpHeartbeatMissing, isPeerUnresponsive } from '../../api/faults.js';
+import { describeFault, isFastdpHeartbeatMissing, isPeerUnresponsive } from '../../api/faults.js';
 import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import type { DiagnosticFinding } from '../../api/findings.js';
 import { ALLOW_RULES_NFT_TABLE, NFT_TABLE, NPC_NFT_TABLE } from '../../api/host-resources.js';
@@ -12,6 +12,7 @@ import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-
 import type { ConnectionStatusReport, RouterStatusReport } from '../../api/report.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID, type WorkloadAttachmentInfo } from '../../api/workloads.js';
 import {
+  cidrContains,
   FAMILIES,
   type Family,
   getAddressBitLength,
@@ -20,6 +21,7 @@ import {
   networkOf,
   parseCidr,
   parseEndpoint,
+  parseIp,
 } from '../../core/ip.js';
 import { MAX_EXTRA_DATA_PLANE_THREADS } from '../../core/limits.js';
 import { getExtraThreadUdpPort } from '../../core/ports.js';
@@ -49,6 +51,8 @@ export interface FirewallProbe {
    * separate rule.
    */
   readonly replyTraffic: TrafficClass | null;
+  /** Whether this host must route the packet between the overlay and another IPv4 network. */
+  readonly needsForwarding?: boolean;
 }
 
 export interface FirewallProbeInputs {
@@ -288,7 +292,13 @@ export function buildTraceProbe(
   if (from === null || to === null || !(isHere(source) || isHere(destination))) return null;
   const packet = { protocol, from, fromPort: CLIENT_PORT, to, toPort: port };
   if (from === local) return outboundProbe(packet);
-  return to === local ? serviceProbe(packet) : bridgedProbe(packet);
+  if (to === local) return serviceProbe(packet);
+  const subnets = attachments.flatMap(({ cidrs }) => cidrs.map(parseCidr));
+  const isInOverlay = subnets.some((subnet) => cidrContains(networkOf(subnet), parseIp(to)));
+  if (isInOverlay || detectFamily(to) === 6) return bridgedProbe(packet);
+  const { traffic, replyTraffic } = forwardingProbe(from);
+  const required = { ...traffic, mayBeIntended: false };
+  return { packet, traffic: required, replyTraffic, needsForwarding: true };
 }
 
 const forwardingProbe = (workload: string): FirewallProbe => {
@@ -322,7 +332,7 @@ const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${ALLOW_RULE
 
 const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security'];
 
-type Firewall = Pick<HostInspector, 'hasUfw' | 'hasStrictRpFilter'>;
+type Firewall = Pick<HostInspector, 'hasUfw' | 'hasStrictRpFilter' | 'disabledForwardingSysctl'>;
 
 export function diagnoseFirewallDrops(
   probes: readonly FirewallProbe[],
@@ -330,11 +340,20 @@ export function diagnoseFirewallDrops(
   host: Firewall,
 ): DiagnosticFinding[] {
   const reported = new Set<string>();
-  return probes.flatMap(({ packet, traffic: trafficClass, replyTraffic: replyClass }, index) => {
+  return probes.flatMap((probe, index) => {
+    const { packet, traffic: trafficClass, replyTraffic: replyClass } = probe;
     const refusal = verdicts[index]?.refusal ?? null;
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
     const refused = refusal.isReply && replyClass !== null ? replyClass : trafficClass;
-    const [by, fix] = explainDrop(refused, refusal, host);
+    const isUnforwarded = refusal.chain === null && probe.needsForwarding === true;
+    const sysctl = isUnforwarded ? host.disabledForwardingSysctl() : null;
+    const [by, fix] =
+      sysctl === null
+        ? explainDrop(refused, refusal, host)
+        : [
+            'IP forwarding is disabled',
+            describeFault('forwarding-off').fix(sysctl, 0, 'connected'),
+          ];
     // Report each combination of traffic and fix only once. The IPv4 and IPv6 probes often lead to
     // the same fix.
     const key = `${refused.what} ${fix}`;
@@ -407,6 +426,6 @@ function explainDrop(
       ? `${rule ?? 'the chain policy'} (${chain})`
       : firewall === 'strict-routes'
         ? "the kernel's strict reverse-path filter"
-        : 'a filter outside nftables, such as iptables-legacy';
+        : 'the cause is unknown, because no nftables rule dropped the packet';
   return [by, firewall && ALLOW_COMMANDS[firewall](to, refusal)];
 }

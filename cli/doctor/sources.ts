@@ -5,9 +5,11 @@
  */
 
 import { PacketFilterEndpoints, type ProbePacket } from '../../api/packet-filter.js';
+import type { RouterStatusReport } from '../../api/report.js';
 import { AllowRuleEndpoints } from '../../api/rules.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import type { CommandContext } from '../command-interface.js';
+import { checkRoutes } from './route-checks.js';
 
 function once<T>(load: () => Promise<T>): () => Promise<T> {
   let result: Promise<T> | null = null;
@@ -26,6 +28,7 @@ export function createDoctorDataSources({ host, router }: CommandContext) {
     notReadyReason: once(() => router.notReadyReason()),
     allocator: async () => (await router.call(WorkloadEndpoints.ipamCheck, {})).findings,
     vmPorts: async () => (await router.call(WorkloadEndpoints.vmCheck, {})).findings,
+    routes: (report: RouterStatusReport) => checkRoutes(router, report),
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     probeFirewall: async (packets: readonly ProbePacket[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,

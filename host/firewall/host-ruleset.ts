@@ -27,7 +27,16 @@ export interface RoutedLanSubnets {
   readonly offered: readonly Cidr[];
   /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
+  /** Whether this host forwards other hosts' traffic to public addresses. */
+  readonly isExit?: boolean;
+  /** Whether IP forwarding was disabled until the router enabled it. */
+  readonly hasEnabledForwarding?: boolean;
 }
+
+/** The private IPv4 ranges (RFC 1918 and RFC 6598). */
+export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12', '192.168.0.0/16'];
+/** The IPv4 ranges that an exit host does not forward to, unless it also offers them. */
+export const NON_PUBLIC_NETWORKS = [...PRIVATE_NETWORKS, '169.254.0.0/16'];
 export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offered: [], reached: [] };
 
 /**
@@ -109,6 +118,16 @@ function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInp
   };
 }
 
+/** Returns whether NAT is in use on the host, so that conntrack rules add no overhead. */
+export function usesConntrack(input: HostRulesetInput): boolean {
+  const { exposures, containerBridges = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
+  // Assume that other software uses NAT if any Docker network exists.
+  const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
+  const hasDnsRedirect = dnsRedirectChains('ip', input.nameServer ?? null).length > 0;
+  const isGateway = lans.offered.length > 0 || lans.isExit === true;
+  return hasOtherNat || hasDnsRedirect || isGateway || exposures.some((one) => one.masquerade);
+}
+
 function renderTable(family: Family, input: HostRulesetInput): string {
   const names = FAMILIES[family];
   const { ip } = names;
@@ -121,13 +140,8 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
-  // Determine whether other software on this host uses NAT. Assume that it does if any Docker
-  // network exists. If NAT is in use, conntrack is already active, so the router's conntrack rules
-  // add no overhead.
-  const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
   const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
-  const isTracking =
-    masqueraded.length + dnsRedirect.length + lans.offered.length > 0 || hasOtherNat;
+  const isTracking = usesConntrack(input);
   // Match the mesh's two port numbers without checking whether the packet is TCP or UDP. This keeps
   // the check to one comparison for most packets. The `peers` chain checks the protocol later.
   const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
@@ -339,12 +353,12 @@ function clearMasqueradeMark(
  */
 function lanChains(
   bridge: string,
-  { offered, reached }: RoutedLanSubnets,
+  { offered, reached, isExit = false }: RoutedLanSubnets,
   exposures: readonly ExposedHostAddress[],
   isTracking: boolean,
 ): string[] {
   const overlay = formatUniqueSubnets(exposures.map(({ cidr }) => cidr));
-  if (overlay.length === 0 || offered.length + reached.length === 0) return [];
+  if (overlay.length === 0 || (offered.length + reached.length === 0 && !isExit)) return [];
   const from = `ip saddr { ${overlay.join(', ')} }`;
   const translated = [
     'chain lans {',
@@ -353,6 +367,11 @@ function lanChains(
       (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
     ),
     ...formatUniqueSubnets(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
+    ...(isExit
+      ? [
+          `${from} ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } oifname != "${bridge}" masquerade`,
+        ]
+      : []),
     '}',
   ];
   return [

@@ -49,8 +49,13 @@ export function createLanGateway(config: LanGatewayConfig, deps: LanRouteService
   return {
     routes: createLanGatewayApiRoutes(service),
     report: () => {
-      const routes = service.list();
-      return routes.length === 0 ? {} : { extras: { Routes: routes } };
+      const [routes, uses] = [service.list(), service.summarise()];
+      return {
+        extras: {
+          ...(routes.length > 0 && { Routes: routes }),
+          ...(uses.length > 0 && { LanRoutes: uses }),
+        },
+      };
     },
     takeEvents: () => events.poll(),
     listOffers: () => service.listOffers(),

@@ -1,23 +1,23 @@
 /**
  * Implements `weave route`, which routes traffic to LANs behind other hosts. A gateway advertises
- * its LANs in the mesh's record store. Every other host routes each LAN through the reachable
- * gateway with the lowest peer name. A host that cannot install the route publishes the reason.
+ * its LANs in the mesh's record store. Every other host routes each LAN through the gateway that
+ * gateway-selector.ts chooses. A host that does not install the route publishes the reason.
  *
  * In a network with a password, an offer counts only if an admin has approved it (see
- * route-approvals.ts). An approved LAN without a usable gateway gets an unreachable route, so that
- * its traffic does not leave unencrypted through the default route.
+ * route-approvals.ts). A LAN without a usable gateway gets an unreachable route, so that its
+ * traffic does not leave unencrypted through the default route.
  */
-import { z } from 'zod';
-import { describeFault } from '../../api/faults.js';
-import type {
-  AdvertisedRouteInfo,
-  LanRouteChangeReply,
-  LanRouteChangeRequest,
+import type { RouteFinding } from '../../api/route-check.js';
+import {
+  type AdvertisedRouteInfo,
+  EXIT_ROUTE,
+  type LanRouteChangeReply,
+  type LanRouteChangeRequest,
 } from '../../api/rules.js';
-import { decodeUtf8, encodeUtf8 } from '../../core/bytes.js';
+import { encodeUtf8 } from '../../core/bytes.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
-import { DecodeError, RequestError } from '../../core/errors.js';
+import { errorText, RequestError } from '../../core/errors.js';
 import {
   type Cidr,
   cidrContains,
@@ -27,25 +27,33 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
-  parseIpOrNull,
 } from '../../core/ip.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { createValidatorFromParser } from '../../core/text.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostDeps } from '../linux/host-deps.js';
-import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import { createLanProber, type LanProber } from '../linux/lan-prober.js';
+import { isDefaultRoute, type LinkState, type RouteState } from '../linux/link-state.js';
+import { type Gateway, type GatewaySelection, GatewaySelector } from './gateway-selector.js';
+import { LanSurvey } from './lan-survey.js';
 import { parseRoutedNetwork } from './parse-network.js';
 import { RouteApprovals } from './route-approvals.js';
+import { describeRouteUse, diagnoseRoute, type RouteUse } from './route-checks.js';
+import { chooseRoute, decideRoute } from './route-consent.js';
+import {
+  decodeRouteRecord,
+  EMPTY_RECORD,
+  MAX_OFFERS,
+  MAX_ROUTES,
+  type Offer,
+  type RouteRecord,
+} from './route-record.js';
 import type { LanGatewayState } from './state.js';
 
-/** Maximum number of networks that one gateway may advertise. */
-const MAX_OFFERS = 32;
-const MAX_ROUTES = 256;
 /**
  * The host's routing table is read again after this many periodic checks, even if no advertised
  * route has changed.
@@ -57,20 +65,7 @@ const MAX_IDLE_CHECKS = 6;
  */
 const NO_SOURCE = parseCidr('0.0.0.0/32');
 
-const recordSchema = z.object({
-  /** The gateway's overlay addresses. */
-  addresses: z.array(z.string().refine((text) => parseIpOrNull(text) !== null)).max(MAX_OFFERS),
-  offers: z.array(z.string().refine(createValidatorFromParser(parseRoutedNetwork))).max(MAX_OFFERS),
-  /**
-   * `keeps` and `lacks` list advertised networks that this host does not route over the overlay. A
-   * network is in `keeps` if this host already has its own route to it. A network is in `lacks` if
-   * this host has no overlay address in the gateway's subnet.
-   */
-  keeps: z.array(z.string()).max(MAX_ROUTES),
-  lacks: z.array(z.string()).max(MAX_ROUTES),
-});
-type RouteRecord = z.infer<typeof recordSchema>;
-const EMPTY_RECORD: RouteRecord = { addresses: [], offers: [], keeps: [], lacks: [] };
+const IP_FORWARD = 'net/ipv4/ip_forward';
 
 export interface LanRouteServiceOptions {
   readonly bridge: string;
@@ -104,10 +99,15 @@ export class LanRouteService {
   readonly #records = new Map<PeerName, RouteRecord>();
   /** The route approvals, or null if the network has no password and needs none. */
   readonly #approvals: RouteApprovals | null;
+  readonly #selector: GatewaySelector;
+  readonly #prober: LanProber;
+  readonly #survey: LanSurvey;
   readonly #queue = new SerialQueue();
+  /** What this host does with the traffic for each network, as of the last check. */
+  #uses: readonly RouteUse[] = [];
   #lastInputs = '';
   #idleChecks = 0;
-  readonly #endChecks: () => void;
+  readonly #endChecks: readonly (() => void)[];
 
   /**
    * Creates the service. Call this before the mesh starts, so that the service receives every route
@@ -116,62 +116,103 @@ export class LanRouteService {
   constructor(options: LanRouteServiceOptions, deps: LanRouteServiceDeps) {
     this.#options = options;
     this.#deps = deps;
-    deps.mesh.records.subscribe(HOST_RECORD_TYPE.routes, {
+    const { authority, mesh, store, env } = deps;
+    mesh.records.subscribe(HOST_RECORD_TYPE.routes, {
       decode: decodeRouteRecord,
       onRecords: (host, [record]) =>
         record ? this.#records.set(host, record) : this.#records.delete(host),
     });
-    const { authority } = deps;
     this.#approvals = authority && new RouteApprovals({ ...deps, authority });
     this.#approvals?.update();
-    this.#blockUntilSynced();
-    this.#endChecks = deps.env.scheduler.every(500, 'LAN route check', () => this.#check());
+    this.#selector = new GatewaySelector({
+      store,
+      records: this.#records,
+      nowMs: () => env.clock.nowMs(),
+      canReach: (peer) => mesh.canReach(peer),
+      hasLeft: (peer) => ['left', 'removed'].includes(mesh.peerState(peer)),
+      isApproved: (network, peer) => this.#approvals?.has(network, peer) ?? true,
+    });
+    this.#prober = createLanProber(deps.hostDeps.netns.host);
+    this.#survey = new LanSurvey(this.#prober, () => env.clock.nowMs());
+    // Restore the saved routes now. After an upgrade, the first firewall update would otherwise
+    // remove the rules that existing connections depend on.
+    this.#uses = this.#planUses(this.#selector.select());
+    this.#installRoutes(false);
+    this.#enableForwardingIfNeeded();
+    this.#applyFirewall(this.#offers()).catch((error: unknown) =>
+      env.log.warn('failed to restore the firewall rules for routes', { error: errorText(error) }),
+    );
+    this.#endChecks = [
+      env.scheduler.every(500, 'LAN route check', () => this.#check()),
+      env.scheduler.every(1000, 'LAN survey', () => this.#surveyLans()),
+    ];
   }
 
-  /** Stops the periodic check, and leaves the kernel routes in place. */
+  /** Stops the periodic checks, and leaves the kernel routes in place. */
   async stop(): Promise<void> {
-    this.#endChecks();
+    for (const end of this.#endChecks) end();
     await this.#queue.run('', async () => {});
   }
 
   /**
-   * Changes this host's offer or a gateway's approval. On an admin, adding or removing an offer
-   * also changes the approval for this host.
+   * Changes this host's offer, its choice to use a route, or a gateway's approval. On an admin,
+   * adding or removing an offer also changes the approval for this host.
    * @throws {RequestError} If the network is invalid, this host cannot be its gateway, or the
    *   change needs an admin.
    */
-  async change({
-    network: text,
-    action,
-    gateway = '',
-  }: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
+  async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
     const { store, authority } = this.#deps;
-    const network = parseRoutedNetwork(text);
-    let isSigned: boolean;
-    if (action === 'add' || action === 'remove') isSigned = this.#changeOffer(network, action);
-    else if (this.#approvals === null) {
-      const message = 'this network has no password, so its routes need no approval';
-      throw new RequestError('route-refused', message, 409);
-    } else isSigned = this.#approvals[action](formatCidr(network), gateway);
-    await Promise.all([store.flush(), authority?.flush(), this.#check()]);
+    const isSigned = this.#change(request);
+    await this.#check();
+    await Promise.all([store.flush(), authority?.flush()]);
     return { isSigned };
   }
 
-  /** Starts or stops offering a network. Returns whether an approval was signed as well. */
-  #changeOffer(network: Cidr, action: 'add' | 'remove'): boolean {
+  /** Applies a change to the saved state. Returns whether an approval was signed. */
+  #change({ network: text, action, gateway = '', site }: LanRouteChangeRequest): boolean {
+    const { store } = this.#deps;
+    if (text === EXIT_ROUTE && (action === 'add' || action === 'remove')) {
+      if (action === 'add' && this.#exposed().length === 0) throw refusal(NO_ADDRESS);
+      store.update({ isExit: action === 'add' });
+      return false;
+    }
+    const network = parseRoutedNetwork(text);
+    const name = formatCidr(network);
+    if (action === 'add') return this.#addOffer(network, site ?? null);
+    if (action === 'remove') return this.#removeOffer(name);
+    if (action === 'accept' || action === 'decline') {
+      store.update({ routeChoices: chooseRoute(store.state.routeChoices, network, action) });
+      return false;
+    }
+    if (this.#approvals !== null) return this.#approvals[action](name, gateway);
+    throw refusal('this network has no password, so its routes need no approval');
+  }
+
+  #addOffer(network: Cidr, site: string | null): boolean {
     const { store } = this.#deps;
     const name = formatCidr(network);
-    const others = store.state.routes.filter((one) => one !== name);
+    const others = store.state.routes.filter((one) => one.network !== name);
     const problem =
-      action === 'remove'
-        ? others.length === store.state.routes.length &&
-          `this host does not advertise a route to ${name}`
-        : others.length >= MAX_OFFERS
-          ? `a host can advertise routes to at most ${MAX_OFFERS} networks`
-          : this.#offerProblem(network);
-    if (problem) throw new RequestError('route-refused', `${problem}; nothing was changed`, 409);
-    const isSigned = this.#approvals?.setOwnApproval(name, action === 'add') ?? false;
-    store.update({ routes: action === 'add' ? [...others, name] : others });
+      others.length >= MAX_OFFERS
+        ? `a host can advertise routes to at most ${MAX_OFFERS} networks`
+        : this.#offerProblem(network);
+    if (problem !== null) throw refusal(problem);
+    const isSigned = this.#approvals?.setOwnApproval(name, true) ?? false;
+    const ranks = this.#selector.gatewaysOf(name).map(({ offer }) => offer.rank);
+    const previous = store.state.routes.find((one) => one.network === name);
+    const added = { network: name, rank: Math.max(0, ...ranks) + 1, sameLan: [], ...previous };
+    store.update({ routes: [...others, { ...added, site }] });
+    return isSigned;
+  }
+
+  #removeOffer(name: string): boolean {
+    const { store } = this.#deps;
+    const routes = store.state.routes.filter((one) => one.network !== name);
+    if (routes.length === store.state.routes.length) {
+      throw refusal(`this host does not advertise a route to ${name}`);
+    }
+    const isSigned = this.#approvals?.setOwnApproval(name, false) ?? false;
+    store.update({ routes });
     return isSigned;
   }
 
@@ -182,65 +223,100 @@ export class LanRouteService {
 
   /** Returns the networks that each gateway offers, whether or not they are approved. */
   listOffers(): ReadonlyMap<PeerName, readonly string[]> {
-    const gateways = [...this.#records].filter(([, { offers }]) => offers.length > 0);
-    return new Map(gateways.map(([name, { offers }]) => [name, offers]));
+    const gateways = [...this.#records].map(([name, { offers }]) => {
+      return [
+        name,
+        offers.filter(({ isActive }) => isActive).map(({ network }) => network),
+      ] as const;
+    });
+    return new Map(gateways.filter(([, networks]) => networks.length > 0));
   }
 
   list(): readonly AdvertisedRouteInfo[] {
+    const selections = this.#select();
+    const networks = new Set([...this.#networks(selections), ...this.#selector.networks()]);
+    const nicknames = (gateways: readonly Gateway[] = []): string[] =>
+      gateways.map(({ name }) => this.#nicknameOf(name));
+    return [...networks].map((network) => {
+      const { available = [], unavailable, otherSites } = selections.get(network) ?? {};
+      const offering = this.#selector.gatewaysOf(network).filter(({ isAvailable }) => isAvailable);
+      const offeredBy = offering.map(({ name }) => name).sort((a, b) => a - b);
+      return {
+        network,
+        gateways: nicknames(available),
+        activeGateway: available[0] === undefined ? null : formatPeerName(available[0].name),
+        unavailable: nicknames(unavailable),
+        otherSites: nicknames(otherSites),
+        approvals: this.#approvals?.describe(network, offeredBy) ?? [],
+        exceptions: available.length === 0 ? [] : this.#exceptions(network),
+      };
+    });
+  }
+
+  /** Returns a message for each host that cannot fully use the route to a network. */
+  #exceptions(network: string): string[] {
     const { records: recordStore, topology } = this.#deps.mesh;
-    this.#approvals?.update();
-    const [usable, offered] = [this.#gateways(), this.#gateways(() => true)];
-    const networks = new Set([...usable.keys(), ...this.#approvedNetworks(), ...offered.keys()]);
-    return [...networks].map((network) => ({
-      network,
-      gateways: (usable.get(network) ?? []).map((name) => topology.peers.get(name)?.nickname ?? ''),
-      approvals: this.#approvals?.describe(network, offered.get(network) ?? []) ?? [],
-      exceptions: [...topology.peers].flatMap(([name, { nickname }]) => {
-        const { keeps, lacks } = this.#records.get(name) ?? EMPTY_RECORD;
-        if (!usable.has(network)) return [];
-        if (!recordStore.isOrigin(name))
-          return `${nickname} runs Weave Net 2, which does not support this route`;
-        if (keeps.includes(network)) return `${nickname} uses its own route to ${network} instead`;
-        if (!lacks.includes(network)) return [];
+    const accept = `run 'weave route accept ${network}' on that host`;
+    return [...topology.peers].flatMap(([name, { nickname }]) => {
+      const record = this.#records.get(name) ?? EMPTY_RECORD;
+      if (!recordStore.isOrigin(name))
+        return `${nickname} runs Weave Net 2, which does not support this route`;
+      if (record.keeps.includes(network))
+        return `${nickname} uses its own route to ${network} instead`;
+      if (record.declines.includes(network))
+        return `${nickname} has not accepted this route; to use it, ${accept}`;
+      if (record.lacks.includes(network))
         return `${nickname} has no overlay address in the gateway's subnet; run 'weave expose' on that host`;
-      }),
-    }));
+      if (record.isForwarding) return [];
+      return `${nickname} has IP forwarding disabled, so its workloads cannot use this route; ${accept}`;
+    });
+  }
+
+  /** Returns one line for each network, saying what this host does with its traffic. */
+  summarise(): string[] {
+    const exit = this.#deps.store.state.isExit ? ['the Internet is offered by this host'] : [];
+    return [...this.#uses.map(describeRouteUse), ...exit];
+  }
+
+  /** Checks each route against the kernel's routing decision, and sends probes along it. */
+  async diagnose(): Promise<RouteFinding[]> {
+    const { ip, netns } = this.#deps.hostDeps;
+    const host = {
+      bridge: this.#options.bridge,
+      isForwarding: this.#isForwarding(),
+      localRoutes: this.#ownRoutes().map(({ destination }) => destination),
+      egressDevice: (address: Ip) => ip.egressDevice(netns.host, address),
+      ping: this.#prober.ping,
+    };
+    return (await Promise.all(this.#uses.map((use) => diagnoseRoute(use, host)))).flat();
+  }
+
+  #nicknameOf(name: PeerName): string {
+    const { authority, mesh } = this.#deps;
+    const nickname = mesh.topology.peers.get(name)?.nickname;
+    return nickname || (authority?.nicknameOf(name) ?? formatPeerName(name));
+  }
+
+  #select(): ReadonlyMap<string, GatewaySelection> {
+    this.#approvals?.update();
+    this.#selector.update();
+    return this.#selector.select();
   }
 
   /** Returns the networks whose traffic must not follow the default route. */
-  #approvedNetworks(): string[] {
-    return this.#approvals?.networks().slice(0, MAX_ROUTES) ?? [];
-  }
-
-  /**
-   * Returns the reachable gateways for each network, sorted by peer name.
-   * @param counts Selects the offers to include. By default, these are the approved ones.
-   */
-  #gateways(
-    counts = (network: string, gateway: PeerName) => this.#approvals?.has(network, gateway) ?? true,
-  ): Map<string, PeerName[]> {
-    const all = new Map<string, PeerName[]>();
-    for (const [name, { offers }] of [...this.#records].sort(([a], [b]) => a - b)) {
-      if (offers.length === 0 || !this.#deps.mesh.canReach(name)) continue;
-      for (const network of offers) {
-        if (!counts(network, name) || (!all.has(network) && all.size >= MAX_ROUTES)) continue;
-        all.set(network, [...(all.get(network) ?? []), name]);
-      }
-    }
-    return all;
+  #networks(selections: ReadonlyMap<string, GatewaySelection>): string[] {
+    const approved = this.#approvals?.networks() ?? [];
+    return [...new Set([...selections.keys(), ...approved])].slice(0, MAX_ROUTES);
   }
 
   async #check(): Promise<void> {
     const { store, isSynced } = this.#deps;
-    this.#approvals?.update();
-    const approved = this.#approvedNetworks();
-    const isIdle = this.#records.size + store.state.routes.length + approved.length === 0;
-    const inputs = JSON.stringify([
-      [...this.#gateways()],
-      approved,
-      store.state.routes,
-      isSynced(),
-    ]);
+    const { routes, routeChoices, isExit } = store.state;
+    const selections = this.#select();
+    const networks = this.#networks(selections);
+    const isIdle = networks.length + routes.length === 0 && !isExit;
+    const settings = [routes, routeChoices, isExit];
+    const inputs = JSON.stringify([[...selections], networks, settings, isSynced()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
     this.#idleChecks = 0;
     await this.#queue.run('', () => this.#apply());
@@ -248,59 +324,89 @@ export class LanRouteService {
   }
 
   async #apply(): Promise<void> {
-    const { host, isSynced } = this.#deps;
-    const [localRoutes, exposed] = [this.#ownRoutes(), this.#exposed()];
+    this.#enableForwardingIfNeeded();
     const offers = this.#offers();
-    const addresses = offers.length === 0 ? [] : exposed.map(({ address }) => address);
-    const record: RouteRecord = {
-      addresses: addresses.slice(0, MAX_OFFERS),
-      offers,
-      keeps: [],
-      lacks: [],
-    };
+    const addresses = offers.length === 0 ? [] : this.#exposed().map(({ address }) => address);
+    const own = { addresses: addresses.slice(0, MAX_OFFERS), offers };
+    const before = new Set(this.#uses.map(describeRouteUse));
+    this.#uses = this.#planUses(this.#select());
+    for (const route of this.#uses.map(describeRouteUse)) {
+      if (!before.has(route)) this.#deps.env.log.info('LAN route changed', { route });
+    }
+    const networksWhere = (...kinds: RouteUse['kind'][]): string[] =>
+      this.#uses.filter(({ kind }) => kinds.includes(kind)).map(({ network }) => network);
+    this.#installRoutes(this.#deps.isSynced());
+    await this.#applyFirewall(offers);
+    this.#publish({
+      ...own,
+      keeps: networksWhere('local'),
+      lacks: networksWhere('no-address'),
+      declines: networksWhere('declined', 'public'),
+      isForwarding: networksWhere('routed').length === 0 || this.#isForwarding(),
+    });
+  }
+
+  /** Decides what this host does with the traffic for each network. */
+  #planUses(selections: ReadonlyMap<string, GatewaySelection>): RouteUse[] {
+    const networks = this.#networks(selections);
+    if (networks.length === 0) return [];
+    const { routes, routeChoices } = this.#deps.store.state;
+    const [localRoutes, exposed] = [this.#ownRoutes(), this.#exposed()];
     const isOnLink = (address: Ip): boolean =>
       exposed.some((cidr) => cidrContains(cidr, address)) &&
       exposed.every((cidr) => cidr.address !== address);
-    const routes: RouteState[] = [];
-    for (const [text, gateways] of this.#gateways()) {
-      if (offers.includes(text)) continue;
-      const destination = parseRoutedNetwork(text);
-      const gateway = gateways
-        .flatMap((name) => this.#records.get(name)?.addresses as Ip[])
-        .find(isOnLink);
-      if (this.#overlapsOverlay(destination) || covers(localRoutes, destination))
-        record.keeps.push(text);
-      else if (gateway === undefined) record.lacks.push(text);
-      else routes.push({ destination, gateway, device: this.#options.bridge });
-    }
-    const reached = routes.map(({ destination }) => destination);
-    const approved = this.#approvedNetworks();
-    const served = offers.filter((text) => this.#approvals === null || approved.includes(text));
-    await host.setLans({ offered: served.map(parseRoutedNetwork), reached });
-    this.#publish(record);
-    if (!isSynced()) return this.#blockUntilSynced();
-    // A host without an overlay address never uses a gateway, so it keeps its default route.
-    const usable = this.#gateways();
-    const orphaned = exposed.length === 0 ? [] : approved.filter((text) => !usable.has(text));
-    this.#install([...routes, ...this.#unreachableRoutes(orphaned)], false);
+    return networks.map((network): RouteUse => {
+      const destination = parseRoutedNetwork(network);
+      const { available = [], otherSites = [] } = selections.get(network) ?? {};
+      const common = { network, otherSites: otherSites.map(({ name }) => this.#nicknameOf(name)) };
+      if (this.#overlapsOverlay(destination) || covers(localRoutes, destination)) {
+        const isOffered = routes.some((one) => one.network === network);
+        return { ...common, kind: isOffered ? 'offered' : 'local' };
+      }
+      const consent = decideRoute(routeChoices, destination);
+      if (consent === 'declined' || consent === 'public') return { ...common, kind: consent };
+      if (exposed.length === 0) return { ...common, kind: 'no-address' };
+      for (const { name, addresses, offer } of available) {
+        const via = addresses.find(isOnLink);
+        const [gateway, { probeTargets }] = [this.#nicknameOf(name), offer];
+        if (via !== undefined) return { ...common, kind: 'routed', gateway, via, probeTargets };
+      }
+      return { ...common, kind: available.length === 0 ? 'blocked' : 'no-address' };
+    });
+  }
+
+  #applyFirewall(offers: readonly Offer[]): Promise<void> {
+    const { host, mesh, store } = this.#deps;
+    const { isExit, hasEnabledForwarding } = store.state;
+    const isServed = ({ network, isActive }: Offer): boolean =>
+      isActive && (this.#approvals?.has(network, mesh.topology.self.name) ?? true);
+    const parse = ({ network }: { readonly network: string }): Cidr => parseRoutedNetwork(network);
+    return host.setLans({
+      offered: offers.filter(isServed).map(parse),
+      reached: this.#uses.filter(({ kind }) => kind === 'routed').map(parse),
+      ...(isExit && { isExit }),
+      ...(hasEnabledForwarding && { hasEnabledForwarding }),
+    });
   }
 
   /**
-   * Blocks the approved networks that have no route yet, as after a reboot. The routes that a
-   * previous router installed stay in place.
+   * Installs the kernel routes. Until the router has synchronised with its peers, it keeps the
+   * routes of the previous router, and blocks the networks that have none, as after a reboot.
    */
-  #blockUntilSynced(): void {
-    const approved = this.#approvedNetworks();
-    if (approved.length > 0) this.#install(this.#unreachableRoutes(approved), true);
-  }
-
-  /** Returns an unreachable route for each network that this host has no route of its own to. */
-  #unreachableRoutes(networks: readonly string[]): RouteState[] {
-    const localRoutes = this.#ownRoutes();
-    return networks
-      .map(parseRoutedNetwork)
-      .filter((network) => !this.#overlapsOverlay(network) && !covers(localRoutes, network))
-      .map((destination) => ({ destination, gateway: null, device: '' }));
+  #installRoutes(isSynced: boolean): void {
+    // A host without an overlay address never uses a gateway, so it keeps its default route.
+    const hasAddress = this.#exposed().length > 0;
+    const routes = this.#uses.flatMap((use): RouteState[] => {
+      const destination = parseRoutedNetwork(use.network);
+      if (use.kind === 'routed' && isSynced) {
+        return [{ destination, gateway: use.via, device: this.#options.bridge }];
+      }
+      const isBlocked = ['routed', 'blocked', 'no-address'].includes(use.kind);
+      return isBlocked && (hasAddress || !isSynced)
+        ? [{ destination, gateway: null, device: '' }]
+        : [];
+    });
+    if (isSynced || routes.length > 0) this.#install(routes, !isSynced);
   }
 
   #install(routes: readonly RouteState[], keepsExisting: boolean): void {
@@ -317,28 +423,91 @@ export class LanRouteService {
   }
 
   /**
-   * Returns the networks added with `weave route` that this host is currently able to advertise.
-   * Raises a health warning for each network that it cannot advertise.
+   * Returns the offers that were added with `weave route`. Raises a health warning for each network
+   * that this host currently cannot forward to.
    */
-  #offers(): string[] {
+  #offers(): Offer[] {
     const { store, env } = this.#deps;
-    const stored = store.state.routes.filter(createValidatorFromParser(parseRoutedNetwork));
-    const problems = stored.map((text) => this.#offerProblem(parseRoutedNetwork(text)));
-    const warnings = problems.flatMap((problem, at) =>
-      problem ? `not advertising a route to ${stored[at]}: ${problem}` : [],
-    );
+    const warnings: string[] = [];
+    const offers = store.state.routes.map((saved): Offer => {
+      const network = parseRoutedNetwork(saved.network);
+      const problem = this.#offerProblem(network) ?? (this.#isForwarding() ? null : NO_FORWARDING);
+      if (problem !== null)
+        warnings.push(`not advertising a route to ${saved.network}: ${problem}`);
+      const link = problem === null ? this.#linkTo(network) : null;
+      const address = link?.addresses.find((one) => !isIpv6(one.address))?.address;
+      return {
+        ...saved,
+        isActive: problem === null,
+        nic: link === null || address === undefined ? null : { address, mac: link.mac },
+        probeTargets: this.#survey.probeTargets(saved.network),
+      };
+    });
     env.health.set('offered networks', warnings);
-    return stored.filter((_, at) => problems[at] === null);
+    return offers;
   }
 
+  /** Finds out which other gateways are on the offered LANs, and which machines reply to probes. */
+  async #surveyLans(): Promise<void> {
+    const { store, mesh, isSynced } = this.#deps;
+    const self = mesh.topology.self.name;
+    for (const { network, sameLan } of isSynced() ? store.state.routes : []) {
+      const link = this.#linkTo(parseRoutedNetwork(network));
+      if (link === null) continue;
+      const others = this.#selector.gatewaysOf(network).filter(({ name }) => name !== self);
+      const found = await this.#survey.run({ network, link, others, sameLan });
+      if (found === null) continue;
+      if (`${found}` !== `${sameLan}`) {
+        const routes = store.state.routes.map((one) =>
+          one.network === network ? { ...one, sameLan: found } : one,
+        );
+        store.update({ routes });
+      }
+      // Make the next check publish the results.
+      this.#lastInputs = '';
+    }
+  }
+
+  /**
+   * Publishes this host's record. A record that becomes empty is still published, because other
+   * hosts only forget an offer immediately if they see that it was withdrawn.
+   */
   #publish(record: RouteRecord): void {
     const { records: recordStore, topology } = this.#deps.mesh;
     const [self, text] = [topology.self.name, JSON.stringify(record)];
     if (text === JSON.stringify(this.#records.get(self) ?? EMPTY_RECORD)) return;
-    const isBlank = text === JSON.stringify(EMPTY_RECORD);
-    if (isBlank) this.#records.delete(self);
-    else this.#records.set(self, record);
-    recordStore.publish(HOST_RECORD_TYPE.routes, 0, encodeUtf8(isBlank ? '' : text));
+    this.#records.set(self, record);
+    recordStore.publish(HOST_RECORD_TYPE.routes, 0, encodeUtf8(text));
+  }
+
+  /**
+   * Enables IP forwarding if this host offers or has accepted a route. The setting survives a
+   * reboot because the router applies it again. `weave reset` disables it (see leftovers.ts).
+   */
+  #enableForwardingIfNeeded(): void {
+    const { store, hostDeps, env } = this.#deps;
+    const { sysctl, netns } = hostDeps;
+    const { routes, routeChoices, isExit } = store.state;
+    if (routes.length === 0 && !isExit && !Object.values(routeChoices).includes('accept')) return;
+    if (sysctl.read(netns.host, IP_FORWARD) === '0') {
+      sysctl.writeAll(netns.host, [[IP_FORWARD, '1']]);
+      if (sysctl.read(netns.host, IP_FORWARD) !== '1') return;
+      store.update({ hasEnabledForwarding: true });
+      env.log.info('enabled IPv4 forwarding for routes');
+    }
+    // Some network managers disable forwarding on individual interfaces.
+    const lans = routes.flatMap(({ network }) => this.#linkTo(parseRoutedNetwork(network)) ?? []);
+    const devices = [this.#options.bridge, ...lans.map(({ name }) => name)];
+    sysctl.writeAll(
+      netns.host,
+      devices.map((device) => [forwardingKey(device), '1']),
+    );
+  }
+
+  /** Returns whether the kernel forwards packets that arrive on the bridge. */
+  #isForwarding(): boolean {
+    const { sysctl, netns } = this.#deps.hostDeps;
+    return sysctl.read(netns.host, forwardingKey(this.#options.bridge)) === '1';
   }
 
   /**
@@ -346,21 +515,23 @@ export class LanRouteService {
    * otherwise a message that explains why not.
    */
   #offerProblem(network: Cidr): string | null {
-    const { ip, sysctl, netns } = this.#deps.hostDeps;
     const name = formatCidr(network);
     if (this.#overlapsOverlay(network)) return `${name} overlaps the overlay network`;
-    if (this.#exposed().length === 0) return "this host has no overlay address; run 'weave expose'";
+    if (this.#exposed().length === 0) return NO_ADDRESS;
+    if (this.#linkTo(network) !== null) return null;
+    return `this host has no route to ${name}, other than a default route`;
+  }
+
+  /** Returns the interface through which this host reaches a network, or null if there is none. */
+  #linkTo(network: Cidr): LinkState | null {
+    const { ip, netns } = this.#deps.hostDeps;
     // Ignore default routes. Otherwise, two gateways could forward packets to each other in a loop.
-    const reachesNetwork = (route: RouteState): boolean =>
-      covers([route], network) &&
-      !['', this.#options.bridge].includes(route.device) &&
-      ip.link(netns.host, route.device)?.carrier === true;
-    if (!this.#ownRoutes().some(reachesNetwork)) {
-      return `this host has no route to ${name}, other than a default route`;
-    }
-    if (sysctl.read(netns.host, 'net/ipv4/ip_forward') === '1') return null;
-    const fix = describeFault('forwarding-off').fix('net.ipv4.ip_forward', 0, 'connected');
-    return `IP forwarding is disabled on this host; run '${fix}'`;
+    const links = this.#ownRoutes()
+      .filter((route) => covers([route], network))
+      .filter(({ device }) => !['', this.#options.bridge].includes(device))
+      .sort((a, b) => b.destination.prefixLength - a.destination.prefixLength)
+      .map(({ device }) => ip.link(netns.host, device));
+    return links.find((link) => link?.carrier === true) ?? null;
   }
 
   #overlapsOverlay(network: Cidr): boolean {
@@ -392,20 +563,10 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
       cidrContains(destination, address),
   );
 
-/**
- * Decodes the JSON in which a host publishes the LAN routes that it offers.
- * @throws {DecodeError} If the content is malformed.
- */
-export function decodeRouteRecord(content: Uint8Array): RouteRecord {
-  try {
-    const record = recordSchema.parse(JSON.parse(decodeUtf8(content)));
-    const addresses = record.addresses.flatMap((text) => parseIpOrNull(text) ?? []);
-    return {
-      ...record,
-      addresses,
-      offers: record.offers.map((text) => formatCidr(parseRoutedNetwork(text))),
-    };
-  } catch {
-    throw new DecodeError('routes-invalid', 'received a malformed LAN route advertisement');
-  }
-}
+const forwardingKey = (device: string): string => `net/ipv4/conf/${device}/forwarding`;
+
+const NO_ADDRESS = "this host has no overlay address; run 'weave expose'";
+const NO_FORWARDING = 'IP forwarding is disabled, and the router is not allowed to enable it';
+
+const refusal = (problem: string): RequestError =>
+  new RequestError('route-refused', `${problem}; nothing was changed`, 409);

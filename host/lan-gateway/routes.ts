@@ -1,18 +1,24 @@
 /** The HTTP API endpoints that `weave route` calls. */
 import { z } from 'zod';
+import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';
 import { LanRouteEndpoints } from '../../api/rules.js';
 import { createGetRoute, createPostRoute, type Route } from '../../core/io/route-helpers.js';
+import { siteSchema } from './route-record.js';
 import type { LanRouteService } from './route-service.js';
 
 const routeRequest = z.strictObject({
   network: z.string().max(300),
-  action: z.enum(['add', 'remove', 'approve', 'revoke']),
+  action: z.enum(['add', 'remove', 'approve', 'revoke', 'accept', 'decline']),
+  site: siteSchema.optional(),
   gateway: z.string().max(300).optional(),
 });
 
 export const createLanGatewayApiRoutes = (
-  service: Pick<LanRouteService, 'change' | 'list'>,
+  service: Pick<LanRouteService, 'change' | 'list' | 'diagnose'>,
 ): Route[] => [
   createGetRoute(LanRouteEndpoints.list, () => service.list()),
+  createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ findings: await service.diagnose() }), {
+    mayBlock: true,
+  }),
   createPostRoute(LanRouteEndpoints.change, routeRequest, (request) => service.change(request)),
 ];

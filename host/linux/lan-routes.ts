@@ -34,8 +34,8 @@ export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean
       (_, at) => !texts.includes(had[at] ?? '') || had.indexOf(had[at] ?? '') < at,
     );
     const added = texts.filter((text) => !had.includes(text));
-    for (const rule of removed) netlink.deleteRule(rule);
     for (const text of added) netlink.addRule(ruleFrom(text));
+    for (const rule of removed) netlink.deleteRule(rule);
     return routesChanged || removed.length + added.length > 0;
   });
 

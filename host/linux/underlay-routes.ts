@@ -203,8 +203,18 @@ export function syncRouteTable(
   const [old, now] = [new Set(before.map(routeKey)), new Set(routes.map(routeKey))];
   const removed = before.filter((route) => !now.has(routeKey(route)));
   const added = routes.filter((route) => !old.has(routeKey(route)));
-  for (const route of removed) netlink.deleteRoute(route, table);
-  for (const route of added) netlink.addRoute(route, table);
+  // Never leave a destination without a route, because its packets would use the next table. IPv6
+  // routes are deleted first, because the kernel can keep several of them for one destination.
+  const replaced = new Set(added.map(({ destination }) => formatCidr(destination)));
+  const isReplaced = ({ destination }: KernelRouteEntry): boolean =>
+    replaced.has(formatCidr(destination));
+  const isIpv6Route = ({ destination }: KernelRouteEntry): boolean =>
+    ipFamily(destination.address) === 6;
+  for (const route of removed.filter(isIpv6Route)) netlink.deleteRoute(route, table);
+  for (const route of added) netlink.replaceRoute(route, table);
+  for (const route of removed) {
+    if (!isIpv6Route(route) && !isReplaced(route)) netlink.deleteRoute(route, table);
+  }
   return removed.length + added.length > 0;
 }
 

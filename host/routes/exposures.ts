@@ -31,10 +31,13 @@ import { ThirdPartyFirewallManager } from '../firewall/foreign-chains.js';
 import {
   type DnsRedirect,
   type ExposedHostAddress,
+  type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
   type RoutedLanSubnets,
   renderHostRuleset,
+  usesConntrack,
 } from '../firewall/host-ruleset.js';
+import { TransitFilter } from '../firewall/transit-filter.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -129,6 +132,9 @@ export class ExposedAddressManager {
    */
   #keepSourcesTo: readonly string[] | null = null;
   readonly #foreign: ThirdPartyFirewallManager;
+  readonly #transit: TransitFilter;
+  /** The input from which the host's tables were last compiled. */
+  #input: HostRulesetInput | null = null;
 
   constructor(
     options: ExposedAddressManagerOptions,
@@ -141,7 +147,11 @@ export class ExposedAddressManager {
     this.#bridge = bridge;
     this.#deps = deps;
     this.#foreign = new ThirdPartyFirewallManager(options, deps);
-    const compile = (): string => this.#scriptFor(bridge.require().links);
+    this.#transit = new TransitFilter(filter, deps.env);
+    const compile = (): string => {
+      this.#input = this.#inputFor(bridge.require().links);
+      return renderHostRuleset(this.#input);
+    };
     this.#rules = filter.keep({
       tables: [
         { family: 'ip', name: NFT_TABLE },
@@ -287,6 +297,7 @@ export class ExposedAddressManager {
    */
   async repairRules(links: readonly LinkState[]): Promise<boolean> {
     await this.#rules.settle();
+    await this.#applyTransitRules();
     this.#updateHealth();
     return this.#foreign.apply(this.#networks(), links);
   }
@@ -412,6 +423,7 @@ export class ExposedAddressManager {
     // The router's own rules depend on whether other programs use NAT. If that has just changed,
     // apply the router's rules again.
     if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();
+    await this.#applyTransitRules();
     this.#updateHealth();
   }
 
@@ -426,7 +438,23 @@ export class ExposedAddressManager {
     return hadRedirect;
   }
 
-  #scriptFor(links: readonly LinkState[]): string {
+  async #applyTransitRules(): Promise<void> {
+    if (this.#input === null) return;
+    const { bridge, bridgeMac, exposures } = this.#input;
+    // After `weave expose --without-masquerade`, external clients can connect to workloads on other
+    // hosts. Only conntrack can recognise the replies.
+    const hasManualAddress = this.list().some(({ automatic }) => !automatic);
+    await this.#transit.apply({
+      bridge,
+      bridgeMac,
+      hasIpv6: this.#deps.hasIpv6,
+      overlay: exposures.map(({ cidr }) => cidr),
+      lans: this.#lans,
+      usesConntrack: hasManualAddress || usesConntrack(this.#input),
+    });
+  }
+
+  #inputFor(links: readonly LinkState[]): HostRulesetInput {
     const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
     const { trustedSubnets } = this.#options;
     const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
@@ -434,7 +462,7 @@ export class ExposedAddressManager {
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
-    return renderHostRuleset({
+    return {
       bridge,
       apiPorts,
       meshPort,
@@ -451,7 +479,7 @@ export class ExposedAddressManager {
       hasForeignNat: this.#foreign.hasNat,
       canUntrackVxlan: this.#foreign.isInputOpen && hasKernelPort,
       underlay: hasKernelPort ? this.#underlayAmong(others) : null,
-    });
+    };
   }
 
   /**

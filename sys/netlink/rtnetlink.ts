@@ -19,6 +19,7 @@ import {
   NLM_F_CREATE,
   NLM_F_DUMP,
   NLM_F_EXCL,
+  NLM_F_REPLACE,
   NLM_F_REQUEST,
   parseNetlinkAttributes,
   parseStringAttribute,
@@ -543,6 +544,12 @@ export class RouteNetlink {
    */
   addRoute(route: KernelRouteEntry, table = RT_TABLE_MAIN): void {
     this.#socket.request(buildRouteRequest(RTM_NEWROUTE, CREATE, route, table), 'add route');
+  }
+
+  /** Atomically replaces the route to a destination, or adds the route if there is none. */
+  replaceRoute(route: KernelRouteEntry, table: number): void {
+    const flags = CHANGE | NLM_F_CREATE | NLM_F_REPLACE;
+    this.#socket.request(buildRouteRequest(RTM_NEWROUTE, flags, route, table), 'replace route');
   }
 
   /**

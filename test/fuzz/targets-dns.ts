@@ -16,7 +16,7 @@ import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-recor
 import { DnsNameRegistry } from '../../dns/names.js';
 import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
 import { LocalDnsZone } from '../../dns/zone-answers.js';
-import { decodeRouteRecord } from '../../host/lan-gateway/route-service.js';
+import { decodeRouteRecord } from '../../host/lan-gateway/route-record.js';
 import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
@@ -195,7 +195,9 @@ const rulePages: FuzzTarget = {
         isActive: true,
       })),
     ),
-    Buffer.from('{"addresses":["10.32.0.1"],"offers":["192.168.1.0/24"],"keeps":[],"lacks":[]}'),
+    Buffer.from(
+      '{"addresses":["10.32.0.1"],"offers":[{"network":"192.168.1.0/24","rank":1,"site":null,"sameLan":[],"isActive":true,"nic":null,"probeTargets":[]}],"keeps":[],"lacks":[],"declines":[],"isForwarding":true}',
+    ),
   ],
   run(input) {
     for (const decode of [decodeRuleRecords, decodeRouteRecord]) {

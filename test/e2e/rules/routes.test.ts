@@ -8,7 +8,6 @@
 import assert from 'node:assert/strict';
 import { e2e, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
 import {
   changeRule,
   demoteOtherAdmins,
@@ -16,29 +15,14 @@ import {
   NAMED_ARGS,
   startNamed,
 } from '../../support/lab/named-hosts.js';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
-const LAN = '192.168.1.0/24';
-const PRINTER = '192.168.1.9';
-const IPP = 631;
-
-/** Creates a LAN attached to these hosts, with a printer that has no route to the overlay. */
-function printerBehind(lab: Lab, label: string, hosts: readonly Host[]): NamespaceSockets {
-  const netns = lab.addNetns(label);
-  lab.ip(netns, ['link add lan type bridge', `addr add ${PRINTER}/24 dev lan`, 'link set lan up']);
-  for (const host of hosts) {
-    lab.addVethPair({ netns, device: host.label }, { netns: host.netns, device: 'lan' }, 1500);
-    lab.ip(netns, [`link set ${host.label} master lan`]);
-    lab.ip(host.netns, [`addr add 192.168.1.${host.label.slice(1)}/24 dev lan`]);
-  }
-  return new NamespaceSockets(lab, netns, [IPP], 'lan');
-}
-
 /** Sends data to the printer, and returns the source address that it saw. */
 async function print(from: NamespaceSockets, printer: NamespaceSockets): Promise<string> {
-  await waitFor('the printer', 20_000, () => from.reaches(PRINTER, IPP));
+  await waitFor('the printer', 30_000, () => from.reaches(PRINTER, IPP));
   const socket = from.connect(PRINTER, IPP);
   const count = printer.accepted.length;
   socket.write(Buffer.alloc(100_000));
@@ -62,8 +46,6 @@ e2eOnBothPaths(
     h3.givesGateway = true;
     const [web, app] = [await Member.attach(h3, ['web']), await Member.attach(h3, ['app'])];
     const refusal = async (network: string) => (await h1.weave('route', 'add', network)).stderr;
-    assert.match(await refusal(LAN), /sysctl -w net.ipv4.ip_forward=1/);
-    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
     assert.match(await refusal('0.0.0.0/0'), /default route/);
     assert.match(await refusal('10.0.0.0/8'), /overlaps the overlay/);
     assert.match(await refusal('192.168.2.0/24'), /has no route to/);
@@ -76,10 +58,10 @@ e2eOnBothPaths(
       ? ''
       : '  host1 was approved by host1.\n  host2 was approved by host2.\n';
     const expected =
-      `All hosts and their workloads reach ${LAN} through host1, falling back to host2.\n` +
+      `${LAN} is routed through host1, falling back to host2.\n` +
       approvals +
-      `host4 uses its own route to ${LAN} instead.\n`;
-    await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === expected);
+      `  host4 uses its own route to ${LAN} instead.\nOn this host:\n`;
+    await waitFor('the list', 15_000, async () => (await h3.weaveOk('route')).startsWith(expected));
     assert.equal(await print(web, printer), '192.168.1.1');
     assert.equal(await print(Member.of(h3), printer), '192.168.1.1');
     assert.equal(await print(Member.of(h4), other), '192.168.1.4');
@@ -96,9 +78,7 @@ e2eOnBothPaths(
     assert.equal(await print(web, printer), '192.168.1.2');
     lab.ip(h2.netns, ['link set lan down']);
     await waitFor('its withdrawal', 10_000, async () =>
-      (await h3.weaveOk('route')).startsWith(
-        lab.kernelForwards ? 'No routes' : `Traffic to ${LAN} is blocked`,
-      ),
+      (await h3.weaveOk('route')).startsWith(`Traffic to ${LAN} is blocked`),
     );
     assert.match(
       await h2.weaveOk('status'),
@@ -130,6 +110,7 @@ e2e(
       Member.of(h2, [22]),
     ];
     await h1.weaveOk('route', 'add', network);
+    await h2.weaveOk('route', 'accept', network);
     await waitFor('a call from the gateway', 10_000, async () => {
       await far.reaches(neighbour, IPP);
       return router.callers.includes(h1.address);

@@ -63,7 +63,11 @@ export class FakeRouter {
       ...createFirewallProbeRoutes({
         probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),
-      ...createLanGatewayApiRoutes({ change: async () => ({ isSigned: false }), list: () => [] }),
+      ...createLanGatewayApiRoutes({
+        change: async () => ({ isSigned: false }),
+        list: () => [],
+        diagnose: async () => [],
+      }),
       ...createAllowRuleRoutes({
         countConfirmations: () => 0,
         change: async ({ from, to, action }) => {

@@ -27,6 +27,7 @@ const HEALTHY: DoctorDataSources = {
   notReadyReason: async () => null,
   allocator: async () => [],
   vmPorts: async () => [],
+  routes: async () => [],
   attachments: async () => [],
   probeFirewall: async () => [],
   probeRuleTargets: async () => [],
@@ -175,7 +176,10 @@ test('weave doctor explains how to enable IP forwarding, but does not report dis
     ...([null, true] as const),
   );
   const [finding] = findings.filter(({ subject }) => subject === 'forwarding');
-  assert.deepEqual([finding?.state, finding?.fix], ['ok', 'sysctl -w net.ipv4.ip_forward=1']);
+  assert.deepEqual(
+    [finding?.state, finding?.fix],
+    ['ok', 'sysctl -w net.ipv4.ip_forward=1 | tee -a /etc/sysctl.d/90-forwarding.conf'],
+  );
 });
 
 test('weave doctor reports packet loss and a path MTU below the bridge MTU', async () => {

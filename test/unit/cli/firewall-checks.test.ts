@@ -58,7 +58,11 @@ function fixFor(index: number, refusal: FirewallDrop, hasUfw = false): string {
     source: null,
     refusal: at === index ? refusal : null,
   }));
-  const host = { hasUfw: () => hasUfw, hasStrictRpFilter: () => true };
+  const host = {
+    hasUfw: () => hasUfw,
+    hasStrictRpFilter: () => true,
+    disabledForwardingSysctl: () => null,
+  };
   const [finding, ...others] = diagnoseFirewallDrops(trials, verdicts, host);
   assert.equal(others.length, 0);
   return finding?.fix ?? '';
@@ -133,4 +137,16 @@ test('weave doctor suggests a fix in the syntax of whichever firewall is blockin
   // Weave Net's own rules, such as network policies, reject packets on purpose, so no fix is
   // suggested.
   assert.equal(fixFor(4, policyOf('ip weave peers')), '');
+});
+
+test('a packet that disappears outside nftables is reported with an unknown cause', () => {
+  const refusal = { isReply: false, chain: null, rule: null, isRouted: false };
+  const host = {
+    hasUfw: () => false,
+    hasStrictRpFilter: () => false,
+    disabledForwardingSysctl: () => null,
+  };
+  const probes = buildFirewallProbes(FACTS).slice(-1);
+  const [finding] = diagnoseFirewallDrops(probes, [{ source: null, refusal }], host);
+  assert.match(finding?.text ?? '', /the cause is unknown/);
 });

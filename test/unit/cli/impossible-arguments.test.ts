@@ -96,6 +96,7 @@ const IMPOSSIBLE: Readonly<
   'allow --remove': ['--remove ? db', INVALID_NAMES],
   'allow --file': ['--file ?', ['no-such-file']],
   'route NETWORK': null,
+  'route --site': null,
   'route HOST': null,
   'npc FROM': ['explain ? 10.32.0.1', UNKNOWN_NAMES],
   'npc TO': ['explain 10.32.0.1 ?', UNKNOWN_NAMES],

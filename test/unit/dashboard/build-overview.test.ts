@@ -80,7 +80,9 @@ test('the dashboard lists rules and routes, and its headline names their most ur
     { gateway: 'gw2', isOffered: true, approvedBy: null },
   ];
   const route = { network: '192.168.1.0/24', gateways: [] };
-  const Routes = [{ ...route, approvals, exceptions: [] }];
+  const Routes = [
+    { ...route, approvals, exceptions: [], activeGateway: null, unavailable: [], otherSites: [] },
+  ];
   const blocked = overviewWith({ Rules, Routes });
   assert.equal(blocked.summary.text, "192.168.1.0/24 can't be reached through gw1");
   assert.deepEqual(blocked.routes, [{ ...route, notes: ['gw2 is waiting for approval'] }]);

@@ -1,0 +1,41 @@
+/** Keeps the nftables tables of transit-rules.ts installed. */
+import type { Env } from '../../core/env.js';
+import { errorText } from '../../core/errors.js';
+import type { ManagedNftTables, NftTableManager } from './firewall-writer.js';
+import { renderTransitRules, TRANSIT_TABLES, type TransitRulesInput } from './transit-rules.js';
+
+export class TransitFilter {
+  readonly #tables: ManagedNftTables<string>;
+  readonly #env: Pick<Env, 'health'>;
+  #input: TransitRulesInput | null = null;
+
+  constructor(filter: NftTableManager, env: Pick<Env, 'health'>) {
+    this.#env = env;
+    const compile = (): string => (this.#input === null ? '' : renderTransitRules(this.#input));
+    this.#tables = filter.keep({
+      tables: TRANSIT_TABLES,
+      gatherMs: 0,
+      rules: {
+        start: compile,
+        compile,
+        renderAll: (script) => script,
+        renderChange: (before, after) => (before === after ? null : after),
+      },
+    });
+    this.#tables.handleSynced();
+  }
+
+  /** Installs or updates the tables. A failure raises a health warning, and is retried later. */
+  async apply(input: TransitRulesInput): Promise<void> {
+    const isFirst = this.#input === null;
+    this.#input = input;
+    if (isFirst) this.#tables.start();
+    let warning: string | null = null;
+    try {
+      await this.#tables.settle();
+    } catch (error) {
+      warning = `failed to install the rules that stop other hosts from routing through this host (${errorText(error)}); the kernel needs nftables bridge support`;
+    }
+    this.#env.health.set('transit rules', warning);
+  }
+}

@@ -1,0 +1,136 @@
+/**
+ * Builds the nftables tables that limit transit traffic, which is traffic that arrives from another
+ * host over the overlay and that this host would route onwards. A host routes such traffic only to
+ * what it offers. Traffic from the host's own workloads is not affected.
+ *
+ * The IP hooks cannot see the bridge port on which a packet arrived, so three steps are needed:
+ *
+ *   bridge prerouting  Sets a packet mark on frames from other hosts, unless their destination is
+ *                      an overlay subnet of this host or an offered LAN.
+ *   ip prerouting      Records the source MAC address of marked packets, and clears the mark. This
+ *                      runs first, because other programs can overwrite marks with CONNMARK.
+ *   ip forward         Drops packets from the recorded addresses, except replies and DNAT traffic.
+ */
+import { TRANSIT_NFT_TABLE } from '../../api/host-resources.js';
+import { formatUniqueSubnets } from '../../core/host-cidr.js';
+import { type Cidr, type Family, ipFamily } from '../../core/ip.js';
+import type { NftTableName } from '../linux/host-deps.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../linux/interface-names.js';
+import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
+
+export interface TransitRulesInput {
+  readonly bridge: string;
+  /** The bridge's MAC address, in colon-separated form. */
+  readonly bridgeMac: string;
+  readonly hasIpv6: boolean;
+  /** This host's overlay addresses. */
+  readonly overlay: readonly Cidr[];
+  readonly lans: RoutedLanSubnets;
+  /** Whether the rules may use conntrack. Without it, replies and DNAT traffic are dropped too. */
+  readonly usesConntrack: boolean;
+}
+
+export const TRANSIT_TABLES: readonly NftTableName[] = (['bridge', 'ip', 'ip6'] as const).map(
+  (family) => ({ family, name: TRANSIT_NFT_TABLE }),
+);
+
+/**
+ * An empty chain that exists if the router has enabled IP forwarding. It tells `weave reset` to
+ * disable forwarding again, even if no router is running.
+ */
+export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
+
+const TRANSIT_MARK = '0x574e5452';
+
+/** Returns a script that replaces the transit tables in one transaction. */
+export function renderTransitRules(input: TransitRulesInput): string {
+  const tables = {
+    bridge: bridgeChain(input),
+    ip: ipChains(4, input),
+    ...(input.hasIpv6 && { ip6: ipChains(6, input) }),
+  };
+  const lines = Object.entries(tables).flatMap(([family, body]) => {
+    const table = `table ${family} ${TRANSIT_NFT_TABLE}`;
+    return [`add ${table}`, `delete ${table}`, `${table} {`, ...body, '}'];
+  });
+  return `${lines.join('\n')}\n`;
+}
+
+function bridgeChain({ bridgeMac, overlay, lans }: TransitRulesInput): string[] {
+  const allowed = [...overlay, ...lans.offered];
+  const accept = (family: Family, match: string): string[] =>
+    formatUniqueSubnets(allowed.filter(({ address }) => ipFamily(address) === family)).map(
+      (network) => `${match} ${network} accept`,
+    );
+  return [
+    'chain prerouting {',
+    // Run before br_netfilter (priority 0), which invokes the IP prerouting hook.
+    'type filter hook prerouting priority -100; policy accept;',
+    // The kernel only routes frames that are addressed to the host itself (packet type 0).
+    'meta pkttype != 0 accept',
+    ...accept(4, 'ip daddr'),
+    ...accept(6, 'ip6 daddr'),
+    `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
+    // The host also accepts frames for the port's own MAC address. Drop them, because the forward
+    // chain would mistake them for bridged frames.
+    `ether daddr != ${bridgeMac} counter drop`,
+    `meta mark set ${TRANSIT_MARK}`,
+    '}',
+  ];
+}
+
+function ipChains(family: Family, input: TransitRulesInput): string[] {
+  const { bridge, lans, usesConntrack } = input;
+  const nonPublic = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
+  const toInternet = family === 4 ? `ip daddr != ${nonPublic}` : 'ip6 daddr 2000::/3';
+  const offered = family === 4 ? formatUniqueSubnets(lans.offered) : [];
+  const overlay = formatUniqueSubnets(
+    input.overlay.filter(({ address }) => ipFamily(address) === family),
+  );
+  const ip = family === 4 ? 'ip' : 'ip6';
+  return [
+    'set remote-senders {',
+    'type ether_addr; flags dynamic, timeout; timeout 2s; size 65535;',
+    '}',
+    'chain prerouting {',
+    'type filter hook prerouting priority -390; policy accept;',
+    `meta mark ${TRANSIT_MARK} goto record-sender`,
+    '}',
+    'chain record-sender {',
+    'update @remote-senders { ether saddr } meta mark set 0 accept',
+    // The previous rule does not match if the set is full.
+    'counter drop',
+    '}',
+    'chain forward {',
+    'type filter hook forward priority -10; policy accept;',
+    'tcp flags & syn == syn jump clamp-mss',
+    `ether saddr @remote-senders iifname "${bridge}" goto transit`,
+    '}',
+    'chain transit {',
+    // With br_netfilter, bridged frames also traverse the forward hook.
+    `oifname "${bridge}" ether daddr != ${input.bridgeMac} accept`,
+    ...[...overlay, ...offered].map((network) => `${ip} daddr ${network} accept`),
+    // DNAT is how an administrator publishes a service: Docker's published ports, Kubernetes
+    // Services, and the service import rules of Weave Net 2.
+    ...(usesConntrack ? ['ct direction reply accept', 'ct status dnat accept'] : []),
+    ...(lans.isExit === true ? [`${toInternet} accept`] : []),
+    'counter drop',
+    '}',
+    ...clampMssChain(bridge),
+    ...(family === 4 && lans.hasEnabledForwarding === true
+      ? [`chain ${ENABLED_FORWARDING_CHAIN} {`, '}']
+      : []),
+  ];
+}
+
+/**
+ * Returns a chain that clamps the MSS of TCP connections that are routed to or from the bridge.
+ * Such connections then work even if one end ignores ICMP "fragmentation needed" errors. `rt mtu`
+ * takes the smaller MTU of the two directions.
+ */
+const clampMssChain = (bridge: string): string[] => [
+  'chain clamp-mss {',
+  `iifname "${bridge}" oifname != "${bridge}" tcp option maxseg size set rt mtu`,
+  `iifname != "${bridge}" oifname "${bridge}" tcp option maxseg size set rt mtu`,
+  '}',
+];

@@ -1,0 +1,114 @@
+/**
+ * Checks whether a route really works, for `weave doctor` and `weave route`. The check asks the
+ * kernel where it would send a packet, and pings the gateway and some machines behind it.
+ */
+import { createFaultFinding, createOkFinding, createWarningFinding } from '../../api/findings.js';
+import type { RouteFinding } from '../../api/route-check.js';
+import { type Cidr, cidrContains, getCidrBounds, type Ip, ipFromBytes } from '../../core/ip.js';
+import { parseRoutedNetwork } from './parse-network.js';
+
+interface RoutedUse {
+  readonly kind: 'routed';
+  /** The gateway's nickname. */
+  readonly gateway: string;
+  /** The gateway's overlay address. */
+  readonly via: Ip;
+  readonly probeTargets: readonly Ip[];
+}
+
+const UNROUTED = {
+  offered: 'is offered by this host',
+  local: "is reached through this host's own route",
+  declined: 'was declined on this host',
+  public: 'is a public range, which this host has not accepted',
+  'no-address': "is not routed, because this host has no overlay address in the gateway's subnet",
+  blocked: 'is blocked, because none of its gateways is available',
+} as const;
+
+/** What this host does with the traffic for an advertised network. */
+export type RouteUse = {
+  readonly network: string;
+  /** Nicknames of the gateways that are not used, because they may lead to a different LAN. */
+  readonly otherSites: readonly string[];
+} & (RoutedUse | { readonly kind: keyof typeof UNROUTED });
+
+export interface RouteCheckHost {
+  readonly bridge: string;
+  readonly isForwarding: boolean;
+  /** The destinations of the host's own routes, except its default routes. */
+  readonly localRoutes: readonly Cidr[];
+  /** Returns the interface that the kernel would use, or an empty string if there is no route. */
+  egressDevice(address: Ip): string;
+  /** Returns the addresses that reply to a ping. */
+  ping(addresses: readonly Ip[]): Promise<readonly Ip[]>;
+}
+
+const SUBJECT = 'routes';
+
+export const describeRouteUse = (use: RouteUse): string =>
+  `${use.network} ${use.kind === 'routed' ? `is routed through ${use.gateway}` : UNROUTED[use.kind]}`;
+
+export async function diagnoseRoute(use: RouteUse, host: RouteCheckHost): Promise<RouteFinding[]> {
+  const { network, otherSites } = use;
+  const text = describeRouteUse(use);
+  const conflicts = otherSites.map((gateway) =>
+    createWarningFinding(
+      SUBJECT,
+      `${gateway} also offers ${network}, but is not used because it may lead to a different LAN`,
+    ),
+  );
+  if (use.kind === 'blocked') return [createFaultFinding(SUBJECT, text), ...conflicts];
+  if (use.kind === 'no-address') {
+    return [{ ...createWarningFinding(SUBJECT, text), fix: "run 'weave expose'" }];
+  }
+  if (use.kind !== 'routed') return [createOkFinding(SUBJECT, text), ...conflicts];
+  const problem = `workloads on this host cannot reach ${network}, because IP forwarding is disabled`;
+  const forwarding = host.isForwarding
+    ? []
+    : [{ ...createWarningFinding(SUBJECT, problem), fix: `run 'weave route accept ${network}'` }];
+  return [await probeRoute(use, host), ...forwarding, ...conflicts];
+}
+
+async function probeRoute(
+  { network, gateway, via, probeTargets }: RouteUse & RoutedUse,
+  host: RouteCheckHost,
+): Promise<RouteFinding> {
+  const cidr = parseRoutedNetwork(network);
+  // The host's own routes to parts of the network take precedence on purpose.
+  const isRouted = (address: Ip): boolean =>
+    cidrContains(cidr, address) &&
+    !host.localRoutes.some((own) => own.prefixLength > 1 && cidrContains(own, address));
+  const targets = probeTargets.filter(isRouted);
+  for (const address of [...targets, ...sampleAddresses(cidr).filter(isRouted)]) {
+    const device = host.egressDevice(address);
+    if (device === host.bridge) continue;
+    const actual = device === '' ? 'has no route for it' : `sends it out through ${device}`;
+    const text = `traffic to ${network} should go to ${gateway}, but the kernel ${actual}`;
+    return { ...createFaultFinding(SUBJECT, text), fix: "look for a conflict in 'ip rule'" };
+  }
+  const addresses = targets.length > 0 ? targets : [via];
+  const replied = await host.ping(addresses);
+  const route = `${network} is routed through ${gateway}`;
+  const [first] = replied;
+  if (first !== undefined) {
+    const result =
+      targets.length > 0
+        ? `${route}, and ${first} replies to a ping`
+        : `${route}, which replies to a ping but knows no machine in that network to probe`;
+    return createOkFinding(SUBJECT, result);
+  }
+  const silent = targets.length > 0 ? targets.join(', ') : gateway;
+  return {
+    ...createFaultFinding(SUBJECT, `${route}, but ${silent} did not reply; the cause is unknown`),
+    fix: `run 'weave doctor' on ${gateway}`,
+    unanswered: { route, addresses },
+  };
+}
+
+/** Returns the addresses next to both ends of a network, which avoids its broadcast address. */
+function sampleAddresses(network: Cidr): Ip[] {
+  const [first, last] = getCidrBounds(network);
+  return (last - first < 2n ? [first] : [first + 1n, last - 1n]).map((value) =>
+    ipFromBytes(Buffer.from(value.toString(16).padStart(8, '0'), 'hex')),
+  );
+}

@@ -1,0 +1,43 @@
+/**
+ * Decides whether this host uses an advertised route. A route to a private range is used unless
+ * the host has declined it. A route to a public range diverts Internet traffic, so it is used only
+ * if the host has accepted it.
+ */
+import { RequestError } from '../../core/errors.js';
+import { type Cidr, cidrContains, cidrsOverlap, formatCidr, parseCidr } from '../../core/ip.js';
+import { PRIVATE_NETWORKS } from '../firewall/host-ruleset.js';
+import { MAX_ROUTES } from './route-record.js';
+import type { LanGatewayState } from './state.js';
+
+type Choices = LanGatewayState['routeChoices'];
+
+const contains = (outer: Cidr, inner: Cidr): boolean =>
+  outer.prefixLength <= inner.prefixLength && cidrContains(outer, inner.address);
+
+/**
+ * Applies the most specific choice that covers the network. If there is none, a network that
+ * contains a declined network is declined too, so that a larger offer cannot evade the choice.
+ */
+export function decideRoute(choices: Choices, network: Cidr): 'used' | 'declined' | 'public' {
+  const overlapping = Object.entries(choices)
+    .map(([text, choice]) => ({ cidr: parseCidr(text), choice }))
+    .filter(({ cidr }) => cidrsOverlap(cidr, network))
+    .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
+  const covering = overlapping.find(({ cidr }) => contains(cidr, network));
+  if (covering !== undefined) return covering.choice === 'accept' ? 'used' : 'declined';
+  if (overlapping.some(({ choice }) => choice === 'decline')) return 'declined';
+  return PRIVATE_NETWORKS.some((text) => contains(parseCidr(text), network)) ? 'used' : 'public';
+}
+
+/**
+ * Returns the choices with a new one added. It replaces all choices within its network.
+ * @throws {RequestError} If there are too many choices.
+ */
+export function chooseRoute(choices: Choices, network: Cidr, choice: Choices[string]): Choices {
+  const kept = Object.entries(choices).filter(([text]) => !contains(network, parseCidr(text)));
+  if (kept.length >= MAX_ROUTES) {
+    const message = `a host can accept or decline at most ${MAX_ROUTES} networks; use a shorter prefix`;
+    throw new RequestError('route-refused', message, 409);
+  }
+  return { ...Object.fromEntries(kept), [formatCidr(network)]: choice };
+}

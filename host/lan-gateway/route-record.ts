@@ -1,0 +1,87 @@
+/** Defines the record in which a host publishes its LAN routes. See docs/protocol.md. */
+import { z } from 'zod';
+import { decodeUtf8 } from '../../core/bytes.js';
+import { DecodeError } from '../../core/errors.js';
+import { formatCidr, isIpv6, parseIp, parseIpOrNull } from '../../core/ip.js';
+import { createValidatorFromParser } from '../../core/text.js';
+import { parseRoutedNetwork } from './parse-network.js';
+
+/** Maximum number of networks that one gateway may advertise. */
+export const MAX_OFFERS = 32;
+export const MAX_ROUTES = 256;
+/** Maximum number of other gateways that a gateway lists as being on its LAN. */
+export const MAX_SAME_LAN = 8;
+export const MAX_PROBE_TARGETS = 3;
+
+const addressSchema = z
+  .string()
+  .refine((text) => parseIpOrNull(text) !== null && !isIpv6(parseIp(text)))
+  .transform(parseIp);
+export const networkSchema = z
+  .string()
+  .refine(createValidatorFromParser(parseRoutedNetwork))
+  .transform((text) => formatCidr(parseRoutedNetwork(text)));
+export const siteSchema = z
+  .string()
+  .regex(/^\w[\w.-]{0,31}$/, 'expected up to 32 letters, digits, dots and hyphens');
+
+/** The part of an offer that its gateway saves on disk. */
+export const savedOfferSchema = z.object({
+  network: networkSchema,
+  /** The position of this offer among the offers for its network. Earlier offers rank lower. */
+  rank: z.number().min(0),
+  /** The value of `--site`, or null. */
+  site: siteSchema.nullable(),
+  /** The peer names of the other gateways that this gateway has found on its LAN. */
+  sameLan: z.array(z.string().max(17)).max(MAX_SAME_LAN),
+});
+
+const offerSchema = savedOfferSchema.extend({
+  /** Whether the gateway can currently forward to the network. */
+  isActive: z.boolean(),
+  /** The gateway's interface on the LAN, or null if it has no IPv4 address there. */
+  nic: z.object({ address: addressSchema, mac: z.string().max(64) }).nullable(),
+  /** Machines in the network that reply to the gateway's pings. */
+  probeTargets: z.array(addressSchema).max(MAX_PROBE_TARGETS),
+});
+export type Offer = z.infer<typeof offerSchema>;
+
+export const advertisementSchema = z.object({
+  /** The gateway's overlay addresses. */
+  addresses: z.array(addressSchema).max(MAX_OFFERS),
+  offers: z.array(offerSchema).max(MAX_OFFERS),
+});
+
+const networkList = z.array(z.string()).max(MAX_ROUTES);
+const recordSchema = advertisementSchema.extend({
+  /** The advertised networks to which this host already has its own route. */
+  keeps: networkList,
+  /** The advertised networks whose gateway is in none of this host's overlay subnets. */
+  lacks: networkList,
+  /** The advertised networks that this host has declined, or has not accepted yet. */
+  declines: networkList,
+  /** False if this host uses routes, but does not forward its workloads' packets. */
+  isForwarding: z.boolean(),
+});
+export type RouteRecord = z.infer<typeof recordSchema>;
+
+export const EMPTY_RECORD: RouteRecord = {
+  addresses: [],
+  offers: [],
+  keeps: [],
+  lacks: [],
+  declines: [],
+  isForwarding: true,
+};
+
+/**
+ * Decodes the JSON in which a host publishes its LAN routes.
+ * @throws {DecodeError} If the content is malformed.
+ */
+export function decodeRouteRecord(content: Uint8Array): RouteRecord {
+  try {
+    return recordSchema.parse(JSON.parse(decodeUtf8(content)));
+  } catch {
+    throw new DecodeError('routes-invalid', 'received a malformed LAN route advertisement');
+  }
+}

@@ -1,0 +1,46 @@
+/** Probes IPv4 addresses with ICMP echo requests, and reads the kernel's ARP cache. */
+import { readFileSync } from 'node:fs';
+import { setTimeout } from 'node:timers/promises';
+import type { Ip } from '../../core/ip.js';
+import { IcmpEchoSocket } from '../../sys/icmp-echo.js';
+import type { NetnsHandle } from './host-deps.js';
+import { runInsideNetns } from './inside-netns.js';
+
+export interface LanProber {
+  /** Pings the addresses for up to 1.5 seconds, and returns those that replied. */
+  ping(addresses: readonly Ip[]): Promise<readonly Ip[]>;
+  /** Returns the MAC address of each resolved neighbour on an interface. */
+  neighbours(device: string): ReadonlyMap<Ip, string>;
+}
+
+const POLL_INTERVAL_MS = 50;
+const POLLS = 30;
+const POLLS_PER_REQUEST = 10;
+/** The flag of a complete entry in /proc/net/arp. Source: linux/if_arp.h. */
+const ATF_COM = 0x2;
+
+export const createLanProber = (netns: NetnsHandle): LanProber => ({
+  async ping(addresses) {
+    const silent = new Set(addresses);
+    const socket = runInsideNetns(netns, () => new IcmpEchoSocket());
+    try {
+      for (let poll = 0; poll < POLLS && silent.size > 0; poll++) {
+        if (poll % POLLS_PER_REQUEST === 0) for (const address of silent) socket.send(address);
+        await setTimeout(POLL_INTERVAL_MS);
+        for (const address of socket.readReplies()) silent.delete(address);
+      }
+    } finally {
+      socket.close();
+    }
+    return addresses.filter((address) => !silent.has(address));
+  },
+
+  neighbours(device) {
+    const text = runInsideNetns(netns, () => readFileSync('/proc/thread-self/net/arp', 'utf8'));
+    const entries = text.split('\n').flatMap((line): [Ip, string][] => {
+      const [address, , flags, mac = '', , name] = line.split(/\s+/);
+      return name === device && (Number(flags) & ATF_COM) !== 0 ? [[address as Ip, mac]] : [];
+    });
+    return new Map(entries);
+  },
+});

@@ -1,0 +1,60 @@
+/** Sends ICMP echo requests over a raw IPv4 socket. Source: raw(7), RFC 792. */
+import { randomInt } from 'node:crypto';
+import { readSync } from 'node:fs';
+import { type Ip, ipBytes, ipFromBytes } from '../core/ip.js';
+import { checkSyscall, libc } from './libc.js';
+import { NativeMemory } from './memory.js';
+import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from './socket.js';
+
+const IPPROTO_ICMP = 1;
+const ECHO_REPLY = 0;
+const ECHO_REQUEST = 8;
+const ECHO_BYTES = 8;
+const SOCKADDR_IN_BYTES = 16;
+/** Maximum number of packets per read. A raw socket receives all ICMP traffic of the host. */
+const MAX_PACKETS = 256;
+
+export class IcmpEchoSocket {
+  readonly #fd: number;
+  readonly #id = randomInt(1, 0x8000);
+
+  /** @throws {SysError} `EPERM` without CAP_NET_RAW. */
+  constructor() {
+    const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
+    this.#fd = checkSyscall(libc.socket(AF_INET, type, IPPROTO_ICMP), 'socket', 'ICMP');
+  }
+
+  /** Sends one echo request. A failure, such as a missing route, is treated as packet loss. */
+  send(address: Ip): void {
+    const packet = new NativeMemory(ECHO_BYTES);
+    packet.bytes[0] = ECHO_REQUEST;
+    // The identifier is small enough that the checksum never needs a carry.
+    packet.view.setUint16(2, 0xffff - (ECHO_REQUEST << 8) - this.#id);
+    packet.view.setUint16(4, this.#id);
+    const to = new NativeMemory(SOCKADDR_IN_BYTES);
+    to.setShort(0, AF_INET);
+    to.bytes.set(ipBytes(address), 4);
+    libc.sendto(this.#fd, packet.address, ECHO_BYTES, 0, to.address, SOCKADDR_IN_BYTES);
+  }
+
+  /** Returns the source addresses of the replies that have arrived since the last call. */
+  readReplies(): Ip[] {
+    const packet = Buffer.alloc(128);
+    const sources: Ip[] = [];
+    try {
+      for (let count = 0; count < MAX_PACKETS; count++) {
+        const bytes = readSync(this.#fd, packet);
+        const icmp = packet.subarray((packet.readUInt8(0) & 0x0f) * 4, bytes);
+        if (icmp.length < ECHO_BYTES || icmp[0] !== ECHO_REPLY) continue;
+        if (icmp.readUInt16BE(4) === this.#id) sources.push(ipFromBytes(packet.subarray(12, 16)));
+      }
+    } catch {
+      // The read fails with EAGAIN once the socket is empty.
+    }
+    return sources;
+  }
+
+  close(): void {
+    libc.close(this.#fd);
+  }
+}

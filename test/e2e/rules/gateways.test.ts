@@ -1,0 +1,190 @@
+/**
+ * Tests what a gateway forwards, and what its clients are told. The scenarios build on each other.
+ *
+ *   web ── [h1] ─┬─ underlay ─┬─ [h2] .2 ── office: 192.168.1.9, 169.254.169.254, 198.18.0.9
+ *                             └─ [h3] .3 ── branch: another 192.168.1.9
+ */
+import assert from 'node:assert/strict';
+import { e2eWithSharedFixture } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
+import { waitFor } from '../../support/wait.js';
+
+const METADATA = '169.254.169.254';
+const PUBLIC_RANGE = '198.18.0.0/16';
+const PUBLIC_ADDRESS = '198.18.0.9';
+const FORWARDING = 'net/ipv4/ip_forward';
+
+async function setUp(lab: Lab) {
+  const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  const [office, branch] = [printerBehind(lab, 'office', [h2]), printerBehind(lab, 'branch', [h3])];
+  lab.ip(office.netns, [
+    `addr add ${METADATA}/32 dev lan`,
+    `addr add ${PUBLIC_ADDRESS}/32 dev lan`,
+  ]);
+  lab.ip(h2.netns, [`route add ${METADATA} dev lan`, `route add ${PUBLIC_RANGE} dev lan`]);
+  lab.ip(h1.netns, [`route replace default via ${h3.addresses.at(-1)}`]);
+  for (const host of [h1, h2, h3]) lab.sysctl(host.netns, FORWARDING, host === h2 ? '1' : '0');
+  await startNamed([h1, h2, h3]);
+  for (const host of [h1, h2]) host.givesGateway = true;
+  const web = await Member.attach(h1, ['web']);
+  const shell = async ({ netns }: Host, script: string): Promise<string> =>
+    (await lab.exec(netns, ['sh', '-c', script])).stdout;
+  const pathTo = async (address: string): Promise<string> =>
+    /dev (\S+)/.exec(await shell(h1, `ip route get ${address}`))?.[1] ?? 'blocked';
+  const waitForPath = (address: string, device: string) =>
+    waitFor(`the path ${device}`, 20_000, async () => (await pathTo(address)) === device);
+  const waitForOutput = (command: string, pattern: RegExp) =>
+    waitFor(`${pattern}`, 20_000, async () => pattern.test((await h1.weave(command)).stdout));
+  return { h1, h2, h3, office, branch, web, shell, pathTo, waitForPath, waitForOutput };
+}
+
+const reaches = (from: NamespaceSockets, address: string) =>
+  waitFor(`a connection to ${address}`, 15_000, () => from.reaches(address, IPP));
+
+e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', setUp, {
+  'a host routes for its own workloads, but for other hosts only to what it offers': async (
+    { h1, h2, office },
+    lab,
+  ) => {
+    const [own, attacker] = [await Member.attach(h2, ['own']), await Member.attach(h1, ['evil'])];
+    const gateway = Member.of(h2).ipv4;
+    await h2.weaveOk('expose', `${gateway}/24`);
+    lab.ip(attacker.netns, [`route replace default via ${gateway}`]);
+    // The first rule overwrites packet marks, as multi-WAN setups do. The second imports a service.
+    lab.nft(
+      h2.netns,
+      `table ip other {
+        chain marks { type filter hook prerouting priority -150; meta mark set ct mark; }
+        chain services {
+          type nat hook prerouting priority -100;
+          ip daddr ${gateway} tcp dport ${IPP} dnat to ${PRINTER}
+        }
+      }`,
+    );
+    const all = [PRINTER, METADATA, PUBLIC_ADDRESS];
+    const reachable = async (): Promise<string[]> => {
+      const results = await Promise.all(all.map((address) => attacker.reaches(address, IPP)));
+      return all.filter((_, at) => results[at]);
+    };
+    for (const isFiltered of ['0', '1']) {
+      lab.sysctl(h2.netns, 'net/bridge/bridge-nf-call-iptables', isFiltered);
+      for (const address of all) await reaches(own, address);
+      await reaches(attacker, gateway);
+      for (const address of all) attacker.send(address, IPP, 'intrusion');
+      assert.deepEqual(await reachable(), []);
+      assert.deepEqual([...office.heard], []);
+    }
+    await h2.weaveOk('route', 'add', 'default');
+    await reaches(attacker, PUBLIC_ADDRESS);
+    assert.deepEqual(await reachable(), [PUBLIC_ADDRESS]);
+    await h2.weaveOk('route', 'remove', 'default');
+    await h2.weaveOk('route', 'add', LAN);
+    await reaches(attacker, PRINTER);
+    assert.deepEqual(await reachable(), [PRINTER]);
+  },
+
+  'a host that does not forward is told so, and the printed fix works': async (fixture) => {
+    const { h1, web, waitForOutput } = fixture;
+    await waitForOutput('route', /host1 has IP forwarding disabled/);
+    const { stdout: trace } = await h1.weave('trace', 'web', PRINTER, `${IPP}`);
+    assert.match(trace, /-> host2.*FAULT: [^\n]*IP forwarding is disabled\n {2}-> sysctl/s);
+    assert.doesNotMatch(trace, /legacy|null|no reply/);
+    const fix = /-> run 'weave (route .*)'/.exec((await h1.weave('doctor')).stdout)?.[1] ?? '';
+    await h1.weaveOk(...fix.split(' '));
+    await reaches(web, PRINTER);
+  },
+
+  'doctor reports a route that the kernel does not use, or that drops packets': async (fixture) => {
+    const { h1, h2, shell, waitForOutput } = fixture;
+    await waitForOutput('route', /192\.168\.1\.9 replies to a ping/);
+    await shell(h1, `ip rule add to ${LAN} lookup main priority 10`);
+    assert.match(await h1.weaveOk('route'), /FAULT: .* the kernel sends it out through eth0/);
+    await shell(h1, 'ip rule del priority 10');
+    const chain = 'chain ip other deny';
+    await shell(h2, `nft 'add ${chain} { type filter hook forward priority 0; oif lan drop; }'`);
+    const { stdout } = await h1.weave('doctor');
+    await shell(h2, `nft 'flush ${chain}'`);
+    assert.match(stdout, /FAULT +routes: .*192\.168\.1\.9 did not reply; the cause is unknown/);
+
+    await h1.weaveOk('allow', 'web', `${PRINTER}/32:${IPP}`);
+    await waitForOutput('route', /not probed because access rules refuse pings/);
+    await h1.weaveOk('allow', '--remove', 'web', `${PRINTER}/32:${IPP}`);
+  },
+
+  'a host uses a public range only after accepting it, and can decline any route': async (
+    fixture,
+  ) => {
+    const { h1, h2, web, pathTo, waitForPath, waitForOutput } = fixture;
+    await h2.weaveOk('route', 'add', PUBLIC_RANGE);
+    await waitForOutput('route', /198\.18\.0\.0\/16 is a public range/);
+    assert.equal(await pathTo(PUBLIC_ADDRESS), 'eth0');
+    await h1.weaveOk('route', 'accept', PUBLIC_RANGE);
+    await reaches(web, PUBLIC_ADDRESS);
+    await h1.weaveOk('route', 'decline', LAN);
+    await waitForPath(PRINTER, 'eth0');
+    await h1.weaveOk('route', 'accept', LAN);
+    await waitForPath(PRINTER, 'weave');
+  },
+
+  'a container with a larger MTU receives data from a machine that ignores ICMP': async (
+    { h1, office },
+    lab,
+  ) => {
+    const netns = lab.addNetns('container');
+    lab.addVethPair({ netns: h1.netns, device: 'ctr' }, { netns, device: 'eth0' }, 1500);
+    lab.ip(h1.netns, [
+      'link add docker0 up type bridge',
+      'link set ctr master docker0',
+      'addr add 172.17.0.1/24 dev docker0',
+    ]);
+    lab.ip(netns, ['addr add 172.17.0.2/24 dev eth0', 'route add default via 172.17.0.1']);
+    const hook = (rule: string): string => `table ip test { chain only { ${rule}; }; }`;
+    lab.nft(h1.netns, hook('type nat hook postrouting priority 100; iif docker0 masquerade'));
+    lab.nft(office.netns, hook('type filter hook input priority 0; icmp type 3 drop'));
+    const container = new NamespaceSockets(lab, netns, [], 'eth0');
+    await reaches(container, PRINTER);
+    const socket = container.connect(PRINTER, IPP).resume();
+    socket.write(Buffer.alloc(2_000_000));
+    await waitFor('the echo', 15_000, () => socket.bytesRead === 2_000_000);
+    socket.destroy();
+    lab.ip(h1.netns, ['link del docker0']);
+  },
+
+  'a restart of the gateway keeps connections, and an outage does not lead to another site': async (
+    { h2, h3, branch, web, pathTo, waitForPath, waitForOutput },
+    lab,
+  ) => {
+    await h3.weaveOk('route', 'add', LAN);
+    await waitForOutput('route', /host3 is not used, because it may lead to a different LAN/);
+    const socket = web.connect(PRINTER, IPP).resume();
+    const paths = new Set<string>();
+    const timer = setInterval(() => {
+      socket.write('x');
+      void pathTo(PRINTER).then((path) => paths.add(path));
+    }, 200);
+    lab.onClose(() => clearInterval(timer));
+    await waitFor('an echo', 5000, () => socket.bytesRead > 0);
+    await h2.stopRouter();
+    // A reboot would also disable forwarding.
+    lab.sysctl(h2.netns, FORWARDING, '0');
+    await h2.startRouter({ args: NAMED_ARGS });
+    const sent = socket.bytesWritten;
+    await waitFor('an echo after the restart', 30_000, () => socket.bytesRead > sent);
+    await h2.stopRouter('SIGKILL');
+    await waitForPath(PRINTER, 'blocked');
+    clearInterval(timer);
+    assert.ok(!paths.has('eth0'), 'packets left by the default route');
+    assert.deepEqual(branch.callers, []);
+  },
+
+  'weave reset disables forwarding again if a route enabled it': async ({ h3, shell }) => {
+    assert.equal(await shell(h3, `cat /proc/sys/${FORWARDING}`), '1\n');
+    await h3.weaveOk('reset');
+    assert.equal(await shell(h3, `cat /proc/sys/${FORWARDING}`), '0\n');
+  },
+});
