@@ -159,9 +159,10 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
     assert.ok(!report.includes('s3cr3t') && !report.includes(password));
   },
   'connections use fastdp when no password is set': async (p1, p2) => {
-    for (const machine of [p1, p2]) await machine.ok('weave stop');
-    await p1.ok('weave launch --password=');
-    await p2.ok('weave launch --password= 192.0.2.1');
+    // A member of an encrypted network stays encrypted until it is reset.
+    for (const machine of [p2, p1]) await machine.ok('weave reset');
+    await p1.ok('weave launch --password= && weave attach w');
+    await p2.ok('weave launch --password= 192.0.2.1 && weave attach --name w2 w');
     await expectOutput(p1, 'weave status connections', /established +fastdp/);
     await pings(p1, 'w2');
   },
