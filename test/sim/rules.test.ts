@@ -145,6 +145,10 @@ test('no host sees a partial change when several unsigned rules are replaced tog
     ]);
     hosts.run(10);
     assert.deepEqual([hosts.history.length, new Set(hosts.history).size], [3, 1]);
+    const batches = author.mesh.records
+      .recordsFrom(author.name, HOST_RECORD_TYPE.rules)
+      .filter(({ content }) => Buffer.from(content).includes('[db0]'));
+    assert.equal(batches.length, 1, 'both changes travel in one record');
     const added = hosts.disks.get(3 as PeerName)?.find(({ text }) => text === 'app [db0]');
     assert.equal(added?.author, author.name);
   });

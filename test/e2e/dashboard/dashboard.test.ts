@@ -225,8 +225,8 @@ test('the dashboard lists failing hosts first among 300, and supports search and
   const faults = { stopped: 42, lossy: 6, oneWay: [7, 123] } as const;
   const { browser } = await openSyntheticNetwork(t, program, 300, faults);
   await browser.view(WIDE);
-  await browser.waitFor('summary', `/^1 of 300 hosts/.test(${summary})`);
-  assert.match(await browser.evaluate(summary), /^\w+-node-\d+ can't be reached$/);
+  await browser.waitFor('summary', `/can't be reached/.test(${summary})`);
+  assert.equal(await browser.evaluate(summary), `${nicknameOf(42)} can't be reached`);
   const problems = await browser.evaluate<string>(textOf('problems'));
   const [stopped, lossy, from, to] = [42, 6, 7, 123].map(nicknameOf);
   assert.match(
