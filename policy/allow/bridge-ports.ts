@@ -105,7 +105,8 @@ export class BridgePortTracker {
     const others = foreign.map(({ index }): BridgePort => {
       const portVms = vms.filter(({ port }) => port === index);
       const addresses = portVms.flatMap((one) => one.addresses);
-      return { index, kind: 'foreign', addresses, labels: portVms.flatMap((one) => one.labels) };
+      const labels = portVms.flatMap((one) => one.labels);
+      return { index, kind: 'foreign', addresses, labels, isShared: portVms.length > 1 };
     });
     return { ports: [...workloads, ...others], vms };
   }

@@ -47,6 +47,8 @@ export interface BridgePort extends AllowRuleIdentity {
    * create, such as a VM's TAP device.
    */
   readonly kind: 'workload' | 'new' | 'foreign';
+  /** Whether several VM NICs are behind the port. */
+  readonly isShared?: boolean;
 }
 
 export interface AllowRuleCompilerInput {
@@ -397,8 +399,10 @@ function portTable(
     const targets = evaluator.targetsOf(port);
     if (self === null) return 'goto closed';
     if (targets.length === 0) return port.kind === 'foreign' ? 'goto by-address' : 'accept';
-    const name = `filter-${shortHash(targets.join(' '))}`;
-    filterChains[name] = { rules: filterRules(targets) };
+    // The rules of one NIC must not open the address of another NIC on the same port.
+    const byAddress = port.isShared ? ['jump by-address'] : [];
+    const name = `filter-${shortHash([...targets, ...byAddress].join(' '))}`;
+    filterChains[name] = { rules: [...byAddress, ...filterRules(targets)] };
     return `goto ${name}`;
   };
   const verdicts = known.map((port) => `${port.index} : ${verdictOf(port)}`);

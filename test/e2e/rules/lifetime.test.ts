@@ -186,9 +186,22 @@ e2e('allow rules coexist with other tools that change the firewall', [], async (
     await Member.attach(host, ['other'], [PORT]),
   ];
   const nft = (script: string) => runSync(['ip', 'netns', 'exec', host.netns, 'nft', script]);
+  // Track a connection from before the first rule, for which the kernel cannot store labels.
+  lab.sysctl(host.netns, 'net/bridge/bridge-nf-call-iptables', '1');
+  nft('add table ip track; add chain ip track flows; add rule ip track flows ct state new accept');
+  const early = db.connect(other.ipv4, PORT).resume();
+  await waitFor('the connection', 5000, () => other.accepted.length === 1);
   await changeRule(host, 'nobody db');
   const saved = join(lab.folder, 'ruleset.nft');
   writeFileSync(saved, nft('list ruleset'));
+
+  await t.test(
+    'a connection that a target opened before the first rule keeps working',
+    async () => {
+      early.write('ping');
+      await waitFor('the echo', 5000, () => early.bytesRead === 4);
+    },
+  );
 
   await t.test('a target receives replies although the conntrack mark is overwritten', async () => {
     // This is what `iptables -t mangle -A POSTROUTING -j CONNMARK --save-mark` does.

@@ -156,6 +156,12 @@ e2e('no packet reaches a protected target, however its name changes', [], async 
       await vm.requestLease('udhcpc', 'public');
       await waitForOutput(h2, 'allow', /asked to be named public/);
     },
+    'the VM takes that name with a second MAC address': async () => {
+      lab.ip(vm.netns, ['link set eth0 address 52:54:00:00:00:03']);
+      await vm.requestLease('udhcpc', 'public');
+      await waitForOutput(h2, 'status dns', /public-0003/);
+      lab.ip(vm.netns, [`link set eth0 address ${vm.mac}`]);
+    },
     'a password rotation demotes the host that published names': () =>
       demoteOtherAdmins(h1, [h2, h3]),
     'that host stops': async () => {
