@@ -16,6 +16,8 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/interfaces.js';
 import { nameSuffixOf } from '../../workloads/names/host-names.js';
+import { longSuffixOf } from '../../workloads/names/vm-names.js';
+import { isVmId } from '../../workloads/vms/vm-registry.js';
 import type { WorkloadPort } from './bridge-ports.js';
 import { isNamedEndpoint, stripDnsDomain } from './rule.js';
 import { isAddressRecord, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
@@ -57,8 +59,12 @@ type LocalNamesState = Pick<RuleNamesState, 'hostNames' | 'hostLabel' | 'workloa
 /** A container keeps its ID across restarts. Any other workload is new on every attach. */
 const keyOf = ({ id, index }: WorkloadPort): string => (isContainerId(id) ? id : `${id}@${index}`);
 
-/** Returns a name in both of the forms in which DNS may register it. */
-const withSuffix = (label: string, id: string): string[] => [label, `${label}-${nameSuffixOf(id)}`];
+/** Returns a name in all of the forms in which DNS may register it. */
+const withSuffix = (label: string, id: string): string[] => [
+  label,
+  `${label}-${nameSuffixOf(id)}`,
+  ...(isVmId(id) ? [`${label}-${longSuffixOf(id)}`] : []),
+];
 
 export class LocalNames {
   /** The names by which rules select this host. */

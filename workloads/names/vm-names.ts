@@ -11,7 +11,7 @@ import { chooseUniqueDnsName, nameSuffixOf, toDnsLabel } from './host-names.js';
 const MAX_PREFIX_CHARS = 50;
 
 /** Returns the VM's whole MAC address as a name suffix, for use if the short suffix is taken. */
-const longSuffixOf = (id: string): string =>
+export const longSuffixOf = (id: string): string =>
   id.slice(VM_OWNER_ID_PREFIX.length).replaceAll(':', '');
 
 export class VmDnsNameRegistrar {
