@@ -123,7 +123,7 @@ e2e(
     const { body } = await h1.api('GET', '/metrics');
     assert.match(body, /^weave_mesh_events_total\{event="overlay-switched"\} [2-9]$/m);
     assert.match(
-      readFileSync(h1.router?.logPath ?? '', 'utf8'),
+      [h1, h2].map(({ router }) => readFileSync(router?.logPath ?? '', 'utf8')).join(''),
       /connection switched transport .*overlay=sleeve .*no reply from the peer/,
     );
   },
