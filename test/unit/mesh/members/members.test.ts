@@ -261,8 +261,11 @@ test('a known key that is certified with another name or signing key counts as n
   );
   members.admit(peer, { isAdmin: true, tokenId: null });
   nowMs = 2_000;
-  const twin = Uint8Array.from(peer.publicKey).fill(0, 0, 32);
-  members.receive([sign(ca, [certificate(3, peer.publicKey), certificate(PEER, twin)])], 'gossip');
+  const impostor = Uint8Array.from(peer.publicKey).fill(0, 0, 32);
+  members.receive(
+    [sign(ca, [certificate(3, peer.publicKey), certificate(PEER, impostor)])],
+    'gossip',
+  );
   members.prepareRotation({ keepsMember: ({ firstSeenMs }) => firstSeenMs < 2_000 }).apply();
   assert.equal(members.keyOf(3 as PeerName), null);
   assert.deepEqual(members.keyOf(PEER), peer.publicKey);
