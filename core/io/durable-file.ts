@@ -8,8 +8,12 @@ import { readFileSync } from 'node:fs';
 import { z } from 'zod';
 import { errorText, WeaveError } from '../errors.js';
 import type { Logger } from '../log.js';
+import { readRegularFileOrNull } from './edit-file.js';
 import { renameToBackup } from './move-aside.js';
 import { replaceFile, replaceFileSync } from './replace-file.js';
+
+/** The largest file that `peek` reads. A full membership store has about a third of this size. */
+const MAX_PEEKED_BYTES = 256 * 1024 * 1024;
 
 /**
  * Format version of all state files. Increment it whenever an older router would misread one of
@@ -79,7 +83,9 @@ export class DurableFile<T> {
   /** Reads the file without side effects. Returns null if it is missing or unusable. */
   peek(): T | null {
     try {
-      return this.#parse(readFileSync(this.path, 'utf8'));
+      // This runs before the state files are checked, and reading a FIFO would block forever.
+      const text = readRegularFileOrNull(this.path, MAX_PEEKED_BYTES);
+      return text === null ? null : this.#parse(text);
     } catch {
       return null;
     }

@@ -102,6 +102,12 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
     await startMesh([stolen, h1, h2], secret);
     await h1.weaveOk('remove', '--yes', stolen.nickname);
     await stolen.stopRouter();
+    // Follow the advice to remove the former password. Both hosts remain members.
+    for (const host of [h1, h2]) {
+      await host.stopRouter();
+      await host.startRouter({ peers: [stolen.address, ...(host === h2 ? [h1.address] : [])] });
+    }
+    await h1.waitEstablished(h2);
     // The attacker may also connect under a different peer name.
     for (const host of [stolen, empty]) {
       await host.startRouter({ ...secret, peers: [h1.address, h2.address] });
