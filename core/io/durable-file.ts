@@ -4,11 +4,10 @@
  * version and a checksum. A corrupt file is reported and renamed, never silently overwritten.
  */
 import { createHash } from 'node:crypto';
-import { readFileSync } from 'node:fs';
+import { readFileSync, statSync } from 'node:fs';
 import { z } from 'zod';
 import { errorText, WeaveError } from '../errors.js';
 import type { Logger } from '../log.js';
-import { readRegularFileOrNull } from './edit-file.js';
 import { renameToBackup } from './move-aside.js';
 import { replaceFile, replaceFileSync } from './replace-file.js';
 
@@ -84,8 +83,9 @@ export class DurableFile<T> {
   peek(): T | null {
     try {
       // This runs before the state files are checked, and reading a FIFO would block forever.
-      const text = readRegularFileOrNull(this.path, MAX_PEEKED_BYTES);
-      return text === null ? null : this.#parse(text);
+      const stat = statSync(this.path);
+      if (!stat.isFile() || stat.size > MAX_PEEKED_BYTES) return null;
+      return this.#parse(readFileSync(this.path, 'utf8'));
     } catch {
       return null;
     }
