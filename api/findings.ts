@@ -199,7 +199,8 @@ export function listReportProblems(report: RouterStatusReport): string[] {
     if (finding.state === 'ok') return [];
     return `${finding.subject === 'hosts' ? '' : `${finding.subject}: `}${formatFinding(finding)}`;
   });
-  // If this host is not a member, a finding and a warning have the same text.
+  // If this host is not a member, a finding and a warning report that in the same words. Remove the
+  // duplicate.
   return [...new Set([...lines, ...(report.WeaveNet?.Warnings ?? [])])];
 }
 

@@ -61,7 +61,7 @@ export type ListedEntry = ListedHost | ListedPolicy;
 export interface RotationSummary {
   /** Whether this host was a worker. No other host follows such a rotation. */
   readonly isNewCa: boolean;
-  /** Everything that stays, except for this host. */
+  /** The hosts, rules and routes that the rotation keeps. This host is not listed. */
   readonly kept: readonly ListedEntry[];
   /** The entries that are dropped because of `since`. */
   readonly tooNew: readonly ListedEntry[];

@@ -283,8 +283,8 @@ export type MemberRole = 'admin' | 'worker';
 /**
  * - `active`: The key holds its peer name and is accepted.
  * - `shadowed`: Another key holds the same peer name, so this key is refused.
- * - `denied`: This host refuses the key because it saw it revoked, but the admin that last changed
- *   the password had missed that removal.
+ * - `denied`: This host has seen a revocation of the key, and refuses it. The key is still listed
+ *   because the admin that last changed the password had not received that revocation.
  */
 export type MemberKeyStatus = 'active' | 'shadowed' | 'denied';
 

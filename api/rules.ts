@@ -83,7 +83,10 @@ export interface UnmatchedRule {
   readonly Rule: string;
   /** The rule as the arguments of `weave allow`, without quotes. */
   readonly Arguments: string;
-  /** An unmatched target means that nothing is protected, and a source that nothing is allowed. */
+  /**
+   * The side that matches nothing. If it is the target, the rule protects nothing. If it is the
+   * source, the rule allows nothing.
+   */
   readonly Side: 'source' | 'target';
   readonly Reason: string;
 }
@@ -126,8 +129,8 @@ export interface AllowRulesReport {
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
   /**
-   * One sentence for each target that is kept protected under a former name, and for each holder of
-   * a name that the name's rules do not apply to.
+   * Warnings about name changes. There is one for each target that is still protected under a
+   * former name, and one for each host or workload that has taken a name without getting its rules.
    */
   readonly NameWarnings?: readonly string[];
   /**

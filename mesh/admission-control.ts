@@ -83,8 +83,9 @@ const NEW_PASSWORD = createLocalCloseReason(
 
 /**
  * How long an admin waits before it revokes other keys for its own peer name, if no neighbour has
- * asked it to. The delay lets a conflict with a running host show first. A host whose key does not
- * hold the name waits twice as long, so that two running hosts do not revoke each other.
+ * asked it to. The delay gives it time to detect a running host with the same name. A host whose
+ * key does not hold the name waits twice as long, so that two running hosts do not revoke each
+ * other.
  */
 const NAME_TAKEOVER_DELAY_MS = 5_000;
 

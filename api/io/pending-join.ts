@@ -79,8 +79,7 @@ export const readPendingJoin = (dbPrefix: string): PendingJoin | null =>
 /**
  * Saves the result of a join, in a file that only root can read.
  * @throws {WeaveError} With code `ca-key-retired` if the issuer uses a password that this host
- *   knows
- *   to be a former one, or `state-unwritable`. Nothing has changed in either case.
+ *   knows to be retired, or with code `state-unwritable`. Nothing has changed in either case.
  */
 export function savePendingJoin(dbPrefix: string, join: PendingJoin): void {
   const state = peekMembership(dbPrefix);

@@ -235,7 +235,7 @@ async function redeemToken(
   // the other hosts would reject its connections.
   if (role === null) return ['--password=', ...args];
   if (role === 'admin') note(`Stored the network password in ${path}, which only root can read.`);
-  // A worker uses its empty password file too, which overrides any password from an earlier
-  // network.
+  // Pass the password file on a worker too. The file is empty there, and overrides any password
+  // from an earlier network.
   return [...(givenPath === null ? [`--password-file=${path}`] : []), ...args];
 }

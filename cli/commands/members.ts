@@ -127,7 +127,8 @@ function findHost(query: string, { WeaveNet: extras }: RouterStatusReport): stri
   const shown = quoteNickname(query);
   if (first === undefined) {
     const revoked = members.Removed.filter((host) => isIdentified(host) || host.NickName === query);
-    // A stolen admin can revoke its own key as replaced, and still know the password.
+    // A stolen admin can revoke its own key with the reason `replaced`. It still knows the
+    // password, so it must remain possible to remove that host.
     const peer = revoked[0]?.Peer;
     const isOnlyReplaced = revoked.every(
       (host) => host.Peer === peer && host.Reason === 'replaced',

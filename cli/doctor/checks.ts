@@ -107,7 +107,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   },
   async router(sources, report) {
     const { NickName: nickname } = report.Router;
-    // The 'hosts' check reports it as a fault if this host is not a member.
+    // Omit the warning that this host is not a member. The 'hosts' check reports that as a fault.
     const rejection = findNetworkRejection(report);
     const warnings = (report.WeaveNet?.Warnings ?? [])
       .filter((text) => rejection === null || !text.startsWith(rejection.fault))

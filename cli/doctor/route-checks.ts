@@ -1,4 +1,4 @@
-/** Has the router probe this host's routes, for `weave doctor` and `weave route`. */
+/** Asks the router to probe this host's routes, for `weave doctor` and `weave route`. */
 import { createOkFinding, type DiagnosticFinding } from '../../api/findings.js';
 import type { RouterStatusReport } from '../../api/report.js';
 import { ROUTE_CHECK_ENDPOINT } from '../../api/route-check.js';

@@ -27,7 +27,10 @@ export function diagnoseRules(report: RouterStatusReport): DiagnosticFinding[] {
   ];
 }
 
-/** Has the router test in the kernel that each local target drops a packet that no rule allows. */
+/**
+ * Asks the router to send each local target a packet that no rule allows, and to verify that the
+ * kernel drops it.
+ */
 export async function checkRuleTargets(
   sources: DoctorDataSources,
   report: RouterStatusReport,

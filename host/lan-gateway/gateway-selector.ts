@@ -48,9 +48,9 @@ export interface GatewaySelectorDeps {
 export class GatewaySelector {
   readonly #deps: GatewaySelectorDeps;
   readonly #startMs: number;
-  /** The time at which each gateway was last reachable with a record. */
+  /** The last time at which each gateway was reachable and had a published route record. */
   readonly #lastSeenMs = new Map<PeerName, number>();
-  /** The time since which each known gateway has been reachable without a record. */
+  /** The time since which each known gateway has been reachable but has had no route record. */
   readonly #blankSinceMs = new Map<PeerName, number>();
 
   constructor(deps: GatewaySelectorDeps) {

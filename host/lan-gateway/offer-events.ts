@@ -11,7 +11,7 @@ import type { PeerName } from '../../core/peer-name.js';
  * before its offers arrive, which must not be logged as a withdrawal.
  */
 const STABLE_POLLS = 2;
-/** If a gateway changes more offers at the same time, a single event gives their number instead. */
+/** Maximum number of a gateway's offer changes to report individually. More get a summary event. */
 const MAX_EVENTS_PER_GATEWAY = 5;
 
 export interface OfferEventDeps {
@@ -26,7 +26,7 @@ export interface OfferEventDeps {
 export class OfferEventTracker {
   readonly #deps: OfferEventDeps;
   /**
-   * The offers up to which events have been created. An unreachable gateway keeps its entry,
+   * The offers that have already been reported as events. An unreachable gateway keeps its entry,
    * because its outage is logged separately.
    */
   #reported: Map<PeerName, readonly string[]> | null = null;

@@ -139,7 +139,10 @@ export class RouteApprovals {
     return members.isAdmin;
   }
 
-  /** Approves or revokes this host as a gateway if it is an admin. Returns whether it did. */
+  /**
+   * Grants or revokes this host's own approval as a gateway. Does nothing on a worker. Returns
+   * whether a change was signed.
+   */
   setOwnApproval(network: string, isApproved: boolean): boolean {
     const { isAdmin, name } = this.#deps.authority.members;
     const texts = this.#find(network, name).map(({ text }) => text);
@@ -174,7 +177,10 @@ export class RouteApprovals {
     );
   }
 
-  /** Resolves a host argument. A peer name comes first, because hosts choose their nicknames. */
+  /**
+   * Resolves a host argument. A peer name takes precedence over a nickname, because hosts choose
+   * their nicknames.
+   */
   #resolve(host: string): PeerName {
     if (host.includes(':') && createValidatorFromParser(parsePeerName)(host)) {
       return parsePeerName(host);

@@ -105,7 +105,7 @@ async function probeRoute(
   };
 }
 
-/** Returns the addresses next to both ends of a network, which avoids its broadcast address. */
+/** Returns the first and last host addresses of a network, or the first address of a /31 or /32. */
 function sampleAddresses(network: Cidr): Ip[] {
   const [first, last] = getCidrBounds(network);
   return (last - first < 2n ? [first] : [first + 1n, last - 1n]).map((value) =>

@@ -30,7 +30,7 @@ export function decideRoute(choices: Choices, network: Cidr): 'used' | 'declined
 }
 
 /**
- * Returns the choices with a new one added. It replaces all choices within its network.
+ * Returns `choices` with a new choice added, which replaces any for `network` and its subnets.
  * @throws {RequestError} If there are too many choices.
  */
 export function chooseRoute(choices: Choices, network: Cidr, choice: Choices[string]): Choices {

@@ -144,8 +144,9 @@ function overlayDevices(
 }
 
 /**
- * Returns the policy routing rules that send external traffic over the overlay. The rules of `weave
- * route` always count, because their unreachable routes would otherwise block mesh connections.
+ * Returns the policy routing rules that send external traffic over the overlay. The rules that
+ * `weave route` installs are always included, because their unreachable routes would otherwise
+ * block mesh connections.
  */
 const rulesOver = (
   netlink: RouteNetlink,

@@ -21,13 +21,14 @@ import type { RouterMembershipOperations } from './router-interface.js';
 /** The average interval between routine reads of the Secret, across all nodes together. */
 const ROUTINE_READ_INTERVAL_MS = 10_000;
 /**
- * The nodes that need the password spread their reads over this time per node, which limits a large
- * cluster to 50 reads per second. The minimum applies to small clusters.
+ * A node that needs the password reads the Secret at a random time within this window. The window
+ * is `perNodeMs` times the number of nodes, and at least `minMs`. This limits a large cluster to 50
+ * reads per second.
  */
 const URGENT_READ_WINDOW = { perNodeMs: 20, minMs: 1_000 } as const;
 /** Maximum factor by which the backoff stretches `URGENT_READ_WINDOW`. */
 const MAX_BACKOFF_FACTOR = 16;
-/** How often to look for refused connections, which takes time in a large cluster. */
+/** How often to check for refused connections. The check is expensive in a large cluster. */
 const CONNECTION_CHECK_INTERVAL_MS = 4_000;
 /**
  * How long an admin waits before it publishes the snapshot of an interrupted rotation. A random
@@ -271,8 +272,9 @@ export class PasswordSecretSync {
   }
 
   /**
-   * Brings the next read forward if this node is a worker or has met another CA key. A removed host
-   * can fake the latter, so these reads back off, and only the Secret's content has any effect.
+   * Schedules an early read if this node is a worker, or if a peer appears to trust another CA key.
+   * A removed host can pose as such a peer. These reads therefore back off exponentially, and the
+   * node acts only on what the Secret contains.
    */
   #scheduleUrgentRead(nowMs: number): void {
     const { members } = this.#deps;
@@ -305,8 +307,8 @@ export class PasswordSecretSync {
   }
 
   /**
-   * Schedules the read that detects an emptied or restored Secret. Only admins can repair it, so
-   * each reads more often while there are few of them.
+   * Schedules the read that detects an emptied or restored Secret. Only admins can repair the
+   * Secret, so the fewer admins there are, the more often each node reads it.
    */
   #scheduleRoutineRead(): void {
     const { members, nodeCount, env } = this.#deps;

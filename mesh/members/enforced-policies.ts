@@ -189,7 +189,8 @@ export class EnforcedPolicies {
 
   /**
    * Returns whether the current snapshot was built from the records of `formerKey`, so that it
-   * lists every entry that is meant to stay. A forced rotation on this host has no link.
+   * lists every entry that is meant to stay. A snapshot that this host created always qualifies,
+   * because a forced rotation has no link to the former key.
    */
   #isRotatedFrom(formerKey: string | null): boolean {
     const { store, name } = this.#deps.members;

@@ -106,7 +106,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
 
   /**
    * Stores the received records, and returns the new ones for relaying.
-   * @throws {DecodeError} If the payload is malformed, or contains only a forged record.
+   * @throws {DecodeError} If the payload is malformed, or if it is forged and adds no valid record.
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
     if ((this.#forgeries.get(sender)?.nextTokenMs(nowMs) ?? nowMs) > nowMs) return null;

@@ -365,7 +365,8 @@ export class MembershipExchange {
     const { members } = this.#deps;
     peer.hasSentRecords = true;
     const { isForged } = members.receive(records, 'session');
-    // An honest host that follows a hostile CA can pass on forged links. `review` refuses it.
+    // A peer with another CA key may be honest, and only pass on links that a hostile CA forged. Do
+    // not treat that as a protocol error. `review` refuses such a peer instead.
     if (isForged && peer.hello?.caKey === members.caKey) {
       throw invalid('the peer sent a membership record with an invalid signature');
     }
@@ -377,8 +378,8 @@ export class MembershipExchange {
 
   /**
    * Closes the session after the peer has refused this host. The reason is only shown to the user.
-   * Removed hosts can still complete the handshake, so only a member is believed when it says that
-   * this host was removed.
+   * Removed hosts can still complete the handshake, so the reason `removed` is trusted only if it
+   * comes from a member.
    */
   #handleRefusal(peer: Neighbour, reason: MembershipRefusalReason, nowMs: number): void {
     const key = this.#deps.members.keyOf(peer.name);
@@ -413,7 +414,7 @@ export class MembershipExchange {
   /** Returns the certificates for the peer's name that the peer did not present itself. */
   #recordsAboutName({ name, hello }: Neighbour): TrustRecord[] {
     const { members } = this.#deps;
-    // A host that has this host's own name must not store this host's certificate unchecked.
+    // A peer with this host's name must not store this host's certificate before the name check.
     if (name === members.name) return [];
     return members.store
       .unrevokedKeysOf(name)

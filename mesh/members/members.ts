@@ -52,11 +52,14 @@ import {
   TrustStore,
 } from './trust-store.js';
 
-/** The share of the trust store that admins fill. The rest is reserved for revocations. */
+/** The fraction of the trust store that ordinary changes may use. The rest is for revocations. */
 const USABLE_STORE_FRACTION = 0.9;
-/** Maximum number of revocations in a snapshot. Older keys stay out because they are not listed. */
+/**
+ * Maximum number of revocations in a snapshot. Keys that were revoked earlier are still refused,
+ * because the snapshot has no certificate for them.
+ */
 const MAX_SNAPSHOT_REVOCATIONS = 10_000;
-/** Maximum number of active rules and route approvals together, so that a snapshot holds them. */
+/** Maximum total of active rules and route approvals. It ensures that they fit in a snapshot. */
 const MAX_POLICIES = 2_000;
 /** Maximum number of earlier keys that one certificate replaces. */
 const MAX_REPLACED_KEYS = 64;
@@ -155,8 +158,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * What this host must replace in order to become a member again, or null if there is nothing that
-   * it can do by itself. `name` means both the peer name and the host key.
+   * What this host must replace in order to become a member again, or null if it is not revoked or
+   * cannot recover without an operator. `name` means both the peer name and the host key.
    */
   get identityToReplace(): 'key' | 'name' | null {
     const revocation = this.#store.revocations.get(this.#keyId);
@@ -169,12 +172,13 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return this.isAdmin ? 'key' : null;
   }
 
-  /** Whether a host was removed as a worker although it has the password, which must be rotated. */
+  /** Whether a host that was removed as a worker has the password. If so, a rotation is needed. */
   get isPasswordExposed(): boolean {
     return [...this.#store.revocations.values()].some(
       (revocation) =>
         revocation.reason === 'removed' &&
-        // A host that was removed before the last rotation got the current password on purpose.
+        // If a host was removed before the last rotation, it can only have the current password
+        // because an operator provided it.
         !revocation.record.isSnapshot &&
         this.#store.findRevokedCertificate(revocation)?.isAdmin === true,
     );
@@ -376,8 +380,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Revokes the keys of a peer that has proved the password in a Weave Net 2 handshake. That host
-   * has been downgraded and no longer signs its messages.
+   * Revokes the keys of a peer that has authenticated with the password in a Weave Net 2 handshake.
+   * That host has been downgraded and no longer signs its messages.
    */
   admitLegacyPeer(name: PeerName): void {
     const keys = name === this.name ? [] : this.#store.unrevokedKeysOf(name);
@@ -475,8 +479,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const rejected: KeyRevocation[] = [];
     for (const name of this.#store.certificates.keys()) {
       const keys = this.#store.unrevokedKeysOf(name);
-      // A stolen admin can shadow any host with a lower key, so the holder need not be the one
-      // kept.
+      // A stolen admin can take over any name by certifying a lower key for it. The key to keep is
+      // therefore not always the one that currently holds the name.
       const isLocal = name === this.name;
       const chosen = keys.find((key, rank) =>
         isLocal
@@ -485,7 +489,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       );
       if (chosen !== undefined) kept.push({ ...chosen, isAdmin: false });
       const passedOver = chosen === undefined ? keys : keys.slice(0, keys.indexOf(chosen));
-      // A stolen admin can certify more keys than a function call can take as arguments.
+      // Avoid `push(...keys)`, because a stolen admin can certify enough keys to overflow the
+      // stack.
       for (const key of passedOver)
         rejected.push(this.#revoke(key, isLocal ? 'replaced' : 'removed'));
     }
@@ -510,8 +515,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Whether `#sign` will succeed. Changes that no command has asked for check this first, because a
-   * stolen admin can fill the store, and an exception would then stop the router.
+   * Whether `#sign` will succeed. Check this before any automatic change. A stolen admin can fill
+   * the store, and an exception from `#sign` would then stop the router.
    */
   get #canSign(): boolean {
     return this.isAdmin && !this.#store.isFull;
@@ -584,7 +589,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     for (const listener of this.#listeners) listener(change);
   }
 
-  /** @param isComplete Whether `entries` is the whole state, so that other times can be dropped. */
+  /**
+   * @param isComplete Whether `entries` is the whole state. If so, the first-seen times of all
+   *   other entries are deleted.
+   */
   #noteFirstSeen(entries: readonly TrustEntry[], isComplete: boolean): void {
     const before = isComplete ? new Map(this.#firstSeen) : this.#firstSeen;
     if (isComplete) this.#firstSeen.clear();

@@ -38,7 +38,7 @@ export interface PolicySummary extends PolicyEntry {
 }
 
 /**
- * This host's own position in the network, as far as its records show.
+ * This host's membership status, according to its own records.
  *
  * - `member`: It has a certificate, and its key holds its peer name.
  * - `uncertified`: It is a worker without a certificate, for example a clone. It must join again.
@@ -114,8 +114,9 @@ export interface MembershipChange {
 
 export interface RotationOptions {
   /**
-   * Returns whether a key may stay. Each peer name keeps its lowest such key, and the keys that
-   * were rejected before it are revoked. This host always keeps its own key.
+   * Returns whether a key may stay. For each peer name, the lowest key that may stay is kept, and
+   * all lower keys are revoked. If no key may stay, all of the name's keys are revoked. This host
+   * always keeps its own key.
    */
   readonly keepsMember?: (member: MemberSummary) => boolean;
   /** Returns whether an active rule or route approval stays. */

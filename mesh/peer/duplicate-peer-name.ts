@@ -490,8 +490,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
    * the two priorities that were announced in the handshake, so both agree on which host keeps the
    * name.
    * @param session.ownNamePriorityMs The priority that this router announced, or null if it
-   *   announced
-   *   none because it is imitating Weave Net 2.
+   *   announced none because it is imitating Weave Net 2.
    */
   handleSameNamePeer(
     peer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'> & { readonly hostKey: Uint8Array | null },

@@ -127,7 +127,7 @@ export class Handshake {
       return new V3KeyExchange({ ...options, credentials }, headers, this.#deps);
     }
     const password = credentials?.passwordForLegacyPeers() ?? null;
-    // Without this check, the missing password would start an unencrypted session.
+    // A worker has no password. Without this check, it would start an unencrypted session.
     if (credentials !== null && password === null) {
       throw new ProtocolError(
         'legacy-needs-admin',

@@ -162,8 +162,7 @@ export class V3KeyExchange implements KeyExchange {
   /**
    * Replies to the initiator's hello.
    * @throws {ProtocolError} With code `wrong-password`, or `handshake-probe` if the connection was
-   *   only a
-   *   probe.
+   *   only a probe.
    */
   #respond(noise: NoiseHandshake, hello: Uint8Array): void {
     const requestType = openHello(noise, hello);

@@ -8,7 +8,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { type AllowRule, formatAllowRule, parseCanonicalRule } from './rule.js';
 import type { RuleRecord } from './shared-rules.js';
 
-/** If one poll finds more changes, a single event gives their number instead. */
+/** Maximum number of changes to report individually per poll. More get one summary event. */
 const MAX_EVENTS_PER_POLL = 10;
 const MAX_NAMED_AUTHORS = 3;
 
@@ -21,7 +21,7 @@ export interface RuleEventDeps {
 
 export class RuleEventTracker {
   readonly #deps: RuleEventDeps;
-  /** The records up to which events have been created. */
+  /** The records that have already been reported as events. */
   #reported: readonly RuleRecord[];
 
   /** @param saved The records from the previous run, which yield no events. */
@@ -30,7 +30,7 @@ export class RuleEventTracker {
     this.#deps = deps;
   }
 
-  /** Returns the events that lead from the records of the previous call to these, oldest first. */
+  /** Returns events for the records that have changed since the previous call, oldest first. */
   update(records: readonly RuleRecord[]): NetworkEvent[] {
     if (records === this.#reported) return [];
     const before = new Map(this.#reported.map((one) => [one.text, one.isActive]));

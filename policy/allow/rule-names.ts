@@ -58,7 +58,7 @@ const MAX_WARNINGS = 20;
 const MAX_WARNING_CHARS = 400;
 
 const noticeSchema = z.object({
-  /** A saved record whose publisher no longer provides it with authority. */
+  /** A saved record that is no longer published by a host that is authorised to do so. */
   saved: savedRecordSchema.optional(),
   /** A record that an operator deleted on the sending host. */
   deleted: staticRecordSchema.optional(),
@@ -263,7 +263,8 @@ export class RuleNames {
         if (this.#isAuthorised(entry, address) || former.some((one) => one.entry === entry))
           return true;
         if (address === null) return entry.origin === table.localPeer;
-        // Otherwise, only the host that has the address accepts its own names.
+        // Any other name counts only if its publisher owns the address. An address without a known
+        // owner is treated as local.
         const type = address.includes(':') ? 'AAAA' : 'A';
         const owners = [...table.lookUpReverse(toReverseLookupName({ type, data: address }))]
           .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
@@ -288,7 +289,7 @@ export class RuleNames {
     );
   }
 
-  /** Returns whether a host that currently has authority publishes a record. */
+  /** Returns whether a record is currently published by a host that is authorised to do so. */
   #isVouchedFor(record: StaticRecord & Pick<SavedRecord, 'scope'>): boolean {
     const hasRole = (origin: PeerName) => this.#network?.publishers.hasRole(origin, record.scope);
     return this.#findLive(record).some(({ origin }) => hasRole(origin));
@@ -300,7 +301,7 @@ export class RuleNames {
     const notices = [...this.#notices].flatMap(([host, list]) =>
       list.map((notice) => ({ host, ...notice })),
     );
-    // A deletion ends when the record is added again.
+    // Forget a deletion when the record is added again.
     state.deletions = state.deletions.filter(
       (one) =>
         !this.#findLive(one).some(

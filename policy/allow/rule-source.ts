@@ -173,7 +173,8 @@ function createSignedSource(deps: RuleSourceDeps, authority: PolicyAuthority): R
 }
 
 /**
- * @param shared The rules that all hosts know. A wanted rule that only this host keeps is added.
+ * @param shared The rules that all hosts know. A wanted rule that is missing from this set is
+ *   added, even if this host already enforces it.
  * @param enforced The rules that this host enforces.
  */
 const diffRules = (

@@ -135,8 +135,8 @@ export class AllowRuleReplicator {
       });
     this.#merge(records);
     onChange([...this.#records.values()]);
-    // Several changes move to the first batch. A single change stays in place, so that only one
-    // batch has to be published again.
+    // If several rules change, move them to the first batch so that they arrive together. If only
+    // one changes, leave it in its batch, so that no other batch has to be published again.
     const texts = records.map(({ text }) => text);
     const published = [...this.#published];
     this.#published = new Set(

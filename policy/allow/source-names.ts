@@ -1,8 +1,8 @@
 /**
- * Keeps the access that a rule grants to a name from passing to a host that merely takes that name.
- * A hostname can change without an operator, and hosts and workloads share one DNS domain. This
- * host therefore remembers who held each source name first: a particular host, or workloads.
- * An operator can always add another holder with `weave dns-add`.
+ * Prevents a host from gaining access merely by taking a name that a rule uses as its source. A
+ * hostname can change without an operator, and hosts and workloads share one DNS domain. This host
+ * therefore remembers who held each source name first: a particular host, or workloads. An operator
+ * can always add another holder with `weave dns-add`.
  */
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../api/workloads.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';

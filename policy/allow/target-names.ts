@@ -52,7 +52,10 @@ export function createPublisherCheck(network: {
   };
 }
 
-/** Returns whether a record stands on its own, rather than naming a workload, a VM or a host. */
+/**
+ * Returns whether a record is a CNAME, or an address that `weave dns-add` registered without a
+ * workload, VM or host.
+ */
 export const isStaticEntry = ({ type, containerId }: DnsNameEntry): boolean =>
   type === 'CNAME' || (containerId === EXTERNAL_ADDRESS_ID && type !== 'SRV');
 

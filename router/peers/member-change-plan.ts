@@ -56,7 +56,7 @@ export function planChange(intent: ChangeIntent, deps: ChangePlanDeps): ChangePl
   const { members, mesh, nodeOf } = deps;
   const { remove, approved } = intent;
   const directory = readMemberDirectory(deps);
-  // A host without a certificate or a revocation can only have taken part by knowing the password.
+  // A host that never had a certificate can only have connected with the password.
   const revoked = new Set(members.revocations().map(({ name }) => name));
   const keyless = [...remove].filter(
     (name) =>

@@ -20,11 +20,11 @@ import {
 } from './member-directory.js';
 import { listMembershipWarnings } from './warnings.js';
 
-/** If one poll finds more changes of one kind, a single event gives their number instead. */
+/** Maximum number of changes of one kind to report individually. More get one summary event. */
 const MAX_EVENTS_PER_KIND = 10;
-/** How long to collect further changes after such a summary, so that a long sync yields few. */
+/** How long to collect changes after a summary event, so that a long sync causes few events. */
 const SUMMARY_PAUSE_MS = 10_000;
-/** How long an admission waits for the new host to connect and announce its nickname. */
+/** How long to delay the event for a new member, so that it can connect and send its nickname. */
 const NICKNAME_WAIT_MS = 10_000;
 /** Maximum number of events that wait for `takeEvents`. The oldest ones are dropped. */
 const MAX_QUEUED_EVENTS = 200;
@@ -41,7 +41,7 @@ export interface MembershipMonitorDeps extends MemberDirectoryDeps {
 
 interface TrustState {
   readonly caKey: string;
-  /** The unrevoked keys by `identify`. */
+  /** The unrevoked keys, indexed by the result of `identify`. */
   readonly keys: ReadonlyMap<string, MemberSummary>;
   readonly revocations: ReadonlyMap<string, KeyRevocation>;
   readonly policies: ReadonlyMap<string, PolicyEntry>;
@@ -56,7 +56,7 @@ interface Change {
 
 export class MembershipMonitor {
   readonly #deps: MembershipMonitorDeps;
-  /** The state up to which events have been created. */
+  /** The state that has already been reported as events. */
   #reported: TrustState;
   #events: NetworkEvent[] = [];
   #hasUnreportedChanges = false;

@@ -115,7 +115,7 @@ export class DhcpService {
   readonly #requests = new DhcpRequestReader();
   /** The transaction ID of each client's last DHCPREQUEST for an address that was unavailable. */
   readonly #failedRequests = new Map<Mac, number>();
-  /** The last MAC address that each bridge port was not allowed to use, keyed by port index. */
+  /** The MAC address that was most recently rejected on each bridge port, keyed by port index. */
   readonly #rejectedMacs = new Map<number, Mac>();
   /** The transaction IDs of the port probes that have not arrived yet. */
   readonly #portProbes = new Set<number>();

@@ -89,8 +89,8 @@ export type VmAction =
  */
 const RETENTION_MS = 30 * 24 * 3600 * 1000;
 /**
- * How long to ignore sightings of an address after a DHCPRELEASE. nftables keeps reporting an
- * address for 10 s after its last use.
+ * How long after a DHCPRELEASE to ignore reports that the address is in use. nftables keeps
+ * reporting an address for 10 s after its last use.
  */
 const RELEASE_SETTLE_MS = 11_000;
 const UNBOUND = { port: null, isOn: false, boundMs: Number.NEGATIVE_INFINITY, released: null };
@@ -181,9 +181,9 @@ export class VmRegistry {
   }
 
   /**
-   * Returns whether frames on a bridge port may act for the VM. A VM usually gets a new port each
-   * time it starts. A port cannot be the VM's new port if the VM is still running elsewhere, or if
-   * the port already had another NIC when the VM was last running.
+   * Returns whether frames on a bridge port are accepted as coming from the VM. A VM usually gets a
+   * new port each time it starts. A port cannot be the VM's new port if the VM is still running
+   * elsewhere, or if the port already had another NIC when the VM was last running.
    */
   mayUsePort(id: string, port: number): boolean {
     const entry = this.#entries.get(id);

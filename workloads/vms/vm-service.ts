@@ -162,7 +162,7 @@ export class VmService {
   }
 
   /**
-   * Returns whether a DHCP message on a bridge port may act for the NIC with this MAC address.
+   * Returns whether a DHCP message on a bridge port is accepted as coming from this MAC address.
    * @param port The interface index of the message's ingress port.
    */
   mayUsePort(nicMac: Mac, port: number): boolean {
