@@ -213,10 +213,13 @@ for (const [topology, count, secret] of [
       h1.netns,
       `table ip test {
         counter leaks {}
-        chain out { type filter hook postrouting priority 0; oif uplink ip daddr ${LAN} counter name leaks; }
+        chain out {
+          type filter hook postrouting priority 0;
+          oif uplink ip daddr ${LAN} counter name leaks
+        }
       }`,
     );
-    /** Returns the number of packets for the LAN that used the default route since the last call. */
+    /** Returns how many packets for the LAN used the default route since the last call. */
     const takeLeaks = async (): Promise<number> => {
       const { stdout } = await lab.exec(h1.netns, ['nft', 'reset counter ip test leaks']);
       return Number(/packets (\d+)/.exec(stdout)?.[1]);
