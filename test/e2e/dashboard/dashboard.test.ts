@@ -194,10 +194,9 @@ test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in lig
     await browser.evaluate('window.isOld = true; location.reload()');
     await browser.waitFor('the new page', '!window.isOld');
     const isLarge = count > 12;
-    await browser.waitFor(
-      `${count} hosts`,
-      `new RegExp('${count} hosts|no other hosts').test(${summary})`,
-    );
+    const headline =
+      count < 30 ? `${count} hosts|no other hosts` : `^${nicknameOf(17)} can.t be reached`;
+    await browser.waitFor(`${count} hosts`, `new RegExp('${headline}').test(${summary})`);
     for (const view of [WIDE, PHONE]) {
       await browser.view(view);
       await browser.waitFor(
