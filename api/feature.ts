@@ -20,7 +20,9 @@ export interface RouterFeature {
    * values from it.
    */
   readonly metrics?: readonly MetricFamily<RouterStatusReport>[];
-  /** Returns the feature's new entries for `weave events`, oldest first. It is polled every second. */
+  /**
+   * Returns the feature's new entries for `weave events`, oldest first. It is polled every second.
+   */
   takeEvents?(): readonly NetworkEvent[];
   /**
    * Stops the feature. Features stop in the reverse order of their creation. This is also called

@@ -152,7 +152,10 @@ export interface LanRouteChangeRequest {
    * `accept` and `decline` choose whether this host uses the route.
    */
   readonly action: 'add' | 'remove' | 'approve' | 'revoke' | 'accept' | 'decline';
-  /** For `add`, a label that gateways share if they lead to the same machines. */
+  /**
+   * The site name for `weave route add`. Gateways with the same site name are connected to the same
+   * LAN, and can fail over to each other.
+   */
   readonly site?: string | undefined;
   /** The gateway's nickname or peer name, for `approve` and `revoke`. */
   readonly gateway?: string | undefined;

@@ -36,7 +36,7 @@ export interface JoinApplicant {
   readonly isNameConfigured: boolean;
   /** The seed of the stored host key, or null if this host has no key yet. */
   readonly hostKeySeed: Uint8Array | null;
-  /** The network of this host's running router. It is omitted if the router is stopped. */
+  /** The pre-shared key that the joining host's router is using, if that router is running. */
   readonly runningNetwork?: JoiningIdentity['runningNetwork'];
 }
 

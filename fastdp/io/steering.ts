@@ -54,7 +54,7 @@ export class TapQueueSteering {
   readonly program: BpfProgram;
   readonly #macMap = BpfMap.create('weave_where', SHAPE);
   readonly #queues = BpfMap.create('weave_queues', SHAPE);
-  /** For each peer, the indexes of the additional data plane threads that can reach it. */
+  /** The indexes of the additional data plane threads that can reach a peer, by peer name. */
   readonly #lanes = new Map<PeerName, readonly number[]>();
 
   /**

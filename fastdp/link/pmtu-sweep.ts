@@ -28,8 +28,8 @@ export class PathMtuSearch {
   }
 
   /**
-   * Whether the search has a reliable result. The result is reliable once so many probes larger
-   * than `best` have been lost that random packet loss is an unlikely cause.
+   * Whether the search has a reliable result. The result is reliable once enough probes larger
+   * than `best` have been lost to make random packet loss an unlikely cause.
    */
   get isCertain(): boolean {
     const rounds = this.#answers.get(this.#best) ?? 0;

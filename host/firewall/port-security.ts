@@ -56,7 +56,7 @@ export class PortSecurity {
   readonly #rules: ManagedNftTables<PortSecurityRuleState>;
   /** The bridge ports of the pods on this host, keyed by interface name. */
   readonly #ports = new Map<string, PodBridgePort>();
-  /** For each blocked pod port, the number of consecutive checks for which it has been blocked. */
+  /** The number of consecutive checks that found a pod's bridge port blocked, by port. */
   #closedFor: ReadonlyMap<string, number> = new Map();
   /**
    * The names of the bridge ports that were added since the last `reconcile` call. The next call

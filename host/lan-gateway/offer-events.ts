@@ -30,7 +30,7 @@ export class OfferEventTracker {
    * because its outage is logged separately.
    */
   #reported: Map<PeerName, readonly string[]> | null = null;
-  /** For each gateway with an unreported change, the number of polls that have seen it. */
+  /** The number of polls that have seen an unreported change of route offers, by gateway. */
   #pending = new Map<PeerName, number>();
 
   constructor(deps: OfferEventDeps) {

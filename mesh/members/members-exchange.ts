@@ -85,9 +85,9 @@ interface Neighbour extends AuthenticatedHost {
   hello: MembershipHello | null;
   /** The records of `hello` that have been verified, or null if they have not been checked yet. */
   presented: readonly TrustRecord[] | null;
-  /** What this host has sent in reply to `hello` under its current CA key. */
+  /** This host's reply to the peer's latest `hello` message. A new CA key resets it. */
   reply: 'nothing' | 'empty' | 'records' | 'name-free';
-  /** Whether the peer has sent a `records` message since `hello`. */
+  /** Whether the peer has sent a `records` message since its latest `hello` message. */
   hasSentRecords: boolean;
   /** Whether the peer has a valid certificate under the CA key that both ends trust. */
   isCertified: boolean;

@@ -79,7 +79,10 @@ export interface PolicyEntry {
   readonly type: 'rule' | 'route';
   /** At most 255 bytes of UTF-8. */
   readonly text: string;
-  /** Of two entries with the same text, the higher version counts. A removal wins a tie. */
+  /**
+   * A change counter. If two entries have the same text, the entry with the higher version applies.
+   * If the versions are equal, the inactive entry applies.
+   */
   readonly version: number;
   readonly isActive: boolean;
   readonly author: PeerName;

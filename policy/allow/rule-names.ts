@@ -97,7 +97,9 @@ export class RuleNames {
     this.#deps = deps;
   }
 
-  /** The state is loaded on first use, because `state.json` is read after this object is created. */
+  /**
+   * The state is loaded on first use, because `state.json` is read after this object is created.
+   */
   get #state(): ReturnType<typeof load> {
     this.#loaded ??= load(this.#deps.store.state.ruleNames);
     return this.#loaded;

@@ -54,7 +54,10 @@ const ruleNamesSchema = z.object({
   workloads: z.array(z.tuple([z.string(), z.array(z.string())])).default([]),
   /** The name of each protected VM, oldest VM first. */
   vms: z.array(z.tuple([z.string(), z.string()])).default([]),
-  /** The host that first held each source name, or null if a workload held it first. */
+  /**
+   * The first owner of each DNS name that a rule uses as its source. The owner is a host's peer
+   * name, or null if the name first belonged to a workload.
+   */
   sources: z.array(z.tuple([z.string(), peerName.nullable()])).default([]),
 });
 export type RuleNamesState = z.infer<typeof ruleNamesSchema>;

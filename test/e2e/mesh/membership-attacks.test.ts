@@ -134,7 +134,9 @@ class Database {
     await waitFor('open database', DEADLINE_MS, () => this.#isReachedBy(this.#guest));
   }
 
-  /** Waits until `web` reaches the database, which shows that the path works, and `guest` cannot. */
+  /**
+   * Waits until `web` reaches the database, which shows that the path works, and `guest` cannot.
+   */
   async waitClosed(): Promise<void> {
     await waitFor(
       'closed database',

@@ -110,7 +110,8 @@ e2e(
     assert.equal(overview.summary.text, '1 rule protects nothing');
     assert.deepEqual(overview.routes[0]?.gateways, ['host2']);
 
-    // Another program's table gives every frame the priority that marks replies, which bypass rules.
+    // Another program's table gives every frame the priority that marks replies, which bypass
+    // rules.
     lab.nft(
       h2.netns,
       `table bridge other {

@@ -326,7 +326,7 @@ export class MembershipHistory {
     }
   }
 
-  /** Checks what happens without an operator once all hosts can reach each other. */
+  /** Connects all hosts, and checks that they agree on the members without any command. */
   #checkConvergence(): void {
     this.#settle();
     for (const [a, b] of listPairs(this.#hosts)) {
