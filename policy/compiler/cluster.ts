@@ -11,8 +11,10 @@
  * - The policies of a terminating namespace, which the API server may delete before the pods
  *   (CVE-2024-7598).
  */
+import { isDeepStrictEqual } from 'node:util';
 import type { Ip } from '../../core/ip.js';
 import {
+  type ClusterPolicy,
   type Namespace,
   type Node,
   namespacedName,
@@ -26,6 +28,7 @@ export interface ClusterObjectTypes {
   readonly namespaces: Namespace;
   readonly nodes: Node;
   readonly policies: Policy;
+  readonly clusternetworkpolicies: ClusterPolicy;
 }
 
 export type ClusterObjectKind = keyof ClusterObjectTypes;
@@ -64,6 +67,7 @@ export class ClusterState {
     namespaces: new Map(),
     nodes: new Map(),
     policies: new Map(),
+    clusternetworkpolicies: new Map(),
   };
   readonly #contents = new Map<
     string,
@@ -90,6 +94,7 @@ export class ClusterState {
   #openBefore: ReadonlySet<string> | null = null;
   #namespacesRevision = 0;
   #nodesRevision = 0;
+  #clusterPoliciesRevision = 0;
   #lastRevision = 0;
 
   get pods(): ReadonlyMap<string, Pod> {
@@ -108,6 +113,16 @@ export class ClusterState {
 
   get policies(): ReadonlyMap<string, Policy> {
     return this.#objects.policies;
+  }
+
+  /** The ClusterNetworkPolicy objects. Each key is a slash followed by the policy's name. */
+  get clusterPolicies(): ReadonlyMap<string, ClusterPolicy> {
+    return this.#objects.clusternetworkpolicies;
+  }
+
+  /** A counter that increases whenever a ClusterNetworkPolicy changes. */
+  get clusterPoliciesRevision(): number {
+    return this.#clusterPoliciesRevision;
   }
 
   /**
@@ -192,7 +207,7 @@ export class ClusterState {
    */
   set<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): boolean {
     const known: Named | undefined = this.#objects[kind].get(key(object));
-    if (kind === 'nodes' && JSON.stringify(known) === JSON.stringify(object)) return false;
+    if (kind === 'nodes' && isDeepStrictEqual(known, object)) return false;
     const before = kind === 'pods' ? this.#apiPods.get(key(object)) : undefined;
     this.#put(kind, object);
     if (before !== undefined) this.#keepPod(before);
@@ -344,6 +359,10 @@ export class ClusterState {
     }
     if (kind === 'nodes') {
       this.#nodesRevision = this.#lastRevision;
+      return null;
+    }
+    if (kind === 'clusternetworkpolicies') {
+      this.#clusterPoliciesRevision = this.#lastRevision;
       return null;
     }
     let content = this.#contents.get(namespace);

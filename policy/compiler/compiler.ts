@@ -10,13 +10,17 @@
  */
 import { FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
 import type { ClusterState, NamespacePodsAndPolicies } from './cluster.js';
+import { type PolicySelection, selectClusterPolicies } from './cluster-policy-rules.js';
 import {
+  isolationAddresses,
   isSubjectToPolicies,
   type LabelSelector,
+  type Namespace,
   type Pod,
   type PodPort,
   type Policy,
   selectorMatches,
+  type Tier,
 } from './objects.js';
 import {
   type CompiledPolicy,
@@ -29,6 +33,7 @@ import {
   type Chain,
   DIRECTIONS,
   type Direction,
+  type GroupChain,
   type NamedSet,
   type Rule,
   type Ruleset,
@@ -80,6 +85,14 @@ interface NamespaceResult {
    * chains. Each map is null until `#isolated` has computed it.
    */
   readonly isolated: { [D in Direction]: ReadonlyMap<Ip, string> | null };
+  /** The cluster policies that select the local pods, or null until they have been computed. */
+  clusterPolicies: ClusterPolicyResult | null;
+}
+
+/** A cached selection of cluster policies. It is valid while its two inputs are unchanged. */
+interface ClusterPolicyResult extends Readonly<Record<Direction, PolicySelection>> {
+  readonly namespace: Namespace;
+  readonly clusterPoliciesRevision: number;
 }
 
 interface CachedSet {
@@ -89,8 +102,8 @@ interface CachedSet {
 
 const NOTHING: Elements = { 4: [], 6: [] };
 /**
- * The chains that block all traffic for a pod that is attached to the bridge but is unknown to the
- * API server.
+ * The chains that block all traffic for a pod that is attached to the bridge but whose policies are
+ * unknown.
  */
 const DENY_ALL: { readonly [D in Direction]: Chain } = {
   ingress: { kind: 'policy', direction: 'ingress', policy: '(unknown pod)', rules: [] },
@@ -110,14 +123,14 @@ export class PolicyCompiler {
   #sets = new Map<string, CachedSet>();
   /** The cache keys (`NftSetDefinition.podsKey`) of all sets that the last compilation used. */
   #podsKeys: ReadonlySet<string> = new Set();
-  #groups = new Map<string, Chain>();
+  #groups = new Map<string, GroupChain>();
   /**
    * A cache of group chains, which are the nftables chains that jump to the chains of all policies
    * that select a pod. The key is the space-separated list of policy chain names. The value is the
    * group chain and its name.
    */
-  #groupsByKey = new Map<string, readonly [string, Chain]>();
-  #newGroups = new Map<string, readonly [string, Chain]>();
+  #groupsByKey = new Map<string, readonly [string, GroupChain]>();
+  #newGroups = new Map<string, readonly [string, GroupChain]>();
   /**
    * A cache of the namespace names that each label selector matches. It is cleared when any
    * namespace changes.
@@ -143,32 +156,15 @@ export class PolicyCompiler {
     this.#refresh();
     const sources = new Map<string, NftSetDefinition>();
     const chains = new Map<string, Chain>();
-    const groups = new Map<string, Chain>();
+    const groups = new Map<string, GroupChain>();
     const orphanedPorts = this.#orphanedPorts();
-    const isolate = (direction: Direction): Map<Ip, string> => {
-      // Collect the policies for each IP address rather than for each pod. Two pods can briefly
-      // appear to have the same address, and the policies of both pods then apply to it.
-      const policiesOf = new Map<Ip, string>();
-      for (const result of this.#results.values()) {
-        for (const { policy } of result.active) {
-          const part = this.#compiledPolicy(policy)[direction];
-          if (part === null) continue;
-          chains.set(part.name, part.chain);
-          for (const source of part.sources) sources.set(source.hash, source);
-        }
-        for (const [address, names] of this.#isolated(result, direction)) {
-          const others = policiesOf.get(address);
-          policiesOf.set(address, others === undefined ? names : `${others} ${names}`);
-        }
-      }
-      for (const address of orphanedPorts.flatMap(addressesOfPort)) {
-        const name = `${direction}-unknown`;
-        chains.set(name, DENY_ALL[direction]);
-        policiesOf.set(address, policiesOf.get(address) ?? name);
-      }
-      return this.#group(direction, policiesOf, groups);
-    };
-    const [ingress, egress] = [isolate('ingress'), isolate('egress')];
+    const [ingressPolicies, egressPolicies] = [
+      this.#collectPolicies('ingress', orphanedPorts, chains, sources),
+      this.#collectPolicies('egress', orphanedPorts, chains, sources),
+    ];
+    const ingress = this.#group('ingress', ingressPolicies, chains, groups);
+    const egress = this.#group('egress', egressPolicies, chains, groups);
+    const toNode = this.#group('egress', policiesTowardsNode(egress, groups), chains, groups);
     for (const [name, chain] of groups) chains.set(name, chain);
     this.#groups = groups;
     this.#groupsByKey = this.#newGroups;
@@ -187,10 +183,79 @@ export class PolicyCompiler {
       ownPackets: null,
       closedBridge: null,
       ...subjects,
+      toNode,
       sets,
       ports,
       toOpen,
     };
+  }
+
+  /**
+   * Returns a map from each local pod address to the space-separated names of its policy chains.
+   * The chains are added to `chains`, and the definitions of their sets are added to `sources`.
+   */
+  #collectPolicies(
+    direction: Direction,
+    orphanedPorts: readonly PodPort[],
+    chains: Map<string, Chain>,
+    sources: Map<string, NftSetDefinition>,
+  ): Map<Ip, string> {
+    // Collect the policies for each IP address rather than for each pod. Two pods can briefly
+    // appear to have the same address, and the policies of both pods then apply to it.
+    const policiesOf = new Map<Ip, string>();
+    const add = ({ policies, chainsOf }: PolicySelection): void => {
+      for (const part of policies) {
+        if (chains.has(part.name)) continue;
+        chains.set(part.name, part.chain);
+        for (const source of part.sources) sources.set(source.hash, source);
+      }
+      for (const [address, names] of chainsOf) {
+        const others = policiesOf.get(address);
+        policiesOf.set(address, others === undefined ? names : `${others} ${names}`);
+      }
+    };
+    const unknown = orphanedPorts.flatMap(addressesOfPort);
+    for (const [name, result] of this.#results) {
+      if (result.local.length === 0) continue;
+      if (this.#cluster.clusterPolicies.size > 0) {
+        const namespace = this.#cluster.namespaces.get(`/${name}`);
+        // A pod can be reported before its namespace, or outlive it. Without the namespace's
+        // labels, it is impossible to tell which cluster policies select the pod.
+        if (namespace === undefined) {
+          unknown.push(...result.local.flatMap(isolationAddresses));
+          continue;
+        }
+        add(this.#clusterPolicies(result, namespace)[direction]);
+      }
+      add({
+        policies: result.active.flatMap(
+          ({ policy }) => this.#compiledPolicy(policy)[direction] ?? [],
+        ),
+        chainsOf: this.#isolated(result, direction),
+      });
+    }
+    for (const address of unknown) {
+      const name = `${direction}-unknown`;
+      chains.set(name, DENY_ALL[direction]);
+      policiesOf.set(address, policiesOf.get(address) ?? name);
+    }
+    return policiesOf;
+  }
+
+  #clusterPolicies(result: NamespaceResult, namespace: Namespace): ClusterPolicyResult {
+    const { clusterPolicies, clusterPoliciesRevision } = this.#cluster;
+    const known = result.clusterPolicies;
+    if (
+      known?.namespace === namespace &&
+      known.clusterPoliciesRevision === clusterPoliciesRevision
+    ) {
+      return known;
+    }
+    const select = (direction: Direction): PolicySelection =>
+      selectClusterPolicies(clusterPolicies.values(), namespace, result.local, direction);
+    const [ingress, egress] = [select('ingress'), select('egress')];
+    result.clusterPolicies = { namespace, clusterPoliciesRevision, ingress, egress };
+    return result.clusterPolicies;
   }
 
   /**
@@ -295,6 +360,7 @@ export class PolicyCompiler {
       active,
       elements: new Map(elements),
       isolated: { ingress: null, egress: null },
+      clusterPolicies: null,
     };
   }
 
@@ -332,7 +398,8 @@ export class PolicyCompiler {
   #group(
     direction: Direction,
     policiesOf: ReadonlyMap<Ip, string>,
-    groups: Map<string, Chain>,
+    chains: ReadonlyMap<string, Chain>,
+    groups: Map<string, GroupChain>,
   ): Map<Ip, string> {
     const map = new Map<Ip, string>();
     for (const [address, policies] of policiesOf) {
@@ -340,7 +407,7 @@ export class PolicyCompiler {
       // unsorted list of policies, which is nearly always in the same order. The list only has to
       // be sorted and hashed on a cache miss.
       const known = this.#newGroups.get(policies) ?? this.#groupsByKey.get(policies);
-      const group = known ?? this.#newGroup(direction, policies.split(' '));
+      const group = known ?? this.#newGroup(direction, policies.split(' '), chains);
       this.#newGroups.set(policies, group);
       groups.set(...group);
       map.set(address, group[0]);
@@ -348,10 +415,22 @@ export class PolicyCompiler {
     return map;
   }
 
-  #newGroup(direction: Direction, policies: readonly string[]): readonly [string, Chain] {
-    const sorted = [...new Set(policies)].sort();
-    const name = `${direction}-group-${hashForNftName(sorted.join(' '))}`;
-    return [name, this.#groups.get(name) ?? { kind: 'group', direction, policies: sorted }];
+  #newGroup(
+    direction: Direction,
+    names: readonly string[],
+    chains: ReadonlyMap<string, Chain>,
+  ): readonly [string, GroupChain] {
+    const sorted = [...new Set(names)].sort();
+    const policies = sorted.filter((name) => chains.get(name)?.kind === 'policy');
+    const admin = orderTier('Admin', sorted, chains);
+    // A NetworkPolicy always makes a final decision, so the Baseline tier would never be reached.
+    const baseline = policies.length > 0 ? [] : orderTier('Baseline', sorted, chains);
+    const hash = hashForNftName([...admin, ...policies, ...baseline].join(' '));
+    const name = `${direction}-group-${hash}`;
+    return [
+      name,
+      this.#groups.get(name) ?? { kind: 'group', direction, admin, policies, baseline },
+    ];
   }
 
   #fill(sources: ReadonlyMap<string, NftSetDefinition>): Map<string, NamedSet> {
@@ -434,6 +513,24 @@ function diffPods(
   return changes;
 }
 
+/**
+ * Returns the chains in `names` that belong to one tier, in evaluation order. The API leaves the
+ * order of equal priorities open. They are ordered by policy name, so that all nodes agree.
+ */
+function orderTier(
+  tier: Tier,
+  names: readonly string[],
+  chains: ReadonlyMap<string, Chain>,
+): string[] {
+  return names
+    .flatMap((name) => {
+      const chain = chains.get(name);
+      return chain?.kind === 'cluster-policy' && chain.tier === tier ? [{ name, chain }] : [];
+    })
+    .sort(({ chain: a }, { chain: b }) => a.priority - b.priority || (a.policy < b.policy ? -1 : 1))
+    .map(({ name }) => name);
+}
+
 type IsolationMaps = Pick<Ruleset, 'ingress' | 'egress' | 'chains'>;
 
 const setsAsLists = (_key: string, value: unknown): unknown =>
@@ -445,17 +542,28 @@ const addressesOfPort = ({ addresses, linkLocal }: PodPort): readonly Ip[] => [
 ];
 
 /**
- * Returns the addresses that must be filtered to isolate a pod, including its link-local addresses.
+ * Returns the policy chains for connections from each pod to its own node. The NetworkPolicy tier
+ * always allows these connections, so only the cluster policies of the pod's egress group remain.
  */
-const isolationAddresses = ({ addresses, interfaces }: Pod): readonly Ip[] =>
-  interfaces.length === 0
-    ? addresses
-    : [...addresses, ...interfaces.map(({ linkLocal }) => linkLocal)];
+function policiesTowardsNode(
+  egress: ReadonlyMap<Ip, string>,
+  groups: ReadonlyMap<string, GroupChain>,
+): Map<Ip, string> {
+  const namesOf = new Map(
+    [...groups].map(([name, { admin, baseline }]) => [name, [...admin, ...baseline].join(' ')]),
+  );
+  const policiesOf = new Map<Ip, string>();
+  for (const [address, group] of egress) {
+    const names = namesOf.get(group) ?? '';
+    if (names !== '') policiesOf.set(address, names);
+  }
+  return policiesOf;
+}
 
 /**
  * Reports whether network policies can deny any traffic for a local pod address in the given
- * direction. Returns false if no policy selects the pod, or if one of its policies allows all
- * traffic.
+ * direction. That is the case if one of the pod's cluster policies has a Deny rule, or if
+ * NetworkPolicy objects select the pod and none of them allows all traffic.
  */
 function mayBeDenied(
   { chains, ...groups }: IsolationMaps,
@@ -464,10 +572,18 @@ function mayBeDenied(
 ): boolean {
   const group = chains.get(groups[direction].get(address) ?? '');
   if (group?.kind !== 'group') return false;
-  return !group.policies.some((name) => {
+  const hasDenyRule = (name: string): boolean => {
     const chain = chains.get(name);
-    return chain !== undefined && allowsAll(chain);
-  });
+    return chain?.kind === 'cluster-policy' && chain.rules.some(({ action }) => action === 'Deny');
+  };
+  if (group.admin.some(hasDenyRule) || group.baseline.some(hasDenyRule)) return true;
+  return (
+    group.policies.length > 0 &&
+    !group.policies.some((name) => {
+      const chain = chains.get(name);
+      return chain !== undefined && allowsAll(chain);
+    })
+  );
 }
 
 /**

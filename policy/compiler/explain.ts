@@ -1,17 +1,23 @@
 /**
- * Explains to a user why a connection is allowed or denied: which policies isolate each end, and
- * which rule, if any, allows it.
+ * Explains to a user why a connection is allowed or denied: which policies select each end, and
+ * which rule, if any, decides.
  */
-import { formatCidr, type Ip } from '../../core/ip.js';
+import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import type { ClusterState } from './cluster.js';
 import { compileNodeRuleset } from './compiler.js';
-import { type ConnectionAttempt, ruleMatches } from './model.js';
-import { isSubjectToPolicies, namespacedName, type Pod } from './objects.js';
+import {
+  type ConnectionAttempt,
+  type Evaluation,
+  type EvaluationStep,
+  evaluateConnection,
+} from './model.js';
+import { isSubjectToPolicies, namespacedName, type Pod, type RuleAction } from './objects.js';
 import { NODE_SET_NAME_PREFIX } from './policy-rules.js';
-import type { Direction, Rule, Ruleset } from './ruleset.js';
+import { type Direction, LINK_SCOPE_RANGES, type Rule } from './ruleset.js';
 
 export interface PolicyExplanation {
-  readonly allowed: boolean;
+  /** Whether the connection is allowed, or null if that cannot be determined. */
+  readonly allowed: boolean | null;
   readonly lines: readonly string[];
 }
 
@@ -31,6 +37,10 @@ export function explainConnection(
   if (source !== null && source === target) {
     return { allowed: true, lines: [...lines, "a pod's traffic to itself is always allowed"] };
   }
+  if (LINK_SCOPE_RANGES.some((range) => cidrContains(range, from) || cidrContains(range, to))) {
+    lines.push('unknown: multicast, broadcast and link-local addresses are not evaluated');
+    return { allowed: null, lines };
+  }
   const evaluate = (direction: Direction, pod: Pod | null): boolean => {
     if (pod === null) {
       lines.push(
@@ -38,8 +48,18 @@ export function explainConnection(
       );
       return true;
     }
+    const node = cluster.nodes.get(`/${pod.node}`);
+    const isToNode =
+      direction === 'egress' && (node?.addresses.includes(to) || node?.bridges.includes(to));
+    if (isToNode) {
+      lines.push("egress: NetworkPolicy does not restrict connections to the pod's own node");
+    }
     const ruleset = compileNodeRuleset(cluster, pod.node, { allowMulticast: true });
-    return explainSide(ruleset, direction, attempt, lines);
+    const evaluation = evaluateConnection(ruleset, isToNode ? 'toNode' : direction, attempt);
+    if (!isToNode || evaluation.steps.length > 0) {
+      lines.push(...describeEvaluation(direction, evaluation));
+    }
+    return evaluation.allowed;
   };
   const passesOut = evaluate('egress', source);
   const passesIn = evaluate('ingress', target);
@@ -48,32 +68,34 @@ export function explainConnection(
   return { allowed, lines };
 }
 
-function explainSide(
-  ruleset: Ruleset,
-  direction: Direction,
-  attempt: ConnectionAttempt,
-  lines: string[],
-): boolean {
-  const subject = direction === 'ingress' ? attempt.to : attempt.from;
-  const group = ruleset.chains.get(ruleset[direction].get(subject) ?? '');
-  if (group?.kind !== 'group') {
-    lines.push(`${direction}: allowed, because no policy isolates the pod`);
-    return true;
+function describeEvaluation(direction: Direction, { allowed, steps }: Evaluation): string[] {
+  if (steps.length === 0) return [`${direction}: allowed, because no policy isolates the pod`];
+  const lines = [...steps.flatMap(describeStep), allowed ? 'passes' : 'dropped'];
+  return lines.map((line) => `${direction}: ${line}`);
+}
+
+const ACTION_PHRASES: Readonly<Record<RuleAction, string>> = {
+  Accept: 'accepts it',
+  Deny: 'denies it',
+  Pass: 'skips the rest of the tier',
+};
+
+function describeStep(step: EvaluationStep): string[] {
+  if (step.kind === 'policy') {
+    return [
+      step.rule === undefined
+        ? `policy ${step.policy} isolates the pod and has no matching rule`
+        : `policy ${step.policy} allows it: ${describeRule(step.rule)}`,
+    ];
   }
-  let allowed = false;
-  for (const name of group.policies) {
-    const chain = ruleset.chains.get(name);
-    if (chain?.kind !== 'policy') continue;
-    const rule = chain.rules.find((one) => ruleMatches(ruleset, one, direction, attempt));
-    allowed ||= rule !== undefined;
-    lines.push(
-      rule === undefined
-        ? `${direction}: policy ${chain.policy} isolates the pod and has no matching rule`
-        : `${direction}: policy ${chain.policy} allows it: ${describeRule(rule)}`,
-    );
-  }
-  lines.push(`${direction}: ${allowed ? 'passes' : 'dropped'}`);
-  return allowed;
+  const { chain, rule } = step;
+  const policy = `ClusterNetworkPolicy ${chain.policy}`;
+  const outcome =
+    rule === undefined ? 'has no matching rule' : `${ACTION_PHRASES[rule.action]} in ${rule.label}`;
+  return [
+    `${policy} (${chain.tier} tier, priority ${chain.priority}) ${outcome}`,
+    ...chain.warnings.map((warning) => `warning: ${policy}: ${warning}`),
+  ];
 }
 
 function describeRule({ peer, protocol, ports, endpoints }: Rule): string {

@@ -3,8 +3,8 @@
  * and explanations.
  */
 import { cidrContains, type Ip, ipFamily } from '../../core/ip.js';
-import type { Protocol } from './objects.js';
-import type { Direction, Rule, Ruleset } from './ruleset.js';
+import type { Protocol, RuleAction } from './objects.js';
+import type { ClusterPolicyChain, Direction, OrderedRule, Rule, Ruleset } from './ruleset.js';
 
 export interface ConnectionAttempt {
   /** The source address, which must be in the same IP family as `to`. */
@@ -14,26 +14,68 @@ export interface ConnectionAttempt {
   readonly port: number;
 }
 
-/** Reports whether the rules for one direction allow the first packet of a connection. */
-export function isConnectionAllowed(
+/** A check that a connection can undergo. `toNode` is the egress check towards the pod's node. */
+export type Checkpoint = Direction | 'toNode';
+
+/** A policy that was evaluated for a connection, with its first matching rule, if any. */
+export type EvaluationStep =
+  | { readonly kind: 'policy'; readonly policy: string; readonly rule: Rule | undefined }
+  | {
+      readonly kind: 'cluster-policy';
+      readonly chain: ClusterPolicyChain;
+      readonly rule: OrderedRule | undefined;
+    };
+
+export interface Evaluation {
+  readonly allowed: boolean;
+  readonly steps: readonly EvaluationStep[];
+}
+
+/** Reports whether the rules at one checkpoint allow the first packet of a connection. */
+export const isConnectionAllowed = (
   ruleset: Ruleset,
-  direction: Direction,
+  checkpoint: Checkpoint,
   attempt: ConnectionAttempt,
-): boolean {
-  const subject = direction === 'ingress' ? attempt.to : attempt.from;
-  const group = ruleset.chains.get(ruleset[direction].get(subject) ?? '');
-  if (group?.kind !== 'group') return true;
-  return group.policies.some((name) => {
+): boolean => evaluateConnection(ruleset, checkpoint, attempt).allowed;
+
+/** Evaluates the Admin, NetworkPolicy and Baseline tiers in order, until one of them decides. */
+export function evaluateConnection(
+  ruleset: Ruleset,
+  checkpoint: Checkpoint,
+  attempt: ConnectionAttempt,
+): Evaluation {
+  const subject = checkpoint === 'ingress' ? attempt.to : attempt.from;
+  const group = ruleset.chains.get(ruleset[checkpoint].get(subject) ?? '');
+  const steps: EvaluationStep[] = [];
+  if (group?.kind !== 'group') return { allowed: true, steps };
+  const matches = (rule: Rule): boolean => ruleMatches(ruleset, rule, group.direction, attempt);
+  const evaluateTier = (names: readonly string[]): RuleAction => {
+    for (const name of names) {
+      const chain = ruleset.chains.get(name);
+      if (chain?.kind !== 'cluster-policy') continue;
+      const rule = chain.rules.find(matches);
+      steps.push({ kind: 'cluster-policy', chain, rule });
+      if (rule !== undefined) return rule.action;
+    }
+    return 'Pass';
+  };
+  const action = evaluateTier(group.admin);
+  if (action !== 'Pass') return { allowed: action === 'Accept', steps };
+  if (group.policies.length === 0)
+    return { allowed: evaluateTier(group.baseline) !== 'Deny', steps };
+  let allowed = false;
+  for (const name of group.policies) {
     const chain = ruleset.chains.get(name);
-    return (
-      chain?.kind === 'policy' &&
-      chain.rules.some((rule) => ruleMatches(ruleset, rule, direction, attempt))
-    );
-  });
+    if (chain?.kind !== 'policy') continue;
+    const rule = chain.rules.find(matches);
+    steps.push({ kind: 'policy', policy: chain.policy, rule });
+    allowed ||= rule !== undefined;
+  }
+  return { allowed, steps };
 }
 
 /** Reports whether a single rule matches a connection. */
-export function ruleMatches(
+function ruleMatches(
   ruleset: Ruleset,
   rule: Rule,
   direction: Direction,

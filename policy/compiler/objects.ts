@@ -7,7 +7,8 @@
 import type { Cidr, Ip } from '../../core/ip.js';
 
 export type Labels = ReadonlyMap<string, string>;
-export type Protocol = 'TCP' | 'UDP' | 'SCTP';
+export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
+export type Protocol = (typeof PROTOCOLS)[number];
 
 export interface ContainerPort {
   readonly name: string;
@@ -74,6 +75,7 @@ export interface Namespace {
 export interface Node {
   readonly name: string;
   readonly uid: string;
+  readonly labels: Labels;
   /** The node's InternalIP and ExternalIP addresses. */
   readonly addresses: readonly Ip[];
   /**
@@ -106,6 +108,7 @@ export type PolicyPeer =
       readonly namespaces: LabelSelector | null;
       readonly pods: LabelSelector;
     }
+  | { readonly kind: 'nodes'; readonly nodes: LabelSelector }
   | { readonly kind: 'block'; readonly cidr: Cidr; readonly except: readonly Cidr[] };
 
 export interface PolicyPort {
@@ -116,9 +119,9 @@ export interface PolicyPort {
 }
 
 export interface PolicyRule {
-  /** The allowed peers, or null for any peer. */
+  /** The matching peers, or null for any peer. */
   readonly peers: readonly PolicyPeer[] | null;
-  /** The allowed ports, or null for any port and protocol. */
+  /** The matching ports, or null for any port and protocol. */
   readonly ports: readonly PolicyPort[] | null;
 }
 
@@ -133,6 +136,31 @@ export interface Policy {
    */
   readonly ingress: readonly PolicyRule[] | null;
   readonly egress: readonly PolicyRule[] | null;
+}
+
+export type Tier = 'Admin' | 'Baseline';
+export type RuleAction = 'Accept' | 'Deny' | 'Pass';
+
+export interface ClusterPolicyRule extends PolicyRule {
+  /** The rule's position and name for messages, such as `ingress rule 2 "deny-tenants"`. */
+  readonly label: string;
+  readonly action: RuleAction;
+}
+
+/** A ClusterNetworkPolicy. Its rules are ordered, and the first matching rule takes effect. */
+export interface ClusterPolicy {
+  readonly name: string;
+  readonly uid: string;
+  readonly tier: Tier;
+  /** The precedence within the tier. Policies with lower values are evaluated first. */
+  readonly priority: number;
+  /** The policy applies to the pods that match `pods` in the namespaces that match this selector. */
+  readonly namespaces: LabelSelector;
+  readonly pods: LabelSelector;
+  readonly ingress: readonly ClusterPolicyRule[];
+  readonly egress: readonly ClusterPolicyRule[];
+  /** Descriptions of the parts of the policy that are not enforced as written. */
+  readonly warnings: readonly string[];
 }
 
 export function selectorMatches({ requirements }: LabelSelector, labels: Labels): boolean {
@@ -164,6 +192,14 @@ function meetsRequirement(
 export function isSubjectToPolicies(pod: Pod): boolean {
   return !pod.hostNetwork && !pod.finished && pod.addresses.length > 0;
 }
+
+/**
+ * Returns the addresses that must be filtered to isolate a pod, including its link-local addresses.
+ */
+export const isolationAddresses = ({ addresses, interfaces }: Pod): readonly Ip[] =>
+  interfaces.length === 0
+    ? addresses
+    : [...addresses, ...interfaces.map(({ linkLocal }) => linkLocal)];
 
 export const namespacedName = ({ namespace, name }: { namespace: string; name: string }): string =>
   `${namespace}/${name}`;

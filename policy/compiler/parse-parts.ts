@@ -58,16 +58,36 @@ const namesOnly = z.object({
   metadata: z.object({ name: shortStringSchema, namespace: shortStringSchema.nullish() }),
 });
 
-export const selectorSchema = z.object({
+const requirementFields = {
+  key: shortStringSchema,
+  operator: shortStringSchema,
+  values: boundedListSchema(shortStringSchema),
+};
+
+/** A label selector that keeps unknown fields, so that the caller can warn about them. */
+export const selectorSchema = z.looseObject({
   matchLabels: labelsSchema,
-  matchExpressions: boundedListSchema(
-    z.object({
-      key: shortStringSchema,
-      operator: shortStringSchema,
-      values: boundedListSchema(shortStringSchema),
-    }),
-  ),
+  matchExpressions: boundedListSchema(z.looseObject(requirementFields)),
 });
+
+/** A label selector that rejects unknown fields, because they might narrow the selection. */
+export const strictSelectorSchema = z.strictObject({
+  matchLabels: labelsSchema,
+  matchExpressions: boundedListSchema(z.strictObject(requirementFields)),
+});
+
+/** Adds a warning for each field of `object` that is not in `known`. */
+export function warnAboutUnknownFields(
+  path: string,
+  object: object,
+  known: readonly string[],
+  warnings: string[],
+): void {
+  for (const field of Object.keys(object)) {
+    if (known.includes(field)) continue;
+    warnings.push(`the unknown field ${JSON.stringify(field.slice(0, 64))} in ${path} is ignored`);
+  }
+}
 
 export function tryParseObject<T>(
   raw: unknown,
@@ -90,7 +110,8 @@ export function describeParseError(error: unknown): {
   if (error instanceof ObjectParseError) return { code: error.code, text: error.message };
   if (!(error instanceof z.ZodError)) throw error;
   const issue = error.issues[0];
-  const reason = `${issue?.path.join('.') ?? ''}: ${issue?.message ?? 'is malformed'}`;
+  const path = issue?.path.join('.') ?? '';
+  const reason = `${path === '' ? '' : `${path}: `}${issue?.message ?? 'is malformed'}`;
   return { code: 'object-malformed', text: reason.slice(0, 300) };
 }
 

@@ -1,6 +1,8 @@
 /**
  * Parses and validates objects from the API server. Each parser returns either a value or the
- * reason why the object is unusable. Unknown fields are ignored, because newer servers add fields.
+ * reason why the object is unusable. Newer servers add fields, so unknown fields in pods, nodes and
+ * namespaces are ignored. An unknown field in a policy produces a warning, and the rule, peer or
+ * port that contains it allows nothing.
  */
 import { z } from 'zod';
 import { getAddressBitLength, type Ip, parseIpOrNull } from '../../core/ip.js';
@@ -27,6 +29,7 @@ import type {
 } from './objects.js';
 import {
   boundedListSchema,
+  describeParseError,
   metadataSchema,
   ObjectParseError,
   type ObjectParseResult,
@@ -34,8 +37,10 @@ import {
   parseLabelSelector,
   selectorSchema,
   shortStringSchema,
+  strictSelectorSchema,
   tryParseObject,
   validatePortNumber,
+  warnAboutUnknownFields,
 } from './parse-parts.js';
 
 const containers = boundedListSchema(
@@ -104,31 +109,30 @@ const namespaceSchema = z.object({
   }),
 });
 
-const portSchema = z.object({
+const portSchema = z.strictObject({
   protocol: shortStringSchema.nullish(),
   port: z.union([z.number(), shortStringSchema]).nullish(),
   endPort: z.number().nullish(),
 });
 
-const peerSchema = z.object({
-  podSelector: selectorSchema.nullish(),
-  namespaceSelector: selectorSchema.nullish(),
+const peerSchema = z.strictObject({
+  podSelector: strictSelectorSchema.nullish(),
+  namespaceSelector: strictSelectorSchema.nullish(),
   ipBlock: z
-    .object({ cidr: shortStringSchema, except: boundedListSchema(shortStringSchema) })
+    .strictObject({ cidr: shortStringSchema, except: boundedListSchema(shortStringSchema) })
     .nullish(),
 });
 
+/** Peers and ports are validated one by one, so that an invalid item does not affect the others. */
+const itemsSchema = boundedListSchema(z.unknown());
+
 const policySchema = z.object({
   metadata: metadataSchema,
-  spec: z.object({
+  spec: z.looseObject({
     podSelector: selectorSchema.nullish(),
     policyTypes: boundedListSchema(shortStringSchema),
-    ingress: boundedListSchema(
-      z.object({ from: boundedListSchema(peerSchema), ports: boundedListSchema(portSchema) }),
-    ),
-    egress: boundedListSchema(
-      z.object({ to: boundedListSchema(peerSchema), ports: boundedListSchema(portSchema) }),
-    ),
+    ingress: boundedListSchema(z.looseObject({ from: itemsSchema, ports: itemsSchema })),
+    egress: boundedListSchema(z.looseObject({ to: itemsSchema, ports: itemsSchema })),
   }),
 });
 
@@ -157,6 +161,7 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectP
     return {
       name: meta.name,
       uid: meta.uid ?? '',
+      labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: reported.flatMap(({ address }) => parseIpOrNull(address) ?? []),
       bridges: derivedIpv6.withDerived(bridges).map(({ address }) => address),
     };
@@ -240,11 +245,17 @@ export const parseResourceVersion = (text: unknown): number =>
 export function parsePolicy(raw: unknown): ObjectParseResult<Policy> {
   return tryParseObject(raw, (warnings) => {
     const { metadata: meta, spec } = policySchema.parse(raw);
-    const ingress = (spec.ingress ?? []).flatMap(({ from, ports }, at) =>
-      rule(from, ports, { name: `ingress rule ${at + 1}`, warnings }),
+    warnAboutUnknownFields('spec', spec, Object.keys(policySchema.shape.spec.shape), warnings);
+    const selector = strictSelectorSchema.safeParse(spec.podSelector ?? {});
+    if (!selector.success) {
+      const { text } = describeParseError(selector.error);
+      warnings.push(`an unknown field in spec.podSelector is ignored: ${text}`);
+    }
+    const ingress = (spec.ingress ?? []).flatMap(({ from, ports, ...unknown }, at) =>
+      rule(from, ports, unknown, { name: `ingress rule ${at + 1}`, warnings }),
     );
-    const egress = (spec.egress ?? []).flatMap(({ to, ports }, at) =>
-      rule(to, ports, { name: `egress rule ${at + 1}`, warnings }),
+    const egress = (spec.egress ?? []).flatMap(({ to, ports, ...unknown }, at) =>
+      rule(to, ports, unknown, { name: `egress rule ${at + 1}`, warnings }),
     );
     const types = policyTypes(spec.policyTypes ?? [], warnings);
     if (types.size === 0) {
@@ -323,20 +334,32 @@ interface RuleContext {
 /**
  * Parses one ingress or egress rule of a network policy, and returns it as a one-element array.
  * Returns an empty array if all of the rule's peers or all of its ports are invalid, or if the rule
- * exceeds MAX_RULE_SIZE.
+ * has unknown fields or exceeds MAX_RULE_SIZE.
  */
 function rule(
-  rawPeers: z.infer<typeof peerSchema>[] | null | undefined,
-  rawPorts: z.infer<typeof portSchema>[] | null | undefined,
+  rawPeers: readonly unknown[] | null | undefined,
+  rawPorts: readonly unknown[] | null | undefined,
+  unknownFields: object,
   context: RuleContext,
 ): PolicyRule[] {
+  const [unknown] = Object.keys(unknownFields);
+  if (unknown !== undefined) {
+    const field = JSON.stringify(unknown.slice(0, 64));
+    context.warnings.push(`${context.name} allows nothing: unknown field ${field}`);
+    return [];
+  }
   const peers = parseValidItems(
     rawPeers ?? [],
-    (raw) => peer(raw, context.warnings),
+    (raw) => peer(peerSchema.parse(raw), context.warnings),
     'peer',
     context,
   );
-  const ports = parseValidItems(rawPorts ?? [], port, 'port', context);
+  const ports = parseValidItems(
+    rawPorts ?? [],
+    (raw) => port(portSchema.parse(raw)),
+    'port',
+    context,
+  );
   if (peers?.length === 0 || ports?.length === 0) return [];
   const parts = (peers ?? []).map((one) => (one.kind === 'block' ? 1 + one.except.length : 1));
   // Count the nftables port matches that this rule needs. Each protocol needs one match for all of
@@ -357,9 +380,9 @@ function rule(
  * An invalid item is skipped with a warning. The policy as a whole is not rejected, because that
  * would leave its pods unprotected.
  */
-function parseValidItems<Raw, T>(
-  items: readonly Raw[],
-  parse: (raw: Raw) => T,
+function parseValidItems<T>(
+  items: readonly unknown[],
+  parse: (raw: unknown) => T,
   what: string,
   { name, warnings }: RuleContext,
 ): T[] | null {
@@ -368,8 +391,8 @@ function parseValidItems<Raw, T>(
     try {
       return [parse(raw)];
     } catch (error) {
-      if (!(error instanceof ObjectParseError)) throw error;
-      warnings.push(`${name}, ${what} ${at + 1} allows nothing: ${error.message}`);
+      const { text } = describeParseError(error);
+      warnings.push(`${name}, ${what} ${at + 1} allows nothing: ${text}`);
       return [];
     }
   });

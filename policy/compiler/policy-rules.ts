@@ -13,6 +13,7 @@ import {
   ipFamily,
 } from '../../core/ip.js';
 import {
+  isolationAddresses,
   type LabelSelector,
   type Node,
   namespacedName,
@@ -21,6 +22,7 @@ import {
   type PolicyPeer,
   type PolicyPort,
   type PolicyRule,
+  PROTOCOLS,
   selectorMatches,
 } from './objects.js';
 import type { Chain, Direction, NamedSet, Rule } from './ruleset.js';
@@ -28,7 +30,7 @@ import type { Chain, Direction, NamedSet, Rule } from './ruleset.js';
 const ofFamily = (addresses: readonly Ip[], family: Family): readonly Ip[] =>
   addresses.filter((address) => ipFamily(address) === family);
 
-/** The name prefix of sets that hold node bridge addresses. */
+/** The name prefix of sets that hold node addresses. */
 export const NODE_SET_NAME_PREFIX = 'nodes';
 
 /** Returns a truncated SHA-256 hash that is short enough for nftables object names. */
@@ -56,7 +58,7 @@ export interface NftSetDefinition {
   elementsOf(pod: Pod, family: Family): readonly string[];
   /**
    * Returns the set elements for a node. This method is defined only for sets that contain the
-   * bridge addresses of nodes rather than pod addresses.
+   * addresses of nodes rather than pod addresses.
    */
   elementsOfNode?(node: Node, family: Family): readonly string[];
 }
@@ -130,11 +132,11 @@ function combine(
     namespaces: null,
     podsKey: `ports ${hash}`,
     nameOf: (family) => `ports${family}-${hash}`,
-    elementsOf: ({ ports: containerPorts, addresses }, family) =>
-      containerPorts
+    elementsOf: (pod, family) =>
+      pod.ports
         .filter((port) => port.protocol === protocol && wanted.has(port.name))
         .flatMap(({ number }) =>
-          ofFamily(addresses, family).map((address) => `${address} . ${number}`),
+          ofFamily(isolationAddresses(pod), family).map((address) => `${address} . ${number}`),
         ),
   };
   sources.set(hash, source);
@@ -157,10 +159,36 @@ function matchPeer(
       except.length === 0 ? null : nodeSet(family, except.map(wholeBlock), sources);
     return [{ family, peer: { kind: 'block', cidr, except, exceptNodes } }];
   }
-  const { namespaces, pods } = peer;
+  const source = peer.kind === 'nodes' ? selectedNodes(peer.nodes) : selectedPods(namespace, peer);
+  sources.set(source.hash, source);
+  return FAMILIES.map((family) => ({
+    family,
+    peer: { kind: 'set', set: source.nameOf(family) },
+  }));
+}
+
+/** Defines the set of all addresses of the selected nodes, including their bridge addresses. */
+function selectedNodes(selector: LabelSelector): NftSetDefinition {
+  const hash = hashForNftName(JSON.stringify(['nodes', selector.key]));
+  return {
+    hash,
+    type: 'address',
+    namespaces: null,
+    podsKey: `nodes ${hash}`,
+    nameOf: (family) => `${NODE_SET_NAME_PREFIX}${family}-${hash}`,
+    elementsOf: () => [],
+    elementsOfNode: ({ labels, addresses, bridges }, family) =>
+      selectorMatches(selector, labels) ? ofFamily([...addresses, ...bridges], family) : [],
+  };
+}
+
+function selectedPods(
+  namespace: string,
+  { namespaces, pods }: PolicyPeer & { readonly kind: 'pods' },
+): NftSetDefinition {
   const scope = namespaces === null ? ['own', namespace] : ['all', namespaces.key];
   const hash = hashForNftName(JSON.stringify([...scope, pods.key]));
-  const source: NftSetDefinition = {
+  return {
     hash,
     type: 'address',
     namespaces: namespaces ?? namespace,
@@ -169,11 +197,6 @@ function matchPeer(
     elementsOf: (pod, family) =>
       selectorMatches(pods, pod.labels) ? ofFamily(pod.addresses, family) : [],
   };
-  sources.set(hash, source);
-  return FAMILIES.map((family) => ({
-    family,
-    peer: { kind: 'set', set: source.nameOf(family) },
-  }));
 }
 
 type Block = PolicyPeer & { readonly kind: 'block' };
@@ -239,7 +262,7 @@ function nodeSet(
 function portMatches(ports: readonly PolicyPort[] | null): PortMatch[] {
   if (ports === null) return [{ protocol: null, ports: null, names: null }];
   const matches: PortMatch[] = [];
-  for (const protocol of ['TCP', 'UDP', 'SCTP'] as const) {
+  for (const protocol of PROTOCOLS) {
     const same = ports.filter((port) => port.protocol === protocol);
     if (same.some(({ port }) => port === null)) {
       matches.push({ protocol, ports: null, names: null });

@@ -14,8 +14,10 @@ import {
 } from './frame-rules.js';
 import {
   type Chain,
+  type ClusterPolicyChain,
   type Direction,
   EMPTY_RULESET_FIELDS,
+  type GroupChain,
   type LocalTrafficMatchMethod,
   type NamedSet,
   type Rule,
@@ -34,18 +36,19 @@ export const DROP_NFLOG_GROUP = 86;
 
 /** An nftables verdict map from the local pod addresses of one IP family to their chains. */
 export interface VerdictMap {
-  readonly direction: Direction;
+  readonly name: string;
   readonly family: Family;
   readonly entries: ReadonlyMap<Ip, string>;
 }
 
 /**
- * Returns the four nftables verdict maps: ingress and egress, each for IPv4 and IPv6. The `entries`
- * of each map contain the addresses of both IP families, so the caller must filter them.
+ * Returns the nftables verdict maps, each for IPv4 and IPv6. The `entries` of each map contain the
+ * addresses of both IP families, so the caller must filter them.
  */
 function verdictMaps(ruleset: Ruleset): VerdictMap[] {
-  return (['ingress', 'egress'] as const).flatMap((direction) =>
-    FAMILIES.map((family) => ({ direction, family, entries: ruleset[direction] })),
+  const maps = { ingress: ruleset.ingress, egress: ruleset.egress, 'to-node': ruleset.toNode };
+  return Object.entries(maps).flatMap(([name, entries]) =>
+    FAMILIES.map((family) => ({ name: `${name}${family}`, family, entries })),
   );
 }
 
@@ -84,8 +87,7 @@ export function renderRuleset(ruleset: Ruleset): string {
     `delete table ${TABLE}`,
     `add table ${TABLE}`,
     ...verdictMaps(ruleset).map(
-      ({ direction, family }) =>
-        `add map ${TABLE} ${direction}${family} { type ipv${family}_addr : verdict; }`,
+      ({ name, family }) => `add map ${TABLE} ${name} { type ipv${family}_addr : verdict; }`,
     ),
     ...hairpinSets(ruleset).map(
       ({ name, family }) =>
@@ -143,6 +145,12 @@ const ruleLines = (chain: string, rules: readonly string[]): string[] =>
 export const HOOK_PRIORITY = -5;
 
 /**
+ * The priority of the `input` chain. It runs after IPVS (99) has taken the packets for Services,
+ * which would otherwise look like connections to the node.
+ */
+const INPUT_HOOK_PRIORITY = 110;
+
+/**
  * Reports whether the network policy chains must be attached to netfilter hooks. They are attached
  * only during startup, or while a policy isolates a local pod.
  *
@@ -153,16 +161,16 @@ const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
   closedBridge !== null || ingress.size + egress.size > 0;
 
 /**
- * Returns the name of the netfilter hook that a base chain is attached to, or null if it is not
- * attached. Each base chain is named after its hook.
+ * Returns the clause that attaches a chain to its netfilter hook, or an empty string if the chain
+ * is not attached. Each base chain is named after its hook.
  */
-const hookName = (chain: string, ruleset: Ruleset): string | null =>
-  (chain === 'forward' || chain === 'output') && isHooked(ruleset) ? chain : null;
-
 function hookClause(chain: string, ruleset: Ruleset): string {
-  const hook = hookName(chain, ruleset);
-  if (hook === null) return '';
-  return ` { type filter hook ${hook} priority ${HOOK_PRIORITY}; policy accept; }`;
+  const clause = (priority: number): string =>
+    ` { type filter hook ${chain} priority ${priority}; policy accept; }`;
+  if (chain === 'input' && ruleset.toNode.size > 0) return clause(INPUT_HOOK_PRIORITY);
+  if ((chain === 'forward' || chain === 'output') && isHooked(ruleset))
+    return clause(HOOK_PRIORITY);
+  return '';
 }
 
 /**
@@ -174,13 +182,13 @@ function hookClause(chain: string, ruleset: Ruleset): string {
  * ingress check. Instead, the policy tags an allowed packet by setting the packet's priority field.
  */
 export function buildStaticChains(ruleset: Ruleset): Readonly<
-  Record<'forward' | Direction, readonly string[]>
+  Record<'forward' | 'input' | Direction, readonly string[]>
 > & {
   readonly output?: readonly string[];
 } {
   const { allowMulticast, closedBridge, ports } = ruleset;
   const known = 'ct state established,related accept';
-  const filterRules = [
+  const exemptions = [
     // Always allow neighbour discovery, because IPv6 cannot work without it.
     'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept',
     `ip saddr . ip daddr @${HAIRPIN_SET}4 accept`,
@@ -192,20 +200,24 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
     ...(ports === null
       ? []
       : Object.values(MULTICAST_REPORT_MATCHES).map((match) => `${match} accept`)),
-    'jump egress',
-    'jump ingress',
   ];
-  const egress = [
+  const filterRules = [...exemptions, 'jump egress', 'jump ingress'];
+  const checkSource = (map: string): string[] => [
     // Egress policies tag allowed packets with a special value in the priority field. If a packet
     // already has that value, for example because other software has set it, clear the field first.
     `${IS_ALLOWED} ${CLEAR_MARK}`,
-    'ip saddr vmap @egress4',
-    'ip6 saddr vmap @egress6',
+    `ip saddr vmap @${map}4`,
+    `ip6 saddr vmap @${map}6`,
     `${IS_ALLOWED} ${CLEAR_MARK} return`,
   ];
   const ingress = ['ip daddr vmap @ingress4', 'ip6 daddr vmap @ingress6'];
   if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} drop`);
-  const chains = { egress, ingress, forward: [known, ...filterRules] };
+  const chains = {
+    egress: checkSource('egress'),
+    ingress,
+    forward: [known, ...filterRules],
+    input: [known, ...exemptions, ...checkSource('to-node')],
+  };
   if (ruleset.ownPackets === null) return chains;
   return { ...chains, output: [known, OWN_PACKETS[ruleset.ownPackets], ...filterRules] };
 }
@@ -236,6 +248,8 @@ export const NFT_FIB_SUPPORT_TEST_SCRIPT = [
  */
 const ALLOWED = '574e:4e50';
 const IS_ALLOWED = `meta priority ${ALLOWED}`;
+/** The value that a Pass rule writes to the priority field to skip the rest of the Admin tier. */
+const PASSED = '574e:4e51';
 const CLEAR_MARK = 'meta priority set none';
 const ALLOW: { readonly [D in Direction]: string } = {
   egress: `meta priority set ${ALLOWED} return`,
@@ -265,7 +279,7 @@ function changeLines(before: Ruleset, after: Ruleset): string[] {
   const gone = [...before.chains].filter(([name]) => !after.chains.has(name));
   // Delete the chains that combine several policies before the chains of individual policies.
   // nftables cannot delete a chain while another chain still jumps to it.
-  gone.sort(([, a], [, b]) => Number(a.kind === 'policy') - Number(b.kind === 'policy'));
+  gone.sort(([, a], [, b]) => Number(b.kind === 'group') - Number(a.kind === 'group'));
   for (const [name] of gone) lines.push(`flush chain ${TABLE} ${name}`);
   for (const [name] of gone) lines.push(`delete chain ${TABLE} ${name}`);
   for (const name of before.sets.keys()) {
@@ -314,7 +328,7 @@ function elementChange(
 }
 
 function mapChange(after: VerdictMap, before: VerdictMap | undefined): string[] {
-  const { direction, family, entries } = after;
+  const { name, family, entries } = after;
   const old = before?.entries ?? new Map<Ip, string>();
   const changed = (a: ReadonlyMap<Ip, string>, b: ReadonlyMap<Ip, string>): string =>
     [...a]
@@ -323,24 +337,44 @@ function mapChange(after: VerdictMap, before: VerdictMap | undefined): string[] 
       .join(', ');
   const [gone, fresh] = [changed(old, entries), changed(entries, old)];
   const lines: string[] = [];
-  if (gone !== '') lines.push(`delete element ${TABLE} ${direction}${family} { ${gone} }`);
-  if (fresh !== '') lines.push(`add element ${TABLE} ${direction}${family} { ${fresh} }`);
+  if (gone !== '') lines.push(`delete element ${TABLE} ${name} { ${gone} }`);
+  if (fresh !== '') lines.push(`add element ${TABLE} ${name} { ${fresh} }`);
   return lines;
 }
 
-/**
- * Returns the nftables rules for a chain. A `policy` chain contains the allow rules of one network
- * policy. A `group` chain jumps to several policy chains, and logs and drops the packet if none of
- * them allows it.
- */
+/** Returns the nftables rules for a chain. */
 export function renderChainRules(chain: Chain): string[] {
-  const { kind, direction } = chain;
-  const allow = ALLOW[direction];
-  if (kind === 'policy') return chain.rules.map((rule) => ruleBody(rule, direction, allow));
-  const log = `log prefix "${direction}" group ${DROP_NFLOG_GROUP}`;
-  const jumps = chain.policies.map((policy) => `jump ${policy}`);
-  const end = direction === 'egress' ? [`${IS_ALLOWED} return`] : [];
-  return [...jumps, ...end, log, 'drop'];
+  if (chain.kind === 'group') return groupRules(chain);
+  if (chain.kind === 'cluster-policy') return clusterPolicyRules(chain);
+  return chain.rules.map((rule) => ruleBody(rule, chain.direction, ALLOW[chain.direction]));
+}
+
+const logDrop = (prefix: string): string => `log prefix "${prefix}" group ${DROP_NFLOG_GROUP}`;
+
+/** Returns the rules that evaluate the tiers in order. Reaching the end allows the packet. */
+function groupRules({ direction, admin, policies, baseline }: GroupChain): string[] {
+  // An ingress rule accepts a packet directly, whereas an egress rule only tags it.
+  const returnIfAllowed = direction === 'egress' ? [`${IS_ALLOWED} return`] : [];
+  const jumpInOrder = (names: readonly string[], condition = ''): string[] =>
+    names.flatMap((name) => [`${condition}jump ${name}`, ...returnIfAllowed]);
+  const clearPassed = `meta priority ${PASSED} ${CLEAR_MARK}`;
+  const adminRules =
+    admin.length === 0
+      ? []
+      : [clearPassed, ...jumpInOrder(admin, `meta priority != ${PASSED} `), clearPassed];
+  if (policies.length === 0) return [...adminRules, ...jumpInOrder(baseline)];
+  const jumps = policies.map((policy) => `jump ${policy}`);
+  return [...adminRules, ...jumps, ...returnIfAllowed, logDrop(direction), 'drop'];
+}
+
+function clusterPolicyRules({ direction, id, tier, rules }: ClusterPolicyChain): string[] {
+  const verdicts = {
+    Accept: ALLOW[direction],
+    Deny: `${logDrop(`${direction} ${id}`)} drop`,
+    // No tier follows the Baseline tier, and the default is to allow.
+    Pass: tier === 'Admin' ? `meta priority set ${PASSED} return` : ALLOW[direction],
+  };
+  return rules.map((rule) => ruleBody(rule, direction, verdicts[rule.action]));
 }
 
 function ruleBody(rule: Rule, direction: Direction, verdict: string): string {

@@ -7,14 +7,22 @@
  *   egress:   source address -> group chain
  *   ingress:  destination address -> group chain
  *
- * The two maps hold the local pods that a policy isolates. Each distinct set of policies has a
- * group chain, which jumps to each policy's chain and then logs and drops the packet.
+ * The two maps hold the local pods that a policy selects. Each distinct set of policies has a group
+ * chain, which jumps to each policy's chain, tier by tier.
  */
-import type { Cidr, Family, Ip } from '../../core/ip.js';
-import type { PodPort, Protocol } from './objects.js';
+import { type Cidr, type Family, type Ip, parseCidr } from '../../core/ip.js';
+import type { PodPort, Protocol, RuleAction, Tier } from './objects.js';
 
 export type Direction = 'ingress' | 'egress';
 export const DIRECTIONS: readonly Direction[] = ['ingress', 'egress'];
+
+/**
+ * The address ranges that reach pods without belonging to any pod in the API: IPv4 multicast and
+ * limited broadcast, IPv6 link-local addresses, and IPv6 multicast.
+ */
+export const LINK_SCOPE_RANGES: readonly Cidr[] = ['224.0.0.0/3', 'fe80::/10', 'ff00::/8'].map(
+  (text) => parseCidr(text),
+);
 
 export interface NamedSet {
   readonly family: Family;
@@ -26,7 +34,7 @@ export interface NamedSet {
   readonly elements: ReadonlySet<string>;
 }
 
-/** An allow rule. All of its conditions must match, and a null condition matches everything. */
+/** The conditions of a rule. All of them must match, and a null condition matches everything. */
 export interface Rule {
   readonly family: Family | null;
   /** The remote end of the connection: the source for ingress, and the destination for egress. */
@@ -53,8 +61,42 @@ export interface Rule {
   readonly endpoints: string | null;
 }
 
+/** A rule of a ClusterNetworkPolicy. */
+export interface OrderedRule extends Rule {
+  readonly action: RuleAction;
+  /** The position and name of the rule in the policy, for explanations. */
+  readonly label: string;
+}
+
+/** The chain that evaluates all policies of a pod. Each list contains names of policy chains. */
+export interface GroupChain {
+  readonly kind: 'group';
+  readonly direction: Direction;
+  /** The Admin tier, in evaluation order. */
+  readonly admin: readonly string[];
+  /** The NetworkPolicy tier. If it is not empty, it drops every packet that it does not allow. */
+  readonly policies: readonly string[];
+  /** The Baseline tier, in evaluation order. It is empty if a NetworkPolicy isolates the pod. */
+  readonly baseline: readonly string[];
+}
+
+export interface ClusterPolicyChain {
+  readonly kind: 'cluster-policy';
+  readonly direction: Direction;
+  /** The policy's name. */
+  readonly policy: string;
+  /** A hash of the name, which identifies the policy in the kernel's drop log. */
+  readonly id: string;
+  readonly tier: Tier;
+  readonly priority: number;
+  readonly rules: readonly OrderedRule[];
+  /** Descriptions of the parts of the policy that are not enforced as written. */
+  readonly warnings: readonly string[];
+}
+
 export type Chain =
-  | { readonly kind: 'group'; readonly direction: Direction; readonly policies: readonly string[] }
+  | GroupChain
+  | ClusterPolicyChain
   | {
       readonly kind: 'policy';
       readonly direction: Direction;
@@ -112,6 +154,11 @@ export interface Ruleset {
   readonly ingress: ReadonlyMap<Ip, string>;
   readonly egress: ReadonlyMap<Ip, string>;
   /**
+   * The equivalent of `egress` for connections from a pod to its own node. Only cluster policies
+   * filter these connections.
+   */
+  readonly toNode: ReadonlyMap<Ip, string>;
+  /**
    * The contents of the nftables sets for filtering frames by bridge port. Null if the router does
    * not track which pod owns each port.
    */
@@ -123,11 +170,12 @@ export interface Ruleset {
   readonly toOpen: readonly PodPort[];
 }
 
-export const EMPTY_RULESET_FIELDS: Pick<Ruleset, 'sets' | 'chains' | Direction> = {
+export const EMPTY_RULESET_FIELDS: Pick<Ruleset, 'sets' | 'chains' | 'toNode' | Direction> = {
   sets: new Map(),
   chains: new Map(),
   ingress: new Map(),
   egress: new Map(),
+  toNode: new Map(),
 };
 
 /**

@@ -17,6 +17,7 @@ import {
   stripUnusedNodeFields,
   stripUnusedPodFields,
 } from '../compiler/parse.js';
+import { parseClusterPolicy } from '../compiler/parse-cluster-policy.js';
 import type { ObjectParseResult } from '../compiler/parse-parts.js';
 
 interface ObjectSource<T> extends Pick<WatchedResource, 'path' | 'isOptional'> {
@@ -42,6 +43,11 @@ export const PRIMARY_NETWORK_RESOURCES: WatchedClusterResources = {
   nodes: { path: '/api/v1/nodes', parse: parseNode, trim: stripUnusedNodeFields },
   pods: { path: '/api/v1/pods', parse: parsePod, trim: stripUnusedPodFields },
   policies: { path: '/apis/networking.k8s.io/v1/networkpolicies', parse: parsePolicy },
+  clusternetworkpolicies: {
+    path: '/apis/policy.networking.k8s.io/v1beta1/clusternetworkpolicies',
+    isOptional: true,
+    parse: parseClusterPolicy,
+  },
 };
 
 export const SECONDARY_NETWORK_RESOURCES: WatchedClusterResources = {

@@ -123,7 +123,11 @@ export class PolicyService {
       env,
       onChange: () => this.#handleChange(),
     });
-    this.kinds = (Object.keys(sources) as ClusterObjectKind[]).map((kind) => {
+    // Like NetworkPolicy, ClusterNetworkPolicy applies only to the primary pod network.
+    const kinds = (Object.keys(sources) as ClusterObjectKind[]).filter(
+      (kind) => !options.isSecond || kind !== 'clusternetworkpolicies',
+    );
+    this.kinds = kinds.map((kind) => {
       const { path, isOptional = false } = sources[kind];
       return { path, isOptional, sink: this.#intake.sink(kind) };
     });

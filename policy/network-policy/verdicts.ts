@@ -6,6 +6,7 @@ import { invalidPortError, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { ClusterState } from '../compiler/cluster.js';
+import { clusterPolicyId } from '../compiler/cluster-policy-rules.js';
 import { explainConnection, type PolicyExplanation } from '../compiler/explain.js';
 import {
   isSubjectToPolicies,
@@ -55,6 +56,11 @@ export function explainConnectionBetweenEndpoints(
   if (bridge !== undefined && target !== null) {
     notes.push(`${node?.name} reaches pods on other nodes from its bridge address, ${bridge}`);
   }
+  if (target === null && sources.pod !== null && nodeAt(cluster, pair.target) === null) {
+    notes.push(
+      `this assumes that ${pair.target} is not a Service address; for a Service, name one of its pods instead`,
+    );
+  }
   const source = (target !== null && bridge) || pair.source;
   const attempt = { from: source, to: pair.target, ...resolvePort(port, targets.pod) };
   const { allowed, lines } = explainConnection(cluster, attempt);
@@ -93,7 +99,7 @@ function resolvePort(text: string, target: Pod | null): { protocol: Protocol; po
 
 /**
  * Identifies the pods and policies involved in a dropped flow. `prefix` is the NFLOG prefix, which
- * names the direction.
+ * names the direction. If a ClusterNetworkPolicy denied the flow, the policy's ID follows.
  */
 export function explainDrop(
   cluster: ClusterState,
@@ -101,10 +107,15 @@ export function explainDrop(
   prefix: string,
 ): DroppedFlowDetails {
   const [from, to] = [podAt(cluster, flow.source), podAt(cluster, flow.destination)];
-  const direction = prefix === 'ingress' || prefix === 'egress' ? prefix : null;
+  const [side, id] = prefix.split(' ');
+  const direction = side === 'ingress' || side === 'egress' ? side : null;
   const isolated = direction === 'ingress' ? to : direction === 'egress' ? from : null;
   const policies: string[] = [];
-  if (isolated !== null && direction !== null) {
+  if (id !== undefined) {
+    for (const { name } of cluster.clusterPolicies.values()) {
+      if (clusterPolicyId(name) === id) policies.push(name);
+    }
+  } else if (isolated !== null && direction !== null) {
     for (const policy of cluster.policies.values()) {
       const applies = policy.namespace === isolated.namespace && policy[direction] !== null;
       if (applies && selectorMatches(policy.pods, isolated.labels))

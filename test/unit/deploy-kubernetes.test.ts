@@ -131,6 +131,13 @@ test('the service account has only the RBAC permissions that the router uses', (
   assert.deepEqual(role?.['rules'], [
     { apiGroups: [''], resources: ['nodes', 'pods', 'namespaces'], verbs },
     { apiGroups: ['networking.k8s.io'], resources: ['networkpolicies'], verbs },
+    { apiGroups: ['policy.networking.k8s.io'], resources: ['clusternetworkpolicies'], verbs },
+    {
+      apiGroups: ['policy.networking.k8s.io'],
+      resources: ['adminnetworkpolicies', 'baselineadminnetworkpolicies'],
+      verbs: ['list'],
+    },
+    { apiGroups: [''], resources: ['events'], verbs: ['create'] },
     { apiGroups: [''], resources: ['nodes/status'], verbs: ['patch'] },
   ]);
   const [record, password] = base.filter(({ kind }) => kind === 'Role');

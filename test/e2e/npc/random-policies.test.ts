@@ -15,6 +15,7 @@ import { type ConnectionAttempt, PolicyBridges } from '../../support/policies/ke
 import {
   type AddressPlan,
   arbitraryClusterModel,
+  arbitraryTieredClusterModel,
   clusterFor,
   PORTS,
   PROTOCOLS,
@@ -35,7 +36,7 @@ const PLACES: AddressPlan = {
 const OUTSIDE = '203.0.113.10';
 /** Number of random clusters generated for each seed. */
 const CANDIDATES = 200;
-const SEEDS = [1, 2, 3].slice(0, searchSize(2, 3));
+const SEEDS = [1, 2, 4, 3, 5, 6].slice(0, searchSize(3, 6));
 const WORLDS_EACH = searchSize(3, 6);
 const NODES = ['n1', 'n2'];
 const nodeOf = (index: number): number => index % NODES.length;
@@ -64,11 +65,14 @@ function triesOf(world: ClusterModel): ConnectionAttempt[] {
   );
 }
 
-/** Returns random clusters in which the policies deny at least one connection. */
+/**
+ * Returns random clusters in which the policies deny at least one connection. An even seed
+ * generates cluster policies as well.
+ */
 function worldsWithDenials(seed: number): ClusterModel[] {
-  const worlds = fc
-    .sample(arbitraryClusterModel(PLACES), { seed, numRuns: CANDIDATES })
-    .map(withOneFinished);
+  const model =
+    seed % 2 === 0 ? arbitraryTieredClusterModel(PLACES, [OUTSIDE]) : arbitraryClusterModel(PLACES);
+  const worlds = fc.sample(model, { seed, numRuns: CANDIDATES }).map(withOneFinished);
   const withDenials = worlds.filter((world) => triesOf(world).some(({ expected }) => !expected));
   assert.ok(
     withDenials.length >= WORLDS_EACH,

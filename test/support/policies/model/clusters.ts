@@ -2,18 +2,28 @@
 import assert from 'node:assert/strict';
 import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import type { Pod, Protocol } from '../../../../policy/compiler/objects.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+import {
+  parseNamespace,
+  parseNode,
+  parsePod,
+  parsePolicy,
+} from '../../../../policy/compiler/parse.js';
+import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
 import { loadVectors } from '../../vectors.js';
 import {
   type ClusterModel,
+  type ClusterPeerText,
+  type ClusterPolicyText,
   type Labels,
   NAMESPACES,
   type PeerText,
   type PodText,
   type PolicyText,
   type PortText,
+  type ProtocolText,
   type SelectorText,
 } from './specification.js';
 
@@ -219,6 +229,81 @@ export function arbitraryClusterModel(places: AddressPlan): fc.Arbitrary<Cluster
   });
 }
 
+const transport = fc.record({
+  destinationPort: fc.constantFrom(
+    { number: 80 },
+    { number: 90 },
+    { range: { start: 81, end: 85 } },
+  ),
+});
+const protocol: fc.Arbitrary<ProtocolText> = fc.oneof(
+  fc.record({ tcp: transport }),
+  fc.record({ udp: transport }),
+  fc.record({ sctp: transport }),
+  fc.constant({ destinationNamedPort: 'web' }),
+);
+
+function clusterPolicyOf(ranges: fc.Arbitrary<string>): fc.Arbitrary<ClusterPolicyText> {
+  // Empty selectors are frequent, so that several policies often compete for one connection.
+  const wide = fc.oneof(fc.constant({}), selector);
+  const pods: fc.Arbitrary<ClusterPeerText> = fc.oneof(
+    fc.record({ namespaces: wide }),
+    fc.record({
+      pods: fc.record(
+        { namespaceSelector: wide, podSelector: wide },
+        { requiredKeys: ['podSelector'] },
+      ),
+    }),
+  );
+  const destination: fc.Arbitrary<ClusterPeerText> = fc.oneof(
+    pods,
+    fc.record({ nodes: wide }),
+    fc.record({ networks: fc.array(ranges, { minLength: 1, maxLength: 2 }) }),
+  );
+  const peers = (peer: fc.Arbitrary<ClusterPeerText>, unreadable: ClusterPeerText) =>
+    fc.array(
+      fc.oneof({ arbitrary: peer, weight: 20 }, { arbitrary: fc.constant(unreadable), weight: 1 }),
+      {
+        minLength: 1,
+        maxLength: 2,
+      },
+    );
+  const action = fc.constantFrom('Accept', 'Deny', 'Pass');
+  const protocols = fc.array(protocol, { minLength: 1, maxLength: 3 });
+  const [from, to] = [peers(pods, {}), peers(destination, { domainNames: ['example.com'] })];
+  return fc.record({
+    tier: fc.constantFrom('Admin', 'Baseline'),
+    // These values sort differently as numbers and as strings.
+    priority: fc.constantFrom(0, 9, 10, 1000),
+    subject: pods,
+    ingress: fc.array(
+      fc.record({ action, from, protocols }, { requiredKeys: ['action', 'from'] }),
+      { maxLength: 3 },
+    ),
+    egress: fc.array(fc.record({ action, to, protocols }, { requiredKeys: ['action', 'to'] }), {
+      maxLength: 3,
+    }),
+  });
+}
+
+/**
+ * Generates clusters that also have ClusterNetworkPolicy objects.
+ * @param nodeIps The addresses of a node without pods, for `nodes` peers to select.
+ */
+export function arbitraryTieredClusterModel(
+  places: AddressPlan,
+  nodeIps: readonly string[],
+): fc.Arbitrary<ClusterModel> {
+  const policies = fc.array(clusterPolicyOf(fc.constantFrom(...places.ranges)), { maxLength: 6 });
+  return fc
+    .tuple(arbitraryClusterModel(places), policies, labels)
+    .map(([world, clusterPolicies, nodeLabels]) => ({
+      ...world,
+      clusterPolicies,
+      nodes: [{ labels: nodeLabels, ips: [...nodeIps] }],
+    }));
+}
+
 /** Builds a `Cluster` from a generated model. `nodeOf` maps a pod's index to its node name. */
 export function clusterFor(world: ClusterModel, nodeOf: (index: number) => string): ClusterState {
   const cluster = new ClusterState();
@@ -242,6 +327,17 @@ export function clusterFor(world: ClusterModel, nodeOf: (index: number) => strin
   for (const [index, { namespace, ...spec }] of world.policies.entries()) {
     const metadata = { name: `q${index}`, namespace };
     cluster.set('policies', value(parsePolicy({ metadata, spec })));
+  }
+  for (const [index, spec] of (world.clusterPolicies ?? []).entries()) {
+    const metadata = { name: `c${index}` };
+    cluster.set('clusternetworkpolicies', value(parseClusterPolicy({ metadata, spec })));
+  }
+  for (const [index, node] of (world.nodes ?? []).entries()) {
+    const raw = {
+      metadata: { name: `other${index}`, labels: node.labels },
+      status: { addresses: node.ips.map((address) => ({ type: 'InternalIP', address })) },
+    };
+    cluster.set('nodes', value(parseNode(raw, new Ipv4ToIpv6Mapping(null))));
   }
   return cluster;
 }

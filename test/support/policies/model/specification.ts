@@ -1,7 +1,8 @@
 /**
- * Reference implementation of NetworkPolicy semantics, used as a test oracle. It shares no code
- * with the policy compiler or the parsers, so they are unlikely to have the same bug.
- * Source: networking.k8s.io/v1.
+ * Reference implementation of NetworkPolicy and ClusterNetworkPolicy semantics, used as a test
+ * oracle. It shares no code with the policy compiler or the parsers, so they are unlikely to have
+ * the same bug.
+ * Source: networking.k8s.io/v1, policy.networking.k8s.io/v1beta1.
  */
 export type Labels = Record<string, string>;
 
@@ -26,6 +27,40 @@ export interface PolicyText {
   ingress?: { from?: PeerText[]; ports?: PortText[] }[];
   egress?: { to?: PeerText[]; ports?: PortText[] }[];
 }
+export interface ClusterPeerText {
+  namespaces?: SelectorText;
+  pods?: { namespaceSelector?: SelectorText; podSelector: SelectorText };
+  nodes?: SelectorText;
+  networks?: string[];
+  domainNames?: string[];
+}
+interface TransportText {
+  destinationPort: { number?: number; range?: { start: number; end: number } };
+}
+export interface ProtocolText {
+  tcp?: TransportText;
+  udp?: TransportText;
+  sctp?: TransportText;
+  destinationNamedPort?: string;
+}
+export interface ClusterRuleText {
+  action: string;
+  from?: ClusterPeerText[];
+  to?: ClusterPeerText[];
+  protocols?: ProtocolText[];
+}
+export interface ClusterPolicyText {
+  tier: string;
+  priority: number;
+  subject: ClusterPeerText;
+  ingress?: ClusterRuleText[];
+  egress?: ClusterRuleText[];
+}
+/** A node on which none of the model's pods run. */
+export interface NodeText {
+  labels: Labels;
+  ips: string[];
+}
 export interface PodText {
   namespace: string;
   labels: Labels;
@@ -40,6 +75,9 @@ export interface ClusterModel {
   namespaceLabels: Labels[];
   pods: PodText[];
   policies: PolicyText[];
+  /** The cluster policies, in the order of their names. */
+  clusterPolicies?: ClusterPolicyText[];
+  nodes?: NodeText[];
 }
 
 export const NAMESPACES = ['a', 'b', 'c'];
@@ -70,6 +108,8 @@ function allowedOneWay(
   trip: ModelConnection,
 ): boolean {
   const other = direction === 'Ingress' ? trip.from : trip.to;
+  const admin = tierAction(world, 'Admin', direction, trip);
+  if (admin !== 'Pass') return admin === 'Accept';
   let isIsolated = false;
   let isAllowed = false;
   for (const policy of world.policies) {
@@ -87,7 +127,58 @@ function allowedOneWay(
         (ports.length === 0 || ports.some((port) => portFits(world, port, trip))),
     );
   }
-  return !isIsolated || isAllowed;
+  return isIsolated ? isAllowed : tierAction(world, 'Baseline', direction, trip) !== 'Deny';
+}
+
+/** Returns the action of the first matching rule in a tier, or `Pass` if no rule matches. */
+function tierAction(
+  world: ClusterModel,
+  tier: string,
+  direction: Direction,
+  trip: ModelConnection,
+): string {
+  const [subject, other] = direction === 'Ingress' ? [trip.to, trip.from] : [trip.from, trip.to];
+  const rules = (world.clusterPolicies ?? [])
+    .filter((policy) => policy.tier === tier && clusterPeerFits(world, policy.subject, subject))
+    .sort((a, b) => a.priority - b.priority)
+    .flatMap((policy) => (direction === 'Ingress' ? policy.ingress : policy.egress) ?? []);
+  for (const { action, from, to, protocols } of rules) {
+    const peers = from ?? to ?? [];
+    // A rule with an empty or unsupported peer fails closed.
+    if (peers.some((peer) => Object.keys(peer).length === 0 || 'domainNames' in peer)) {
+      if (action === 'Accept') continue;
+      return 'Deny';
+    }
+    if (!peers.some((peer) => clusterPeerFits(world, peer, other))) continue;
+    if (protocols?.some((protocol) => protocolFits(world, protocol, trip)) ?? true) return action;
+  }
+  return 'Pass';
+}
+
+function clusterPeerFits(world: ClusterModel, peer: ClusterPeerText, ip: string): boolean {
+  const { namespaces, pods, nodes, networks } = peer;
+  if (networks !== undefined) return networks.some((cidr) => inRange(cidr, ip));
+  if (nodes !== undefined) {
+    return (world.nodes ?? []).some(
+      ({ ips, labels }) => ips.includes(ip) && selected(nodes, labels),
+    );
+  }
+  const pod = podAt(world, ip);
+  return (
+    pod !== undefined &&
+    selected(namespaces ?? pods?.namespaceSelector ?? {}, namespaceLabels(world, pod)) &&
+    selected(pods?.podSelector ?? {}, pod.labels)
+  );
+}
+
+function protocolFits(world: ClusterModel, protocol: ProtocolText, trip: ModelConnection): boolean {
+  if (protocol.destinationNamedPort !== undefined) {
+    return protocol.destinationNamedPort === 'web' && trip.protocol === 'TCP' && isWeb(world, trip);
+  }
+  const transport = { TCP: protocol.tcp, UDP: protocol.udp, SCTP: protocol.sctp }[trip.protocol];
+  const { number, range } = transport?.destinationPort ?? {};
+  if (range === undefined) return number === trip.port;
+  return trip.port >= range.start && trip.port <= range.end;
 }
 
 function peerFits(world: ClusterModel, policy: PolicyText, peer: PeerText, ip: string): boolean {

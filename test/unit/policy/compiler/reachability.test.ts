@@ -1,6 +1,6 @@
 /**
  * Checks on random clusters that the compiled ruleset allows the same traffic as a reference model
- * of the NetworkPolicy specification.
+ * of the NetworkPolicy and ClusterNetworkPolicy specifications.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -14,6 +14,7 @@ import { parsePod } from '../../../../policy/compiler/parse.js';
 import {
   type AddressPlan,
   arbitraryClusterModel,
+  arbitraryTieredClusterModel,
   clusterFor,
   PORTS,
   PROTOCOLS,
@@ -37,6 +38,10 @@ const IPV6: AddressPlan = {
 };
 const OUTSIDE = { 4: ['10.1.0.200', '192.0.2.1'], 6: ['fd00::1:200', '2001::1'] };
 const NODES = ['n0', 'n1'];
+const TIERED = {
+  4: arbitraryTieredClusterModel(IPV4, ['192.0.2.1']),
+  6: arbitraryTieredClusterModel(IPV6, ['2001::1']),
+};
 
 const clusterOf = (world: ClusterModel): ClusterState =>
   clusterFor(world, (index) => `n${index % 2}`);
@@ -81,9 +86,18 @@ test('random IPv6 policies allow exactly the traffic that the specification allo
   );
 });
 
+for (const family of [4, 6] as const) {
+  test(`random IPv${family} policies in all three tiers allow exactly the traffic that the specification allows`, () => {
+    fc.assert(
+      fc.property(TIERED[family], (world) => checkWorld(world, OUTSIDE[family])),
+      { numRuns: searchSize(75, 300) },
+    );
+  });
+}
+
 test('for random network policies, the explained verdict agrees with the specification', () => {
   fc.assert(
-    fc.property(arbitraryClusterModel(IPV4), fc.nat(), (world, pick) => {
+    fc.property(TIERED[4], fc.nat(), (world, pick) => {
       const attempts = attemptsOf(world, OUTSIDE[4]).filter(({ from, to }) => from !== to);
       for (let at = pick % 37; at < attempts.length; at += 37) {
         const attempt = attempts[at];
@@ -107,6 +121,11 @@ function applyChanges(cluster: ClusterState, next: ClusterState): void {
       if (!next[kind].has(key)) cluster.delete(kind, object);
     }
   }
+  for (const [key, policy] of cluster.clusterPolicies) {
+    if (!next.clusterPolicies.has(key)) cluster.delete('clusternetworkpolicies', policy);
+  }
+  for (const policy of next.clusterPolicies.values()) cluster.set('clusternetworkpolicies', policy);
+  for (const node of next.nodes.values()) cluster.set('nodes', node);
   for (const pod of next.pods.values()) cluster.set('pods', pod);
   for (const policy of next.policies.values()) cluster.set('policies', policy);
   for (const namespace of next.namespaces.values()) cluster.set('namespaces', namespace);
@@ -115,12 +134,21 @@ function applyChanges(cluster: ClusterState, next: ClusterState): void {
 test('incremental compilation gives the same ruleset as a full compilation', () => {
   const options = { allowMulticast: true };
   fc.assert(
-    fc.property(fc.array(arbitraryClusterModel(IPV4), { minLength: 2, maxLength: 5 }), (worlds) => {
+    fc.property(fc.array(TIERED[4], { minLength: 2, maxLength: 5 }), (worlds) => {
       const cluster = new ClusterState();
       const compiler = new PolicyCompiler(cluster, 'n0', options);
       for (const random of worlds) {
         applyChanges(cluster, clusterOf(random));
         assert.deepEqual(compiler.compile(), compileNodeRuleset(clusterOf(random), 'n0', options));
+      }
+      // Change only a namespace or only a cluster policy, which leaves the cached pods valid.
+      for (const namespace of [...cluster.namespaces.values()]) {
+        cluster.set('namespaces', { ...namespace, labels: new Map([['x', '1']]) });
+        assert.deepEqual(compiler.compile(), compileNodeRuleset(cluster, 'n0', options));
+      }
+      for (const policy of [...cluster.clusterPolicies.values()]) {
+        cluster.set('clusternetworkpolicies', { ...policy, priority: 1000 - policy.priority });
+        assert.deepEqual(compiler.compile(), compileNodeRuleset(cluster, 'n0', options));
       }
       // Then change one pod at a time, to exercise incremental updates within a namespace.
       const pods = [...cluster.pods.values()];

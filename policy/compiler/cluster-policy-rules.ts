@@ -1,0 +1,108 @@
+/**
+ * Compiles ClusterNetworkPolicy objects into chains, and determines which of them apply to the
+ * local pods of a namespace.
+ */
+import { type Ip, ipFamily } from '../../core/ip.js';
+import {
+  type ClusterPolicy,
+  type ClusterPolicyRule,
+  isolationAddresses,
+  type Namespace,
+  type Pod,
+  selectorMatches,
+} from './objects.js';
+import {
+  type CompiledPolicy,
+  compilePolicyRule,
+  hashForNftName,
+  type NftSetDefinition,
+} from './policy-rules.js';
+import { type Chain, type Direction, LINK_SCOPE_RANGES, type OrderedRule } from './ruleset.js';
+
+/** The policy chains that apply to some local pods in one direction. */
+export interface PolicySelection {
+  readonly policies: readonly CompiledPolicy[];
+  /** Maps each pod address to a space-separated list of the names of its policy chains. */
+  readonly chainsOf: ReadonlyMap<Ip, string>;
+}
+
+/** Returns the identifier of a cluster policy in chain names and in the kernel's drop log. */
+export const clusterPolicyId = (name: string): string => hashForNftName(name);
+
+/** Selects the cluster policies whose subject includes any of `pods`, which share a namespace. */
+export function selectClusterPolicies(
+  all: Iterable<ClusterPolicy>,
+  { labels }: Namespace,
+  pods: readonly Pod[],
+  direction: Direction,
+): PolicySelection {
+  const policies: CompiledPolicy[] = [];
+  const chainsOf = new Map<Ip, string>();
+  for (const policy of all) {
+    if (policy[direction].length === 0 || !selectorMatches(policy.namespaces, labels)) continue;
+    const subjects = pods.filter((pod) => selectorMatches(policy.pods, pod.labels));
+    if (subjects.length === 0) continue;
+    const compiled = compileClusterPolicy(policy, direction);
+    policies.push(compiled);
+    for (const address of subjects.flatMap(isolationAddresses)) {
+      const others = chainsOf.get(address);
+      chainsOf.set(address, others === undefined ? compiled.name : `${others} ${compiled.name}`);
+    }
+  }
+  return { policies, chainsOf };
+}
+
+/** Policies are immutable, so each one is compiled only once. */
+const compiledPolicies = {
+  ingress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
+  egress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
+};
+
+function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): CompiledPolicy {
+  const cached = compiledPolicies[direction].get(policy);
+  if (cached !== undefined) return cached;
+  const { name, tier, priority, warnings } = policy;
+  const sources = new Map<string, NftSetDefinition>();
+  const firstDeny = policy[direction].find(deniesBySelector);
+  const rules = policy[direction].flatMap((rule): OrderedRule[] => {
+    const { action, label } = rule;
+    const matches = compilePolicyRule('', rule, sources);
+    if (rule === firstDeny) matches.push(...LINK_SCOPE_MATCHES);
+    return matches.map((match) => ({ ...match, action, label }));
+  });
+  const id = clusterPolicyId(name);
+  const chain: Chain = {
+    kind: 'cluster-policy',
+    direction,
+    policy: name,
+    id,
+    tier,
+    priority,
+    rules,
+    warnings,
+  };
+  // The name includes the tier and the priority because the compiler caches group chains by the
+  // names of their policy chains, and these two values determine the order within a group.
+  const compiled = {
+    name: `${direction}-${tier.toLowerCase()}-${priority}-${id}`,
+    chain,
+    sources: [...sources.values()],
+  };
+  compiledPolicies[direction].set(policy, compiled);
+  return compiled;
+}
+
+const deniesBySelector = ({ action, peers }: ClusterPolicyRule): boolean =>
+  action === 'Deny' && peers?.some(({ kind }) => kind !== 'block') === true;
+
+/**
+ * Matches for the addresses that reach a pod or node without identifying it. A rule that denies
+ * selected pods or nodes also denies these addresses, because they could be used to bypass it.
+ */
+const LINK_SCOPE_MATCHES = LINK_SCOPE_RANGES.map((cidr) => ({
+  family: ipFamily(cidr.address),
+  peer: { kind: 'block', cidr, except: [], exceptNodes: null } as const,
+  protocol: null,
+  ports: null,
+  endpoints: null,
+}));
