@@ -154,7 +154,7 @@ export interface ClusterPolicy {
   readonly tier: Tier;
   /** The precedence within the tier. Policies with lower values are evaluated first. */
   readonly priority: number;
-  /** The policy applies to the pods that match `pods` in the namespaces that match this selector. */
+  /** The subject: the pods that match `pods` in the namespaces that match this selector. */
   readonly namespaces: LabelSelector;
   readonly pods: LabelSelector;
   readonly ingress: readonly ClusterPolicyRule[];

@@ -4,8 +4,8 @@
  * unreadable or unsupported part therefore produces a warning and fails closed:
  *
  * - An Accept rule matches no traffic, and any other rule denies all traffic, as the API specifies.
- * - If the subject, tier or priority is unreadable, the policy can only deny. It is given the widest
- *   subject or the highest precedence that it could have had.
+ * - If the subject, tier or priority is unreadable, the policy can only deny. It is given the
+ *   widest subject or the highest precedence that it could have had.
  *
  * Source: policy.networking.k8s.io/v1beta1.
  */
