@@ -5,6 +5,7 @@
 import type { RouterFeature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import type { Logger } from '../core/log.js';
+import type { KubernetesClient } from './client/client.js';
 import type { WatchedResource } from './client/resource-watcher.js';
 import type { KubernetesNode, NodeDeps } from './node/kubernetes-node.js';
 import type { NodeConfig, RouterMembershipOperations } from './node/router-interface.js';
@@ -27,9 +28,8 @@ export async function prepareKubernetes(
 }
 
 export interface ClusterWatch extends RouterFeature {
-  /** The address of the API server. */
-  readonly server: string;
-  /** Reports whether every watched resource kind has been listed at least once. */
+  readonly client: KubernetesClient;
+  /** Reports whether every watched resource kind has been listed. */
   readonly isSynced: () => boolean;
 }
 
@@ -54,7 +54,7 @@ export async function watchCluster(
   const client = kubernetes?.client ?? new KubernetesClient(processEnv);
   const watcher = new ResourceWatcher(client, kinds, env);
   watcher.start();
-  return { server: client.server, isSynced: () => watcher.synced, stop: () => watcher.stop() };
+  return { client, isSynced: () => watcher.synced, stop: () => watcher.stop() };
 }
 
 /**

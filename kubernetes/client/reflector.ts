@@ -97,6 +97,8 @@ export class Reflector {
   #brokenWatches = 0;
   #isFailing = false;
   #synced = false;
+  /** Whether the sink has been given the empty list of a resource type that is not installed. */
+  #isMissing = false;
 
   constructor(
     deps: { readonly sink: ReflectorSink; readonly random: () => number },
@@ -107,7 +109,7 @@ export class Reflector {
     this.#state = { kind: 'waiting', atMs: nowMs, next: { kind: 'list', continueToken: '' } };
   }
 
-  /** Whether at least one list request has succeeded. */
+  /** Whether a list request has succeeded, and `handleForbiddenKind` has not been called since. */
   get synced(): boolean {
     return this.#synced;
   }
@@ -147,6 +149,7 @@ export class Reflector {
     this.#pages = [];
     this.#failedLists = 0;
     this.#synced = true;
+    this.#isMissing = false;
     this.#version = page.resourceVersion;
     this.#watchAt(nowMs);
     this.#sink.replaceAll(objects);
@@ -162,9 +165,20 @@ export class Reflector {
     this.#brokenWatches = 0;
     this.#synced = true;
     this.#listAt(nowMs + MISSING_KIND_RETRY_MS);
-    this.#sink.replaceAll([]);
+    if (!this.#isMissing) this.#sink.replaceAll([]);
+    this.#isMissing = true;
     if (this.#isFailing) this.#sink.failing(null);
     this.#isFailing = false;
+  }
+
+  /**
+   * Handles the case that an optional resource type is installed, but may not be listed. The sink
+   * may still hold the empty list from before the installation, so it no longer counts as synced.
+   */
+  handleForbiddenKind(reason: string, nowMs: number): void {
+    if (this.#state.kind === 'listing') this.#synced = false;
+    this.#isMissing = false;
+    this.handleFailure(reason, nowMs);
   }
 
   /** Records that the API server has accepted the watch. */

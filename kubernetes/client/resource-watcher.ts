@@ -12,9 +12,11 @@ import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import {
   KubernetesApiError,
+  type KubernetesApiRequest,
   type KubernetesClient,
   MAX_KUBERNETES_RESPONSE_BYTES,
 } from './client.js';
+import { listResources } from './discovery.js';
 import {
   Reflector,
   type ReflectorAction,
@@ -39,8 +41,8 @@ export interface WatchedResource {
   /** An optional field selector, such as `spec.nodeName=node-1`. */
   readonly fieldSelector?: string;
   /**
-   * Whether the resource type may be missing from the cluster. A 404 is then treated as an empty
-   * list.
+   * Whether the resource type may be missing from the cluster. A missing type is treated as an
+   * empty list.
    */
   readonly isOptional?: boolean;
   readonly sink: ReflectorSink;
@@ -106,13 +108,25 @@ export class ResourceWatcher {
         await this.#perform(kind, action, reflector);
       } catch (error) {
         if (this.#stopped) return;
-        if (kind.isOptional && error instanceof KubernetesApiError && error.status === 404) {
-          reflector.handleMissingKind(this.#clock.nowMs());
-          continue;
-        }
-        reflector.handleFailure(failureReason(error), this.#clock.nowMs());
+        const status = kind.isOptional && error instanceof KubernetesApiError ? error.status : 0;
+        // The API server checks permissions first, so it also returns 403 for a missing type.
+        const isInstalled = status === 403 ? await this.#isInstalled(kind.path) : null;
+        const nowMs = this.#clock.nowMs();
+        if (status === 404 || isInstalled === false) reflector.handleMissingKind(nowMs);
+        else if (isInstalled) reflector.handleForbiddenKind(failureReason(error), nowMs);
+        else reflector.handleFailure(failureReason(error), nowMs);
       }
     }
+  }
+
+  /** Reports whether a resource type is installed, or returns null if API discovery fails. */
+  #isInstalled(path: string): Promise<boolean | null> {
+    const { signal } = this.#aborter;
+    const client = { json: (call: KubernetesApiRequest) => this.#client.json({ ...call, signal }) };
+    return listResources(client, path.slice(0, path.lastIndexOf('/'))).then(
+      (resources) => resources.some(({ name }) => name === resourceName(path)),
+      () => null,
+    );
   }
 
   async #perform(

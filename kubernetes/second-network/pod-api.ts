@@ -1,6 +1,7 @@
 /** Writes pod status conditions and events for the second network to the API server. */
 
 import type { KubernetesClient } from '../client/client.js';
+import { createEvent } from '../client/events.js';
 import type { PodCondition } from '../client/second-network-annotation.js';
 import type { LocalPod } from './node-pods.js';
 
@@ -9,7 +10,6 @@ import type { LocalPod } from './node-pods.js';
  * reboot.
  */
 export const MAX_CONCURRENT_API_REQUESTS = 8;
-const COMPONENT = 'weave-net';
 const NOT_FOUND = 404;
 const CONFLICT = 409;
 
@@ -50,28 +50,8 @@ export class PodApi {
    */
   async addEvent(pod: LocalPod, type: 'Normal' | 'Warning', reason: string, message: string) {
     const { namespace, name, uid } = pod;
-    const time = now();
-    await this.#client.json({
-      method: 'POST',
-      path: `/api/v1/namespaces/${encodeURIComponent(namespace)}/events`,
-      permission: 'create events',
-      body: {
-        type: 'application/json',
-        value: {
-          apiVersion: 'v1',
-          kind: 'Event',
-          type,
-          reason,
-          message,
-          count: 1,
-          metadata: { generateName: `${name}.`, namespace },
-          involvedObject: { apiVersion: 'v1', kind: 'Pod', namespace, name, uid },
-          source: { component: COMPONENT, host: this.#nodeName },
-          firstTimestamp: time,
-          lastTimestamp: time,
-        },
-      },
-    });
+    const object = { apiVersion: 'v1', kind: 'Pod', namespace, name, uid };
+    await createEvent(this.#client, { object, type, reason, message, nodeName: this.#nodeName });
   }
 }
 

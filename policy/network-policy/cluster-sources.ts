@@ -20,7 +20,16 @@ import {
 import { parseClusterPolicy } from '../compiler/parse-cluster-policy.js';
 import type { ObjectParseResult } from '../compiler/parse-parts.js';
 
-interface ObjectSource<T> extends Pick<WatchedResource, 'path' | 'isOptional'> {
+/** The API of ClusterNetworkPolicy. A cluster has it only if its CRD has been installed. */
+export const CLUSTER_POLICY_API = {
+  group: 'policy.networking.k8s.io',
+  apiVersion: 'policy.networking.k8s.io/v1beta1',
+  resource: 'clusternetworkpolicies',
+} as const;
+
+interface ObjectSource<T> extends Pick<WatchedResource, 'isOptional'> {
+  /** The resource's URL path, or null if the resource is not watched. */
+  readonly path: string | null;
   readonly parse: (raw: unknown, ipv6Mapping: Ipv4ToIpv6Mapping) => ObjectParseResult<T>;
   /**
    * Removes the unused fields from a Kubernetes object to save memory. It is provided only for pods
@@ -32,6 +41,8 @@ interface ObjectSource<T> extends Pick<WatchedResource, 'path' | 'isOptional'> {
    * this function is omitted, all objects are relevant.
    */
   readonly concerns?: (raw: unknown) => boolean;
+  /** The API type, if the objects are policies. Problems with policies are reported as events. */
+  readonly policyType?: { readonly apiVersion: string; readonly kind: string };
 }
 
 export type WatchedClusterResources = {
@@ -42,21 +53,29 @@ export const PRIMARY_NETWORK_RESOURCES: WatchedClusterResources = {
   namespaces: { path: '/api/v1/namespaces', parse: parseNamespace },
   nodes: { path: '/api/v1/nodes', parse: parseNode, trim: stripUnusedNodeFields },
   pods: { path: '/api/v1/pods', parse: parsePod, trim: stripUnusedPodFields },
-  policies: { path: '/apis/networking.k8s.io/v1/networkpolicies', parse: parsePolicy },
+  policies: {
+    path: '/apis/networking.k8s.io/v1/networkpolicies',
+    parse: parsePolicy,
+    policyType: { apiVersion: 'networking.k8s.io/v1', kind: 'NetworkPolicy' },
+  },
   clusternetworkpolicies: {
-    path: '/apis/policy.networking.k8s.io/v1beta1/clusternetworkpolicies',
+    path: `/apis/${CLUSTER_POLICY_API.apiVersion}/${CLUSTER_POLICY_API.resource}`,
     isOptional: true,
     parse: parseClusterPolicy,
+    policyType: { apiVersion: CLUSTER_POLICY_API.apiVersion, kind: 'ClusterNetworkPolicy' },
   },
 };
 
 export const SECONDARY_NETWORK_RESOURCES: WatchedClusterResources = {
   ...PRIMARY_NETWORK_RESOURCES,
   pods: { ...PRIMARY_NETWORK_RESOURCES.pods, parse: parseSecondaryNetworkPod },
+  // ClusterNetworkPolicy applies only to the primary network.
+  clusternetworkpolicies: { path: null, parse: parseClusterPolicy },
   policies: {
     path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
     isOptional: true,
     parse: parseMultiNetworkPolicy,
     concerns: isPolicyForSecondaryNetwork,
+    policyType: { apiVersion: 'k8s.cni.cncf.io/v1beta1', kind: 'MultiNetworkPolicy' },
   },
 };

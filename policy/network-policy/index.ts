@@ -12,6 +12,9 @@ import { createPolicyRoutes, type EndpointResolver } from './routes.js';
 
 export type { EndpointResolver };
 
+/** How often to look for policy kinds that Weave Net does not enforce. */
+const SCAN_INTERVAL_MS = 15_000;
+
 export interface NetworkPolicyFeatureConfig {
   readonly expectNpc: boolean;
   readonly allowMulticast: boolean;
@@ -73,6 +76,8 @@ export async function createNetworkPolicyFeature(
     start: async (source) => {
       await service.start({ network: host, hostDeps }, source);
       env.scheduler.every(1000, 'network policies', () => service.check());
+      env.scheduler.every(1000, 'network policy warnings', () => service.reportWarnings());
+      env.scheduler.every(SCAN_INTERVAL_MS, 'unenforced policy kinds', () => service.scan(), true);
     },
     stop: () => service.stop(),
   };

@@ -12,6 +12,7 @@ import { parseResourceVersion } from '../compiler/parse.js';
 import type { ObjectParseResult } from '../compiler/parse-parts.js';
 import type { WatchedClusterResources } from './cluster-sources.js';
 import type { NetworkPolicyCounters } from './counters.js';
+import type { PolicyWarning } from './policy-warnings.js';
 import type { InvalidKubernetesObjectReport } from './report.js';
 
 export interface ClusterObjectLoaderDeps {
@@ -37,13 +38,18 @@ const MAX_PROBLEMS = 1000;
  */
 const MAX_LINES = 50;
 
+interface Problem extends InvalidKubernetesObjectReport {
+  /** The warning for the user, or null if the object is not a policy. */
+  readonly warning: PolicyWarning | null;
+}
+
 export class ClusterObjectLoader {
   readonly #deps: ClusterObjectLoaderDeps;
   /**
    * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
    * Holds at most MAX_PROBLEMS entries.
    */
-  readonly #problems = new Map<string, InvalidKubernetesObjectReport>();
+  readonly #problems = new Map<string, Problem>();
   readonly #failing = new Map<ClusterObjectKind, string>();
 
   constructor(deps: ClusterObjectLoaderDeps) {
@@ -51,7 +57,12 @@ export class ClusterObjectLoader {
   }
 
   problems(): readonly InvalidKubernetesObjectReport[] {
-    return [...this.#problems.values()];
+    return [...this.#problems.values()].map(({ warning: _, ...report }) => report);
+  }
+
+  /** Returns a warning for each policy that is ignored, or is not enforced exactly as written. */
+  policyWarnings(): PolicyWarning[] {
+    return [...this.#problems.values()].flatMap(({ warning }) => warning ?? []);
   }
 
   failing(): readonly { readonly kind: string; readonly reason: string }[] {
@@ -135,12 +146,14 @@ export class ClusterObjectLoader {
       this.#problems.delete(key);
       return false;
     }
-    const problem: InvalidKubernetesObjectReport = {
+    const reason = truncateText(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300);
+    const problem: Problem = {
       kind,
       name,
       skipped: !parsed.ok,
       code: parsed.ok ? 'corrected' : parsed.code,
-      reason: truncateText(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300),
+      reason,
+      warning: this.#policyWarning(kind, raw, !parsed.ok, reason),
     };
     const before = this.#problems.get(key);
     // Report each problem only once. Otherwise, every status update of an invalid pod would log it
@@ -151,12 +164,29 @@ export class ClusterObjectLoader {
     if (before !== undefined || this.#problems.size < MAX_PROBLEMS)
       this.#problems.set(key, problem);
     if (!shouldLog) return true;
-    const { code, reason } = problem;
+    const { code } = problem;
     const text = parsed.ok
       ? 'applied a Kubernetes object after correcting or skipping its invalid fields'
       : 'ignoring an invalid Kubernetes object; all valid policies are still enforced';
     this.#deps.env.log.warn(text, { kind, name, code, reason });
     return true;
+  }
+
+  #policyWarning(
+    kind: ClusterObjectKind,
+    raw: unknown,
+    isIgnored: boolean,
+    reason: string,
+  ): PolicyWarning | null {
+    const { policyType } = this.#deps.sources[kind];
+    if (policyType === undefined) return null;
+    const { name, namespace, uid } = readMetadata(raw);
+    const state = isIgnored ? 'is not enforced' : 'is not enforced as written';
+    return {
+      object: { ...policyType, namespace, name, uid },
+      message: `${policyType.kind} ${objectName(raw)} ${state}: ${reason}`,
+      isIgnored,
+    };
   }
 
   #setFailing(kind: ClusterObjectKind, reason: string | null): void {

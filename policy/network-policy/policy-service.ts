@@ -11,6 +11,7 @@
  */
 
 import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
+import type { PolicyExplanationReply } from '../../api/policies.js';
 import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
@@ -19,6 +20,7 @@ import type { ManagedNftTables } from '../../host/firewall/firewall-writer.js';
 import { deriveLinkLocalAddress, type PodBridgePort } from '../../host/firewall/port-elements.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';
+import type { KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
 import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
 import { type ClusterObjectKind, ClusterState } from '../compiler/cluster.js';
 import { PolicyCompiler } from '../compiler/compiler.js';
@@ -44,15 +46,20 @@ import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
 import { ClusterObjectLoader } from './intake.js';
 import { renderPolicyMetrics } from './metrics.js';
+import { type PolicyWarning, PolicyWarningReporter } from './policy-warnings.js';
 import {
   explainWhyNotEnforcing,
   formatNetworkPolicyReport,
   type NetworkPolicyReport,
 } from './report.js';
-import { explainConnectionBetweenEndpoints, explainDrop } from './verdicts.js';
+import { findUnenforcedPolicies } from './unenforced-kinds.js';
+import { explainConnectionBetweenEndpoints, explainDrop, qualifyVerdict } from './verdicts.js';
 
 /** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
 const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
+
+/** Timeout for each request of a scan. It is short because `weave npc explain` waits for a scan. */
+const SCAN_TIMEOUT_MS = 2000;
 
 export interface PolicyOptions {
   readonly version: string;
@@ -76,8 +83,8 @@ export interface PolicyHostServices {
 
 /** The API server watch that supplies the cluster's objects. */
 export interface PolicyClusterWatch {
-  readonly server: string;
-  /** Reports whether every watched resource kind has been listed at least once. */
+  readonly client: Pick<KubernetesClient, 'server' | 'json'>;
+  /** Reports whether every watched resource kind has been listed. */
   readonly isSynced: () => boolean;
 }
 
@@ -93,6 +100,9 @@ export class PolicyService {
   readonly #cluster = new ClusterState();
   readonly #counters = new NetworkPolicyCounters();
   readonly #intake: ClusterObjectLoader;
+  readonly #warnings: PolicyWarningReporter;
+  /** The policies of unsupported kinds that the last successful scan found. */
+  #unenforced: readonly PolicyWarning[] = [];
   readonly #drops: DropLog;
   readonly #dropWatch: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
@@ -123,14 +133,11 @@ export class PolicyService {
       env,
       onChange: () => this.#handleChange(),
     });
-    // Like NetworkPolicy, ClusterNetworkPolicy applies only to the primary pod network.
-    const kinds = (Object.keys(sources) as ClusterObjectKind[]).filter(
-      (kind) => !options.isSecond || kind !== 'clusternetworkpolicies',
-    );
-    this.kinds = kinds.map((kind) => {
+    this.kinds = (Object.keys(sources) as ClusterObjectKind[]).flatMap((kind) => {
       const { path, isOptional = false } = sources[kind];
-      return { path, isOptional, sink: this.#intake.sink(kind) };
+      return path === null ? [] : { path, isOptional, sink: this.#intake.sink(kind) };
     });
+    this.#warnings = new PolicyWarningReporter(options.nodeName, env);
     const explain = explainDrop.bind(null, this.#cluster);
     this.#drops = new DropLog({ log, explain }, clock.nowMs());
     this.#dropWatch = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
@@ -201,6 +208,23 @@ export class PolicyService {
     if (await this.#checkIpvs()) this.#managedTables?.handleChange();
   }
 
+  /** Looks for policies of kinds that Weave Net does not enforce. Call this periodically. */
+  async scan(): Promise<void> {
+    const client = this.#source?.client;
+    // Those kinds apply to the primary network, so they are not a secondary network's concern.
+    if (client === undefined || this.#options.isSecond) return;
+    const json = (call: KubernetesApiRequest) =>
+      client.json({ ...call, timeoutMs: SCAN_TIMEOUT_MS });
+    // During an API server outage, keep the last result. The watches report the outage.
+    this.#unenforced = await findUnenforcedPolicies({ json }).catch(() => this.#unenforced);
+  }
+
+  /** Reports the policies that are not enforced as written. Call this every second. */
+  async reportWarnings(): Promise<void> {
+    if (this.#source !== null)
+      await this.#warnings.report(this.#policyWarnings(), this.#source.client);
+  }
+
   /**
    * Stops updating the rules, but leaves them in force. The cluster state is still tracked, so the
    * service can be started again.
@@ -219,7 +243,11 @@ export class PolicyService {
    * message that explains why not.
    */
   fault(): string | null {
-    return explainWhyNotEnforcing({ ...this.#state(), lastError: this.#lastError });
+    const [failure] = this.#intake.failing();
+    return explainWhyNotEnforcing(
+      { ...this.#state(), lastError: this.#lastError },
+      failure?.reason,
+    );
   }
 
   /** Returns the output of `weave status npc`. */
@@ -237,24 +265,38 @@ export class PolicyService {
    * @param port The destination port, such as `80/tcp`. It may be empty.
    * @throws {RequestError} If a pod is unknown or the port is invalid.
    */
-  explain(
-    from: string,
-    to: string,
-    port: string,
-  ): ReturnType<typeof explainConnectionBetweenEndpoints> {
-    return explainConnectionBetweenEndpoints(this.#cluster, from, to, port);
+  async explain(from: string, to: string, port: string): Promise<PolicyExplanationReply> {
+    await this.scan();
+    const gaps = this.#policyWarnings().flatMap(({ isIgnored, message }) =>
+      isIgnored ? message : [],
+    );
+    if (!this.#isSynced) gaps.unshift('this node has not read all policies from the API server');
+    return qualifyVerdict(explainConnectionBetweenEndpoints(this.#cluster, from, to, port), gaps);
+  }
+
+  #policyWarnings(): PolicyWarning[] {
+    return [...this.#unenforced, ...this.#intake.policyWarnings()];
+  }
+
+  /**
+   * Whether all policies are known. This becomes false again if a policy CRD is installed that the
+   * router is not allowed to list.
+   */
+  get #isSynced(): boolean {
+    return this.#source?.isSynced() === true;
   }
 
   /** Schedules a recompilation of the rules after the cluster state has changed. */
   #handleChange(): void {
-    if (this.#source?.isSynced() === true) this.#managedTables?.handleSynced();
+    if (this.#isSynced) this.#managedTables?.handleSynced();
     this.#managedTables?.handleChange();
   }
 
   #handleApplied({ closedBridge, toOpen }: Ruleset): void {
     // If this was only the temporary ruleset that is used during startup, the cluster's policies
-    // are not in effect yet. The bridge ports of new pods must then stay blocked.
-    if (closedBridge !== null) return;
+    // are not in effect yet. The bridge ports of new pods must then stay blocked, as they must
+    // while some policies are unknown.
+    if (closedBridge !== null || !this.#isSynced) return;
     if (!this.#isEnforcing) {
       this.#env.log.info('cluster state synced; enforcing network policies');
     }
@@ -307,11 +349,12 @@ export class PolicyService {
 
   #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'error'> {
     return {
-      phase: this.#isEnforcing
-        ? 'enforcing'
-        : this.#managedTables === null
-          ? 'starting'
-          : 'waiting',
+      phase:
+        this.#isEnforcing && this.#isSynced
+          ? 'enforcing'
+          : this.#managedTables === null
+            ? 'starting'
+            : 'waiting',
       settled: this.#managedTables?.isSettled ?? false,
       error: this.#host?.network.policyProblem ?? null,
     };
@@ -333,7 +376,7 @@ export class PolicyService {
         policies: policies.size,
       },
       api: {
-        server: this.#source?.server ?? '',
+        server: this.#source?.client.server ?? '',
         failing: this.#intake.failing(),
         failures: counters.apiFailures,
       },
@@ -346,6 +389,7 @@ export class PolicyService {
         delays: counters.delays(),
       },
       problems: this.#intake.problems(),
+      unenforced: this.#unenforced.map(({ message }) => message),
       problemsSinceStart: counters.objectProblems,
       blocked: this.#drops.blocked(),
       linesSuppressed: this.#drops.suppressed,

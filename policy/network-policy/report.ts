@@ -44,6 +44,8 @@ export interface NetworkPolicyReport {
   /** The invalid Kubernetes objects that are currently being skipped or used with corrections. */
   readonly problems: readonly InvalidKubernetesObjectReport[];
   readonly problemsSinceStart: number;
+  /** A message for each policy of a kind that Weave Net does not enforce. */
+  readonly unenforced: readonly string[];
   readonly blocked: readonly BlockedConnectionCount[];
   /** The number of dropped connections that were not logged because of rate limiting. */
   readonly linesSuppressed: number;
@@ -101,25 +103,30 @@ export function formatNetworkPolicyReport(report: NetworkPolicyReport): string {
   }
   const width = Math.max(...rows.map(([name]) => name.length));
   const lines = rows.map(([name, value]) => `${name.padStart(width + 2)}: ${value}\n`);
-  const shown = problems.slice(0, MAX_SHOWN).map(problemText);
-  if (problems.length > MAX_SHOWN) shown.push(`… and ${problems.length - MAX_SHOWN} more\n`);
-  const heading = problems.length === 0 ? '' : '\nObjects with problems:\n';
+  const all = [...report.unenforced.map((text) => `${text}\n`), ...problems.map(problemText)];
+  const shown = all.slice(0, MAX_SHOWN);
+  if (all.length > MAX_SHOWN) shown.push(`… and ${all.length - MAX_SHOWN} more\n`);
+  const heading = all.length === 0 ? '' : '\nObjects with problems:\n';
   return lines.join('') + heading + shown.map((line) => `  ${line}`).join('');
 }
 
 /**
  * Checks whether network policies are being enforced. Returns null if they are, or otherwise a
  * message that explains why not.
+ * @param apiError The error of a failing list or watch request, if there is one.
  */
-export function explainWhyNotEnforcing({
-  phase,
-  error: fault,
-  lastError,
-}: Pick<NetworkPolicyReport, 'phase' | 'error'> & Pick<NetworkPolicyReport['rules'], 'lastError'>):
-  | string
-  | null {
+export function explainWhyNotEnforcing(
+  {
+    phase,
+    error: fault,
+    lastError,
+  }: Pick<NetworkPolicyReport, 'phase' | 'error'> & Pick<NetworkPolicyReport['rules'], 'lastError'>,
+  apiError?: string,
+): string | null {
   if (fault !== null) return fault;
-  if (phase !== 'enforcing') return 'the cluster state has not been synced yet';
+  if (phase !== 'enforcing') {
+    return `the cluster state has not been synced yet${apiError === undefined ? '' : `: ${apiError}`}`;
+  }
   return lastError === null ? null : `the network policy rules could not be applied: ${lastError}`;
 }
 

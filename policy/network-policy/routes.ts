@@ -12,7 +12,7 @@ export interface NetworkPolicyOperations {
   page(): string;
   report(): unknown;
   metrics(): Promise<string>;
-  explain(from: string, to: string, port: string): PolicyExplanationReply;
+  explain(from: string, to: string, port: string): Promise<PolicyExplanationReply>;
 }
 
 /** Looks up a host or workload by name, as `GET /endpoint` does. */

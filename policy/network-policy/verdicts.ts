@@ -2,7 +2,7 @@
  * Describes policy verdicts in terms of pod names instead of IP addresses. The descriptions appear
  * in the output of `weave npc explain` and in the log lines for dropped connections.
  */
-import { invalidPortError, parsePort } from '../../api/policies.js';
+import { invalidPortError, type PolicyExplanationReply, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIpOrNull } from '../../core/ip.js';
 import type { ClusterState } from '../compiler/cluster.js';
@@ -18,6 +18,9 @@ import {
 } from '../compiler/objects.js';
 import type { PacketFlow } from '../parse-flow.js';
 import type { DroppedFlowDetails } from './drop-log.js';
+
+/** Maximum number of unevaluated policies that an explanation names. */
+const MAX_GAPS = 10;
 
 /**
  * Explains whether the policies allow a connection between two endpoints.
@@ -65,6 +68,25 @@ export function explainConnectionBetweenEndpoints(
   const attempt = { from: source, to: pair.target, ...resolvePort(port, targets.pod) };
   const { allowed, lines } = explainConnection(cluster, attempt);
   return { allowed, lines: [...lines, ...notes] };
+}
+
+/**
+ * Withdraws the verdict "allowed" if the cluster has policies that it doesn't take into account.
+ * @param gaps One sentence about each such policy.
+ */
+export function qualifyVerdict(
+  { allowed, lines }: PolicyExplanation,
+  gaps: readonly string[],
+): PolicyExplanationReply {
+  if (gaps.length === 0) return { allowed, lines };
+  const warnings = gaps.slice(0, MAX_GAPS).map((gap) => `warning: ${gap}`);
+  if (!allowed) return { allowed, lines: [...lines, ...warnings] };
+  const verdict =
+    'unknown: the policies that were evaluated let this connection through, but others may deny it';
+  return {
+    allowed: null,
+    lines: [...lines.filter((line) => line !== 'allowed'), ...warnings, verdict],
+  };
 }
 
 interface Endpoint {

@@ -9,7 +9,8 @@ import { isolation } from './isolation.js';
 import type { ResultLine } from './results-reporter.js';
 
 /** Returns the timeout for a test file, in minutes. */
-const minutesFor = (file: string): number => (file.endsWith('/newcomer.test.js') ? 90 : 20);
+const minutesFor = (file: string): number =>
+  /\/(newcomer|policy-conformance)\.test\.js$/.test(file) ? 90 : 20;
 
 export interface FileResult {
   readonly seconds: number;

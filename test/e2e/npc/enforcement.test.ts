@@ -164,3 +164,28 @@ e2e('network policies stay enforced while a new router takes over', ['setpriv'],
   const later = await cluster.addPod('later', 0);
   await cluster.waitForReachability(a, later, { 80: true });
 });
+
+e2e(
+  'new pods stay isolated while the router may not list ClusterNetworkPolicy objects',
+  ['setpriv'],
+  async (lab) => {
+    const cluster = new PolicyRouters(lab, 1);
+    const [host, api] = [cluster.host(0), cluster.api(0)];
+    api.forbidden = 'clusternetworkpolicies';
+    await cluster.startRouter(0);
+    const [a, b] = [await cluster.addPod('a', 0), await cluster.addPod('b', 0)];
+    await cluster.waitForReachability(a, b, { 80: true });
+
+    api.installCrd('clusternetworkpolicies', 'v1beta1');
+    await waitFor('the failure', LIMIT_MS, async () => (await cluster.phase(0)) === 'waiting');
+    const late = await cluster.addPod('late', 0);
+    await holdFor(1000);
+    await cluster.waitForReachability(a, late, { 80: false });
+    await cluster.waitForReachability(a, b, { 80: true });
+    const { stdout } = await host.weave('doctor');
+    assert.match(stdout, /not ready: .*not allowed to list clusternetworkpolicies/);
+
+    api.forbidden = null;
+    await cluster.waitForReachability(a, late, { 80: true });
+  },
+);

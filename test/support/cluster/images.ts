@@ -91,6 +91,27 @@ export function buildTestImage(folder: string): string {
   return pack(root, config, names);
 }
 
+/**
+ * Builds the image for the network-policy-api conformance tests, and returns the archive path.
+ * @param hasSctp Whether the kernel supports SCTP sockets.
+ */
+export function buildPolicyConformanceImage(
+  folder: string,
+  agnhost: string,
+  hasSctp: boolean,
+): string {
+  const root = join(folder, 'agnhost');
+  addBusybox(root, findProgram('busybox') ?? 'busybox');
+  addProgram(root, agnhost);
+  symlinkSync('/usr/bin/agnhost', join(root, 'agnhost'));
+  // The suite starts its servers with `bash -c`. Without SCTP sockets, the SCTP servers would crash
+  // and no pod would become ready, so they are replaced with idle processes.
+  const idle = hasSctp ? '' : '[ "$2" = "/agnhost porter" ] && exec sleep 1000000\n';
+  writeFileSync(join(root, 'bin/bash'), `#!/bin/sh\n${idle}exec sh "$@"\n`, { mode: 0o755 });
+  const config = { Entrypoint: ['/agnhost'], Cmd: ['pause'], Env: ['PATH=/bin:/usr/bin'] };
+  return pack(root, config, ['registry.k8s.io/e2e-test-images/agnhost:2.45']);
+}
+
 /** Builds the busybox and Weave Net images, and returns the archive paths. */
 export function buildImages(folder: string, programs: Programs): string[] {
   mkdirSync(folder);

@@ -22,6 +22,9 @@ export interface StoredObject {
 export type PolicyKind = 'pods' | 'namespaces' | 'networkpolicies';
 export type ApiKind =
   | PolicyKind
+  | 'clusternetworkpolicies'
+  | 'adminnetworkpolicies'
+  | 'baselineadminnetworkpolicies'
   | 'nodes'
   | 'services'
   | 'endpointslices'
@@ -45,6 +48,14 @@ const PATHS: ReadonlyMap<string, ApiKind> = new Map([
   ['/api/v1/namespaces/kube-system/configmaps', 'configmaps'],
   ['/api/v1/namespaces/kube-system/secrets', 'secrets'],
 ]);
+const POLICY_GROUP = 'policy.networking.k8s.io';
+/** The kinds of the custom resources that a test can install with `installCrd`. */
+const CUSTOM_KINDS = {
+  clusternetworkpolicies: 'ClusterNetworkPolicy',
+  adminnetworkpolicies: 'AdminNetworkPolicy',
+  baselineadminnetworkpolicies: 'BaselineAdminNetworkPolicy',
+} as const;
+export type CustomKind = keyof typeof CUSTOM_KINDS;
 const BOOKMARK_MS = 2000;
 
 interface Watch {
@@ -72,6 +83,9 @@ export class KubernetesApi {
   readonly #options: KubernetesApiOptions;
   readonly #objects = new Map<ApiKind, Map<string, StoredObject>>();
   readonly #watches = new Set<Watch>();
+  /** The served versions of each installed CRD. */
+  readonly #crds = new Map<CustomKind, readonly string[]>();
+  readonly #eventNames = new Set<string>();
   #events: ApiEvent[] = [];
   #version = 1;
   /** Resource version up to which events have been discarded. */
@@ -172,6 +186,19 @@ export class KubernetesApi {
     });
   }
 
+  /** Installs a CRD of the Kubernetes policy API, or changes the versions that it serves. */
+  installCrd(kind: CustomKind, ...versions: string[]): void {
+    this.#crds.set(kind, versions);
+    if (!this.#objects.has(kind)) this.#objects.set(kind, new Map());
+  }
+
+  /** Deletes a CRD with all of its objects, and ends its watches. */
+  removeCrd(kind: CustomKind): void {
+    for (const object of this.list(kind)) this.remove(kind, object);
+    this.#crds.delete(kind);
+    for (const watch of this.#watches) if (watch.kind === kind) watch.response.end();
+  }
+
   list(kind: ApiKind): readonly StoredObject[] {
     return [...this.#of(kind).values()];
   }
@@ -216,15 +243,15 @@ export class KubernetesApi {
   #answer(request: IncomingMessage, body: string, response: ServerResponse): void {
     if (this.isSilent) return;
     const { pathname, searchParams } = new URL(request.url ?? '', 'http://localhost');
-    const kind = PATHS.get(pathname);
+    const [, , group, version, resource] = pathname.split('/');
+    if (group === POLICY_GROUP && this.#answerPolicyGroup(version, resource, response)) return;
+    const kind = group === POLICY_GROUP ? (resource as CustomKind) : PATHS.get(pathname);
     if (request.method === 'PATCH') {
       this.#patch(request, body, response);
       return;
     }
     if (request.method === 'POST' && pathname.endsWith('/events')) {
-      const { reason, message } = JSON.parse(body) as Readonly<Record<string, string>>;
-      this.events.push(`${reason}: ${message}`);
-      reply(response, {});
+      this.#createEvent(body, response);
       return;
     }
     if (kind === undefined || request.method === 'POST') {
@@ -236,6 +263,44 @@ export class KubernetesApi {
     if (this.forbidden === kind) fail(response, 403, `${kind} is forbidden`);
     else if (isWatch) this.#watch(kind, Number(searchParams.get('resourceVersion')), response);
     else this.#list(kind, searchParams, response);
+  }
+
+  /** Answers discovery requests and requests for missing CRDs. Returns false for all others. */
+  #answerPolicyGroup(
+    version: string | undefined,
+    resource: string | undefined,
+    response: ServerResponse,
+  ): boolean {
+    const served = [...this.#crds].filter(
+      ([, all]) => version === undefined || all.includes(version),
+    );
+    if (served.some(([name]) => name === resource)) return false;
+    // Like the real server, check permissions before checking whether the resource exists.
+    if (resource === this.forbidden) fail(response, 403, `${resource} is forbidden`);
+    else if (resource !== undefined || served.length === 0) fail(response, 404, 'not found');
+    else if (version !== undefined) {
+      reply(response, { resources: served.map(([name]) => ({ name, kind: CUSTOM_KINDS[name] })) });
+    } else {
+      const all = [...new Set(served.flatMap(([, versions]) => versions))];
+      reply(response, { versions: all.map((one) => ({ groupVersion: `${POLICY_GROUP}/${one}` })) });
+    }
+    return true;
+  }
+
+  #createEvent(body: string, response: ServerResponse): void {
+    const { reason, message, metadata } = JSON.parse(body) as {
+      readonly reason: string;
+      readonly message: string;
+      readonly metadata: { readonly name?: string };
+    };
+    this.requests.push('post events');
+    if (this.#eventNames.has(metadata.name ?? '')) {
+      fail(response, 409, 'the event already exists');
+      return;
+    }
+    if (metadata.name !== undefined) this.#eventNames.add(metadata.name);
+    this.events.push(`${reason}: ${message}`);
+    reply(response, {});
   }
 
   #patch(request: IncomingMessage, body: string, response: ServerResponse): void {

@@ -222,7 +222,7 @@ test("all commands accept a workload's name, ID, DNS name or address", async (t)
     report: () => null,
     metrics: async () => '',
     podAddresses: (name) => (name === 'iso/i1' ? ['fd00::a20:9', '10.32.0.9'] : []),
-    explain: (from, to) => {
+    explain: async (from, to) => {
       explained.push(from, to);
       return { allowed: true, lines: [] };
     },

@@ -77,6 +77,10 @@ export class PolicyRouters {
     return this.hosts[node] as Host;
   }
 
+  api(node: number): KubernetesApi {
+    return this.#apis[node] as KubernetesApi;
+  }
+
   put(kind: ApiKind, object: StoredObject): void {
     for (const api of this.#apis) api.put(kind, object);
   }

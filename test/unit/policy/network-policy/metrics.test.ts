@@ -37,6 +37,7 @@ const REPORT: NetworkPolicyReport = {
     },
   ],
   problemsSinceStart: 6,
+  unenforced: [],
   blocked: [
     { protocol: 'tcp', port: '80', count: 11 },
     { protocol: 'udp', port: 'other', count: 2 },

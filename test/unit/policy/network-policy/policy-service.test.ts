@@ -36,7 +36,7 @@ test('leftover per-port nftables rules are deleted at startup if per-port filter
       { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
     );
     await service.start(host as unknown as PolicyHostServices, {
-      server: '',
+      client: { server: '', json: async () => null },
       isSynced: () => false,
     });
     assert.deepEqual(done, ports === null ? [DELETE_BRIDGE_TABLE_SCRIPT, 'start'] : ['start']);

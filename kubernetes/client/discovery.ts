@@ -1,0 +1,48 @@
+/**
+ * Finds out which resource types the API server serves. Every authenticated client may use these
+ * endpoints, so they need no RBAC rule.
+ * Source: The Kubernetes API, "Discovery API".
+ */
+import { z } from 'zod';
+import { KubernetesApiError, type KubernetesClient } from './client.js';
+
+type Client = Pick<KubernetesClient, 'json'>;
+
+const groupSchema = z.object({ versions: z.array(z.object({ groupVersion: z.string() })) });
+const resourcesSchema = z.object({
+  resources: z.array(z.object({ name: z.string(), kind: z.string() })),
+});
+
+export interface ServedResource {
+  /** The plural name that is used in URLs, such as `pods`. */
+  readonly name: string;
+  readonly kind: string;
+}
+
+/**
+ * Returns the versions of an API group in the form `GROUP/VERSION`, with the preferred version
+ * first. The list is empty if the group is not installed.
+ */
+export async function listApiVersions(client: Client, group: string): Promise<string[]> {
+  const found = await discover(client, `/apis/${group}`);
+  return found === null ? [] : groupSchema.parse(found).versions.map((one) => one.groupVersion);
+}
+
+/**
+ * Returns the resource types under a path such as `/apis/apps/v1`, without their subresources. The
+ * list is empty if that API version is not installed.
+ */
+export async function listResources(client: Client, path: string): Promise<ServedResource[]> {
+  const found = await discover(client, path);
+  const resources = found === null ? [] : resourcesSchema.parse(found).resources;
+  return resources.filter(({ name }) => !name.includes('/'));
+}
+
+async function discover(client: Client, path: string): Promise<unknown> {
+  try {
+    return await client.json({ method: 'GET', path, permission: `get ${path}` });
+  } catch (error) {
+    if (error instanceof KubernetesApiError && error.status === 404) return null;
+    throw error;
+  }
+}

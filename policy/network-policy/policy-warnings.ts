@@ -1,0 +1,78 @@
+/**
+ * Reports policies that are not enforced as written, as health warnings and as Kubernetes events.
+ *
+ * Every node finds the same problems. The name of an event is therefore a hash of the problem, so
+ * the first node creates the event and the API server rejects the duplicates from the other nodes.
+ */
+import { createHash } from 'node:crypto';
+import type { Env } from '../../core/env.js';
+import { errorText } from '../../core/errors.js';
+import { KubernetesApiError, type KubernetesClient } from '../../kubernetes/client/client.js';
+import { createEvent, type ObjectReference } from '../../kubernetes/client/events.js';
+
+export interface PolicyWarning {
+  /** The policy, or null if the warning is about a whole kind. Only a policy gets an event. */
+  readonly object: ObjectReference | null;
+  readonly message: string;
+  /** Whether the policy has no effect at all, so traffic that it denies may pass. */
+  readonly isIgnored: boolean;
+}
+
+const MAX_HEALTH_WARNINGS = 5;
+/** How often an event is created again. By default, the API server deletes events after an hour. */
+const REPEAT_MS = 15 * 60_000;
+/** How long to send no events after a request has failed. */
+const RETRY_MS = 60_000;
+const CONFLICT = 409;
+
+export class PolicyWarningReporter {
+  readonly #nodeName: string;
+  readonly #env: Env;
+  /** When each current warning's event was last sent, keyed by `warningKey`. */
+  readonly #sentMs = new Map<string, number>();
+  #retryAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(nodeName: string, env: Env) {
+    this.#nodeName = nodeName;
+    this.#env = env;
+  }
+
+  /** Replaces the health warnings, and sends at most one event. Call this every second. */
+  async report(
+    warnings: readonly PolicyWarning[],
+    client: Pick<KubernetesClient, 'json'>,
+  ): Promise<void> {
+    const { health, clock, log } = this.#env;
+    const shown = warnings.slice(0, MAX_HEALTH_WARNINGS).map(({ message }) => message);
+    const hidden = warnings.length - shown.length;
+    if (hidden > 0) shown.push(`${hidden} more network policies are not enforced as written`);
+    health.set('network policy objects', shown);
+
+    const nowMs = clock.nowMs();
+    const current = new Set(warnings.map(warningKey));
+    for (const [key, sentMs] of this.#sentMs) {
+      if (!current.has(key) || nowMs - sentMs >= REPEAT_MS) this.#sentMs.delete(key);
+    }
+    const due = warnings.find((one) => one.object !== null && !this.#sentMs.has(warningKey(one)));
+    if (due?.object == null || nowMs < this.#retryAtMs) return;
+    const key = warningKey(due);
+    // A failed event also waits for its next turn, so that it cannot hold up the other events.
+    this.#sentMs.set(key, nowMs);
+    try {
+      await createEvent(client, {
+        name: `weave-net.${createHash('sha256').update(key).digest('hex').slice(0, 32)}`,
+        object: due.object,
+        type: 'Warning',
+        reason: 'PolicyNotEnforced',
+        message: due.message,
+        nodeName: this.#nodeName,
+      });
+    } catch (error) {
+      if (error instanceof KubernetesApiError && error.status === CONFLICT) return;
+      this.#retryAtMs = nowMs + RETRY_MS;
+      log.warn('failed to create an event for a network policy', { error: errorText(error) });
+    }
+  }
+}
+
+const warningKey = ({ object, message }: PolicyWarning): string => `${object?.uid} ${message}`;
