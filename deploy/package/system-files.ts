@@ -131,7 +131,8 @@ export function populatePackageTree(
     generateCompletionScript('fish', COMMAND_GROUPS),
   );
   for (const file of ['alerts.yaml', 'dashboard.json']) {
-    write(`usr/share/${PACKAGE_NAME}/${file}`, readFileSync(join(root, 'deploy/prometheus', file)));
+    const source = join(root, 'deploy/kubernetes/chart/monitoring', file);
+    write(`usr/share/${PACKAGE_NAME}/${file}`, readFileSync(source));
   }
   const texts = ['README.md', 'CHANGELOG.md'].map((name) => join(root, name));
   for (const path of [...texts, ...listDocumentPaths(root)]) {

@@ -23,18 +23,14 @@ import {
   RoleBinding,
 } from 'kubernetes-models/rbac.authorization.k8s.io/v1';
 import { ConfigMap, Secret, ServiceAccount } from 'kubernetes-models/v1';
-import { parseAllDocuments, parse as parseYaml } from 'yaml';
+import { parse as parseYaml } from 'yaml';
 import { REPLACEMENT_POD_WAIT_MS } from '../../kubernetes/node/kubernetes-node.js';
+import { type Manifest, parseManifests as parse, renderChart } from '../support/chart.js';
 import { findProgram } from '../support/cluster/programs.js';
 import { runSync } from '../support/shell.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 const folder = join(projectRoot, 'deploy/kubernetes');
-
-interface Manifest {
-  readonly kind: string;
-  readonly [key: string]: unknown;
-}
 
 /**
  * Model constructors by resource kind. A model's `validate` method throws if the manifest violates
@@ -55,13 +51,6 @@ const KINDS: Readonly<Record<string, (manifest: object) => { validate(): void }>
     new RoleBinding(manifest as ConstructorParameters<typeof RoleBinding>[0]),
   DaemonSet: (manifest) => new DaemonSet(manifest as ConstructorParameters<typeof DaemonSet>[0]),
 };
-
-function parse(text: string): Manifest[] {
-  return parseAllDocuments(text).map((document) => {
-    assert.deepEqual(document.errors, []);
-    return document.toJS() as Manifest;
-  });
-}
 
 const load = (path: string): Manifest[] => parse(readFileSync(join(folder, path), 'utf8'));
 
@@ -230,14 +219,7 @@ function chartTest(name: string, body: (render: Render) => void): void {
   test(name, (t) => {
     const helm = findProgram('helm');
     if (helm === null) return t.skip('needs the program helm');
-    body((values, version = '1.36.0', namespace = 'kube-system') => {
-      const argv = ['template', 'weave-net', join(folder, 'chart'), '--namespace', namespace];
-      const text = runSync(
-        [helm, ...argv, '--kube-version', version, '-f', '-'],
-        JSON.stringify(values),
-      );
-      return parse(text);
-    });
+    body((values, version, namespace) => renderChart(helm, values, { version, namespace }));
   });
 }
 
@@ -345,7 +327,7 @@ chartTest(
     const { affinity: _, ...others } = wanted;
     assert.deepEqual({ imagePullSecrets, tolerations, nodeSelector }, others);
     assert.deepEqual(spec?.affinity, { nodeAffinity: {} });
-    assert.deepEqual(metadata?.annotations, podAnnotations);
+    assert.equal(metadata?.annotations?.['example.com/team'], 'net');
     assert.deepEqual(spec?.containers[0]?.resources, resources);
     assert.equal(spec?.containers[0]?.imagePullPolicy, 'Always');
   },
@@ -363,7 +345,7 @@ chartTest(
       "at '/policies'": { policies: 'no' },
       "properties 'imag' not allowed": { imag: {} },
       "at '/image/pullPolicy'": { image: { pullPolicy: 'always' } },
-      "at '/imagePullSecrets/0'": { imagePullSecrets: ['registry'] },
+      "at '/imagePullSecrets/0'": { imagePullSecrets: [{ nam: 'registry' }] },
     };
     for (const [reason, values] of Object.entries(refused)) {
       assert.throws(() => render(values), new RegExp(reason));

@@ -140,6 +140,7 @@ spec:
   template:
     metadata:
       labels: { name: weave-net }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "6782" }
     spec:
       hostNetwork: true
       # Use the node's resolver, because cluster DNS does not work until this network is up.
@@ -196,7 +197,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
           resources:
-            requests: { cpu: 50m, memory: 100Mi }
+            requests: { cpu: 50m, memory: 160Mi }
           securityContext:
             # Required for access to /proc/sys/net, /dev/net/tun and the pods' network namespaces.
             privileged: true

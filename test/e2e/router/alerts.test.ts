@@ -1,5 +1,5 @@
 /**
- * Triggers each alert in deploy/prometheus/alerts.yaml, with a real Prometheus scraping real
+ * Triggers each alert in the shipped alerts.yaml, with a real Prometheus scraping real
  * routers. Only the rules' `for` durations are shortened.
  *
  *   prometheus in [h1] ── switch ── [h2], [h3]
@@ -26,7 +26,10 @@ const DEADLINE_MS = 90_000;
  * Matches the scrape interval. Polling faster would waste CPU, because each query spawns a process.
  */
 const INTERVAL_MS = 1_000;
-const RULES = readFileSync(join(projectRoot, 'deploy/prometheus/alerts.yaml'), 'utf8');
+const RULES = readFileSync(
+  join(projectRoot, 'deploy/kubernetes/chart/monitoring/alerts.yaml'),
+  'utf8',
+);
 /** Alerts that have fired. */
 const firedAlerts: string[] = [];
 

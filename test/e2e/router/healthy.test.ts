@@ -153,7 +153,7 @@ async function reportedProblems(host: Host): Promise<string> {
     status.match(/^ *Warning:.*$/gm)?.join('\n') ?? '',
     overview.summary.level === 'ok' ? '' : overview.summary.text,
     JSON.stringify(overview.problems).slice(1, -1),
-    // The metrics that the alerts in deploy/prometheus use.
+    // The metrics that the shipped Prometheus alerts use.
     metrics.match(/^weave_(warnings|unreachable_hosts) [^0].*$/gm)?.join('\n'),
     /^weave_ready 1$/m.test(metrics) ? '' : 'not ready',
   ]

@@ -1,6 +1,6 @@
 /**
  * Scrapes two routers with a real Prometheus, and runs every query in
- * deploy/prometheus/dashboard.json.
+ * deploy/kubernetes/chart/monitoring/dashboard.json.
  *
  *   prometheus in [h1] ── switch ── [h2]
  *
@@ -39,7 +39,7 @@ e2e(
     const targets = hosts.map((host) => host.at(6781));
     const config = {
       global: { scrape_interval: '1s' },
-      rule_files: [join(projectRoot, 'deploy/prometheus/alerts.yaml')],
+      rule_files: [join(projectRoot, 'deploy/kubernetes/chart/monitoring/alerts.yaml')],
       scrape_configs: [{ job_name: 'weave', static_configs: [{ targets }] }],
     };
     const file = join(h1.folder, 'prometheus.yml');
@@ -67,7 +67,10 @@ e2e(
       faults.filter((line) => !/^weave_ipam_unreachable_(count|percentage) /.test(line)),
       [],
     );
-    const text = readFileSync(join(projectRoot, 'deploy/prometheus/dashboard.json'), 'utf8');
+    const text = readFileSync(
+      join(projectRoot, 'deploy/kubernetes/chart/monitoring/dashboard.json'),
+      'utf8',
+    );
     for (const { title, targets: queries } of (JSON.parse(text) as Dashboard).panels) {
       for (const { expr } of queries) {
         const answer = await query(expr.replaceAll('$instance', '.+'));

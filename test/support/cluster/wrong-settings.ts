@@ -75,6 +75,9 @@ const chartValues = (values: Readonly<Record<string, string>>, rolls = false) =>
     Object.entries(values).map(([name, value]) => [name, { values: [`${name}=${value}`], rolls }]),
   );
 
+const untested = (reason: string, names: readonly string[]) =>
+  Object.fromEntries(names.map((name) => [name, reason]));
+
 export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   // The remaining chart values correspond to the fields of the same name below.
   ...chartValues({ 'passwordSecret.name': 'other', 'passwordSecret.key': 'other' }),
@@ -82,6 +85,22 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   ...chartValues({ 'cni.binDir': '/opt/cni/other', 'cni.confDir': '/etc/cni/other' }, true),
   ...chartValues({ policies: 'false' }, true),
   podAnnotations: { values: ['podAnnotations.scrape=perhaps'], rolls: true },
+  ...chartValues({ 'metrics.port': '10250' }, true),
+  ...chartValues({ nameOverride: 'other', fullnameOverride: 'other' }),
+  ...chartValues({ 'global.imageRegistry': 'absent.test' }),
+  extraArgs: { values: ['extraArgs={--port=7000}'] },
+  ...untested('it does not affect the router', [
+    ...['commonLabels', 'commonAnnotations', 'podLabels', 'metrics', 'extraVolumes'],
+    ...['minReadySeconds', 'revisionHistoryLimit'],
+  ]),
+  ...untested('it has the same effect as another setting in this list', [
+    ...['global.imagePullSecrets', 'extraEnv', 'extraInitContainers', 'podSecurityContext'],
+    'extraVolumeMounts',
+  ]),
+  ...untested('Helm deletes the objects that the running routers need', [
+    ...['enabled', 'namespaceOverride', 'serviceAccount'],
+  ]),
+  updateStrategy: 'it decides whether the old pod keeps running, which is what this list tests',
 
   // This range overlaps the Service CIDR.
   ...variables({ IPALLOC_RANGE: '10.96.0.0/12' }),

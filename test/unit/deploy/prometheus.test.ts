@@ -14,7 +14,7 @@ import { requireTool } from '../../support/requirements.js';
 import { run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
 
-const FOLDER = join(projectRoot, 'deploy/prometheus');
+const FOLDER = join(projectRoot, 'deploy/kubernetes/chart/monitoring');
 const ALERTS = join(FOLDER, 'alerts.yaml');
 
 interface Rules {

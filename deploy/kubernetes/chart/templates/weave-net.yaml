@@ -1,17 +1,19 @@
 # The default values render base/weave-net.yaml, and `secondNetwork` renders
 # beside/weave-beside.yaml. A test checks that they match.
-{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "weave-net" }}
-{{- if ne $.Values.secondNetwork (contains "SECOND_NETWORK" (toJson .spec.template.spec.containers)) }}
-{{- fail "secondNetwork cannot change, as the running routers would lose their rights: keep its value, or remove Weave Net first (docs/kubernetes.md)" }}
-{{- end }}
-{{- end }}
+{{- if .Values.enabled }}
+{{- $name := include "weave-net.name" . }}
+{{- $namespace := include "weave-net.namespace" . }}
+{{- $account := .Values.serviceAccount.name | default $name }}
+{{- $metadata := include "weave-net.metadata" (list .Values) | nindent 2 }}
+{{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: weave-net
-  namespace: {{ .Release.Namespace }}
-  labels: { name: weave-net }
+  name: {{ $account }}
+  namespace: {{ $namespace }}
+  {{- include "weave-net.metadata" (list .Values .Values.serviceAccount) | nindent 2 }}
 ---
+{{- end }}
 {{- if .Values.passwordSecret.create }}
 # The network password. The first node generates it, and reapplying this manifest does not change
 # it.
@@ -19,8 +21,8 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ printf "%q" .Values.passwordSecret.name }}
-  namespace: {{ .Release.Namespace }}
-  labels: { name: weave-net }
+  namespace: {{ $namespace }}
+  {{- $metadata }}
 type: Opaque
 ---
 {{- end }}
@@ -31,8 +33,8 @@ type: Opaque
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: weave-net
-  labels: { name: weave-net }
+  name: {{ $name }}
+  {{- $metadata }}
 rules:
   - apiGroups: [""]
     resources: [nodes, pods, namespaces]
@@ -78,24 +80,24 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: weave-net
-  labels: { name: weave-net }
+  name: {{ $name }}
+  {{- $metadata }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
-  name: weave-net
+  name: {{ $name }}
 subjects:
   - kind: ServiceAccount
-    name: weave-net
-    namespace: {{ .Release.Namespace }}
+    name: {{ $account }}
+    namespace: {{ $namespace }}
 ---
 # Access to the peer list, which ensures that only one node reclaims a deleted node's addresses.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: weave-net
+  name: {{ $name }}
   namespace: kube-system
-  labels: { name: weave-net }
+  {{- $metadata }}
 rules:
   - apiGroups: [""]
     resources: [configmaps]
@@ -108,25 +110,25 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: weave-net
+  name: {{ $name }}
   namespace: kube-system
-  labels: { name: weave-net }
+  {{- $metadata }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: weave-net
+  name: {{ $name }}
 subjects:
   - kind: ServiceAccount
-    name: weave-net
-    namespace: {{ .Release.Namespace }}
+    name: {{ $account }}
+    namespace: {{ $namespace }}
 ---
 # Allows the first node to store the generated password.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: weave-password
-  namespace: {{ .Release.Namespace }}
-  labels: { name: weave-net }
+  namespace: {{ $namespace }}
+  {{- $metadata }}
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -137,58 +139,66 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: weave-password
-  namespace: {{ .Release.Namespace }}
-  labels: { name: weave-net }
+  namespace: {{ $namespace }}
+  {{- $metadata }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: weave-password
 subjects:
   - kind: ServiceAccount
-    name: weave-net
-    namespace: {{ .Release.Namespace }}
+    name: {{ $account }}
+    namespace: {{ $namespace }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: weave-net
-  namespace: {{ .Release.Namespace }}
-  labels: { name: weave-net }
+  name: {{ $name }}
+  namespace: {{ $namespace }}
+  {{- $metadata }}
 spec:
-  minReadySeconds: 5
+  minReadySeconds: {{ int .Values.minReadySeconds }}
+  {{- if not (kindIs "invalid" .Values.revisionHistoryLimit) }}
+  revisionHistoryLimit: {{ int .Values.revisionHistoryLimit }}
+  {{- end }}
   selector:
     matchLabels: { name: weave-net }
-  updateStrategy:
-    type: RollingUpdate
-    rollingUpdate:
-      # The new pod starts alongside the old one and takes over from it. Do not declare any ports
-      # below, because two pods on one node cannot both claim the same host port.
-      maxSurge: 1
-      maxUnavailable: 0
+  # Do not declare any ports below, because the old and the new pod on a node cannot both claim the
+  # same host port.
+  updateStrategy: {{ include "weave-net.updateStrategy" . }}
   template:
     metadata:
-      labels: { name: weave-net }
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      labels: {{ include "weave-net.stringMap" (list .Values.commonLabels .Values.podLabels (dict "name" "weave-net")) }}
+      annotations: {{ include "weave-net.podAnnotations" . }}
     spec:
       hostNetwork: true
-      # Use the node's resolver, because cluster DNS does not work until this network is up.
-      dnsPolicy: Default
-      priorityClassName: system-node-critical
-      serviceAccountName: weave-net
-      terminationGracePeriodSeconds: 30
-      nodeSelector: {{ toJson .Values.nodeSelector }}
+      dnsPolicy: {{ .Values.dnsPolicy }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      serviceAccountName: {{ $account }}
+      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      nodeSelector: {{ include "weave-net.stringMap" (list .Values.nodeSelector) }}
       affinity: {{ toJson .Values.affinity }}
       tolerations: {{ toJson .Values.tolerations }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{ toJson . }}
+      {{- with include "weave-net.imagePullSecrets" . }}
+      imagePullSecrets: {{ . }}
+      {{- end }}
+      {{- with .Values.podSecurityContext }}
+      securityContext: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.extraInitContainers }}
+      initContainers: {{ toJson . }}
       {{- end }}
       containers:
         - name: weave
-          image: {{ printf "%s:%s" .Values.image.repository .Values.image.tag | printf "%q" }}
+          image: {{ include "weave-net.image" . | quote }}
           {{- with .Values.image.pullPolicy }}
           imagePullPolicy: {{ . }}
+          {{- end }}
+          {{- $metricsArgs := ternary (list) (list "--metrics-addr=" "--npc-metrics-addr=") .Values.metrics.enabled }}
+          {{- with concat $metricsArgs (.Values.extraArgs | default list) }}
+          args: {{ toJson . }}
           {{- end }}
           env:
             - name: HOSTNAME
@@ -198,11 +208,21 @@ spec:
             - { name: SECOND_NETWORK, value: "1" }
             {{- end }}
             - { name: EXPECT_NPC, value: {{ if .Values.policies }}"1"{{ else }}"0"{{ end }} }
-            {{- range $name, $value := .Values.env }}
-            - {name: {{ $name }}, value: {{ printf "%q" $value }}}
+            {{- if ne (int .Values.metrics.port) 6782 }}
+            - { name: WEAVE_METRICS_ADDR, value: ":{{ int .Values.metrics.port }}" }
+            {{- end }}
+            {{- range $variable, $value := .Values.env }}
+            - { name: {{ $variable }}, value: {{ include "weave-net.string" $value | quote }} }
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            {{- if hasKey . "value" }}
+            - { name: {{ quote .name }}, value: {{ include "weave-net.string" .value | quote }} }
+            {{- else }}
+            - {{ toJson . }}
+            {{- end }}
             {{- end }}
             # The Secret from which to read the password if it was still empty when the pod started.
-            - { name: PASSWORD_SECRET, value: {{ .Release.Namespace }}/{{ .Values.passwordSecret.name }}/{{ .Values.passwordSecret.key }} }
+            - { name: PASSWORD_SECRET, value: {{ $namespace }}/{{ .Values.passwordSecret.name }}/{{ .Values.passwordSecret.key }} }
             - name: WEAVE_PASSWORD
               valueFrom:
                 secretKeyRef:
@@ -232,9 +252,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            # Required for access to /proc/sys/net, /dev/net/tun and the pods' network namespaces.
-            privileged: true
+          securityContext: {{ toJson .Values.securityContext }}
           volumeMounts:
             - { name: state, mountPath: /weavedb }
             - { name: run, mountPath: /run/weave }
@@ -248,6 +266,9 @@ spec:
             # plugin before it is installed. /run/netns is not mounted, because that needs a shared
             # mount, which containerised nodes do not have.
             - { name: proc, mountPath: /host/proc }
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: ready
           emptyDir: { medium: Memory, sizeLimit: 64Ki }
@@ -267,14 +288,17 @@ spec:
           hostPath: { path: /etc/machine-id, type: FileOrCreate }
         - name: proc
           hostPath: { path: /proc, type: Directory }
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- if ge .Capabilities.KubeVersion.Minor "30" }}
 ---
 # All nodes share one service account, so this policy restricts each router to its own node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: weave-net-own-node
-  labels: { name: weave-net }
+  name: {{ $name }}-own-node
+  {{- $metadata }}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -285,7 +309,7 @@ spec:
         resources: [{{ if .Values.secondNetwork }}pods/status{{ else }}nodes/status{{ end }}]
   matchConditions:
     - name: token-of-weave-net
-      expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:weave-net'
+      expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
   validations:
     - expression: >-
         request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0].orValue('') ==
@@ -295,10 +319,10 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: weave-net-own-node
-  labels: { name: weave-net }
+  name: {{ $name }}-own-node
+  {{- $metadata }}
 spec:
-  policyName: weave-net-own-node
+  policyName: {{ $name }}-own-node
   validationActions: [Deny]
 {{- if .Values.secondNetwork }}
 ---
@@ -307,8 +331,8 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: weave-net-own-slices
-  labels: { name: weave-net }
+  name: {{ $name }}-own-slices
+  {{- $metadata }}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -319,7 +343,7 @@ spec:
         resources: [endpointslices]
   matchConditions:
     - name: token-of-weave-net
-      expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:weave-net'
+      expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
   validations:
     - expression: >-
         [object, oldObject].all(slice, slice == null ||
@@ -332,10 +356,11 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: weave-net-own-slices
-  labels: { name: weave-net }
+  name: {{ $name }}-own-slices
+  {{- $metadata }}
 spec:
-  policyName: weave-net-own-slices
+  policyName: {{ $name }}-own-slices
   validationActions: [Deny]
+{{- end }}
 {{- end }}
 {{- end }}
