@@ -62,6 +62,7 @@ export async function createNetworkPolicyFeature(
     return null;
   }
   const { PolicyService } = await import('./policy-service.js');
+  const { createPolicyMetrics } = await import('./metrics.js');
   const nodeName = processEnv['HOSTNAME'] || nickname;
   const isSecond = kubernetes?.isSecond ?? false;
   const service = new PolicyService(
@@ -70,6 +71,7 @@ export async function createNetworkPolicyFeature(
   );
   return {
     routes: createPolicyRoutes(service, findEndpoint),
+    metrics: createPolicyMetrics(() => service.report()),
     kinds: service.kinds,
     fault: () => service.fault(),
     podAddresses: (pod) => service.podAddresses(pod),

@@ -4,6 +4,7 @@
  * Source: docs/reference/metrics.md 3.
  */
 
+import type { RouterStatusReport } from '../../api/report.js';
 import {
   buildHistogramSamples,
   buildLabelledSamples,
@@ -15,11 +16,18 @@ import {
 import { ENFORCEMENT_DELAY_BUCKETS_SECONDS } from './counters.js';
 import type { NetworkPolicyReport } from './report.js';
 
+/** Series that make the counter exist before the first connection is blocked. */
+const NOTHING_BLOCKED = ['tcp', 'udp'].map((protocol) => ({ protocol, port: 'other', count: 0 }));
+
 const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
   counter(
     'weavenpc_blocked_connections_total',
     'Connection attempts blocked by policy controller.',
-    ({ blocked }) => blocked.map(({ protocol, port, count }) => [{ protocol, dport: port }, count]),
+    ({ blocked }) =>
+      [...blocked, ...NOTHING_BLOCKED].map(({ protocol, port, count }) => [
+        { protocol, dport: port },
+        count,
+      ]),
   ),
   counter(
     'weavenpc_policy_enforcement_errors',
@@ -92,5 +100,27 @@ const FAMILIES: readonly MetricFamily<NetworkPolicyReport>[] = [
   ],
 ];
 
+/**
+ * Returns the policy metrics in the form that the router's own `/metrics` route serves.
+ * @param buildReport Builds the policy report. It is called once per scrape.
+ */
+export function createPolicyMetrics(
+  buildReport: () => NetworkPolicyReport,
+): readonly MetricFamily<RouterStatusReport>[] {
+  const reports = new WeakMap<RouterStatusReport, NetworkPolicyReport>();
+  const reportFor = (scrape: RouterStatusReport): NetworkPolicyReport => {
+    const report = reports.get(scrape) ?? buildReport();
+    reports.set(scrape, report);
+    return report;
+  };
+  return FAMILIES.map(([kind, name, help, read]) => [
+    kind,
+    name,
+    help,
+    (scrape) => read(reportFor(scrape)),
+  ]);
+}
+
+/** Renders only the policy metrics, for the port that Weave Net 2's policy controller used. */
 export const renderPolicyMetrics = (report: NetworkPolicyReport): Promise<string> =>
   renderMetrics(FAMILIES, report);

@@ -14,7 +14,7 @@ export const networkPolicyOptions = {
   'allow-mcast': flagOption('allow IP multicast to pods that a network policy isolates'),
   'npc-metrics-addr': valueOption(
     listenAddressSchema,
-    'listen address for network policy metrics, if policies are enforced (empty to disable)',
+    'additional listen address for only the network policy metrics (empty to disable)',
     DEFAULT_NPC_METRICS_ADDRESS,
   ),
 };

@@ -38,7 +38,8 @@ export function createPolicyRoutes(
         throw new RequestError('ends-missing', 'the "from" and "to" parameters are required');
       return policies.explain(await podOrAddress(from), await podOrAddress(to), port);
     }),
-    // As in Weave Net 2, the metrics are served on a separate listener.
+    // The router's own /metrics includes these metrics. This listener exists for scrape
+    // configurations that were written for Weave Net 2.
     {
       method: 'GET',
       path: ApiPath.metrics,

@@ -1,5 +1,6 @@
 /**
- * The Prometheus metrics of the name service. They are omitted while DNS is disabled.
+ * The Prometheus metrics of the name service. They are omitted while DNS is disabled, except for
+ * the query counter, which the Grafana dashboard uses.
  * Source: docs/reference/metrics.md 2, 4.
  */
 import type { RouterStatusReport } from '../../api/report.js';
@@ -11,6 +12,9 @@ import {
   type MetricFamily,
 } from '../../core/metrics.js';
 
+/** A series that makes the query counter exist before the first query. */
+const NO_QUERIES = { Type: 'A', Rcode: 'NOERROR', Count: 0 };
+
 export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
   gauge(
     'weave_dns_entries',
@@ -21,7 +25,7 @@ export const dnsMetrics: readonly MetricFamily<RouterStatusReport>[] = [
         .length,
   ),
   counter('weave_dns_queries_total', 'DNS queries answered.', ({ WeaveNet: extras }) =>
-    (extras?.Dns?.Queries ?? []).map(({ Type: type, Rcode: rcode, Count }) => [
+    [...(extras?.Dns?.Queries ?? []), NO_QUERIES].map(({ Type: type, Rcode: rcode, Count }) => [
       { type, rcode },
       Count,
     ]),

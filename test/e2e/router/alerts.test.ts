@@ -178,7 +178,8 @@ e2e(
 
 e2e('Prometheus alerts fire when network policies are unenforced or stale', TOOLS, async (lab) => {
   const cluster = new PolicyRouters(lab, 1);
-  const target = '127.0.0.1:6781';
+  // This is the router's own port, not the separate port for policy metrics.
+  const target = '127.0.0.1:6782';
   cluster.setApi(false);
   await cluster.startRouter(0);
   const { firing, fires, ends } = await watch(lab, cluster.host(0).netns, [target]);

@@ -17,8 +17,8 @@ import { run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
-/** Metrics that have no series until a drop occurs or network policies are enabled. */
-const MAY_BE_EMPTY = /weavenpc_|weave_drops_total/;
+/** Metrics that have no series unless network policies are enabled. */
+const MAY_BE_EMPTY = /weavenpc_/;
 
 interface Dashboard {
   readonly panels: readonly {

@@ -75,14 +75,16 @@ function dnsInput(dns: DnsStatusReport): DnsReportInput {
   };
 }
 
-test('IPAM and DNS metrics are exported only when those services are enabled', async () => {
+test('IPAM and DNS metrics are omitted while those services are disabled, except for the query counter', async () => {
   const { cases } = loadVectors<{ cases: { title: string; report: string }[] }>(
     'status-pages.json',
   );
   const killed = cases.find(({ title }) => title.includes('killed'));
   const { IPAM, DNS } = JSON.parse(killed?.report ?? '') as RouterStatusReport;
   assert.ok(IPAM !== undefined && DNS !== undefined);
-  assert.equal((await metrics({})).trim(), '');
+  assert.deepEqual((await metrics({})).match(/^weave.*/gm), [
+    'weave_dns_queries_total{type="A",rcode="NOERROR"} 0',
+  ]);
   const text = await metrics({ dns: dnsInput(DNS) }, { IPAM });
   for (const expected of [
     'weave_ips{state="local-used"} 2',

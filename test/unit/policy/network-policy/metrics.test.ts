@@ -65,6 +65,11 @@ test('the network policy metrics include all those that Weave Net 2 exported', a
   }
 });
 
+test('the counter of blocked connections exists before a connection is blocked', async () => {
+  const text = await renderPolicyMetrics({ ...REPORT, blocked: [] });
+  assert.match(text, /^weavenpc_blocked_connections_total\{protocol="tcp",dport="other"\} 0$/m);
+});
+
 test('the network policy status shows which policies are enforced and lists the objects that have problems', () => {
   const page = formatNetworkPolicyReport(REPORT);
   assert.match(page, /Status: enforcing\n/);

@@ -206,8 +206,8 @@ test('the router metrics include all those that Weave Net 2 exported', async () 
     assert.ok(text.split('\n').includes(expected), `${expected}\nis not in\n${text}`);
   }
   // Alerts fire when these metrics are 0, so they must be absent while their features are
-  // disabled.
-  assert.ok(!/weave_(flows|ips|max_ips|ipam|dns)/.test(text));
+  // disabled. The DNS query counter is always present, because the dashboard uses it.
+  assert.ok(!/weave_(flows|ips|max_ips|ipam|dns(?!_queries_total))/.test(text));
 });
 
 test('the router builds its status report even if the data plane does not respond', async () => {
