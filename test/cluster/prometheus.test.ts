@@ -15,7 +15,11 @@ import { parse } from 'yaml';
 import { CHART_DIRECTORY, renderChart } from '../support/chart.js';
 import { Cluster } from '../support/cluster/cluster.js';
 import type { ClusterNode } from '../support/cluster/node.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
+import {
+  findProgram,
+  findPrometheusWithDiscovery,
+  requirePrograms,
+} from '../support/cluster/programs.js';
 import {
   annotationRelabelling,
   type PodMonitor,
@@ -26,7 +30,7 @@ import { requireTool, requireTun } from '../support/requirements.js';
 import { runOk } from '../support/shell.js';
 import { waitFor } from '../support/wait.js';
 
-const LIMIT_MS = 90_000;
+const LIMIT_MS = 20_000;
 const POLL_MS = 2_000;
 const PROMETHEUS = 'http://127.0.0.1:9090';
 const ANNOTATION_JOB = 'annotations';
@@ -61,7 +65,6 @@ async function request(cluster: Cluster, url: string, method = 'GET') {
 async function query(cluster: Cluster, expression: string): Promise<Labels[]> {
   const argv = ['promtool', 'query', 'instant', '--format=json', PROMETHEUS, expression];
   const { code, stdout, stderr } = await cluster.run(argv);
-  if (stderr.includes('connection refused')) return [];
   assert.equal(code, 0, `${expression}: ${stderr}`);
   return (JSON.parse(stdout) as { metric: Labels }[]).map(({ metric }) => metric);
 }
@@ -70,7 +73,11 @@ async function query(cluster: Cluster, expression: string): Promise<Labels[]> {
  * Starts Prometheus with the chart's PrometheusRule and one job for each kind of discovery. It also
  * scrapes itself, so that it has `process_` metrics that are not from a router.
  */
-async function startPrometheus(cluster: Cluster, helm: string, directory: string): Promise<void> {
+async function startPrometheus(
+  cluster: Cluster,
+  { helm, prometheus }: { helm: string; prometheus: string },
+  directory: string,
+): Promise<void> {
   const metrics = { podMonitor: { enabled: true }, prometheusRule: { enabled: true } };
   const objects = renderChart(helm, { metrics });
   const find = (kind: string): unknown => objects.find((object) => object.kind === kind);
@@ -93,7 +100,8 @@ async function startPrometheus(cluster: Cluster, helm: string, directory: string
   };
   writeFileSync(file, JSON.stringify(config));
   const storage = `--storage.tsdb.path=${join(directory, 'prometheus')}`;
-  cluster.start(['prometheus', `--config.file=${file}`, storage], 'prometheus');
+  cluster.start([prometheus, `--config.file=${file}`, storage], 'prometheus');
+  await waitFor('Prometheus', LIMIT_MS, () => query(cluster, 'up'));
 }
 
 /** Waits until both jobs have scraped every used metric from every node, and from nowhere else. */
@@ -173,16 +181,19 @@ async function checkStalledRollout(cluster: Cluster): Promise<void> {
 test('Prometheus monitors a cluster that was installed with the Helm chart', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null || !requireTun(t)) return;
-  if (!requireTool(t, 'prometheus') || !requireTool(t, 'promtool')) return;
+  if (!requireTool(t, 'promtool')) return;
   const helm = findProgram('helm');
   if (helm === null) return t.skip('requires helm');
+  const prometheus = findPrometheusWithDiscovery();
+  if (prometheus === null)
+    return t.skip('needs micromamba, which installs a Prometheus with Kubernetes discovery');
   const lab = new Lab();
   t.after(() => lab.close());
   await lab.withLogsOnFailure(t, async () => {
     const cluster = await Cluster.start(lab, programs, { nodes: 2 });
     await cluster.helmOk('install', CHART_DIRECTORY);
     await cluster.waitRollout();
-    await startPrometheus(cluster, helm, lab.folder);
+    await startPrometheus(cluster, { helm, prometheus }, lab.folder);
     await t.test('every node has every metric that the alerts and the dashboard use', () =>
       checkAllMetricsAreScraped(cluster),
     );

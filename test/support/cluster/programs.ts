@@ -25,8 +25,8 @@ import { projectRoot } from '../vectors.js';
  * `KUBERNETES_VERSION=1.33.4 npm test -- cluster`.
  */
 const VERSION = process.env['KUBERNETES_VERSION'] ?? '1.34';
-const INSTALL = [
-  ...['micromamba', 'create', '-y', '-q', '-c', 'conda-forge'],
+const INSTALL = ['micromamba', 'create', '-y', '-q', '-c', 'conda-forge'];
+const KUBERNETES_PACKAGES = [
   ...['etcd', 'coredns', 'kubernetes-helm'],
   ...['server', 'node', 'client'].map((part) => `kubernetes-${part}=${VERSION}`),
 ];
@@ -57,17 +57,21 @@ let own: readonly string[] | null = null;
  */
 function ownFolder(): readonly string[] {
   const named = process.env['KUBERNETES_BIN'] ?? '';
-  own ??= named === '' ? installed() : [resolve(named)];
+  own ??= named === '' ? installed(`kubernetes-${VERSION}`, KUBERNETES_PACKAGES) : [resolve(named)];
   return own;
 }
 
-function installed(): string[] {
-  const folder = join(projectRoot, '.tmp', `kubernetes-${VERSION}`);
+/**
+ * Installs conda-forge packages in `.tmp/NAME`, unless that directory exists. Returns a list with the
+ * directory of their binaries, or an empty list if the installation failed.
+ */
+function installed(name: string, packages: readonly string[]): string[] {
+  const folder = join(projectRoot, '.tmp', name);
   if (!existsSync(folder)) {
     mkdirSync(dirname(folder), { recursive: true });
     const started = mkdtempSync(`${folder}.`);
     const made = join(started, 'made');
-    const [program = '', ...args] = inOuterNetwork([...INSTALL, '-p', made]);
+    const [program = '', ...args] = inOuterNetwork([...INSTALL, ...packages, '-p', made]);
     const { status } = spawnSync(program, args, {
       stdio: ['ignore', 'ignore', 'inherit'],
       timeout: INSTALL_TIMEOUT_MS,
@@ -80,6 +84,15 @@ function installed(): string[] {
     rmSync(started, { recursive: true });
   }
   return existsSync(folder) ? [join(folder, 'bin')] : [];
+}
+
+/**
+ * Returns the path of conda-forge's Prometheus, installing it on first use, or null if it is
+ * unavailable. Debian's build cannot be used, because it lacks Kubernetes service discovery.
+ */
+export function findPrometheusWithDiscovery(): string | null {
+  const [folder] = installed('prometheus', ['prometheus']);
+  return folder === undefined ? null : join(folder, 'prometheus');
 }
 
 /** Returns the PATH for all processes in the cluster. */
