@@ -17,7 +17,13 @@ import {
   hashForNftName,
   type NftSetDefinition,
 } from './policy-rules.js';
-import { type Chain, type Direction, LINK_SCOPE_RANGES, type OrderedRule } from './ruleset.js';
+import {
+  type Chain,
+  type Direction,
+  LINK_SCOPE_RANGES,
+  type OrderedRule,
+  type Rule,
+} from './ruleset.js';
 
 /** The policy chains that apply to some local pods in one direction. */
 export interface PolicySelection {
@@ -99,10 +105,10 @@ const deniesBySelector = ({ action, peers }: ClusterPolicyRule): boolean =>
  * Matches for the addresses that reach a pod or node without identifying it. A rule that denies
  * selected pods or nodes also denies these addresses, because they could be used to bypass it.
  */
-const LINK_SCOPE_MATCHES = LINK_SCOPE_RANGES.map((cidr) => ({
-  family: ipFamily(cidr.address),
-  peer: { kind: 'block', cidr, except: [], exceptNodes: null } as const,
-  protocol: null,
-  ports: null,
-  endpoints: null,
-}));
+const LINK_SCOPE_MATCHES: readonly Rule[] = [
+  ...LINK_SCOPE_RANGES.map((cidr) => ({
+    family: ipFamily(cidr.address),
+    peer: { kind: 'block', cidr, except: [], exceptNodes: null } as const,
+  })),
+  { family: null, peer: { kind: 'broadcast' } as const },
+].map((match) => ({ ...match, protocol: null, ports: null, endpoints: null }));

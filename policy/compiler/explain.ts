@@ -101,6 +101,7 @@ function describeStep(step: EvaluationStep): string[] {
 function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   const parts: string[] = [];
   if (peer === null) parts.push('any peer');
+  else if (peer.kind === 'broadcast') parts.push('broadcast');
   else if (peer.kind === 'set')
     parts.push(
       peer.set.startsWith(NODE_SET_NAME_PREFIX)

@@ -85,6 +85,7 @@ function ruleMatches(
   const { peer, ports, endpoints } = rule;
   if (rule.family !== null && rule.family !== ipFamily(other)) return false;
   if (peer?.kind === 'set' && !ruleset.sets.get(peer.set)?.elements.has(other)) return false;
+  if (peer?.kind === 'broadcast') return false;
   if (peer?.kind === 'block') {
     if (!cidrContains(peer.cidr, other)) return false;
     if (peer.except.some((except) => cidrContains(except, other))) return false;

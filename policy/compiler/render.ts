@@ -383,6 +383,7 @@ function ruleBody(rule: Rule, direction: Direction, verdict: string): string {
   const field = `${ip} ${direction === 'ingress' ? 'saddr' : 'daddr'}`;
   const parts: string[] = [];
   if (peer?.kind === 'set') parts.push(`${field} @${peer.set}`);
+  if (peer?.kind === 'broadcast') parts.push('meta pkttype broadcast');
   if (peer?.kind === 'block') {
     parts.push(
       // For a /0 prefix, match the IP family instead of the address. nft removes an address match

@@ -40,6 +40,8 @@ export interface Rule {
   /** The remote end of the connection: the source for ingress, and the destination for egress. */
   readonly peer:
     | { readonly kind: 'set'; readonly set: string }
+    // Matches frames for the broadcast MAC address, whatever their IP destination is.
+    | { readonly kind: 'broadcast' }
     | {
         readonly kind: 'block';
         readonly cidr: Cidr;

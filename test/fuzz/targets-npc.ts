@@ -3,6 +3,7 @@ import { DecodeError } from '../../core/errors.js';
 import { ClusterState } from '../../policy/compiler/cluster.js';
 import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
+import { parseClusterPolicy } from '../../policy/compiler/parse-cluster-policy.js';
 import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render.js';
 import { buildStartupRuleset } from '../../policy/compiler/ruleset.js';
 import { parseFlow } from '../../policy/parse-flow.js';
@@ -38,6 +39,29 @@ const policy = {
     egress: [{ to: [{ ipBlock: { cidr: '10.0.0.0/8', except: ['10.1.0.0/16', 'fd00::/8'] } }] }],
   },
 };
+const clusterPolicy = {
+  metadata: { name: 'c', uid: '3' },
+  spec: {
+    tier: 'Admin',
+    priority: 10,
+    subject: { namespaces: { matchLabels: { team: 'x' } } },
+    ingress: [
+      {
+        name: 'web',
+        action: 'Pass',
+        from: [{ pods: { podSelector: {} } }],
+        protocols: [{ destinationNamedPort: 'web' }],
+      },
+    ],
+    egress: [
+      {
+        action: 'Deny',
+        to: [{ nodes: {} }, { networks: ['10.0.0.0/8', 'fd00::/8'] }],
+        protocols: [{ tcp: { destinationPort: { range: { start: 80, end: 90 } } } }],
+      },
+    ],
+  },
+};
 const namespace = { metadata: { name: 'x', labels: { team: 'x' } } };
 
 function runObjects(raw: unknown): void {
@@ -49,6 +73,10 @@ function runObjects(raw: unknown): void {
   for (const known of [policy, raw]) {
     const parsed = parsePolicy(known);
     if (parsed.ok) cluster.set('policies', parsed.value);
+  }
+  for (const known of [clusterPolicy, raw]) {
+    const parsed = parseClusterPolicy(known);
+    if (parsed.ok) cluster.set('clusternetworkpolicies', parsed.value);
   }
   for (const known of [namespace, raw]) {
     const parsed = parseNamespace(known);
@@ -75,7 +103,7 @@ const LOGGED = new NetlinkWriter(4 << 8, 0)
 export const targets: readonly FuzzTarget[] = [
   {
     name: 'npc-objects',
-    seeds: [pod, policy, namespace].map((seed) => Buffer.from(JSON.stringify(seed))),
+    seeds: [pod, policy, clusterPolicy, namespace].map((seed) => Buffer.from(JSON.stringify(seed))),
     run(input) {
       let raw: unknown;
       try {

@@ -5,6 +5,7 @@ import fc from 'fast-check';
 import { parseCidr } from '../../../../core/ip.js';
 import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+import { parseClusterPolicy } from '../../../../policy/compiler/parse-cluster-policy.js';
 
 const policy = (spec: object) => parsePolicy({ metadata: { name: 'p', namespace: 'x' }, spec });
 const from = (peer: object) => policy({ podSelector: {}, ingress: [{ from: [peer] }] });
@@ -44,6 +45,31 @@ test('a network policy rule with an invalid peer or port allows no traffic', () 
   }
 });
 
+test('an unknown field in a network policy rule, peer or port produces a warning and allows no traffic', () => {
+  const later = { later: true };
+  const results = [
+    policy({ ingress: [later] }),
+    from({ podSelector: {}, ...later }),
+    from({ podSelector: later }),
+    from({ namespaceSelector: { matchExpressions: [{ key: 'a', operator: 'Exists', ...later }] } }),
+    from({ ipBlock: { cidr: '10.0.0.0/8', ...later } }),
+    at({ port: 80, ...later }),
+  ];
+  for (const parsed of results) {
+    assert.ok(parsed.ok);
+    assert.match(parsed.warnings.join(), /^ingress rule 1.* allows nothing: .*"later"/);
+    assert.deepEqual(parsed.value.ingress, []);
+  }
+});
+
+test('an unknown field elsewhere in a network policy produces a warning, and the policy still isolates its pods', () => {
+  for (const parsed of [policy({ later: true }), policy({ podSelector: { later: true } })]) {
+    assert.ok(parsed.ok);
+    assert.match(parsed.warnings.join(), /unknown field.*"later"/);
+    assert.deepEqual(parsed.value.ingress, []);
+  }
+});
+
 test('the valid parts of a partly invalid network policy still apply', () => {
   const peers = [{ later: {} }, { podSelector: {} }];
   const parsed = policy({
@@ -74,7 +100,7 @@ test('the Kubernetes object parsers return an object or an error for any input',
   );
   fc.assert(
     fc.property(inputs, (raw) => {
-      for (const parse of [parsePod, parseNamespace, parsePolicy]) {
+      for (const parse of [parsePod, parseNamespace, parsePolicy, parseClusterPolicy]) {
         const parsed = parse(raw);
         assert.ok(parsed.ok || parsed.reason.length > 0);
       }

@@ -1,0 +1,78 @@
+/**
+ * Tests ClusterNetworkPolicy in the kernel, for the cases that random-policies.test.ts does not
+ * cover: connections that are already open, and connections between a pod and its own node.
+ *
+ *   client, server ── bridge of n1 (which also has the address NODE)
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
+import { Lab } from '../../support/lab/lab.js';
+import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
+import { clusterFor } from '../../support/policies/model/clusters.js';
+import type { ClusterPolicyText, PolicyText } from '../../support/policies/model/specification.js';
+import { requireNetns, requireTool } from '../../support/requirements.js';
+import { holdFor, waitFor } from '../../support/wait.js';
+
+const [CLIENT, SERVER, NODE] = ['10.32.4.1', '10.32.4.2', '203.0.113.1'];
+const LIMIT_MS = 20_000;
+/** A connection that has had a reply this recently, after twice this time, is still working. */
+const QUIET_MS = 500;
+
+/** Returns a policy that accepts or passes egress to TCP port 80, and denies all other traffic. */
+const onlyPort80 = (tier: string, action: string): ClusterPolicyText => {
+  const to = [{ networks: ['0.0.0.0/0'] }];
+  const protocols = [{ tcp: { destinationPort: { number: 80 } } }];
+  const egress = [
+    { action, to, protocols },
+    { action: 'Deny', to },
+  ];
+  const ingress = [{ action: 'Deny', from: [{ namespaces: {} }] }];
+  return { tier, priority: 1, subject: { namespaces: {} }, egress, ingress };
+};
+const NO_EGRESS: PolicyText = { namespace: 'a', podSelector: {}, policyTypes: ['Egress'] };
+
+test("cluster policies filter new connections to a pod's own node, and leave open connections alone", async (t) => {
+  if (!requireNetns(t) || !requireTool(t, 'nft')) return;
+  const lab = Lab.forTest(t);
+  await lab.withLogsOnFailure(t, async () => {
+    const bridges = new PolicyBridges(lab, 1);
+    for (const ip of [CLIENT, SERVER]) bridges.addPod(ip, 0);
+    await bridges.ready();
+    const pod = { namespace: 'a', labels: {}, finished: false, web: 80 };
+    const pods = [CLIENT, SERVER].map((ip) => ({ ...pod, ips: [ip] }));
+    const apply = (clusterPolicies: ClusterPolicyText[], policies: PolicyText[]): void => {
+      const world = { namespaceLabels: [{}, {}, {}], pods, policies, clusterPolicies };
+      const cluster = clusterFor(world, () => 'n1');
+      const ruleset = compileNodeRuleset(cluster, 'n1', { allowMulticast: false });
+      bridges.applyRuleset(0, ruleset);
+      assert.deepEqual(bridges.differences(0, ruleset), []);
+    };
+    apply([], []);
+    for (const to of [SERVER, NODE]) assert.ok(await bridges.hold(CLIENT, to, 81, LIMIT_MS));
+
+    const cases = [
+      { tiers: [onlyPort80('Baseline', 'Accept')], policies: [], reachesPort81: false },
+      // A NetworkPolicy overrides the Baseline tier, and always allows the pod's own node.
+      { tiers: [onlyPort80('Baseline', 'Accept')], policies: [NO_EGRESS], reachesPort81: true },
+      { tiers: [onlyPort80('Admin', 'Pass')], policies: [NO_EGRESS], reachesPort81: false },
+      { tiers: [onlyPort80('Admin', 'Accept')], policies: [], reachesPort81: false },
+    ];
+    for (const [index, { tiers, policies, reachesPort81 }] of cases.entries()) {
+      apply(tiers, policies);
+      const attempts = [
+        { from: CLIENT, to: NODE, port: 80, expected: true },
+        { from: CLIENT, to: NODE, port: 81, expected: reachesPort81 },
+        { from: CLIENT, to: SERVER, port: 80, expected: false },
+        { from: NODE, to: CLIENT, port: 81, expected: true },
+      ].map((attempt) => ({ ...attempt, protocol: 'TCP' }));
+      assert.deepEqual(await bridges.attempt(attempts), [], `case ${index}`);
+    }
+
+    await holdFor(2 * QUIET_MS);
+    await waitFor('replies on both open connections', LIMIT_MS, async () => {
+      const { open, quietMs } = await bridges.holds();
+      return open === 2 && quietMs < QUIET_MS;
+    });
+  });
+});
