@@ -218,6 +218,42 @@ e2eOnBothPaths(
   },
 );
 
+e2e(
+  'multicast, link-local addresses and other protocols cannot bypass a ClusterNetworkPolicy that denies selected pods',
+  ['setpriv'],
+  async (lab) => {
+    const cluster = new PolicyRouters(lab, 1);
+    cluster.api(0).installCrd('clusternetworkpolicies', 'v1beta1');
+    const deny = (app: string, rules: object): void => {
+      const subject = { pods: { podSelector: { matchLabels: { app } } } };
+      const spec = { tier: 'Admin', priority: 1, subject, ...rules };
+      const policy = { kind: 'ClusterNetworkPolicy', metadata: { name: app }, spec };
+      cluster.put('clusternetworkpolicies', policy);
+    };
+    deny('victim', { ingress: [{ action: 'Deny', from: [{ namespaces: {} }] }] });
+    deny('silent', { egress: [{ action: 'Deny', to: [{ namespaces: {} }] }] });
+    await cluster.startRouter(0);
+    const mallory = await cluster.addPod('mallory', 0);
+    const silent = await cluster.addPod('silent', 0);
+    const victim = await cluster.addPod('victim', 0);
+    const friend = await cluster.addPod('friend', 0);
+    await cluster.waitForReachability(mallory, friend, { [PORTS[1]]: true });
+    await cluster.settled();
+    const carrier = { from: mallory, to: [friend] };
+    const targets = [
+      { to: victim, isIsolated: true },
+      { to: friend, isIsolated: false },
+    ];
+    assert.deepEqual(await tryBypasses(cluster, mallory, targets, carrier), []);
+    // The egress rule denies only the addresses of pods. A raw frame for any other unicast address
+    // is delivered, and the receiver's kernel then discards it.
+    assert.deepEqual(
+      await tryBypasses(cluster, silent, [{ to: friend, isIsolated: true }], carrier),
+      ['silent > friend, destination address of nobody: arrived'],
+    );
+  },
+);
+
 // Run `npm run soak -- isolation --seed N` to try other frames.
 e2e('randomly generated frames cannot bypass a network policy', [], async (lab) => {
   const cluster = await PolicyRouters.start(lab);
