@@ -40,6 +40,8 @@ export interface WatchedResource {
   readonly path: string;
   /** An optional field selector, such as `spec.nodeName=node-1`. */
   readonly fieldSelector?: string;
+  /** An optional label selector, such as `name=weave-net`. */
+  readonly labelSelector?: string;
   /**
    * Whether the resource type may be missing from the cluster. A missing type is treated as an
    * empty list.
@@ -68,8 +70,8 @@ export class ResourceWatcher {
     this.#client = client;
     this.#clock = env.clock;
     const random = (): number => env.random.float();
-    const keyOf = ({ path, fieldSelector = '' }: WatchedResource): string =>
-      `${path} ${fieldSelector}`;
+    const keyOf = ({ path, fieldSelector = '', labelSelector = '' }: WatchedResource): string =>
+      `${path} ${fieldSelector} ${labelSelector}`;
     const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
     this.#loops = [...byKey].map(([key, kind]) => {
       const sink = combineSinks(kinds.filter((one) => keyOf(one) === key).map((one) => one.sink));
@@ -130,11 +132,14 @@ export class ResourceWatcher {
   }
 
   async #perform(
-    { path, fieldSelector }: Loop['kind'],
+    { path, fieldSelector, labelSelector }: Loop['kind'],
     action: ReflectorAction,
     reflector: Reflector,
   ): Promise<void> {
-    const selection = fieldSelector === undefined ? {} : { fieldSelector };
+    const selection = {
+      ...(fieldSelector === undefined ? {} : { fieldSelector }),
+      ...(labelSelector === undefined ? {} : { labelSelector }),
+    };
     if (action.kind === 'list') {
       const query = new URLSearchParams({ ...selection, limit: `${PAGE_SIZE}` });
       if (action.continueToken !== '') query.set('continue', action.continueToken);

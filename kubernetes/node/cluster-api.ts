@@ -21,7 +21,7 @@ const JSON_TYPE = 'application/json';
 const ROTATION_ANNOTATION = 'weave-net/rotation';
 
 /** The label selector for the DaemonSet's pods. */
-const POD_LABEL = 'name=weave-net';
+export const POD_LABEL = 'name=weave-net';
 /**
  * Timeout for listing pods. It is short because the request is made while the kubelet waits for
  * this container to exit.

@@ -39,6 +39,8 @@ import { PasswordSecretSync, rotationError } from './password-sync.js';
 import { cachePassword, waitForNetworkPassword } from './provide-password.js';
 import { raisePodCpuWeight } from './raise-cpu-share.js';
 import { ReadinessFile } from './ready-file.js';
+import { RolloutCoordinator } from './rollout.js';
+import { RolloutApi } from './rollout-api.js';
 import type {
   NodeConfig,
   NodeRouterServices,
@@ -58,6 +60,7 @@ const STARTING = 'the router is starting';
 const READY_INTERVAL_MS = 5_000;
 const MEMBERS_INTERVAL_MS = 10_000;
 const PASSWORD_INTERVAL_MS = 1_000;
+const ROLLOUT_INTERVAL_MS = 1_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
 const STANDBY_POLL_MS = 1_000;
 /** How long to wait for the node list before starting the router without it. */
@@ -309,6 +312,8 @@ interface SetUpContext {
 
 export class KubernetesNode {
   readonly #components: NodeComponents;
+  /** The coordinator of rolling updates, or null if the manifest does not name this pod. */
+  readonly #rollout: RolloutCoordinator | null;
   /** The running router, or null while it is starting. */
   #router: NodeRouterServices | null = null;
   /** The running router's link to the password Secret, or null if there is no Secret. */
@@ -324,6 +329,16 @@ export class KubernetesNode {
   /** Use `prepareNode` to create an instance. */
   constructor(components: NodeComponents) {
     this.#components = components;
+    const { client, kubernetes, processEnv, env } = components;
+    const { POD_NAMESPACE: namespace, POD_NAME: podName } = processEnv;
+    this.#rollout =
+      namespace && podName
+        ? new RolloutCoordinator(
+            { nodeName: kubernetes.nodeName, namespace, podName },
+            new RolloutApi(client, namespace),
+            env,
+          )
+        : null;
   }
 
   get client(): KubernetesClient {
@@ -394,11 +409,23 @@ export class KubernetesNode {
     const { signal } = this.#abort;
     this.#components.member.join(formatPeerName(name), router.peers, router.members);
     scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
+    this.#watchForSuccessor(scheduler, signal);
     if (router.members !== null) this.#startMembershipTasks(router.members, scheduler);
     this.#setUp(router, pods, scheduler, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
     });
     return { stop: () => this.#stop() };
+  }
+
+  /** Uses a separate watcher, so that policy enforcement does not wait for this watch to sync. */
+  #watchForSuccessor(scheduler: Scheduler, signal: AbortSignal): void {
+    const rollout = this.#rollout;
+    if (rollout === null) return;
+    const { client, env } = this.#components;
+    const watcher = new ResourceWatcher(client, [rollout.kind], env);
+    watcher.start();
+    signal.addEventListener('abort', () => void watcher.stop());
+    scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', () => rollout.poll());
   }
 
   #stop(): void {
@@ -422,7 +449,8 @@ export class KubernetesNode {
   /**
    * Delays shutdown by `REPLACEMENT_POD_WAIT_MS` if this pod is being replaced. The delay keeps the
    * network up until the new pod takes over. It is needed because the DaemonSet controller deletes
-   * an unready pod without waiting for its replacement to start.
+   * an unready pod without waiting for its replacement to start. There is no delay if the
+   * replacement needs this pod's resources.
    */
   async waitForReplacement(): Promise<void> {
     const { api, kubernetes, env } = this.#components;
@@ -431,7 +459,8 @@ export class KubernetesNode {
     this.#isLeaving = true;
     // If the API server does not respond, assume that there is no replacement pod and shut down
     // immediately.
-    if (!(await api.isReplaced(kubernetes.nodeName).catch(() => false))) return;
+    const isAdmitted = await this.#rollout?.shutDown().catch(() => false);
+    if (!isAdmitted && !(await api.isReplaced(kubernetes.nodeName).catch(() => false))) return;
     log.info('this pod is being replaced; routing continues until the new pod is up');
     await sleep(REPLACEMENT_POD_WAIT_MS);
   }

@@ -4,6 +4,7 @@
  * run), and by making test connections to peers. This file provides both checks.
  */
 import type { HostFeature } from '../../host/index.js';
+import { TRIAL_PASSED_EXIT_CODE, TRIAL_VARIABLE } from '../../kubernetes/options.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../../mesh/io/handshake-probe.js';
 import { shouldReuseStoredPeers } from '../peers/choose-start-targets.js';
 import { chooseMinProtocolVersion } from '../peers/min-protocol-version.js';
@@ -26,8 +27,16 @@ export function createRouterHandover(
 ): RouterHandover {
   const { config, env } = run.context;
   let probeOptions: HandshakeProbeOptions | null = null;
+  const endTrial = (hasPassed: boolean): never => {
+    if (hasPassed) env.log.info('the trial passed; this router could take over');
+    else env.log.error('the trial failed, because no other router is running on this host');
+    return process.exit(hasPassed ? TRIAL_PASSED_EXIT_CODE : 1);
+  };
+  // The temporary router of a dry run inherits the variable, but runs without `--take-over`.
+  const isTrial = config.takeOver && processEnv[TRIAL_VARIABLE] === '1';
   return new RouterHandover(config, {
     env,
+    ...(isTrial ? { endTrial } : {}),
     dryRun: () => tryDryRun(run, processEnv),
     newPeers: () => newPeers(run.context),
     probe: (address) => {

@@ -74,6 +74,11 @@ export interface RouterHandoverDeps {
   readonly newPeers: () => readonly string[];
   /** Probes the router at `ip:port` to check whether it would accept a connection. */
   readonly probe: (address: string) => Promise<HandshakeProbeResult>;
+  /**
+   * If set, this process only checks that it could take over. The function is called in place of
+   * the handover, and exits the process.
+   */
+  readonly endTrial?: (hasPassed: boolean) => never;
 }
 
 interface Neighbour {
@@ -145,7 +150,7 @@ export class RouterHandover {
   async finish(): Promise<void> {
     const { log } = this.#deps.env;
     const running = this.#running;
-    if (this.#lock.tryAcquire() || running === null) return;
+    if (this.#lock.tryAcquire() || running === null) return this.#deps.endTrial?.(false);
     const fault = await this.#deps.dryRun();
     if (fault !== null) {
       throw new WeaveError(
@@ -154,6 +159,7 @@ export class RouterHandover {
       );
     }
     await this.#awaitAcceptance(running);
+    this.#deps.endTrial?.(this.isPending);
     if (this.#lock.tryAcquire()) return;
     log.info('taking over from the running router');
     if (!(await requestHandOver(running)))

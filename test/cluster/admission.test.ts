@@ -11,11 +11,13 @@ import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
 import { type KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
+import { createEvent } from '../../kubernetes/client/events.js';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
 } from '../../kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
+import { parseRolloutPod, podsPath, RolloutApi } from '../../kubernetes/node/rollout-api.js';
 import { LocalPodCache } from '../../kubernetes/second-network/node-pods.js';
 import { PodApi } from '../../kubernetes/second-network/pod-api.js';
 import {
@@ -145,6 +147,65 @@ async function check(
   );
 }
 
+/**
+ * Creates pending router pods and an unrelated pod, and returns the requests of a rolling update.
+ */
+async function rolloutSteps(cluster: Cluster, { client }: Account) {
+  const namespace = 'kube-system';
+  const pod = (name: string, spec: object, env: readonly object[] = []): object => ({
+    apiVersion: 'v1',
+    kind: 'Pod',
+    metadata: { name, namespace },
+    spec: { containers: [{ name: 'weave', image: 'none', env }], ...spec },
+  });
+  const pendingOn = (node: string): object => {
+    const matchFields = [{ key: 'metadata.name', operator: 'In', values: [node] }];
+    const required = { nodeSelectorTerms: [{ matchFields }] };
+    const nodeAffinity = { requiredDuringSchedulingIgnoredDuringExecution: required };
+    return { serviceAccountName: 'weave-net', affinity: { nodeAffinity } };
+  };
+  const stolen = { name: 'KEY', valueFrom: { secretKeyRef: { name: 'other', key: 'key' } } };
+  await cluster.apply([
+    ...NODES.map((node) => pod(`next-${node}`, pendingOn(node))),
+    { apiVersion: 'v1', kind: 'ServiceAccount', metadata: { name: 'other', namespace } },
+    pod('unrelated', { nodeName: 'node-1', serviceAccountName: 'other' }, [stolen]),
+  ]);
+  const read = async (name: string) =>
+    parseRolloutPod(
+      JSON.parse(await cluster.kubectlOk('get', 'pod', name, '-n', namespace, '-ojson')),
+    );
+  const [own, next] = [await read('agent-node-1'), await read('next-node-1')];
+  const [foreign, unrelated] = [await read('agent-node-2'), await read('unrelated')];
+  const api = new RolloutApi(client, namespace);
+  const relabel = (): Promise<unknown> =>
+    client.json({
+      method: 'PATCH',
+      path: `${podsPath(namespace)}/${own.name}/status`,
+      permission: 'patch pods/status',
+      body: {
+        type: 'application/merge-patch+json',
+        value: { metadata: { labels: { app: 'dns' } } },
+      },
+    });
+  let trials = 0;
+  const trial = (host: typeof own, source: typeof own) => () =>
+    api.startTrial(`trial-${++trials}`, host, source);
+  return {
+    refused: [
+      () => api.retire(foreign.name),
+      () => api.setExclusive('next-node-2', true),
+      ...[trial(foreign, next), trial(unrelated, next), trial(own, unrelated), relabel],
+    ],
+    writes: [
+      () => api.nominate(next.name, 'node-1'),
+      () => api.setExclusive(next.name, true),
+      () => api.setExclusive(next.name, false),
+      trial(own, next),
+      () => api.retire(own.name),
+    ],
+  };
+}
+
 test('a router has only the Kubernetes API write permissions that it needs for its own node', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null) return;
@@ -164,10 +225,20 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     });
 
     const api = new ClusterApi(own.client);
+    const rollout = await rolloutSteps(cluster, own);
     await check('base/weave-net.yaml', own, {
-      refused: [() => api.networkAvailable('node-2', BRIDGE)],
+      refused: [() => api.networkAvailable('node-2', BRIDGE), ...rollout.refused],
       writes: [
+        ...rollout.writes,
         () => api.networkAvailable('node-1', BRIDGE),
+        () =>
+          createEvent(own.client, {
+            object: { apiVersion: 'v1', kind: 'Pod', namespace: 'default', name: 'a', uid: 'u' },
+            type: 'Warning',
+            reason: 'Test',
+            message: 'a test',
+            nodeName: 'node-1',
+          }),
         () => api.networkAvailable('node-1', '10.32.0.2'),
         () => api.readRecord(),
         () => api.writeRecord({ 'weave.works/test': 'created' }),
@@ -238,6 +309,11 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     };
     const foreignName = foreign[0]?.metadata.name ?? '';
     const labels = { ...slice.metadata.labels, 'endpointslice.kubernetes.io/managed-by': 'x' };
+    // The first manifest's policies reject this write until the API server has replaced them.
+    await waitFor('the policies of the second manifest', LIMIT_MS, async () => {
+      await conditions.setCondition(find('mine'), buildPodConnectedCondition([]));
+      return true;
+    });
     await check('beside/weave-beside.yaml', own, {
       refused: [
         () => conditions.setCondition(find('foreign'), buildPodConnectedCondition([])),
@@ -247,8 +323,10 @@ test('a router has only the Kubernetes API write permissions that it needs for i
         () => write({ ...slice, metadata: { ...foreign[0]?.metadata } }, foreignName),
         () => write({ ...slice, metadata: { ...slice.metadata, name: foreignName } }, foreignName),
         () => remove(foreignName),
+        ...rollout.refused,
       ],
       writes: [
+        ...rollout.writes,
         () => conditions.setCondition(find('mine'), buildPodNotConnectedCondition('no address')),
         () => conditions.setCondition(find('mine'), buildPodConnectedCondition([])),
         () => conditions.addEvent(find('mine'), 'Normal', 'NetworkLate', 'a test'),

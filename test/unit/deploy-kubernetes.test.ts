@@ -75,8 +75,9 @@ test('the manifests validate against the Kubernetes schemas', () => {
     base.map(({ kind }) => kind),
     [
       ...['ServiceAccount', 'Secret', 'ClusterRole', 'ClusterRoleBinding'],
-      ...['Role', 'RoleBinding', 'Role', 'RoleBinding'],
+      ...['Role', 'RoleBinding', 'Role', 'RoleBinding', 'Role', 'RoleBinding'],
       ...['DaemonSet', 'ValidatingAdmissionPolicy', 'ValidatingAdmissionPolicyBinding'],
+      ...['ValidatingAdmissionPolicy', 'ValidatingAdmissionPolicyBinding'],
     ],
   );
   // Check that validation really detects an invalid manifest.
@@ -129,11 +130,14 @@ test('the service account has only the RBAC permissions that the router uses', (
     { apiGroups: [''], resources: ['events'], verbs: ['create'] },
     { apiGroups: [''], resources: ['nodes/status'], verbs: ['patch'] },
   ]);
-  const [record, password] = base.filter(({ kind }) => kind === 'Role');
+  const [record, password, rollout] = base.filter(({ kind }) => kind === 'Role');
   const configmaps = { apiGroups: [''], resources: ['configmaps'] };
   assert.deepEqual(record?.['rules'], [
     { ...configmaps, verbs: ['create'] },
     { ...configmaps, resourceNames: ['weave-net'], verbs: ['get', 'update'] },
+  ]);
+  assert.deepEqual(rollout?.['rules'], [
+    { apiGroups: [''], resources: ['pods/status', 'pods/ephemeralcontainers'], verbs: ['patch'] },
   ]);
   assert.deepEqual(password?.['rules'], [
     // The create verb is omitted, because creating Secrets here would expose the token of any
@@ -268,7 +272,9 @@ chartTest(
     const policies = (version: string): number =>
       render({}, version).filter(({ kind }) => kind.startsWith('ValidatingAdmission')).length;
     assert.equal(policies('v1.29.3-gke.100'), 0);
-    assert.equal(policies('v1.30.1+k3s1'), 2);
+    assert.equal(policies('v1.30.1+k3s1'), 4);
+    // Without the policies, this permission would give access to every pod in the namespace.
+    assert.doesNotMatch(JSON.stringify(render({}, 'v1.29.3')), /ephemeralcontainers/);
   },
 );
 
@@ -326,7 +332,8 @@ chartTest(
     const { imagePullSecrets, tolerations, nodeSelector } = spec ?? {};
     const { affinity: _, ...others } = wanted;
     assert.deepEqual({ imagePullSecrets, tolerations, nodeSelector }, others);
-    assert.deepEqual(spec?.affinity, { nodeAffinity: {} });
+    const { podAntiAffinity } = daemonSetSpec(base).template.spec?.affinity ?? {};
+    assert.deepEqual(spec?.affinity, { nodeAffinity: {}, podAntiAffinity });
     assert.equal(metadata?.annotations?.['example.com/team'], 'net');
     assert.deepEqual(spec?.containers[0]?.resources, resources);
     assert.equal(spec?.containers[0]?.imagePullPolicy, 'Always');

@@ -120,6 +120,33 @@ subjects:
     name: weave-net
     namespace: kube-system
 ---
+# Allows a router to make way for its successor during an update, without evicting other pods.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: weave-rollout
+  namespace: kube-system
+  labels: { name: weave-net }
+rules:
+  - apiGroups: [""]
+    resources: [pods/status, pods/ephemeralcontainers]
+    verbs: [patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: weave-rollout
+  namespace: kube-system
+  labels: { name: weave-net }
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: weave-rollout
+subjects:
+  - kind: ServiceAccount
+    name: weave-net
+    namespace: kube-system
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -139,7 +166,7 @@ spec:
       maxUnavailable: 0
   template:
     metadata:
-      labels: { name: weave-net }
+      labels: { name: weave-net, weave-net/exclusive: "true" }
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "6782" }
     spec:
       hostNetwork: true
@@ -157,6 +184,13 @@ spec:
               - matchExpressions:
                   - { key: type, operator: NotIn, values: [virtual-kubelet] }
                   - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
+        # Keeps a new pod pending until the running router has checked that the node has room for it.
+        # Without this rule, the scheduler would evict other pods from a full node.
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { weave-net/exclusive: "true" }
       tolerations:
         - { effect: NoSchedule, operator: Exists }
         - { effect: NoExecute, operator: Exists }
@@ -167,6 +201,12 @@ spec:
             - name: HOSTNAME
               valueFrom:
                 fieldRef: { apiVersion: v1, fieldPath: spec.nodeName }
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: { apiVersion: v1, fieldPath: metadata.name }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: { apiVersion: v1, fieldPath: metadata.namespace }
             # Set EXPECT_NPC to "0" to disable network policy enforcement.
             - { name: EXPECT_NPC, value: "1" }
             # The Secret from which to read the password if it was still empty when the pod started.
@@ -230,8 +270,8 @@ spec:
         - name: proc
           hostPath: { path: /proc, type: Directory }
 ---
-# All nodes share one service account, so this policy restricts each router to its own node. The
-# last two objects require Kubernetes 1.30 or later.
+# All nodes share one service account, so this policy restricts each router to its own node.
+# Admission policies require Kubernetes 1.30 or later. On older versions, use the Helm chart.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -261,4 +301,55 @@ metadata:
   labels: { name: weave-net }
 spec:
   policyName: weave-net-own-node
+  validationActions: [Deny]
+---
+# Restricts the weave-rollout Role to the Weave Net pods of the router's own node. The router cannot
+# attract Service traffic by changing labels, or read other Secrets through an ephemeral container.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: weave-net-own-pods
+  labels: { name: weave-net }
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [pods/status, pods/ephemeralcontainers]
+  matchConditions:
+    - name: token-of-weave-net
+      expression: request.userInfo.username == 'system:serviceaccount:kube-system:weave-net'
+  validations:
+    # A pending DaemonSet pod names its node in its node affinity.
+    - expression: >-
+        object.spec.?serviceAccountName.orValue('') == 'weave-net' &&
+        request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0].orValue('') ==
+        (has(object.spec.nodeName) ? object.spec.nodeName :
+        object.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
+        .nodeSelectorTerms[0].matchFields[0].values[0])
+      message: weave-net may change only the Weave Net pods of its own node
+    - expression: >-
+        [object, oldObject].all(pod, pod.metadata.?labels.orValue({}).all(key,
+        key == 'weave-net/exclusive' ||
+        object.metadata.?labels[?key] == oldObject.metadata.?labels[?key]))
+      message: weave-net may change only the label weave-net/exclusive
+    - expression: >-
+        object.spec.?ephemeralContainers.orValue([]).all(added,
+        added in oldObject.spec.?ephemeralContainers.orValue([]) ||
+        added.?envFrom.orValue([]).all(source,
+        source in object.spec.containers[0].?envFrom.orValue([])) &&
+        added.?env.orValue([]).all(variable, !has(variable.valueFrom) ||
+        has(variable.valueFrom.fieldRef) || has(variable.valueFrom.resourceFieldRef) ||
+        variable in object.spec.containers[0].?env.orValue([])))
+      message: a trial may use only the Secrets and ConfigMaps that the running pod uses
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: weave-net-own-pods
+  labels: { name: weave-net }
+spec:
+  policyName: weave-net-own-pods
   validationActions: [Deny]

@@ -97,6 +97,7 @@ serviceAccount:
 
 # The DaemonSet's update strategy. By default, the new pod starts alongside the old one, on one node
 # at a time. See "Upgrade" in docs/kubernetes.md.
+# Without a surge, a pending pod can take the old pod's room on a full node and is then preempted.
 updateStrategy: {}
 minReadySeconds: 5
 revisionHistoryLimit: null

@@ -38,6 +38,8 @@ export interface ClusterOptions {
   readonly silent?: readonly string[];
   /** Whether router state is kept on a small tmpfs that a test can fill up. */
   readonly smallDisks?: boolean;
+  /** Maximum number of pods on each node. Defaults to the kubelet's limit of 110. */
+  readonly maxPods?: number;
 }
 
 /** The fields of `kubectl get pod -o json` that the tests use. */
@@ -123,6 +125,7 @@ export class Cluster {
           proxyMode: options.nftables?.includes(name) ? 'nftables' : 'iptables',
           isBare: options.bare?.includes(name) ?? false,
           hasSmallDisk: options.smallDisks ?? false,
+          maxPods: options.maxPods ?? 110,
           isSilent: options.silent?.includes(name) ?? false,
         }),
     );

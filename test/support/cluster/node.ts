@@ -40,6 +40,7 @@ export interface NodeOptions {
   readonly isSilent: boolean;
   /** Whether /var/lib/weave is a 4 MB tmpfs, which is lost on reboot. */
   readonly hasSmallDisk: boolean;
+  readonly maxPods: number;
 }
 
 /** The node's persistent directories. Maps each subdirectory of `#folder` to its mount point. */
@@ -306,6 +307,7 @@ export class ClusterNode {
       containerRuntimeEndpoint: 'unix:///run/containerd/containerd.sock',
       cgroupDriver: 'cgroupfs',
       cgroupRoot: root,
+      maxPods: this.#options.maxPods,
       failCgroupV1: false,
       seccompDefault: true,
       failSwapOn: false,

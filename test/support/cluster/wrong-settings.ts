@@ -116,6 +116,8 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   ...variables({ DB_PREFIX: '/elsewhere/weave-net', HOST_ROOT: '/elsewhere', HOSTNAME: 'nobody' }),
   ...variables({ EXTRA_ARGS: '--port=7000', KUBERNETES_SERVICE_HOST: '203.0.113.9' }),
   ...variables({ SECOND_NETWORK: '1' }),
+  POD_NAME: 'a wrong value only stalls the next update, before any pod is replaced',
+  POD_NAMESPACE: 'a wrong value only stalls the next update, before any pod is replaced',
   'no password': variable('WEAVE_PASSWORD', ''),
   // The test cluster does not accept this cipher.
   cipher: variable('EXTRA_ARGS', '--cipher=nacl'),

@@ -114,7 +114,7 @@ const EXAMPLES: Values = {
   'updateStrategy.rollingUpdate.maxUnavailable': '10%',
   dnsPolicy: 'ClusterFirstWithHostNet',
   tolerations: [{ key: MARKER }],
-  affinity: { podAntiAffinity: {} },
+  affinity: { podAffinity: {} },
   extraEnv: [{ name: 'A', valueFrom: { configMapKeyRef: { name: MARKER, key: 'a' } } }],
   extraVolumes: [{ name: MARKER, emptyDir: {} }],
   extraVolumeMounts: [{ name: 'run', mountPath: `/${MARKER}` }],
@@ -174,7 +174,12 @@ chartTest('numbers and booleans become strings where Kubernetes requires strings
     [CONN_LIMIT, HAIRPIN_MODE, NO_MASQ_LOCAL, WEAVE_LANES],
     ['1000000', 'false', '0', '0'],
   );
-  assert.deepEqual(pod.metadata?.labels, { name: 'weave-net', tier: '1', critical: 'true' });
+  assert.deepEqual(pod.metadata?.labels, {
+    name: 'weave-net',
+    'weave-net/exclusive': 'true',
+    tier: '1',
+    critical: 'true',
+  });
   assert.equal(container?.image, 'weave-net:20261226');
 });
 

@@ -108,3 +108,18 @@ would store every series twice, so by default the PodMonitor replaces the annota
 {{- end }}
 {{- include "weave-net.stringMap" (list $scrape .Values.podAnnotations) }}
 {{- end }}
+
+{{/*
+The affinity as JSON. The added anti-affinity rule keeps a new pod pending until the running router
+has checked that the node has room for it. Without it, the scheduler would evict other pods from a
+full node.
+*/}}
+{{- define "weave-net.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- $anti := $affinity.podAntiAffinity | default dict }}
+{{- $selector := dict "matchLabels" (dict "weave-net/exclusive" "true") }}
+{{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+{{- $key := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $_ := set $anti $key (append (get $anti $key | default list) $rule) }}
+{{- toJson (set $affinity "podAntiAffinity" $anti) }}
+{{- end }}

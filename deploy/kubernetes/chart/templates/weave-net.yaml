@@ -150,6 +150,33 @@ subjects:
     name: {{ $account }}
     namespace: {{ $namespace }}
 ---
+# Allows a router to make way for its successor during an update, without evicting other pods.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: weave-rollout
+  namespace: {{ $namespace }}
+  {{- $metadata }}
+rules:
+  - apiGroups: [""]
+    resources: [pods/status{{ if ge .Capabilities.KubeVersion.Minor "30" }}, pods/ephemeralcontainers{{ end }}]
+    verbs: [patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: weave-rollout
+  namespace: {{ $namespace }}
+  {{- $metadata }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: weave-rollout
+subjects:
+  - kind: ServiceAccount
+    name: {{ $account }}
+    namespace: {{ $namespace }}
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -168,7 +195,7 @@ spec:
   updateStrategy: {{ include "weave-net.updateStrategy" . }}
   template:
     metadata:
-      labels: {{ include "weave-net.stringMap" (list .Values.commonLabels .Values.podLabels (dict "name" "weave-net")) }}
+      labels: {{ include "weave-net.stringMap" (list .Values.commonLabels .Values.podLabels (dict "name" "weave-net" "weave-net/exclusive" "true")) }}
       annotations: {{ include "weave-net.podAnnotations" . }}
     spec:
       hostNetwork: true
@@ -179,7 +206,7 @@ spec:
       serviceAccountName: {{ $account }}
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
       nodeSelector: {{ include "weave-net.stringMap" (list .Values.nodeSelector) }}
-      affinity: {{ toJson .Values.affinity }}
+      affinity: {{ include "weave-net.affinity" . }}
       tolerations: {{ toJson .Values.tolerations }}
       {{- with include "weave-net.imagePullSecrets" . }}
       imagePullSecrets: {{ . }}
@@ -204,6 +231,12 @@ spec:
             - name: HOSTNAME
               valueFrom:
                 fieldRef: { apiVersion: v1, fieldPath: spec.nodeName }
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: { apiVersion: v1, fieldPath: metadata.name }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: { apiVersion: v1, fieldPath: metadata.namespace }
             {{- if .Values.secondNetwork }}
             - { name: SECOND_NETWORK, value: "1" }
             {{- end }}
@@ -310,6 +343,11 @@ spec:
   matchConditions:
     - name: token-of-weave-net
       expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
+    {{- if .Values.secondNetwork }}
+    # The policy weave-net-own-pods covers the Weave Net pods.
+    - name: not-weave-net-pod
+      expression: object.spec.?serviceAccountName.orValue('') != '{{ $account }}'
+    {{- end }}
   validations:
     - expression: >-
         request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0].orValue('') ==
@@ -323,6 +361,64 @@ metadata:
   {{- $metadata }}
 spec:
   policyName: {{ $name }}-own-node
+  validationActions: [Deny]
+---
+# Restricts the weave-rollout Role to the Weave Net pods of the router's own node. The router cannot
+# attract Service traffic by changing labels, or read other Secrets through an ephemeral container.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-own-pods
+  {{- $metadata }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [pods/status, pods/ephemeralcontainers]
+  matchConditions:
+    - name: token-of-weave-net
+      expression: request.userInfo.username == 'system:serviceaccount:{{ $namespace }}:{{ $account }}'
+    {{- if .Values.secondNetwork }}
+    # The policy weave-net-own-node covers the status of other pods.
+    - name: not-status-of-other-pod
+      expression: >-
+        request.subResource != 'status' ||
+        object.spec.?serviceAccountName.orValue('') == '{{ $account }}'
+    {{- end }}
+  validations:
+    # A pending DaemonSet pod names its node in its node affinity.
+    - expression: >-
+        object.spec.?serviceAccountName.orValue('') == '{{ $account }}' &&
+        request.userInfo.extra[?'authentication.kubernetes.io/node-name'][0].orValue('') ==
+        (has(object.spec.nodeName) ? object.spec.nodeName :
+        object.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
+        .nodeSelectorTerms[0].matchFields[0].values[0])
+      message: weave-net may change only the Weave Net pods of its own node
+    - expression: >-
+        [object, oldObject].all(pod, pod.metadata.?labels.orValue({}).all(key,
+        key == 'weave-net/exclusive' ||
+        object.metadata.?labels[?key] == oldObject.metadata.?labels[?key]))
+      message: weave-net may change only the label weave-net/exclusive
+    - expression: >-
+        object.spec.?ephemeralContainers.orValue([]).all(added,
+        added in oldObject.spec.?ephemeralContainers.orValue([]) ||
+        added.?envFrom.orValue([]).all(source,
+        source in object.spec.containers[0].?envFrom.orValue([])) &&
+        added.?env.orValue([]).all(variable, !has(variable.valueFrom) ||
+        has(variable.valueFrom.fieldRef) || has(variable.valueFrom.resourceFieldRef) ||
+        variable in object.spec.containers[0].?env.orValue([])))
+      message: a trial may use only the Secrets and ConfigMaps that the running pod uses
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}-own-pods
+  {{- $metadata }}
+spec:
+  policyName: {{ $name }}-own-pods
   validationActions: [Deny]
 {{- if .Values.secondNetwork }}
 ---

@@ -196,3 +196,19 @@ test('the error for a state directory that cannot be created includes its path',
   const next = new RouterHandover(options, deps);
   await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });
 });
+
+test('a trial ends after the checks without a handover, and fails if no router is running', async (t) => {
+  const endTrial = (hasPassed: boolean): never => {
+    throw new Error(hasPassed ? 'passed' : 'failed');
+  };
+  const runTrial = async (where: RouterLocation): Promise<void> => {
+    const trial = new RouterHandover({ ...where, takeOver: true }, { ...deps, endTrial });
+    await trial.begin();
+    await trial.finish().finally(() => trial.release());
+  };
+  const where = tempLocation(t);
+  await assert.rejects(runTrial(where), { message: 'failed' });
+  const calls = await running(t, where, 202);
+  await assert.rejects(runTrial(where), { message: 'passed' });
+  assert.deepEqual(calls, []);
+});

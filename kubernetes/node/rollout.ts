@@ -1,0 +1,246 @@
+/**
+ * Makes way for this pod's successor during a rolling update, without evicting any other pod.
+ *
+ * Weave Net pods are node-critical, so the scheduler would preempt other pods to fit a second one
+ * onto a full node. An anti-affinity rule prevents that: the successor stays pending while this pod
+ * exists, and preemption cannot help it. This module then chooses how to proceed:
+ *
+ *   room for both pods   lift the rule, so that the successor starts and takes over
+ *   room for one pod     test the successor in an ephemeral container, then retire this pod
+ *   no room even then    keep running, and warn
+ */
+import type { Env } from '../../core/env.js';
+import { errorText } from '../../core/errors.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
+import { TRIAL_PASSED_EXIT_CODE } from '../options.js';
+import { POD_LABEL } from './cluster-api.js';
+import { findShortages } from './node-capacity.js';
+import {
+  parseRolloutPod,
+  podsPath,
+  type RolloutApi,
+  type RolloutPod,
+  UNSCHEDULED,
+} from './rollout-api.js';
+
+/**
+ * Maximum number of trials per successor. The limit is low because ephemeral containers accumulate.
+ */
+const MAX_TRIALS = 3;
+/** How long to wait before checking again whether a blocked update can continue. */
+const BLOCKED_RETRY_MS = 5_000;
+const HEALTH_KEY = 'rolling update';
+
+export interface RolloutOptions {
+  readonly nodeName: string;
+  readonly namespace: string;
+  readonly podName: string;
+}
+
+/** The capacity of this node for a successor. */
+interface Room {
+  /** The Weave Net pods on this node, including this one. */
+  readonly routers: readonly RolloutPod[];
+  /** The resources that the successor lacks now. */
+  readonly shortages: readonly string[];
+  /** The resources that the successor would still lack if it were the only Weave Net pod. */
+  readonly shortagesAlone: readonly string[];
+}
+
+export class RolloutCoordinator {
+  /** The watch that tells `poll` whether a successor is pending. */
+  readonly kind: WatchedResource;
+  readonly #options: RolloutOptions;
+  readonly #api: RolloutApi;
+  readonly #env: Pick<Env, 'clock' | 'log' | 'health'>;
+  /** The names of the unscheduled Weave Net pods that were created for this node. */
+  readonly #pending = new Set<string>();
+  /** Whether this node's Weave Net pods have the label that the anti-affinity rule selects. */
+  #areLabelsRestored = false;
+  #nextPollMs = 0;
+
+  constructor(
+    options: RolloutOptions,
+    api: RolloutApi,
+    env: Pick<Env, 'clock' | 'log' | 'health'>,
+  ) {
+    this.#options = options;
+    this.#api = api;
+    this.#env = env;
+    const set = (object: unknown): void => {
+      const { name, nodeName } = parseRolloutPod(object);
+      if (nodeName === options.nodeName) this.#pending.add(name);
+    };
+    this.kind = {
+      path: podsPath(options.namespace),
+      labelSelector: POD_LABEL,
+      fieldSelector: UNSCHEDULED,
+      sink: {
+        replaceAll: (objects) => {
+          this.#pending.clear();
+          for (const object of objects) set(object);
+        },
+        set,
+        remove: (object) => void this.#pending.delete(parseRolloutPod(object).name),
+        // The node watch already reports API server outages.
+        failing: () => {},
+      },
+    };
+  }
+
+  /** Advances the update by one step. It makes no requests while no update is in progress. */
+  async poll(): Promise<void> {
+    const { clock, health } = this.#env;
+    if (clock.nowMs() < this.#nextPollMs) return;
+    const obstacle = await this.#step().catch(errorText);
+    if (obstacle !== null) this.#nextPollMs = clock.nowMs() + BLOCKED_RETRY_MS;
+    const isBlocked = obstacle !== null && this.#pending.size > 0;
+    health.set(HEALTH_KEY, isBlocked ? `the update of this node is blocked: ${obstacle}` : null);
+  }
+
+  /**
+   * Makes way for the successor while this pod is terminating. Returns true if the successor can
+   * start alongside this pod, and false if there is none or it needs this pod's resources.
+   */
+  async shutDown(): Promise<boolean> {
+    const successor = await this.#findSuccessor();
+    if (successor === undefined) return false;
+    const { routers, shortages } = await this.#measureRoom(successor);
+    await this.#api.nominate(successor.name, this.#options.nodeName);
+    if (shortages.length > 0) return false;
+    await this.#admit(successor, routers);
+    return true;
+  }
+
+  /** Returns the reason why the update is blocked, or null if it is not. */
+  async #step(): Promise<string | null> {
+    const { nodeName, podName } = this.#options;
+    const successor = this.#pending.size === 0 ? undefined : await this.#findSuccessor();
+    if (successor === undefined) {
+      if (!this.#areLabelsRestored) await this.#restoreLabels();
+      return null;
+    }
+    const { routers, shortages, shortagesAlone } = await this.#measureRoom(successor);
+    if (shortages.length === 0) {
+      await this.#api.nominate(successor.name, nodeName);
+      await this.#admit(successor, routers);
+      return null;
+    }
+    if (shortagesAlone.length > 0) {
+      return `pod ${successor.name} would not fit even in place of this pod (insufficient ${shortagesAlone.join(', ')}); lower its requests, or move a pod to another node`;
+    }
+    // Another Weave Net pod on this node is about to free its resources. A successor that the
+    // scheduler has not examined may never be scheduled.
+    const [own, ...others] = routers;
+    if (own?.name !== podName || others.length > 0 || !successor.isUnschedulable) return null;
+    return own.isTerminating ? null : await this.#replaceInPlace(own, successor, shortages);
+  }
+
+  async #findSuccessor(): Promise<RolloutPod | undefined> {
+    return (await this.#api.unscheduledRouters()).find(
+      ({ nodeName, isTerminating }) => nodeName === this.#options.nodeName && !isTerminating,
+    );
+  }
+
+  async #measureRoom(successor: RolloutPod): Promise<Room> {
+    const { nodeName, namespace } = this.#options;
+    const [{ allocatable }, listed] = await Promise.all([
+      this.#api.node(nodeName),
+      this.#api.residents(nodeName),
+    ]);
+    // The successor may have been scheduled since it was listed.
+    const residents = listed.filter(
+      (pod) => pod.namespace !== namespace || pod.name !== successor.name,
+    );
+    const routers = residents.filter((pod) => this.#isRouter(pod));
+    const shortagesBeside = (pods: readonly RolloutPod[]): readonly string[] =>
+      findShortages(
+        successor.usage,
+        pods.map(({ usage }) => usage),
+        allocatable,
+      );
+    return {
+      routers,
+      shortages: shortagesBeside(residents),
+      shortagesAlone: shortagesBeside(residents.filter((pod) => !routers.includes(pod))),
+    };
+  }
+
+  /** Lifts the anti-affinity rule, which applies in both directions. */
+  async #admit(successor: RolloutPod, routers: readonly RolloutPod[]): Promise<void> {
+    this.#areLabelsRestored = false;
+    // The successor comes first, because only the change to a running pod wakes the scheduler.
+    for (const { name, isExclusive } of [successor, ...routers]) {
+      if (isExclusive) await this.#api.setExclusive(name, false);
+    }
+  }
+
+  /**
+   * Reverts `#admit` once the successor has been scheduled. If a pod without the label were
+   * deleted, the scheduler would take up to five minutes to retry a pod that is waiting for it.
+   */
+  async #restoreLabels(): Promise<void> {
+    for (const pod of await this.#api.residents(this.#options.nodeName)) {
+      if (this.#isRouter(pod) && !pod.isExclusive) await this.#api.setExclusive(pod.name, true);
+    }
+    this.#areLabelsRestored = true;
+  }
+
+  #isRouter({ hasRouterLabel, namespace }: RolloutPod): boolean {
+    return hasRouterLabel && namespace === this.#options.namespace;
+  }
+
+  /** Retires this pod once that is safe. Returns the reason if the update is blocked. */
+  async #replaceInPlace(
+    own: RolloutPod,
+    successor: RolloutPod,
+    shortages: readonly string[],
+  ): Promise<string | null> {
+    const { log } = this.#env;
+    const prefix = `trial-${successor.name.slice(-5)}-`;
+    const trials = own.ephemeralContainers.filter(({ name }) => name.startsWith(prefix));
+    const last = trials.at(-1);
+    if (last !== undefined && last.terminated === undefined) {
+      const reason = last.waiting?.reason ?? '';
+      return /Err|BackOff|Invalid/.test(reason)
+        ? `the trial of pod ${successor.name} cannot start (${reason}); correct the DaemonSet or roll it back`
+        : null;
+    }
+    if (last?.terminated?.exitCode !== TRIAL_PASSED_EXIT_CODE) {
+      if (trials.length >= MAX_TRIALS) {
+        return `the trial of pod ${successor.name} failed; see "kubectl -n ${own.namespace} logs ${own.name} -c ${last?.name}", then correct the DaemonSet or roll it back`;
+      }
+      const container = `${prefix}${trials.length + 1}`;
+      await this.#api.startTrial(container, own, successor);
+      log.info('no room for a second Weave Net pod; testing the new version in this pod', {
+        insufficient: shortages.join(' '),
+        container,
+      });
+      return null;
+    }
+    const unfinished = await this.#findUnfinishedNode(successor);
+    if (unfinished !== null) {
+      return `the new Weave Net pod on node ${unfinished} is not ready yet; if this persists, check that pod's log`;
+    }
+    log.info('the new version passed its trial; this pod will be replaced in place');
+    await this.#api.nominate(successor.name, this.#options.nodeName);
+    await this.#api.retire(own.name);
+    return null;
+  }
+
+  /**
+   * Returns a live node that has given up its old pod for the successor's revision and still has no
+   * ready pod. The DaemonSet controller does not count such a node against `maxSurge`, so without
+   * this check, a fault that the trial misses would spread to every full node.
+   */
+  async #findUnfinishedNode({ revision }: RolloutPod): Promise<string | null> {
+    const pods = (await this.#api.routers()).filter(({ isTerminating }) => !isTerminating);
+    const served = new Set(pods.filter(({ isReady }) => isReady).map(({ nodeName }) => nodeName));
+    served.add(this.#options.nodeName);
+    for (const { nodeName, revision: other } of pods) {
+      if (other !== revision || nodeName === undefined || served.has(nodeName)) continue;
+      if ((await this.#api.node(nodeName)).isReady) return nodeName;
+    }
+    return null;
+  }
+}
