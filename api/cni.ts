@@ -118,6 +118,13 @@ export function parsePodIdFromCniArgs(args: string): string | undefined {
   return uid || (name ? `${values.get('K8S_POD_NAMESPACE') ?? ''}/${name}` : undefined);
 }
 
+/**
+ * Reports whether `CNI_ARGS` describes a Kubernetes pod. Podman also sets `K8S_POD_NAME`, but does
+ * not set a UID.
+ */
+export const isKubernetesPod = (args: string): boolean =>
+  Boolean(parseArguments(args).get('K8S_POD_UID'));
+
 /** Reports whether `ipam.type` in a network configuration names a third-party IPAM plugin. */
 export const isThirdPartyIpam = (type: unknown): type is string =>
   typeof type === 'string' && type !== '' && type !== 'weave-ipam';

@@ -26,6 +26,11 @@ export const API_RESPONSE_TIMEOUT_MS = 10_000;
 export const API_WRITE_REQUEST_TIMEOUT_MS = 60_000;
 /** Timeout for CNI requests. Container runtimes give up on a plugin after two to four minutes. */
 export const CNI_TIMEOUT_MS = 100_000;
+/**
+ * How long a CNI ADD for a Kubernetes pod waits for the router to become available. Together with
+ * CNI_TIMEOUT_MS, this is less than the four minutes that the kubelet allows for a pod sandbox.
+ */
+export const CNI_ROUTER_WAIT_MS = 120_000;
 
 /**
  * How long the response to `GET /metrics` is cached. Building it takes tens of milliseconds, and

@@ -1,7 +1,7 @@
 /** Connects the CNI operations to the router's host networking and IP allocator. */
 
 import { dirname, join } from 'node:path';
-import { type CniReply, type CniRequest, formatCniAttachmentId } from '../api/cni.js';
+import { CniErrorCode, type CniReply, type CniRequest, formatCniAttachmentId } from '../api/cni.js';
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
 import { readKernelBootId } from '../core/io/boot-id.js';
@@ -40,6 +40,8 @@ export interface CniServiceDeps {
    * the families depend on the cluster's configuration.
    */
   readonly families: () => readonly Family[];
+  /** The Kubernetes node, which may delay new pods, or null outside Kubernetes. */
+  readonly kubernetes: { podDelayReason(): Promise<string | null> } | null;
   readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'addSpec' | 'setRoutes'>;
   readonly workloadStore: WorkloadStore;
   readonly env: Env;
@@ -66,6 +68,7 @@ export class CniService {
    */
   readonly #boot: string;
   readonly #env: Env;
+  readonly #kubernetes: CniServiceDeps['kubernetes'];
   /**
    * Ignored configuration fields that have already been logged. Holds at most MAX_LOGGED_FIELDS
    * entries.
@@ -81,6 +84,7 @@ export class CniService {
     const { hostDeps, connector, ipam, families, workloads, workloadStore } = deps;
     const { env } = deps;
     this.#env = env;
+    this.#kubernetes = deps.kubernetes;
     this.#network = new PodNetwork(options, { ...hostDeps, connector });
     this.#commands = new CniCommandHandler({
       network: this.#network,
@@ -146,7 +150,14 @@ export class CniService {
     // First replay the requests that the plugin saved to disk while the router was down. Otherwise,
     // an old DEL request could undo a newer ADD request for the same pod interface.
     await this.#spoolReplayer.drain();
-    if (request.command === 'ADD') this.#spoolReplayer.prepare();
+    if (request.command === 'ADD') {
+      const details = (await this.#kubernetes?.podDelayReason()) ?? null;
+      if (details !== null) {
+        const msg = 'Weave Net has not finished setting up this node';
+        return { error: { code: CniErrorCode.tryAgainLater, msg, details } };
+      }
+      this.#spoolReplayer.prepare();
+    }
     return await this.#commands.run(request, signal);
   }
 

@@ -24,9 +24,15 @@ import {
 } from '../core/ip.js';
 import { isMulticastOrBroadcastMac, type Mac, parseMac } from '../core/mac.js';
 import { createValidatorFromParser } from '../core/text.js';
+import type { BandwidthLimits, RateLimit } from '../host/linux/host-deps.js';
 
 /** Maximum number of routes in a CNI network configuration. */
 const MAX_ROUTES = 256;
+/**
+ * Kubernetes has no annotation for the burst size, so runtimes send a placeholder of at least this
+ * many bits. Using it would let a pod transfer hundreds of megabytes before its limit applies.
+ */
+const PLACEHOLDER_BURST_BITS = 2 ** 31 - 1;
 
 /**
  * Builds a Zod schema that validates a string and converts it with `parse`. If the string is
@@ -57,19 +63,37 @@ const ipamPart = z.object({
 });
 
 /**
+ * Builds the schema of a capability argument. containerd capitalises the field names, as in
+ * `IngressRate`, because plugins that are written in Go match names case-insensitively.
+ */
+const capability = <T extends z.ZodRawShape>(shape: T) =>
+  z.preprocess((value) => {
+    if (typeof value !== 'object' || value === null) return value ?? {};
+    const fields = Object.entries(value).filter(([, field]) => field !== null);
+    return Object.fromEntries(
+      fields.map(([key, field]) => [key.charAt(0).toLowerCase() + key.slice(1), field]),
+    );
+  }, z.object(shape));
+const bits = z.number().min(0).max(Number.MAX_SAFE_INTEGER).optional();
+
+/**
  * The schema of the `runtimeConfig` field, in which the container runtime passes per-pod settings.
  * The CNI specification calls these settings capability arguments.
  */
 const runtimeConfig = z.object({
   ips: z.array(z.string()).default([]),
   mac: z.string().optional(),
-  dns: z
-    .object({
-      servers: z.array(z.string()).optional(),
-      searches: z.array(z.string()).optional(),
-      options: z.array(z.string()).optional(),
-    })
-    .default({}),
+  dns: capability({
+    servers: z.array(z.string()).optional(),
+    searches: z.array(z.string()).optional(),
+    options: z.array(z.string()).optional(),
+  }).default({}),
+  bandwidth: capability({
+    ingressRate: bits,
+    ingressBurst: bits,
+    egressRate: bits,
+    egressBurst: bits,
+  }).default({}),
 });
 
 const schema = z.object({
@@ -85,7 +109,7 @@ const schema = z.object({
   hairpinMode: z.boolean().default(true),
   ipam: ipamPart,
   dns: dns.default({}),
-  runtimeConfig: runtimeConfig.default({ ips: [], dns: {} }),
+  runtimeConfig: runtimeConfig.default({ ips: [], dns: {}, bandwidth: {} }),
   // `args.cni` is an older convention for requesting addresses, which some runtimes still use.
   args: z
     .object({
@@ -117,8 +141,6 @@ const UNSUPPORTED_FIELDS: Readonly<Record<string, string>> = {
   vlan: 'all pods share one Ethernet segment; use network policies to isolate them',
   'runtimeConfig.portMappings':
     'add the "portmap" plugin to the plugin list and move this capability to it',
-  'runtimeConfig.bandwidth':
-    'add the "bandwidth" plugin to the plugin list and move this capability to it',
   'runtimeConfig.ipRanges': 'use ipam.subnet instead',
   'ipam.ranges': 'use ipam.subnet instead',
 };
@@ -233,6 +255,18 @@ function checkVersion(version: string): void {
 
 export const getConfiguredSubnet = (config: CniConfig): Cidr | null =>
   config.ipam.subnet === undefined ? null : networkOf(config.ipam.subnet);
+
+/** Returns the limits that the runtime requested through the `bandwidth` capability. */
+export function getBandwidthLimits({ runtimeConfig: { bandwidth } }: CniConfig): BandwidthLimits {
+  const limit = (bitsPerSecond = 0, burst = 0): RateLimit | null => {
+    const burstBits = burst > 0 && burst < PLACEHOLDER_BURST_BITS ? burst : null;
+    return bitsPerSecond === 0 ? null : { bitsPerSecond, burstBits };
+  };
+  return {
+    ingress: limit(bandwidth.ingressRate, bandwidth.ingressBurst),
+    egress: limit(bandwidth.egressRate, bandwidth.egressBurst),
+  };
+}
 
 /**
  * A static address requested for a pod. If `prefixLength` is null, the subnet's prefix length is

@@ -11,8 +11,8 @@ import {
 } from '../api/cni.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';
-import type { HostDeps, NetnsHandle } from '../host/linux/host-deps.js';
-import { derivePodVethName } from '../host/linux/interface-names.js';
+import type { BandwidthLimits, HostDeps, NetnsHandle } from '../host/linux/host-deps.js';
+import { deriveIfbName, derivePodVethName } from '../host/linux/interface-names.js';
 import type { LinkState } from '../host/linux/link-state.js';
 import type { WorkloadConnector, WorkloadInterfaceSpec } from '../workloads/registry/connect.js';
 import type { CniResultInterface } from './result.js';
@@ -30,6 +30,7 @@ export type PodInterfaceSpec = Pick<
   readonly ifName: string;
   /** The pod's IPv4 and IPv6 addresses. */
   readonly addresses: readonly Cidr[];
+  readonly bandwidth: BandwidthLimits;
 };
 
 export interface PodAttachResult {
@@ -111,6 +112,7 @@ export class PodNetwork {
     ident,
     netns: path,
     ifName,
+    bandwidth,
     ...settings
   }: PodInterfaceSpec): Promise<PodAttachResult> {
     const netns = this.#open(path);
@@ -122,6 +124,12 @@ export class PodNetwork {
         alias: ident,
         guardsMulticast: false,
       });
+      try {
+        this.#deps.ip.limitBandwidth(port.name, bandwidth);
+      } catch (error) {
+        await this.remove(ident);
+        throw error;
+      }
       const inner = { name: ifName, mac: link.mac, sandbox: path };
       return { interfaces: [{ name: port.name, mac: port.mac }, inner], routedElsewhere };
     } finally {
@@ -190,13 +198,16 @@ export class PodNetwork {
   }
 
   /**
-   * Deletes a pod's veth pair, if it exists, by deleting the host end. Resolves once the pair has
-   * been removed.
+   * Deletes a pod's veth pair and the IFB device of its bandwidth limit, if they exist. Resolves
+   * once they have been removed.
    */
   async remove(ident: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;
-    const port = ip.link(netns.host, derivePodVethName(ident));
+    const portName = derivePodVethName(ident);
+    const port = ip.link(netns.host, portName);
     if (port !== null) await connector.detach(port);
+    const ifb = ip.link(netns.host, deriveIfbName(portName));
+    if (ifb !== null) await ip.remove(ifb.index);
   }
 
   #ports(prefix: string): LinkState[] {

@@ -33,6 +33,7 @@ import type { IpamRunner } from '../ipam/io/runner.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
 import {
   type CniConfig,
+  getBandwidthLimits,
   getConfiguredSubnet,
   parseCniConfig,
   parseRequestedIpsAndMac,
@@ -270,6 +271,7 @@ export class CniCommandHandler {
         mac: requested.mac,
         mtu: config.mtu || null,
         hairpin: config.hairpinMode,
+        bandwidth: getBandwidthLimits(config),
       });
       const elsewhere = new Set(routedElsewhere.map(formatCidr));
       const isViaHost = ({ destination, gateway }: PlannedRoute): boolean =>

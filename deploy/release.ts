@@ -17,6 +17,7 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
 import {
+  buildReleaseManifest,
   extractReleaseNotes,
   packHelmChart,
   RELEASE_PUBLIC_KEY_FILE,
@@ -66,6 +67,7 @@ function release(): void {
   }
   const { version } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
   const notes = extractReleaseNotes(readFileSync(join(root, 'CHANGELOG.md'), 'utf8'), version);
+  const manifest = buildReleaseManifest(root, process.env['IMAGE_REPOSITORY'] ?? '');
 
   run('npm run test:all -- --yes && npm run check');
 
@@ -86,7 +88,7 @@ function release(): void {
   const platforms = '--platform linux/amd64,linux/arm64';
   const source = `--file deploy/kubernetes/Dockerfile --tag weave-net:${version} .`;
   run(`docker buildx build ${platforms} --output ${image} ${source}`);
-  copyFileSync(join(root, 'deploy/kubernetes/base/weave-net.yaml'), join(out, 'weave-net.yaml'));
+  writeFileSync(join(out, 'weave-net.yaml'), manifest);
   packHelmChart(root, out, version);
   writeFileSync(join(out, 'release-notes.md'), notes);
   writeSignedChecksums(out, key);

@@ -14,7 +14,6 @@ import {
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
   CONFLIST_FILE,
   LEGACY_CNI_CONFIG_FILE,
-  SUSPENDED_CONFLIST_FILE,
 } from '../api/cni-conflist.js';
 import {
   ALLOW_RULES_NFT_TABLE,
@@ -237,9 +236,7 @@ function fileLeftovers(root: string): readonly RemovableHostResource[] {
 /** Returns an object that finds and removes Weave Net's CNI configuration files in `directory`. */
 export const createCniConfigRemover = (directory: string): RemovableHostResource =>
   files('CNI configuration', () =>
-    filesIn(directory, (name) =>
-      [CONFLIST_FILE, SUSPENDED_CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE].includes(name),
-    ),
+    filesIn(directory, (name) => [CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE].includes(name)),
   );
 
 /** Returns an object that finds and removes Weave Net's CNI plugin binaries in `directory`. */

@@ -263,7 +263,7 @@ export class RouterInstance {
     if (cluster !== null) await this.#use('network policies', policies)?.start(cluster);
 
     const families = () => kubernetes?.podFamilies ?? FAMILIES;
-    const cni = createCniFeature(config, { ...shared, ...workloads, families });
+    const cni = createCniFeature(config, { ...shared, ...workloads, families, kubernetes });
     this.#use('CNI service', cni);
     const opened = pluginSocket?.socket ?? null;
     const docker = await createDockerFeature(config, { ...shared, ...workloads, opened });

@@ -3,15 +3,23 @@
  * On Kubernetes nodes, the Weave Net pod installs a faster plugin instead.
  * Source: docs/reference/cli.md 4 "setup", 7.
  */
-import { chmodSync, existsSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { CNI_PLUGIN_NAMES, CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../api/cni-conflist.js';
 import {
-  buildConflist,
-  CNI_PLUGIN_NAMES,
-  CONFLIST_FILE,
-  LEGACY_CNI_CONFIG_FILE,
-} from '../../api/cni-conflist.js';
+  type ConflistSettings,
+  findConflistProblems,
+  updateConflist,
+} from '../../api/cni-conflist-update.js';
 
 /** Path of the compiled plugin, dist/cni/plugin/weave-net.js. */
 const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.js', import.meta.url));
@@ -39,12 +47,12 @@ export const CNI_INSTALL_DIRECTORIES: CniInstallDirectories = {
 };
 
 /**
- * Installs the CNI plugin, and writes its network configuration (.conflist) if that file does not
- * exist yet. Returns messages for the user.
+ * Installs the CNI plugin, and writes its network configuration (.conflist) unless that file has
+ * been edited. Returns messages for the user.
  */
 export function installCniPlugin(
   { plugins, configurations }: CniInstallDirectories,
-  options: { readonly hairpin: boolean },
+  settings: ConflistSettings,
 ): readonly string[] {
   mkdirSync(plugins, { recursive: true });
   for (const name of CNI_PLUGIN_NAMES) replace(join(plugins, name), SCRIPT, 0o755);
@@ -54,8 +62,14 @@ export function installCniPlugin(
   }
   rmSync(join(configurations, LEGACY_CNI_CONFIG_FILE), { force: true });
   const path = join(configurations, CONFLIST_FILE);
-  if (!existsSync(path)) replace(path, buildConflist(options), 0o644);
+  const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
+  const text = updateConflist(existing, settings);
+  if (text !== existing) replace(path, text, 0o644);
   const notes = [`${installed}; its configuration is ${path}.`];
+  const problems = findConflistProblems(text, settings);
+  if (problems !== null) {
+    notes.push(`Warning: ${problems}. Correct the file, or delete it and run "weave setup" again.`);
+  }
   if (![plugins, ...DISTRO_PLUGIN_DIRS].some((dir) => existsSync(join(dir, 'portmap')))) {
     notes.push(
       `Warning: the configuration also requires the portmap plugin, which is missing from ${plugins}.`,

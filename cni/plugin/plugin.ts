@@ -1,7 +1,8 @@
 /**
  * The CNI plugin. It validates the runtime's request, forwards it to the router and prints the
  * response. It is kept small because the runtime starts it for every pod. DEL succeeds even if the
- * router is down: the request is spooled to disk and replayed later.
+ * router is down: the request is spooled to disk and replayed later. An ADD for a Kubernetes pod
+ * waits for the router.
  * Source: CNI specification 1.1.0 sections 2 and 4.
  */
 import {
@@ -15,13 +16,16 @@ import {
   type CniRequest,
   DEFAULT_CNI_VERSION,
   formatCniAttachmentId,
+  isKubernetesPod,
   isThirdPartyIpam,
   parseAddressesFromCniArgs,
   parsePodIdFromCniArgs,
   SUPPORTED_CNI_VERSIONS,
 } from '../../api/cni.js';
+import { CNI_ROUTER_WAIT_MS } from '../../api/limits.js';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
+const RETRY_INTERVAL_MS = 500;
 
 export interface CniPluginDeps {
   readonly env: Readonly<Record<string, string | undefined>>;
@@ -41,6 +45,9 @@ export interface CniPluginDeps {
    * @throws {CniError} If that plugin fails.
    */
   readonly delegate: (type: string, command: CniCommand, stdin: string) => Promise<string>;
+  /** Returns the time on a monotonic clock. */
+  readonly nowMs: () => number;
+  readonly sleep: (ms: number) => Promise<void>;
 }
 
 export interface CniPluginOutput {
@@ -64,7 +71,9 @@ export async function runCniPlugin(
     if (typeof config['cniVersion'] === 'string') version = config['cniVersion'];
     if (command === 'VERSION') return print(versions(version));
     const request = makeRequest(plugin, command, config, deps.env);
-    return print(await perform(request, stdin, deps));
+    const waits = command === 'ADD' && isKubernetesPod(deps.env['CNI_ARGS'] ?? '');
+    const ask = waits ? (one: CniRequest) => askWithRetries(one, deps) : deps.ask;
+    return print(await perform(request, stdin, { ...deps, ask }));
   } catch (error) {
     const isCniError = error instanceof CniError;
     const code = isCniError ? error.code : CniErrorCode.failed;
@@ -147,6 +156,26 @@ function makeRequest(
     ...(pod === undefined ? {} : { pod }),
     ...(requested === undefined ? {} : { arguments: requested }),
   };
+}
+
+/**
+ * Repeats a request while the router is down or asks for a retry, for up to CNI_ROUTER_WAIT_MS.
+ * After a reboot, the kubelet starts the router's pod and all other pods at the same time, and it
+ * reports every failed ADD as a FailedCreatePodSandBox event. Repeating an ADD is safe, because the
+ * command is idempotent.
+ */
+async function askWithRetries(
+  request: CniRequest,
+  { ask, nowMs, sleep }: CniPluginDeps,
+): Promise<CniReply | null> {
+  const deadlineMs = nowMs() + CNI_ROUTER_WAIT_MS;
+  for (;;) {
+    const reply = await ask(request);
+    const isTemporary =
+      reply === null || ('error' in reply && reply.error.code === CniErrorCode.tryAgainLater);
+    if (!isTemporary || nowMs() >= deadlineMs) return reply;
+    await sleep(RETRY_INTERVAL_MS);
+  }
 }
 
 async function perform(

@@ -21,6 +21,7 @@ interface BunRuntime {
   readonly stdin: { text(): Promise<string> };
   readonly stdout: object;
   write(destination: object, text: string): Promise<number>;
+  sleep(ms: number): Promise<void>;
 }
 declare const Bun: BunRuntime;
 
@@ -61,6 +62,8 @@ const { stdout, exitCode } = await runCniPlugin(pluginFromBinaryName(process.arg
     const { runDelegatedPlugin } = await import('./delegate.js');
     return await runDelegatedPlugin(type, command, stdin, env);
   },
+  nowMs: () => performance.now(),
+  sleep: (ms) => Bun.sleep(ms),
 });
 await Bun.write(Bun.stdout, stdout);
 process.exit(exitCode);

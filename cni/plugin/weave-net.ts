@@ -4,6 +4,7 @@
  * argument, or else by the name of the binary. WEAVE_SOCKET overrides the router's socket path, and
  * WEAVE_CNI_STATE overrides the spool directory.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CNI_SPOOL_DIR, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { spoolRequest } from '../../api/io/cni-spool.js';
 import { createHttpTransport } from '../../api/io/http-transport.js';
@@ -31,6 +32,8 @@ const { stdout, exitCode } = await runCniPlugin(
     ask: (request) => sendCniRequestToRouter(router, request),
     spool: async (key, request) => spoolRequest(spoolDirectory, key, request),
     delegate: (type, command, stdin) => runDelegatedPlugin(type, command, stdin, env),
+    nowMs: () => performance.now(),
+    sleep,
   },
 );
 process.exitCode = exitCode;

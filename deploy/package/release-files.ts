@@ -34,6 +34,21 @@ export function extractReleaseNotes(changelog: string, version: string): string 
   return `# ${version}\n${section.slice(section.indexOf('\n') + 1).trimEnd()}\n${VERIFY}`;
 }
 
+/**
+ * Returns the Kubernetes manifest for a release. It names the published image, so that users can
+ * apply it without editing it.
+ * @param repository The image name without a tag, such as `REGISTRY/weave-net`.
+ */
+export function buildReleaseManifest(root: string, repository: string): string {
+  if (!/^[\w.:-]+(\/[\w.-]+)+$/.test(repository)) {
+    throw new Error(
+      'set IMAGE_REPOSITORY to the name under which the image will be published, without a tag, such as REGISTRY/weave-net',
+    );
+  }
+  const manifest = readFileSync(join(root, 'deploy/kubernetes/base/weave-net.yaml'), 'utf8');
+  return manifest.replaceAll('image: weave-net:', `image: ${repository}:`);
+}
+
 /** Packs the Helm chart, as `helm package` does. */
 export function packHelmChart(root: string, out: string, version: string): void {
   const owner = ['--owner=0', '--group=0', '--sort=name', '--transform=s,^chart,weave-net,'];

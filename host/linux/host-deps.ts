@@ -56,6 +56,18 @@ export interface VethPairSpec {
   readonly alias?: string;
 }
 
+export interface RateLimit {
+  readonly bitsPerSecond: number;
+  /** The amount that may be sent at full speed, or null to derive it from the rate. */
+  readonly burstBits: number | null;
+}
+
+/** The limits for traffic to (ingress) and from (egress) a workload. Null means unlimited. */
+export interface BandwidthLimits {
+  readonly ingress: RateLimit | null;
+  readonly egress: RateLimit | null;
+}
+
 export interface UnderlayRoutingPlan {
   /** The name of the overlay bridge. */
   readonly bridge: string;
@@ -111,6 +123,12 @@ export interface IpTool {
    * @throws {WeaveError} `ip-failed` for any other failure.
    */
   addVethPair(plan: VethPairSpec): Pick<LinkState, 'index' | 'mac'>;
+  /**
+   * Limits the bandwidth of the workload behind a bridge port. An egress limit creates the device
+   * `deriveIfbName(portName)`, which the caller must delete together with the port. Idempotent.
+   * @throws {WeaveError} `ip-failed` if the kernel cannot apply a limit.
+   */
+  limitBandwidth(portName: string, limits: BandwidthLimits): void;
   /**
    * Deletes a host interface and its veth peer. The method is asynchronous because the kernel takes
    * several milliseconds. It succeeds even if the interface no longer exists.

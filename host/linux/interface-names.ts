@@ -68,6 +68,10 @@ export const deriveWorkloadVethName = (netnsInode: number): string => portNameOf
 export const derivePodVethName = (ident: string): string =>
   portNameOf(createHash('sha256').update(ident).digest().readUIntBE(0, 6));
 
+/** Returns the name of the IFB device that limits the egress bandwidth of a workload's port. */
+export const deriveIfbName = (portName: string): string =>
+  `${WEAVE_INTERFACE_NAME_PREFIX}bw${portName.slice(-SUFFIX_LENGTH)}`;
+
 const portNameOf = (number: number): string =>
   WORKLOAD_VETH_NAME_PREFIX + (number % SUFFIX_LIMIT).toString(36).padStart(SUFFIX_LENGTH, '0');
 

@@ -5,6 +5,7 @@ import { errorText, WeaveError } from '../../core/errors.js';
 import { Errno } from '../../sys/libc.js';
 import { hasErrno } from '../../sys/netlink/netlink.js';
 import { type NetlinkLink, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { limitBandwidth } from './bandwidth.js';
 import type { IpTool, NetnsHandle, VethPairSpec } from './host-deps.js';
 import { runInsideNetns } from './inside-netns.js';
 import type { LinkSettings, NetworkConfigChange } from './ip-change.js';
@@ -39,6 +40,7 @@ export function createIpTool(host: NetnsHandle, minVethMtu = 0): IpTool {
       });
     },
     addVethPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan, minVethMtu)),
+    limitBandwidth: (portName, limits) => limitBandwidth(host, portName, limits),
     remove: (index) => removal.remove(index),
   };
 }

@@ -3,16 +3,12 @@
  * and the router's stored state.
  */
 import { existsSync, readFileSync } from 'node:fs';
-import { mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
+import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { z } from 'zod';
-import {
-  buildConflist,
-  CONFLIST_FILE,
-  LEGACY_CNI_CONFIG_FILE,
-  SUSPENDED_CONFLIST_FILE,
-} from '../../api/cni-conflist.js';
+import { CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../api/cni-conflist.js';
+import { findConflistProblems, updateConflist } from '../../api/cni-conflist-update.js';
 import { DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import {
   DEFAULT_BRIDGE_NAME,
@@ -99,15 +95,6 @@ function withRoutes(work: (netlink: RouteNetlink) => void): void {
 /** The name prefix of a pod's host-side veth, both in this version and in Weave Net 2. */
 const POD_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}pl`;
 
-/**
- * Reports whether any network interface has a name that starts with `prefix`. With the default
- * prefix, the result shows whether a Weave Net router has run since boot.
- */
-function hasInterfaces(prefix = WEAVE_INTERFACE_NAME_PREFIX): boolean {
-  const lines = readFileSync('/proc/thread-self/net/dev', 'utf8').split('\n');
-  return lines.some((line) => line.trimStart().startsWith(prefix));
-}
-
 /** Creates a `NodeFileManager` that uses the container runtime's actual CNI directories. */
 export async function createNodeFileManager(
   { hostRoot: mounted, procPath, dbPrefix, socketPath, kubernetes }: NodeConfig,
@@ -178,10 +165,6 @@ export class NodeFileManager {
     return join(this.#configDirectory, CONFLIST_FILE);
   }
 
-  get #suspendedPath(): string {
-    return join(this.#configDirectory, SUSPENDED_CONFLIST_FILE);
-  }
-
   /**
    * The path of the `configured` marker file. If the file exists, this node has been set up since
    * it last booted. The file is created at the end of setup, in a directory that is emptied on
@@ -192,21 +175,12 @@ export class NodeFileManager {
   }
 
   /**
-   * Temporarily disables Weave Net's CNI configuration file after a reboot, by renaming it.
-   * Otherwise the kubelet would start pods before the router is ready, and those pods would fail.
-   * `writeConflist` restores the file later. Returns whether the file was renamed.
+   * Reports whether node setup has yet to complete for the first time since the host booted. If
+   * pods are attached, the marker file is missing only because another program cleaned up /run, or
+   * because Weave Net 2 set up the node.
    */
-  async suspendConflist(): Promise<boolean> {
-    const hasBooted = existsSync(this.#listed.path) && !existsSync(this.#configuredPath);
-    if (!hasBooted || !existsSync(this.#conflistPath)) return false;
-    // If Weave Net's network interfaces still exist, the host has not rebooted. The `configured`
-    // marker file is missing only because another program cleaned up /run.
-    if (hasInterfaces()) return false;
-    // Keep Weave Net's CNI configuration if another one exists, such as Podman's. Otherwise, the
-    // runtime would fall back to it and attach pods to the wrong network.
-    if (hasOtherCniConfig(await this.#configs())) return false;
-    await rename(this.#conflistPath, this.#suspendedPath);
-    return true;
+  isAwaitingSetup(): boolean {
+    return !existsSync(this.#configuredPath) && !this.hasPods();
   }
 
   /**
@@ -215,7 +189,7 @@ export class NodeFileManager {
    * @throws {WeaveError} `is-only-network`
    */
   assertNotPrimaryNetwork(): void {
-    if (!existsSync(this.#conflistPath) && !existsSync(this.#suspendedPath)) return;
+    if (!existsSync(this.#conflistPath)) return;
     throw new WeaveError(
       'is-only-network',
       `cannot run as a second network because Weave Net is already this cluster's primary network (found ${CONFLIST_FILE}); uninstall it first as described in docs/kubernetes.md, or reapply the previous manifests`,
@@ -223,22 +197,36 @@ export class NodeFileManager {
   }
 
   /**
-   * Installs Weave Net's CNI configuration file. An existing file is never overwritten. If
-   * `suspendConflist` had disabled the file, it is renamed back. Returns whether a new file was
-   * created.
+   * Creates or updates Weave Net's CNI configuration file, unless an administrator has edited it.
+   * Returns whether the file was written.
    */
   async writeConflist(): Promise<boolean> {
     await rm(join(this.#configDirectory, LEGACY_CNI_CONFIG_FILE), { force: true });
-    const isNew = !existsSync(this.#conflistPath) && !existsSync(this.#suspendedPath);
-    if (isNew) {
+    const existing = await this.#readConflist();
+    const text = updateConflist(existing, this.#options);
+    if (text !== existing) {
       await mkdir(this.#configDirectory, { recursive: true, mode: 0o755 });
-      await replaceFile(this.#conflistPath, Buffer.from(buildConflist(this.#options)), 0o644);
-    } else if (!existsSync(this.#conflistPath)) {
-      await rename(this.#suspendedPath, this.#conflistPath);
+      await replaceFile(this.#conflistPath, Buffer.from(text), 0o644);
     }
-    await rm(this.#suspendedPath, { force: true });
     await this.#markConfigured();
-    return isNew;
+    return text !== existing;
+  }
+
+  /**
+   * Returns a warning if settings have no effect because of edits to the CNI configuration file, or
+   * null otherwise.
+   */
+  async conflistProblems(): Promise<string | null> {
+    const text = await this.#readConflist();
+    const problems = text === null ? null : findConflistProblems(text, this.#options);
+    return (
+      problems &&
+      `${problems}. Correct the file, or delete it and restart this node's Weave Net pod`
+    );
+  }
+
+  async #readConflist(): Promise<string | null> {
+    return existsSync(this.#conflistPath) ? await readFile(this.#conflistPath, 'utf8') : null;
   }
 
   /**
@@ -323,7 +311,8 @@ export class NodeFileManager {
   }
 
   hasPods(): boolean {
-    return hasInterfaces(POD_PREFIX);
+    const lines = readFileSync('/proc/thread-self/net/dev', 'utf8').split('\n');
+    return lines.some((line) => line.trimStart().startsWith(POD_PREFIX));
   }
 
   /**

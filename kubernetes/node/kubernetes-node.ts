@@ -136,11 +136,7 @@ export async function prepareNode(
   // mount only one of them.
   const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
-  const isFirst = !isRestart && !(await isServed());
   if (kubernetes.isSecond) (await host).assertNotPrimaryNetwork();
-  else if (isFirst && (await (await host).suspendConflist())) {
-    log.info('the host has rebooted; delaying the start of new pods until the router is ready');
-  }
   const client = new KubernetesClient(processEnv);
   const api = new ClusterApi(client);
   const staleStateCheck = new StaleStateCheck(nodeName, { host, api, log });
@@ -371,6 +367,17 @@ export class KubernetesNode {
         nodeFamilies.includes(family) ||
         (service !== null && ipFamily(service) === family),
     );
+  }
+
+  /**
+   * Returns the reason why new pods must wait, or null if they may be attached. The CNI
+   * configuration survives a reboot, so the kubelet starts pods before node setup has completed.
+   */
+  async podDelayReason(): Promise<string | null> {
+    const { host, second } = this.#components;
+    if (second !== null || !(await host).isAwaitingSetup()) return null;
+    const state = await this.#router?.reporter.health.ready();
+    return state?.ok === false ? state.text : 'check the log of the Weave Net pod on this node';
   }
 
   /**

@@ -3,6 +3,7 @@
  *
  * - Other software, such as a node upgrade, may delete the CNI plugin or its configuration, or add
  *   a configuration that takes precedence. Pods then get no network or the wrong one.
+ * - An administrator's edits to the CNI configuration may keep settings from taking effect.
  * - containerd stops watching the configuration directory if it is deleted and recreated. It also
  *   loads no configuration while an invalid file sorts before ours.
  * - A cloud controller may set the NetworkUnavailable condition again while it waits for a cloud
@@ -36,6 +37,8 @@ export interface NodeMaintenanceDeps {
      * null if there is none.
      */
     invalidConfig(): Promise<string | null>;
+    /** Returns a warning if edits to the CNI configuration disable a setting, or null otherwise. */
+    conflistProblems(): Promise<string | null>;
     /**
      * Reads the saved list of addresses (in CIDR notation) that the router has assigned to the
      * bridge. The list includes addresses from before the router last restarted.
@@ -80,6 +83,7 @@ export class NodeMaintenance {
    */
   readonly checks: Readonly<Record<string, () => Promise<void>>> = {
     'check CNI files': () => this.#checkFiles(),
+    'check the CNI configuration': () => this.#checkConflist(),
     'check the container runtime': () => this.#checkRuntime(),
     'check the Node object': () => this.#checkObject(),
     'remove old bridge addresses': () => this.#checkAddresses(),
@@ -104,6 +108,11 @@ export class NodeMaintenance {
       problem = `failed to restore the missing CNI files: ${errorText(error)}`;
     }
     env.health.set('network of new pods', problem && `new pods will not use Weave Net: ${problem}`);
+  }
+
+  async #checkConflist(): Promise<void> {
+    const { host, env } = this.#deps;
+    env.health.set('CNI configuration', await host.conflistProblems());
   }
 
   async #checkRuntime(): Promise<void> {

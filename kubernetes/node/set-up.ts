@@ -33,8 +33,8 @@ export interface NodeSetupDeps {
     /** Installs the CNI plugin. This is idempotent. */
     installPlugin(): Promise<void>;
     /**
-     * Writes the CNI configuration unless it already exists. Returns whether a new file was
-     * written.
+     * Creates or updates the CNI configuration, unless it has been edited. Returns whether the file
+     * was written.
      */
     writeConflist(): Promise<boolean>;
     /**
@@ -88,8 +88,10 @@ export async function setUpNode(
   log.info('assigned an address to the bridge', { addresses: exposed.join(' ') });
   const [bridgeAddress = ''] = exposed[0]?.split('/') ?? [];
   await retryStep('install the CNI plugin', deps, () => host.installPlugin());
-  const isNew = await retryStep('write the CNI configuration', deps, () => host.writeConflist());
-  log.info('CNI plugin installed', { configuration: isNew ? 'written' : 'kept' });
+  const isWritten = await retryStep('write the CNI configuration', deps, () =>
+    host.writeConflist(),
+  );
+  log.info('CNI plugin installed', { configuration: isWritten ? 'written' : 'kept' });
   await waitForCondition('new pods use Weave Net', deps, () => host.overruled());
   await retryStep('clear the NetworkUnavailable condition', deps, () =>
     cluster.networkAvailable(bridgeAddress),

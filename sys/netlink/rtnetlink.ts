@@ -329,6 +329,15 @@ export class RouteNetlink {
     this.#socket.request(writer, `failed to create VXLAN device ${name} on UDP port ${port}`);
   }
 
+  /** Creates an IFB device, which applies its qdisc to frames that are redirected to it. */
+  addIfb(name: string, mtu: number): void {
+    const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
+      .attributeText(IFLA.name, name)
+      .attributeU32(IFLA.mtu, mtu)
+      .nest(IFLA.linkInfo, (info) => info.attributeText(IFLA_INFO_KIND, 'ifb'));
+    this.#socket.request(writer, `create IFB device ${name}`);
+  }
+
   deleteLink(index: number): void {
     this.#socket.request(linkWriter(RTM_DELLINK, CHANGE, index), 'delete interface');
   }

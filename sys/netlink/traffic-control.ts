@@ -2,7 +2,9 @@
  * Attaches eBPF programs to the ingress or egress of an interface. They stay attached after this
  * process exits. TCX is used where available (../bpf/tcx.ts). Otherwise programs are attached as tc
  * filters on a clsact qdisc. The kernel runs tc filters after any TCX programs.
- * Source: tc(8), tc-bpf(8), linux/pkt_sched.h, linux/pkt_cls.h.
+ *
+ * Also provides the qdisc and the filter that bandwidth limits need.
+ * Source: tc(8), tc-bpf(8), linux/pkt_sched.h, linux/pkt_cls.h, linux/tc_act/tc_mirred.h.
  */
 import { attachTcx, detachTcx, listTcxPrograms } from '../bpf/tcx.js';
 import { Errno } from '../libc.js';
@@ -13,6 +15,7 @@ import {
   NLM_F_CREATE,
   NLM_F_DUMP,
   NLM_F_EXCL,
+  NLM_F_REPLACE,
   NLM_F_REQUEST,
   parseNetlinkAttributes,
   parseStringAttribute,
@@ -37,6 +40,17 @@ const ALL_PROTOCOLS_INFO = (1 << 16) | 0x0300;
  * EtherType 0xffff.
  */
 const NO_PROTOCOL_INFO = (1 << 16) | 0xffff;
+const ROOT_PARENT = 0xffff_ffff;
+const TBF_HANDLE = 0x1_0000;
+const TCA_TBF = { parameters: 1, rate64: 4, burst: 6 } as const;
+const TC_LINKLAYER_ETHERNET = 1;
+const TCA_U32 = { selector: 5, actions: 7 } as const;
+/** The u32 filter handle `800::800`, which is the first entry of the default hash table. */
+const U32_HANDLE = 0x8000_0800;
+const TC_U32_TERMINAL = 1;
+const TCA_MIRRED_PARAMETERS = 2;
+const TCA_EGRESS_REDIRECT = 1;
+const TC_ACT_STOLEN = 4;
 const HANDLE = 1;
 const BODY_BYTES = 20;
 const CHANGE = NLM_F_REQUEST | NLM_F_ACK;
@@ -167,6 +181,76 @@ function filters(device: number, direction: TcDirection): AttachedProgram[] {
         ? []
         : [{ id, name: parseStringAttribute(program.get(TCA_BPF.name)) }];
     });
+  } finally {
+    socket.close();
+  }
+}
+
+export interface TbfParameters {
+  readonly bytesPerSecond: number;
+  readonly burstBytes: number;
+  /** The size of the queue in which frames wait for tokens. */
+  readonly queueBytes: number;
+}
+
+/**
+ * Limits an interface's transmit rate by replacing its root qdisc with a token bucket filter.
+ * @throws {SysError} `ENOENT` if the kernel lacks sch_tbf.
+ */
+export function setTokenBucket(device: number, bucket: TbfParameters): void {
+  // `struct tc_tbf_qopt` starts with a 12-byte rate and a 12-byte peak rate, followed by the limit.
+  const parameters = Buffer.alloc(36);
+  parameters.writeUInt8(TC_LINKLAYER_ETHERNET, 1);
+  parameters.writeUInt32LE(Math.min(bucket.bytesPerSecond, 0xffff_ffff), 8);
+  parameters.writeUInt32LE(bucket.queueBytes, 24);
+  const rate = Buffer.alloc(8);
+  rate.writeBigUInt64LE(BigInt(bucket.bytesPerSecond));
+  const flags = CHANGE | NLM_F_CREATE | NLM_F_REPLACE;
+  const writer = message(RTM_NEWQDISC, flags, device, TBF_HANDLE, ROOT_PARENT)
+    .attributeText(TCA_KIND, 'tbf')
+    .nest(TCA_OPTIONS, (options) =>
+      options
+        .attribute(TCA_TBF.parameters, parameters)
+        .attribute(TCA_TBF.rate64, rate)
+        .attributeU32(TCA_TBF.burst, bucket.burstBytes),
+    );
+  const socket = new Netlink(NETLINK_ROUTE);
+  try {
+    socket.request(writer, 'add tbf qdisc');
+  } finally {
+    socket.close();
+  }
+}
+
+/**
+ * Redirects all frames that `device` receives to the transmit queue of `target`. Idempotent.
+ * @throws {SysError} `ENOENT` if the kernel lacks clsact, cls_u32 or act_mirred.
+ */
+export function redirectIngress(device: number, target: number): void {
+  // A `struct tc_u32_sel` without keys matches every frame.
+  const selector = Buffer.alloc(16);
+  selector.writeUInt8(TC_U32_TERMINAL, 0);
+  // `struct tc_mirred` has the verdict at offset 8, the mode at 20 and the interface index at 24.
+  const mirred = Buffer.alloc(28);
+  mirred.writeUInt32LE(TC_ACT_STOLEN, 8);
+  mirred.writeUInt32LE(TCA_EGRESS_REDIRECT, 20);
+  mirred.writeUInt32LE(target, 24);
+  const writeAction = (action: NetlinkWriter): NetlinkWriter =>
+    action
+      .attributeText(TCA_KIND, 'mirred')
+      .nest(TCA_OPTIONS, (options) => options.attribute(TCA_MIRRED_PARAMETERS, mirred));
+  const place = [device, U32_HANDLE, PARENTS.in, ALL_PROTOCOLS_INFO] as const;
+  const writer = message(RTM_NEWTFILTER, CHANGE | NLM_F_CREATE, ...place)
+    .attributeText(TCA_KIND, 'u32')
+    .nest(TCA_OPTIONS, (options) =>
+      options
+        .attribute(TCA_U32.selector, selector)
+        .nest(TCA_U32.actions, (actions) => actions.nest(1, writeAction)),
+    );
+  const socket = new Netlink(NETLINK_ROUTE);
+  try {
+    addClsact(socket, device);
+    socket.request(writer, 'add redirect filter');
   } finally {
     socket.close();
   }

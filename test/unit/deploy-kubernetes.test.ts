@@ -24,6 +24,7 @@ import {
 } from 'kubernetes-models/rbac.authorization.k8s.io/v1';
 import { ConfigMap, Secret, ServiceAccount } from 'kubernetes-models/v1';
 import { parse as parseYaml } from 'yaml';
+import { buildReleaseManifest } from '../../deploy/package/release-files.js';
 import { REPLACEMENT_POD_WAIT_MS } from '../../kubernetes/node/kubernetes-node.js';
 import { type Manifest, parseManifests as parse, renderChart } from '../support/chart.js';
 import { findProgram } from '../support/cluster/programs.js';
@@ -192,6 +193,18 @@ test('kustomize builds the base manifests', (t) => {
   for (const manifest of built) validate(manifest);
   assert.equal(built.length, base.length);
   assert.deepEqual(daemonSetSpec(built), daemonSetSpec(base));
+});
+
+test('the release manifest and the quick start in the Kubernetes guide name the pushed image', () => {
+  const guide = readFileSync(join(projectRoot, 'docs/kubernetes.md'), 'utf8');
+  const [, pushed, command = ''] = /--push .* -t (\S+) \.\n(sed .*) \| kubectl/.exec(guide) ?? [];
+  const manifest = runSync(['sh', '-c', `cd "$0" && ${command}`, projectRoot]);
+  const images = [...manifest.matchAll(/^ *image: (\S+)$/gm)].map(([, image]) => image);
+  assert.deepEqual([...new Set(images)], [pushed]);
+  assert.equal(buildReleaseManifest(projectRoot, 'REGISTRY/weave-net').trim(), manifest.trim());
+  for (const invalid of ['', 'REGISTRY/weave-net:3.0.0']) {
+    assert.throws(() => buildReleaseManifest(projectRoot, invalid), /set IMAGE_REPOSITORY/);
+  }
 });
 
 test('kustomize builds the example from the Kubernetes guide', (t) => {

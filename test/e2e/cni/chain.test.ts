@@ -1,5 +1,6 @@
 /**
  * Tests the CNI plugin chained with Debian's reference plugins: portmap, bandwidth and host-local.
+ * Also tests the plugin's own bandwidth limits.
  *
  *   pods ── [h1] ──── [h2]
  *
@@ -115,6 +116,51 @@ e2e("the bandwidth plugin limits a pod's ingress and egress rates", ['tc'], asyn
   const links = (await lab.exec(h1.netns, ['ip', '-o', 'link', 'show', 'type', 'ifb'])).stdout;
   assert.equal(links, '');
 });
+
+e2e(
+  "weave-net limits a pod's rates in the format that containerd sends",
+  ['tc'],
+  async (lab, t) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const probed = await lab.exec(h1.netns, ['ip', 'link', 'add', 'probe', 'type', 'ifb']);
+    if (probed.code !== 0) {
+      t.skip(`needs a kernel with IFB devices: ${probed.stderr}`);
+      return;
+    }
+    lab.ip(h1.netns, ['link del probe']);
+    const chain = await startChain(t, h1, [
+      { type: 'weave-net', capabilities: { bandwidth: true } },
+    ]);
+    if (chain === null) return;
+    const placeholder = 2 ** 32 - 1;
+    const bandwidth = {
+      IngressRate: RATE,
+      IngressBurst: placeholder,
+      EgressRate: 2 * RATE,
+      EgressBurst: placeholder,
+    };
+    const slow = { id: 'slow', netns: lab.addNetns('slow') };
+    const free = { id: 'free', netns: lab.addNetns('free') };
+    const slowAddress = addressOf(await chain.add(slow, { bandwidth }));
+    // A repeated ADD must succeed without adding a second filter.
+    await chain.add(slow, { bandwidth });
+    const freeAddress = addressOf(await chain.add(free));
+    const qdiscs = (await lab.exec(h1.netns, ['tc', 'qdisc', 'show'])).stdout;
+    assert.match(qdiscs, /tbf 1: dev vethwepl.* rate 8Mbit/);
+    assert.match(qdiscs, /tbf 1: dev vethwebw.* rate 16Mbit/);
+    const leastMs = ((STREAM_BYTES * 8) / RATE) * 1000 * 0.9;
+    const inMs = await stream(h1, slow.netns, free.netns, slowAddress, POD_PORT);
+    const outMs = await stream(h1, free.netns, slow.netns, freeAddress, POD_PORT);
+    t.diagnostic(`received in ${inMs} ms, sent in ${outMs} ms`);
+    assert.ok(inMs > leastMs, `received in ${inMs} ms, expected ${leastMs}`);
+    assert.ok(outMs > leastMs / 2, `sent in ${outMs} ms, expected ${leastMs / 2}`);
+    // The IFB device must be deleted even if the veth pair has disappeared with the namespace.
+    lab.removeNetns(slow.netns);
+    await chain.del(slow, { bandwidth });
+    const links = (await lab.exec(h1.netns, ['ip', '-o', 'link', 'show', 'type', 'ifb'])).stdout;
+    assert.doesNotMatch(links, /vethwe/);
+  },
+);
 
 e2e(
   'pods get addresses from host-local and are reachable through a host port',

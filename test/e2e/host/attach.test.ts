@@ -270,7 +270,9 @@ test('retrying CNI ADD finishes attaching a pod, even if the alias of its bridge
   const { pods } = await rig.up();
   const [ident, netns, ifName] = ['cni:weave:c1:eth0', `/run/netns/${a}`, 'eth0'];
   const plan = { ident, netns, ifName, addresses: [parseCidr('10.2.1.1/24')], routes: [] };
-  const attach = () => pods.attach({ ...plan, pod: null, mac: null, mtu: null, hairpin: true });
+  const bandwidth = { ingress: null, egress: null };
+  const attach = () =>
+    pods.attach({ ...plan, bandwidth, pod: null, mac: null, mtu: null, hairpin: true });
   const port = (await attach()).interfaces[0]?.name ?? '';
   await run('ip', '-n', a, 'addr', 'flush', 'dev', 'eth0');
   await rig.ip('link', 'set', port, 'alias', 'uplink of c1');

@@ -30,8 +30,10 @@ test('installing the CNI plugin creates weave-net and weave-ipam, replacing the 
   installCniPlugin(folders, { hairpin: false });
   const path = join(folders.configurations, '10-weave.conflist');
   assert.match(readFileSync(path, 'utf8'), /"hairpinMode": false/);
+  installCniPlugin(folders, { hairpin: true });
+  assert.match(readFileSync(path, 'utf8'), /"hairpinMode": true/);
   writeFileSync(path, 'changed by another process');
-  installCniPlugin(folders, { hairpin: false });
+  assert.match(installCniPlugin(folders, { hairpin: false }).join(), /Warning: .* has been edited/);
   assert.equal(readFileSync(path, 'utf8'), 'changed by another process');
   assert.deepEqual(readdirSync(folders.configurations), ['10-weave.conflist']);
   // The plugin must work even if Node is not on the runtime's PATH.

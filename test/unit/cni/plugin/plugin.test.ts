@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { CniError, type CniReply, type CniRequest } from '../../../../api/cni.js';
+import { CNI_ROUTER_WAIT_MS } from '../../../../api/limits.js';
 import { type CniPluginDeps, runCniPlugin } from '../../../../cni/plugin/plugin.js';
 
 const ENV = {
@@ -21,9 +22,18 @@ interface Given {
   readonly stdin?: string;
   /** The router's reply, or null if the router is down. */
   readonly reply?: CniReply | null;
+  /** The replies that precede `reply`. */
+  readonly earlier?: readonly (CniReply | null)[];
 }
 
-async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }: Given) {
+async function call({
+  env = {},
+  config = { name: 'net' },
+  stdin,
+  reply = null,
+  earlier = [],
+}: Given) {
+  let waitedMs = 0;
   const asked: CniRequest[] = [];
   const left: string[] = [];
   const delegated: string[] = [];
@@ -32,7 +42,11 @@ async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }:
     stdin: async () => stdin ?? JSON.stringify(config),
     ask: async (request) => {
       asked.push(request);
-      return reply;
+      return asked.length > earlier.length ? reply : (earlier[asked.length - 1] ?? null);
+    },
+    nowMs: () => waitedMs,
+    sleep: async (ms) => {
+      waitedMs += ms;
     },
     spool: async (key) => void left.push(key),
     delegate: async (type, command) => {
@@ -42,7 +56,7 @@ async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }:
   };
   const { stdout, exitCode } = await runCniPlugin('weave-net', deps);
   const output = stdout === '' ? null : (JSON.parse(stdout) as Record<string, unknown>);
-  return { asked, left, delegated, output, exitCode };
+  return { asked, left, delegated, output, exitCode, waitedMs };
 }
 
 test('the CNI plugin answers VERSION without a router, even with empty input', async () => {
@@ -68,6 +82,25 @@ test('when the router is down, the CNI plugin queues DEL requests and fails all 
     assert.deepEqual([exitCode, output?.['code'], left], [1, code, []], command);
     assert.match(String(output?.['details']), /check its log/);
   }
+});
+
+test('an ADD for a Kubernetes pod waits for a limited time until the router is available', async () => {
+  const env = { CNI_ARGS: 'K8S_POD_NAME=web;K8S_POD_UID=1' };
+  const busy = { error: { code: 11, msg: 'not set up', details: 'no policies' } };
+  const late = await call({ env, earlier: [null, busy], reply: { result: { done: true } } });
+  assert.deepEqual([late.exitCode, late.output], [0, { done: true }]);
+  const never = await call({ env, reply: busy });
+  assert.deepEqual(
+    [never.waitedMs, never.output?.['details']],
+    [CNI_ROUTER_WAIT_MS, 'no policies'],
+  );
+  const immediate: Given[] = [
+    { env, reply: { error: { code: 7, msg: 'invalid', details: '' } } },
+    { env: { ...env, CNI_COMMAND: 'DEL' } },
+    // Podman names the container but sets no UID.
+    { env: { CNI_ARGS: 'K8S_POD_NAME=web' } },
+  ];
+  for (const given of immediate) assert.equal((await call(given)).waitedMs, 0);
 });
 
 test('if its request to the router fails, the CNI plugin releases the address that a third-party IPAM plugin allocated', async () => {

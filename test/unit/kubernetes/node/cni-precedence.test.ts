@@ -1,7 +1,7 @@
 /** Tests detecting which of several CNI configurations a container runtime uses. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { buildConflist } from '../../../../api/cni-conflist.js';
+import { buildConflist } from '../../../../api/cni-conflist-update.js';
 import {
   findInvalidCniConfig,
   findOverridingCniConfig,

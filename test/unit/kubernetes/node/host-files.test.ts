@@ -19,6 +19,7 @@ import {
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import { buildConflist } from '../../../../api/cni-conflist-update.js';
 import { silentLogger } from '../../../../core/log.js';
 import { NodeFileManager } from '../../../../kubernetes/node/host-files.js';
 import { withNetns } from '../../../../sys/netns.js';
@@ -232,59 +233,33 @@ test('the router detects when other software deletes its CNI files after node se
   assert.equal(await files.overruled(), null);
 });
 
-test('the CNI configuration is disabled after a reboot until node setup completes', async (t) => {
-  const { files, conflist, run } = fakeHost(t);
-  assert.equal(await files.suspendConflist(), false, 'there is none yet');
-  assert.equal(await files.writeConflist(), true);
-  writeFileSync(conflist, 'edited');
-  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
-  assert.equal(await files.suspendConflist(), false, 'the container has only been restarted');
-  rmSync(run, { recursive: true });
-  assert.equal(await files.suspendConflist(), true);
-  assert.equal(existsSync(conflist), false);
-  // The container may restart at this point.
-  assert.equal(await files.suspendConflist(), false);
-  assert.equal(await files.writeConflist(), false);
-  assert.equal(readFileSync(conflist, 'utf8'), 'edited');
-  assert.deepEqual(readdirSync(join(conflist, '..')), ['10-weave.conflist']);
-});
-
-test('the CNI configuration stays enabled if pod interfaces still exist, because the host has not rebooted', async (t) => {
+test('after a reboot, the node awaits setup unless pods are still attached', async (t) => {
   if (!requireNetns(t)) return;
   const { files, run } = fakeHost(t);
-  await files.writeConflist();
-  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
-  rmSync(run, { recursive: true });
   const netns = addNetns(t, 'h');
-  netns.ip('link', 'add', 'vethwepl1', 'type', 'veth', 'peer', 'name', 'eth0');
-  const asked: Promise<boolean>[] = [];
-  withNetns(netns.path, () => {
-    asked.push(files.suspendConflist());
-  });
-  assert.deepEqual(await Promise.all(asked), [false]);
-  assert.equal(await files.suspendConflist(), true);
-});
-
-test('the CNI configuration stays enabled after a reboot if disabling it would activate another CNI plugin', async (t) => {
-  const { files, conflist, run } = fakeHost(t);
+  const isAwaitingSetup = (): boolean => withNetns(netns.path, () => files.isAwaitingSetup());
   await files.writeConflist();
-  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
-  const podman = join(conflist, '../87-podman-bridge.conflist');
-  writeFileSync(podman, '{"plugins":[{"type":"bridge"}]}');
+  assert.equal(isAwaitingSetup(), false);
   rmSync(run, { recursive: true });
-  assert.equal(await files.suspendConflist(), false);
-  assert.ok(existsSync(conflist));
-  rmSync(podman);
-  assert.equal(await files.suspendConflist(), true);
+  assert.equal(isAwaitingSetup(), true);
+  netns.ip('link', 'add', 'vethwepl1', 'type', 'veth', 'peer', 'name', 'eth0');
+  assert.equal(isAwaitingSetup(), false);
 });
 
-test('a CNI configuration written by Weave Net 2 is neither disabled nor overwritten', async (t) => {
+test('node setup updates an outdated CNI configuration, but keeps and checks an edited one', async (t) => {
   const { files, conflist } = fakeHost(t);
-  mkdirSync(join(conflist, '..'), { recursive: true });
-  writeFileSync(conflist, 'of Weave Net 2');
-  assert.equal(await files.suspendConflist(), false);
+  assert.equal(await files.writeConflist(), true);
   assert.equal(await files.writeConflist(), false);
-  assert.equal(readFileSync(conflist, 'utf8'), 'of Weave Net 2');
+  const outdated = buildConflist({ hairpin: true });
+  writeFileSync(conflist, outdated);
+  assert.equal(await files.writeConflist(), true);
+  assert.equal(readFileSync(conflist, 'utf8'), buildConflist({ hairpin: false }));
+  assert.equal(await files.conflistProblems(), null);
+  const edited = outdated.replace('"snat": true', '"snat": false');
+  writeFileSync(conflist, edited);
+  assert.equal(await files.writeConflist(), false);
+  assert.equal(readFileSync(conflist, 'utf8'), edited);
+  assert.match((await files.conflistProblems()) ?? '', /HAIRPIN_MODE=false is ignored.*delete it/);
 });
 
 test('all state except the lock file is deleted when a node moves to another cluster', async (t) => {

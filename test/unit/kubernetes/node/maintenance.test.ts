@@ -27,6 +27,7 @@ class FakeNode {
   isReadOnly = false;
   overruled: string | null = null;
   invalid: string | null = null;
+  conflistProblems: string | null = null;
   noted: readonly string[] = [NOW];
   isReady = true;
   workloads: readonly string[] = [];
@@ -47,6 +48,7 @@ class FakeNode {
         },
         overruled: async () => this.overruled,
         invalidConfig: async () => this.invalid,
+        conflistProblems: async () => this.conflistProblems,
         bridgeAddresses: async () => this.noted,
         noteBridgeAddresses: async (addresses) => {
           if (this.isReadOnly) throw new Error('EROFS');
@@ -98,6 +100,14 @@ test("shows a warning while another network's CNI configuration takes precedence
   node.overruled = 'the container runtime uses 10-flannel.conflist';
   assert.equal(await node.look(), `new pods will not use Weave Net: ${node.overruled}`);
   node.overruled = null;
+  assert.equal(await node.look(), '');
+});
+
+test('shows a warning while edits to the CNI configuration disable a setting', async () => {
+  const node = new FakeNode();
+  node.conflistProblems = 'the host ports of pods are ignored';
+  assert.equal(await node.look(), node.conflistProblems);
+  node.conflistProblems = null;
   assert.equal(await node.look(), '');
 });
 
