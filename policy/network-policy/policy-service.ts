@@ -118,6 +118,8 @@ export class PolicyService {
   #ownPackets: LocalTrafficMatchMethod | null = null;
   /** Whether the cluster's policies have been applied at least once since `start`. */
   #isEnforcing = false;
+  /** Whether the watch was synced when the rules were last scheduled for compilation. */
+  #wasSynced = false;
   #lastError: string | null = null;
 
   constructor(options: PolicyOptions, { env }: { readonly env: Env }) {
@@ -200,11 +202,14 @@ export class PolicyService {
   }
 
   /**
-   * Processes the packets that the kernel has logged as dropped, and updates the rules if IPVS has
-   * been loaded or unloaded. Call this every second.
+   * Processes the packets that the kernel has logged as dropped. It also updates the rules if the
+   * watch has become synced, or if IPVS has been loaded or unloaded. Call this every second.
    */
   async check(): Promise<void> {
     this.#dropWatch.poll();
+    // The watch is shared with other features. If one of their resource kinds is the last to be
+    // listed, the watch becomes synced without a change to any policy object.
+    if (this.#isSynced && !this.#wasSynced) this.#handleChange();
     if (await this.#checkIpvs()) this.#managedTables?.handleChange();
   }
 
@@ -288,7 +293,8 @@ export class PolicyService {
 
   /** Schedules a recompilation of the rules after the cluster state has changed. */
   #handleChange(): void {
-    if (this.#isSynced) this.#managedTables?.handleSynced();
+    this.#wasSynced = this.#isSynced;
+    if (this.#wasSynced) this.#managedTables?.handleSynced();
     this.#managedTables?.handleChange();
   }
 

@@ -1,4 +1,4 @@
-/** Tests that the policy service cleans up kernel state from a previous run when it starts. */
+/** Tests how the policy service starts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv4ToIpv6Mapping } from '../../../../core/ipv6-mapping.js';
@@ -8,6 +8,20 @@ import {
   PolicyService,
 } from '../../../../policy/network-policy/policy-service.js';
 import { testEnv } from '../../../support/env.js';
+
+function createService(): PolicyService {
+  return new PolicyService(
+    {
+      version: '',
+      nodeName: 'a',
+      bridge: 'weave',
+      allowMulticast: false,
+      isSecond: false,
+      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+    },
+    { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
+  );
+}
 
 test('leftover per-port nftables rules are deleted at startup if per-port filtering is now disabled', async () => {
   for (const ports of [null, []]) {
@@ -24,21 +38,40 @@ test('leftover per-port nftables rules are deleted at startup if per-port filter
       network: { filter, portSecurity: { ports: () => ports } },
       hostDeps: { sysctl: { read: () => null }, netns: {} },
     };
-    const service = new PolicyService(
-      {
-        version: '',
-        nodeName: 'a',
-        bridge: 'weave',
-        allowMulticast: false,
-        isSecond: false,
-        ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-      },
-      { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
-    );
+    const service = createService();
     await service.start(host as unknown as PolicyHostServices, {
       client: { server: '', json: async () => null },
       isSynced: () => false,
     });
     assert.deepEqual(done, ports === null ? [DELETE_BRIDGE_TABLE_SCRIPT, 'start'] : ['start']);
   }
+});
+
+test("policies are applied when another feature's resource kind is the last to be listed", async () => {
+  let syncCount = 0;
+  let isSynced = false;
+  const kept = {
+    start: () => {},
+    stop: async () => {},
+    handleChange: () => {},
+    handleSynced: () => {
+      syncCount += 1;
+    },
+  };
+  const host = {
+    network: { filter: { keep: () => kept }, portSecurity: { ports: () => [] } },
+    hostDeps: { sysctl: { read: () => null }, netns: {} },
+  };
+  const service = createService();
+  await service.start(host as unknown as PolicyHostServices, {
+    client: { server: '', json: async () => null },
+    isSynced: () => isSynced,
+  });
+  await service.check();
+  assert.equal(syncCount, 0);
+  isSynced = true;
+  await service.check();
+  await service.check();
+  await service.stop();
+  assert.equal(syncCount, 1);
 });
